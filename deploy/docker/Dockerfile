@@ -1,18 +1,18 @@
-# One image, four processes: `oah-api --api-only`, `oah-worker`, `oah-controller`, `oah-gateway`.
+# The default target runs every OAH process. The target `agents` adds Node and coding agents, for workers.
 #
-# Users: 10001 `oah` runs API and controller without privileges. The worker starts as root with the few capabilities it
-# needs to run agents as 10002 `agent` (SETUID, SETGID, KILL, CHOWN, FOWNER, DAC_OVERRIDE): an agent can then neither read the
-# worker's secrets nor signal worker and host.
+# Processes run as 10001 (oah). The manifests start a worker as root with a few capabilities, so that it can run agents
+# as 10002 (agent), which can neither read the worker's secrets nor signal it.
+ARG NODE_VERSION=22
+FROM node:${NODE_VERSION}-slim AS node
+
 FROM python:3.12-slim AS build
 WORKDIR /src
 COPY pyproject.toml constraints.txt README.md LICENSE ./
 COPY oah ./oah
-# With the extra for a controller that scales a workload or is elected by a Lease.
-RUN python -m venv /opt/oah && /opt/oah/bin/pip install --no-cache-dir --constraint constraints.txt ".[kubernetes]"
+RUN python -m venv /opt/oah && /opt/oah/bin/pip install --no-cache-dir --constraint constraints.txt ".[kubernetes,s3]"
 
-FROM python:3.12-slim
-# tini is process 1: it reaps what agents leave behind and hands SIGTERM to the worker alone. git: sessions may be given
-# worktrees, and most agents want it.
+FROM python:3.12-slim AS base
+# tini reaps orphaned processes and forwards SIGTERM to the worker alone. Worktrees and most agents need git.
 RUN apt-get update \
  && apt-get install --yes --no-install-recommends bash ca-certificates git procps tini \
  && rm -rf /var/lib/apt/lists/* \
@@ -25,3 +25,23 @@ USER 10001:10001
 EXPOSE 8787 8788 8789
 ENTRYPOINT ["tini", "--"]
 CMD ["oah-api", "--api-only", "--host", "0.0.0.0"]
+
+FROM base AS agents
+# Space-separated packages. docs/reference/agents.md lists the tested versions.
+ARG NPM_AGENTS="@anthropic-ai/claude-code@2.1.197 @openai/codex@0.171.0"
+ARG PIP_AGENTS=""
+ARG APT_PACKAGES="curl openssh-client ripgrep"
+USER 0:0
+RUN apt-get update \
+ && apt-get install --yes --no-install-recommends libatomic1 libstdc++6 $APT_PACKAGES \
+ && rm -rf /var/lib/apt/lists/*
+COPY --from=node /usr/local/bin/ /usr/local/bin/
+COPY --from=node /usr/local/lib/node_modules/ /usr/local/lib/node_modules/
+RUN if [ -n "$NPM_AGENTS" ]; then npm install --global --no-audit --no-fund $NPM_AGENTS && npm cache clean --force; fi
+# pipx gives each Python agent its own environment, apart from OAH's.
+RUN if [ -n "$PIP_AGENTS" ]; then /usr/local/bin/pip install --no-cache-dir pipx \
+ && PIP_NO_CACHE_DIR=1 PIPX_HOME=/opt/agents PIPX_BIN_DIR=/usr/local/bin pipx install $PIP_AGENTS; fi
+USER 10001:10001
+CMD ["oah-worker"]
+
+FROM base

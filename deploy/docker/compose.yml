@@ -1,12 +1,12 @@
-# A split deployment on one machine, to try it: docker compose -f deploy/docker/compose.yml up --build
-# The passwords are for a laptop. API and worker share the volume `data`, so that the API can read recordings.
+# Try a split deployment on one machine with `docker compose -f deploy/docker/compose.yml up --build`. The passwords are
+# for local use only. All processes share the volume `data`.
 x-oah: &oah
   build: {context: ../.., dockerfile: deploy/docker/Dockerfile}
   image: oah:0.1.0
   environment: &env
     OAH_DATABASE_URL: postgresql://oah:oah@postgres/oah
     OAH_REDIS_URL: redis://redis:6379/0
-    # Shared, because the processes share the data directory: agents of this user may pass through it.
+    # Set for every process, so that each leaves the shared data directory traversable for agents.
     OAH_WORKER__AGENT_UID: "10002"
     OAH_WORKER__AGENT_GID: "10002"
   depends_on:
@@ -28,7 +28,7 @@ services:
     <<: *oah
     command: [oah-api, --api-only, --host, 0.0.0.0]
     ports: ["127.0.0.1:8787:8787"]
-    # Root, because worker and API share the data directory here, and it is 0700.
+    # Root, because the shared data directory holds the root worker's private files.
     user: "0:0"
   controller:
     <<: *oah
@@ -40,10 +40,12 @@ services:
     command: [oah-gateway]
     user: "0:0"
     ports: ["127.0.0.1:4222:4222"]
-    # Not on a loopback address: clients show an API key as their token.
+    # On a non-loopback address, clients must send an API key as their token.
     environment: {<<: *env, OAH_GATEWAY__HOST: 0.0.0.0}
   worker:
     <<: *oah
+    build: {context: ../.., dockerfile: deploy/docker/Dockerfile, target: agents}
+    image: oah-agents:0.1.0
     command: [oah-worker]
     user: "0:0"
     cap_drop: [ALL]
@@ -52,12 +54,12 @@ services:
       <<: *env
       OAH_WORKER__HOST: 0.0.0.0
       OAH_WORKER__NAME: worker-1
-      # Where agents speak of their runs, with the keys of these.
+      # Addresses that agents use to call OAH.
       OAH_API_URL: http://api:8787
       OAH_GATEWAY__URL: nats://gateway:4222
-    # A worker that was drained ends with 0 and is started again.
+    # A drained worker exits with 0 and must be restarted.
     restart: unless-stopped
-    # Longer than the drain grace (60 s): the worker finishes what runs.
+    # Longer than the drain grace (60 s).
     stop_grace_period: 90s
 
 volumes:

@@ -188,7 +188,7 @@ class TestPods:
     def test_container_environments_are_valid_settings(self, rendered: dict[str, list[Document]]) -> None:
         for name, documents in rendered.items():
             for _, _, container in containers(documents) if name != "base and components" else ():
-                if container["name"] not in {"migrate", "ready"}:
+                if container["name"] not in {"migrate"}:
                     settings(documents, container)
 
     def test_listen_ports_match_container_ports(self, rendered: dict[str, list[Document]]) -> None:
@@ -378,7 +378,7 @@ def test_dockerfile_matches_manifest_assumptions() -> None:
     text = (ROOT / "deploy" / "docker" / "Dockerfile").read_text()
     assert 'ENTRYPOINT ["tini", "--"]' in text  # PID 1 must reap, so manifests set only args
     assert "USER 10001:10001" in text
-    assert '".[kubernetes]"' in text
+    assert '".[kubernetes,s3]"' in text
     assert "useradd --uid 10002 --gid agent" in text
     for documents in (render(GIVEN), build(TREES / "base")):
         for _, _, container in containers(documents):

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: oah
-description: Runs of agent programs in terminals, queued per session, on an elastic pool of workers
+description: A distributed session queue and worker pool for CLI agents
 type: application
 version: 0.1.0
 appVersion: 0.1.0

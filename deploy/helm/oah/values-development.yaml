@@ -1,5 +1,5 @@
-# One of each, small. helm install oah deploy/helm/oah -f deploy/helm/oah/values-development.yaml
-image: {pullPolicy: Never} # built into the cluster's own node
+# For development: one small replica of each process.
+image: {pullPolicy: Never} # load the image into the cluster's node first
 secret:
   databaseUrl: postgresql://oah:oah@postgres/oah
   redisUrl: redis://redis:6379/0

@@ -1,5 +1,5 @@
-# Scaled by the controller, watched, with policies for the network. The Secret oah is yours (OAH_DATABASE_URL,
-# OAH_REDIS_URL). A pool of its own for heavy agents shows how: one agent of it weighs what six of the others do.
+# For production: autoscaling, monitoring and network policies. Requires the Secret `oah`, a ReadWriteMany storage class
+# and the Prometheus operator's CRDs. See docs/how-to/kubernetes.md.
 secret: {existing: oah}
 image: {repository: images.example.com/oah}
 sharedStorage: {enabled: true, size: 200Gi}
@@ -15,8 +15,8 @@ api:
 controller: {election: kubernetes}
 gateway: {replicas: 3}
 worker:
-  # Half an hour for what runs when Kubernetes stops a worker (a node's drain, a new release). The controller itself waits
-  # for as long as it takes.
+  image: {repository: images.example.com/oah-agents}
+  # Give runs half an hour during a node drain or upgrade. The controller's own scale-downs wait without a limit.
   drainGraceSeconds: 1800
   persistence: {size: 50Gi}
   scaling: {by: controller, minimum: 3, maximum: 40, targetWaitSeconds: 30}

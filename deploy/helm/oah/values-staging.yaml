@@ -1,4 +1,4 @@
-# As production, smaller: what will be there is tried here. The Secret oah is yours (OAH_DATABASE_URL, OAH_REDIS_URL).
+# A smaller version of values-production.yaml, with the same requirements.
 secret: {existing: oah}
 sharedStorage: {enabled: true, size: 20Gi}
 controller: {election: kubernetes}

@@ -1,37 +1,39 @@
-# What is said here of `api`, `controller`, `gateway`, `worker`: resources, nodeSelector, tolerations, affinity,
-# topologySpread, priorityClassName, podAnnotations, podLabels, env (name: value), envFrom, volumes, volumeMounts.
+# `api`, `controller`, `gateway` and `worker` all accept resources, nodeSelector, tolerations, affinity, topologySpread,
+# priorityClassName, podAnnotations, podLabels, env (name: value), envFrom, volumes and volumeMounts.
 
 nameOverride: ""
 fullnameOverride: ""
 
 image:
   repository: oah
-  tag: "" # the chart's appVersion
+  tag: "" # defaults to the chart's appVersion
+  digest: "" # sha256:…; overrides the tag
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Variables of every process. All settings: docs/reference/settings.md.
+# Environment variables for every process; see docs/reference/settings.md. Unless you set them, the chart adds
+# OAH_HOMES_MODE=archived and, without sharedStorage, OAH_BLOBS_URL=database://. For production, set OAH_BLOBS_URL to
+# s3://BUCKET/PREFIX; see docs/how-to/storage.md.
 config:
   OAH_LEASE_SECONDS: "30"
   OAH_STALE_RUN_RECOVERY_STRATEGY: requeue_running
   OAH_LOG_FORMAT: json
 
-# OAH_DATABASE_URL and OAH_REDIS_URL. An existing Secret with them is the better way: what is written here is kept in the
-# release as well.
+# Name an existing Secret that holds OAH_DATABASE_URL, OAH_REDIS_URL and any S3 credentials. Values given here instead
+# are also stored in the Helm release.
 secret:
   existing: ""
   databaseUrl: ""
   redisUrl: ""
   extra: {}
 
-# `oah db upgrade` before an upgrade replaces anything. Processes would do it themselves; a job says that it failed first.
+# Run `oah db upgrade` before an upgrade, so that a failed migration replaces no pod.
 migration:
   enabled: true
   backoffLimit: 3
   deadlineSeconds: 3600
 
-# A volume that API and workers share: recordings, long results and packed homes, homes of mode `shared`. Without it they
-# can be read on the worker only.
+# A ReadWriteMany volume for recordings, long outputs, session archives and shared homes.
 sharedStorage:
   enabled: false
   existingClaim: ""
@@ -39,7 +41,7 @@ sharedStorage:
   size: 50Gi
 
 serviceAccount:
-  annotations: {} # of all three: the workers', the controller's, the others'
+  annotations: {} # applied to all service accounts
 
 api:
   enabled: true
@@ -49,7 +51,7 @@ api:
   ingress:
     enabled: false
     className: ""
-    annotations: {} # event streams and terminals live long: raise the proxy's read time-out
+    annotations: {} # raise the proxy's read timeout for event streams and terminals
     hosts: [] # {host: oah.example.com, path: /}
     tls: []
   autoscaling: {enabled: false, minimum: 2, maximum: 6, cpuPercent: 70}
@@ -70,10 +72,10 @@ api:
 controller:
   enabled: true
   replicas: 2 # one leads, the others stand by
-  election: redis # or kubernetes: a Lease
+  election: redis # or kubernetes, which uses a Lease
   terminationGraceSeconds: 30
-  # Of the pools that it scales (scaling.by: controller): how it looks at them. Pods take most of a minute to start, so a
-  # shrink goes to the most that was wanted in `downWindow` looks (5 minutes). docs/explanation/scaling.md
+  # Timing for pools with `scaling.by: controller`. Pods start slowly, so a pool shrinks only to the largest size needed
+  # in the last `downWindow` polls (5 minutes). See docs/explanation/scaling.md.
   scaling:
     everySeconds: 5
     upWindow: 2
@@ -113,35 +115,42 @@ gateway:
   volumes: []
   volumeMounts: []
 
-# What holds for every pool that does not say otherwise.
+# Defaults for every pool.
 worker:
-  kind: StatefulSet # or Deployment: no volumes of their own; after a crash a lease passes before recovery
-  replicas: 2 # not written when somebody scales it
+  kind: StatefulSet # or Deployment, which has no persistent volume and recovers from a crash only after a lease period
+  replicas: 2 # ignored unless scaling.by is none
   slots: 8
-  slotsMin: null # between this and `slots` they open when they are needed
-  # How long a stop by Kubernetes leaves runs; then what drainThen says. The pod's grace is this and 30 seconds.
+  slotsMin: null # if set, slots open on demand between this and `slots`
+  # Time for runs to finish when a pod stops, after which drainThen applies. The pod's grace period is 30 s longer.
   drainGraceSeconds: 60
-  drainThen: requeue # or wait (until the pod's grace is over), fail
+  drainThen: requeue # or fail, or wait until the pod is killed
+  image: {} # overrides parts of `image`, for example {repository: oah-agents}
+  # Pass the Pod Security level `restricted`. Worker and agents then share uid 10001, and agentUid is ignored.
+  restricted: false
+  podSecurityContext: {} # merged over the defaults
+  securityContext: {} # merged over the worker container's defaults
+  runtimeClassName: "" # for example gvisor or kata
+  initContainers: []
   agentUid: 10002
   agentGid: 10002
   persistence:
-    enabled: true # of a StatefulSet
+    enabled: true # StatefulSets only
     size: 20Gi
     storageClass: ""
-    whenScaled: Retain # a session's local home waits there for its worker; Delete: it begins anew elsewhere
+    whenScaled: Retain # or Delete; archived sessions do not need the volume
     whenDeleted: Retain
-  # By what is queued and what runs. `controller`: chooses who goes, drains them, and shrinks when they are empty. `keda`,
-  # `hpa`: by the same figure, but Kubernetes chooses who goes. `none`: `replicas` it is.
+  # Scale on queued plus running runs. `controller` drains workers before removing them. With `keda` or `hpa`,
+  # Kubernetes may stop a busy worker. `none` uses `replicas`.
   scaling:
     by: none
-    minimum: 1 # 0: with nothing to do there is none (controller, keda)
+    minimum: 1 # controller and keda allow 0
     maximum: 10
-    perWorker: null # runs that ask for one worker; null: as many as it has slots
-    targetWaitSeconds: null # controller: the p95 of waiting that is aimed at
-    drainSeconds: null # controller: how long who goes may finish; null: as long as it takes
-    drainThen: wait # controller: and then; or requeue, fail
+    perWorker: null # runs per worker; defaults to `slots`
+    targetWaitSeconds: null # controller: target for the 95th percentile of queue time
+    drainSeconds: null # controller: time limit for draining a worker; null means none
+    drainThen: wait # controller: action after drainSeconds (wait, requeue or fail)
     tokenSecret: oah-keda # keda: a Secret whose key `token` is an API key of scope `operate`
-    metric: oah_pool_load # hpa: an external metric, by an adapter of yours
+    metric: oah_pool_load # hpa: the external metric that your metrics adapter serves
   pdb: {enabled: true, maxUnavailable: 1}
   resources: {requests: {cpu: "1", memory: 1Gi}, limits: {memory: 8Gi}}
   topologySpread: true
@@ -156,17 +165,17 @@ worker:
   volumes: []
   volumeMounts: []
 
-# Each a workload of its own: `gpu: {slots: 2, nodeSelector: {gpu: "true"}}`.
+# One workload per pool. A pool can override any `worker` value, for example `gpu: {slots: 2}`.
 pools:
   default: {}
 
 networkPolicy:
   enabled: false
   monitoringNamespace: monitoring
-  # What agents may reach; empty: anywhere but the credentials of the node.
+  # Replaces the workers' egress rules. The default allows everything except the cloud metadata service.
   workerEgress: []
 
 metrics:
   serviceMonitor: {enabled: false, interval: 15s, labels: {}}
   rules: {enabled: false, labels: {}} # the alerts of deploy/prometheus/rules.yml
-  dashboards: {enabled: false, labels: {grafana_dashboard: "1"}} # those of grafana/dashboards, for Grafana's sidecar
+  dashboards: {enabled: false, labels: {grafana_dashboard: "1"}} # a ConfigMap for Grafana's sidecar

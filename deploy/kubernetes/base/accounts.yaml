@@ -1,5 +1,4 @@
-# An identity for each process; none of them has any right in the cluster here (the component `scaling` gives the
-# controller some), and none but the controller is handed a token.
+# Service accounts without permissions or tokens. The `scaling` component grants the controller what it needs.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: oah, labels: {app: oah}}

@@ -21,6 +21,7 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
@@ -34,17 +35,15 @@ spec:
           args: [oah-api, --api-only, --host, 0.0.0.0]
           envFrom: [{configMapRef: {name: oah}}, {secretRef: {name: oah}}]
           ports: [{name: http, containerPort: 8787}]
-          # It migrates the schema when it starts, which may take minutes on a large database.
+          # Startup may include a schema migration, which can take minutes.
           startupProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 2, failureThreshold: 150}
           readinessProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 5, timeoutSeconds: 3}
           livenessProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 10, failureThreshold: 6, timeoutSeconds: 3}
-          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # until every proxy has heard that it goes
+          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # let proxies remove the endpoint first
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           resources: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 1Gi}}
           volumeMounts: [{name: data, mountPath: /var/lib/oah}, {name: tmp, mountPath: /tmp}]
       volumes:
-        # Recordings of the workers can only be read here when this is a volume that both share: the component
-        # shared-storage.
         - name: data
           emptyDir: {}
         - name: tmp

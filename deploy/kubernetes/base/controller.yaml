@@ -1,4 +1,4 @@
-# Two, so that another takes the leader lease when one is lost (≤ leader lease + 1 s). Workers go on without any.
+# The standby takes over within the leader lease plus one second. Workers keep running without a controller.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -21,6 +21,7 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
@@ -47,7 +48,7 @@ spec:
         - name: tmp
           emptyDir: {}
 ---
-# Nobody calls it but Prometheus.
+# Used only for Prometheus discovery.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,5 +1,4 @@
-# What a node's drain may take at once. One worker at a time: each finishes its runs first. Neither the controller nor
-# `kubectl scale` asks a budget: they are no evictions.
+# Limit node drains to one pod of each process at a time. Budgets do not apply to scaling.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: oah-api, labels: {app: oah}}

@@ -1,4 +1,4 @@
-# Mailboxes for NATS clients; any number. Clients show an API key as their token. Ordinary subjects stay within one pod.
+# Serves mailboxes to NATS clients, which use an API key as their token. Ordinary subjects stay within one pod.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -33,7 +33,7 @@ spec:
           startupProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 2, failureThreshold: 150}
           readinessProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 5, timeoutSeconds: 3}
           livenessProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 10, failureThreshold: 6, timeoutSeconds: 3}
-          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # until every proxy has heard that it goes
+          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # let proxies remove the endpoint first
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           resources: {requests: {cpu: 100m, memory: 192Mi}, limits: {memory: 1Gi}}
           volumeMounts: [{name: data, mountPath: /var/lib/oah}, {name: tmp, mountPath: /tmp}]

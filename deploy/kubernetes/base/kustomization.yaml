@@ -1,5 +1,4 @@
-# The system as it is, without what a cluster must have installed for it: kubectl apply -k deploy/kubernetes/base.
-# Pieces to add are in ../components, two ways to put them together in ../overlays.
+# The base deployment. It needs no CRDs, only a Secret `oah` with OAH_DATABASE_URL and OAH_REDIS_URL.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

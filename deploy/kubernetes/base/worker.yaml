@@ -1,10 +1,6 @@
-# A StatefulSet, because a worker's name is a locked directory on its volume: the same name finds, kills and declares what
-# its earlier life left there, at once instead of after a lease.
-#
-# Stopping: Kubernetes sends SIGTERM to process 1 only (tini, which hands it to the worker), so the PTY host lives on and the
-# worker drains. No preStop hook is needed: nothing is sent to a worker, it asks for its work, and SIGTERM ends that at
-# once. terminationGracePeriodSeconds = drain grace (60) + 30: at its end everything is killed at once, which is safe, and
-# the runs are recovered by policy.
+# A StatefulSet keeps a worker's name and volume, so a restarted worker recovers its runs without waiting for leases to
+# expire. tini forwards SIGTERM to the worker alone, which drains. Workers pull their work and need no preStop hook.
+# Keep terminationGracePeriodSeconds 30 s above the drain grace.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -22,7 +18,7 @@ spec:
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "8789"}
     spec:
       terminationGracePeriodSeconds: 90
-      # Agents run code that somebody's input asked for: no token of the cluster for them.
+      # Agents run untrusted code, so the pod gets no Kubernetes API token.
       serviceAccountName: oah-worker
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -46,16 +42,16 @@ spec:
             - {name: OAH_WORKER__DRAIN_GRACE_SECONDS, value: "60"}
             - {name: OAH_WORKER__AGENT_UID, value: "10002"}
             - {name: OAH_WORKER__AGENT_GID, value: "10002"}
-            # Where agents speak of their runs, with the keys of these.
+            # Addresses that agents use to call OAH.
             - {name: OAH_API_URL, value: "http://oah-api:8787"}
             - {name: OAH_GATEWAY__URL, value: "nats://oah-gateway:4222"}
           ports: [{name: http, containerPort: 8789}]
           startupProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 2, failureThreshold: 150}
           readinessProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 5, timeoutSeconds: 5}
-          # Tests that the claim loop moves. Slow to judge: a busy worker must not be killed for a late answer.
+          # Checks that the claim loop is advancing, and tolerates slow answers from a busy worker.
           livenessProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 10, failureThreshold: 6, timeoutSeconds: 5}
           securityContext:
-            runAsUser: 0 # to run agents as another uid, and for nothing else
+            runAsUser: 0 # needed to run agents under another uid
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL], add: [SETUID, SETGID, KILL, CHOWN, FOWNER, DAC_OVERRIDE]}
           resources: {requests: {cpu: "1", memory: 1Gi}, limits: {memory: 8Gi}}

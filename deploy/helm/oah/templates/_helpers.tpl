@@ -11,13 +11,13 @@
 {{- end -}}
 {{- end -}}
 
-{{- /* What selects: never changed by an upgrade. */ -}}
+{{- /* Selector labels. They are immutable, so an upgrade must not change them. */ -}}
 {{- define "oah.selector" -}}
 app.kubernetes.io/name: {{ default .root.Chart.Name .root.Values.nameOverride }}
-app.kubernetes.io/instance: {{ .root.Release.Name }}
+app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
 app.kubernetes.io/component: {{ .component }}
 {{- with .pool }}
-pool: {{ . }}
+pool: {{ . | quote }}
 {{- end }}
 {{- end -}}
 
@@ -28,8 +28,62 @@ app.kubernetes.io/managed-by: {{ .root.Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{- end -}}
 
+{{- /* Resolve a list of image values, most specific last. A new repository or tag drops an inherited digest. */ -}}
+{{- define "oah.imageOf" -}}
+{{- $image := dict "tag" .root.Chart.AppVersion -}}
+{{- range compact .layers -}}
+{{- if or .repository .tag }}{{ $_ := unset $image "digest" }}{{ end -}}
+{{- range $key, $value := . }}{{ if $value }}{{ $_ := set $image $key $value }}{{ end }}{{ end -}}
+{{- end -}}
+{{ $image.repository }}{{ if $image.digest }}@{{ $image.digest }}{{ else }}:{{ $image.tag }}{{ end }}
+{{- end -}}
+
 {{- define "oah.image" -}}
-{{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}
+{{ include "oah.imageOf" (dict "root" . "layers" (list .Values.image)) }}
+{{- end -}}
+
+{{- /* The ConfigMap's data as JSON: `config` over the storage defaults. */ -}}
+{{- define "oah.config" -}}
+{{- $config := dict "OAH_HOMES_MODE" "archived" -}}
+{{- /* Workers of 0.1.0 cannot restore a working directory, so archiving waits until they have been replaced. */ -}}
+{{- with (lookup "v1" "ConfigMap" .Release.Namespace (include "oah.fullname" .)).data -}}
+{{- if not .OAH_HOMES_MODE }}{{ $_ := set $config "OAH_HOMES_MODE" "local" }}{{ end -}}
+{{- end -}}
+{{- if not (or .Values.sharedStorage.enabled (contains "\"OAH_BLOBS_DIR\"" (toJson .Values))) -}}
+{{- $_ := set $config "OAH_BLOBS_URL" "database://" -}}
+{{- end -}}
+{{- range $name, $value := .Values.config }}{{ $_ := set $config $name $value }}{{ end -}}
+{{- toJson $config -}}
+{{- end -}}
+
+{{- /*
+The size of a workload without an autoscaler. A size set with `kubectl scale` is kept until `replicas` changes. Helm 4
+cannot take the field back and would fail halfway through the upgrade, so a conflicting change fails here instead.
+*/ -}}
+{{- define "oah.replicas" -}}
+{{- $size := int .of.replicas -}}
+{{- $kind := default "Deployment" .of.kind -}}
+{{- $live := lookup "apps/v1" $kind .root.Release.Namespace .name -}}
+{{- $scaled := false -}}
+{{- range dig "metadata" "managedFields" list $live }}{{ if eq (get . "subresource") "scale" }}{{ $scaled = true }}{{ end }}{{ end -}}
+{{- if $scaled -}}
+{{- if eq (dig "metadata" "annotations" "oah/replicas" (toString $size) $live) (toString $size) -}}
+{{- $size = int $live.spec.replicas -}}
+{{- else if and (ne $size (int $live.spec.replicas)) (not (hasPrefix "v3" .root.Capabilities.HelmVersion.Version)) -}}
+{{- fail (printf "%s was scaled outside Helm. First run: kubectl -n %s scale %s/%s --replicas=%d" .name .root.Release.Namespace (lower $kind) .name $size) -}}
+{{- end -}}
+{{- end -}}
+{{- $size -}}
+{{- end -}}
+
+{{- /* The spec of a pool's volume claim template as JSON. It is immutable, so an existing one is kept. */ -}}
+{{- define "oah.claimSpec" -}}
+{{- $spec := dict "accessModes" (list "ReadWriteOnce") "resources" (dict "requests" (dict "storage" .of.persistence.size)) -}}
+{{- with .of.persistence.storageClass }}{{ $_ := set $spec "storageClassName" . }}{{ end -}}
+{{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" .root.Release.Namespace .name) -}}
+{{- $spec = pick .spec "accessModes" "resources" "storageClassName" -}}
+{{- end -}}
+{{- toJson $spec -}}
 {{- end -}}
 
 {{- define "oah.secret" -}}
@@ -44,19 +98,19 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{- end }}
 {{- end -}}
 
-{{- /* A value as a string; a whole number stays one, however large. */ -}}
+{{- /* Format a value as a string, without scientific notation for large integers. */ -}}
 {{- define "oah.text" -}}
 {{- if and (kindIs "float64" .) (eq (floor .) .) }}{{ int64 . }}{{ else }}{{ . }}{{ end -}}
 {{- end -}}
 
-{{- /* Of a map: names in order, values as strings. */ -}}
+{{- /* Render a map as a sorted env list. */ -}}
 {{- define "oah.env" -}}
 {{- range $name, $value := . }}
 - {name: {{ $name }}, value: {{ include "oah.text" $value | quote }}}
 {{- end }}
 {{- end -}}
 
-{{- /* What every pod template begins with: metadata and where it may run. */ -}}
+{{- /* Labels and annotations of a pod template. The checksums restart pods when their settings change. */ -}}
 {{- define "oah.podMetadata" -}}
 labels:
   {{- include "oah.labels" . | nindent 2 }}
@@ -64,7 +118,7 @@ labels:
   {{- toYaml . | nindent 2 }}
   {{- end }}
 annotations:
-  checksum/config: {{ toJson .root.Values.config | sha256sum }}
+  checksum/config: {{ include "oah.config" .root | sha256sum }}
   {{- if not .root.Values.secret.existing }}
   checksum/secret: {{ toJson .root.Values.secret | sha256sum }}
   {{- end }}
@@ -105,6 +159,7 @@ securityContext:
   runAsUser: 10001
   runAsGroup: 10001
   fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
   runAsNonRoot: true
   seccompProfile: {type: RuntimeDefault}
 {{- end -}}
@@ -113,7 +168,7 @@ securityContext:
 securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
 {{- end -}}
 
-{{- /* Starting may take minutes: a process migrates the schema when nobody has. */ -}}
+{{- /* Startup may include a schema migration, which can take minutes. */ -}}
 {{- define "oah.probes" -}}
 startupProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 2, failureThreshold: 150}
 readinessProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 5, timeoutSeconds: {{ . }}}
@@ -139,7 +194,7 @@ spec:
 {{ default (printf "%s-shared" (include "oah.fullname" .)) .Values.sharedStorage.existingClaim }}
 {{- end -}}
 
-{{- /* The settings of a pool, those of `worker` where it says nothing; as JSON. */ -}}
+{{- /* A pool's values merged over `worker`, as JSON. */ -}}
 {{- define "oah.pool" -}}
 {{- $own := get .root.Values.pools .pool | default dict -}}
 {{- mergeOverwrite (deepCopy .root.Values.worker) $own | toJson -}}
@@ -149,14 +204,17 @@ spec:
 {{ include "oah.fullname" .root }}-worker-{{ .pool }}
 {{- end -}}
 
-{{- /* Who scales a pool; nothing: nobody. */ -}}
+{{- /* A pool's autoscaler, or nothing. */ -}}
 {{- define "oah.scaler" -}}
 {{- $by := (include "oah.pool" . | fromJson).scaling.by -}}
 {{- if eq $by "controller" }}{{ if not .root.Values.controller.enabled }}{{ fail (printf "pool %s is to be scaled by the controller, which is not enabled" .pool) }}{{ end }}{{ end -}}
+{{- $scaling := (include "oah.pool" . | fromJson).scaling -}}
+{{- if and (eq $by "hpa") (not $scaling.minimum) }}{{ fail (printf "pool %s: an HPA needs scaling.minimum of at least 1; use controller or keda to scale to zero" .pool) }}{{ end -}}
+{{- if and (ne $by "none") (gt $scaling.minimum $scaling.maximum) }}{{ fail (printf "pool %s: scaling.minimum exceeds scaling.maximum" .pool) }}{{ end -}}
 {{- if ne $by "none" }}{{ $by }}{{ end -}}
 {{- end -}}
 
-{{- /* Pools that the controller scales, by name, as OAH_SCALE__POOLS has them; as JSON. */ -}}
+{{- /* The value of OAH_SCALE__POOLS. */ -}}
 {{- define "oah.scaled" -}}
 {{- $root := . -}}
 {{- $found := dict -}}
@@ -175,4 +233,18 @@ spec:
 {{- end -}}
 {{- end -}}
 {{- toJson $found -}}
+{{- end -}}
+
+{{- /* The default security contexts of a worker. Root and its capabilities serve to run agents under another uid. */ -}}
+{{- define "oah.workerSecurity" -}}
+{{- if .restricted }}
+pod: {{ (include "oah.unprivileged" . | fromYaml).securityContext | toJson }}
+container: {{ (include "oah.confined" . | fromYaml).securityContext | toJson }}
+{{- else }}
+pod: {seccompProfile: {type: RuntimeDefault}}
+container:
+  runAsUser: 0
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL], add: [SETUID, SETGID, KILL, CHOWN, FOWNER, DAC_OVERRIDE]}
+{{- end }}
 {{- end -}}

@@ -1,4 +1,4 @@
-{{- /* None but the controller is handed a token, and it only when it is elected by a Lease or scales. */ -}}
+{{- /* Only the controller gets a token, and only if it scales a pool or uses a Lease. */ -}}
 {{- range $component := list "" "-controller" "-worker" }}
 ---
 apiVersion: v1

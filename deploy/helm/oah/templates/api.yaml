@@ -6,9 +6,10 @@ kind: Deployment
 metadata:
   name: {{ $name }}
   labels: {{ include "oah.labels" $scope | nindent 4 }}
+  annotations: {oah/replicas: {{ .Values.api.replicas | quote }}}
 spec:
   {{- if not .Values.api.autoscaling.enabled }}
-  replicas: {{ .Values.api.replicas }}
+  replicas: {{ include "oah.replicas" $scope }}
   {{- end }}
   strategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
   selector:
@@ -34,7 +35,7 @@ spec:
             {{- include "oah.env" .Values.api.env | nindent 12 }}
           ports: [{name: http, containerPort: 8787}]
           {{- include "oah.probes" 3 | nindent 10 }}
-          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # until every proxy has heard that it goes
+          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # let proxies remove the endpoint first
           {{- include "oah.confined" . | nindent 10 }}
           resources: {{ toYaml .Values.api.resources | nindent 12 }}
           volumeMounts:

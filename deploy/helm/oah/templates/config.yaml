@@ -5,7 +5,7 @@ metadata:
   name: {{ include "oah.fullname" . }}
   labels: {{ $labels | nindent 4 }}
 data:
-  {{- range $name, $value := .Values.config }}
+  {{- range $name, $value := include "oah.config" . | fromJson }}
   {{ $name }}: {{ include "oah.text" $value | quote }}
   {{- end }}
 {{- if not .Values.secret.existing }}

@@ -10,8 +10,9 @@ kind: Deployment
 metadata:
   name: {{ $name }}
   labels: {{ include "oah.labels" $scope | nindent 4 }}
+  annotations: {oah/replicas: {{ .Values.controller.replicas | quote }}}
 spec:
-  replicas: {{ .Values.controller.replicas }}
+  replicas: {{ include "oah.replicas" $scope }}
   selector:
     matchLabels: {{ include "oah.selector" $scope | nindent 6 }}
   template:
@@ -44,6 +45,9 @@ spec:
             - {name: OAH_SCALE__DOWN_COOLDOWN_SECONDS, value: {{ include "oah.text" $scaling.downCooldownSeconds | quote }}}
             - {name: OAH_WORKER__SLOTS, value: {{ include "oah.text" .Values.worker.slots | quote }}}
             {{- end }}
+            {{- if .Values.sharedStorage.enabled }}
+            - {name: OAH_BLOBS_DIR, value: /var/lib/oah-shared/blobs}
+            {{- end }}
             {{- include "oah.env" .Values.controller.env | nindent 12 }}
           ports: [{name: http, containerPort: 8788}]
           {{- include "oah.probes" 3 | nindent 10 }}
@@ -52,17 +56,23 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/oah}
             - {name: tmp, mountPath: /tmp}
+            {{- if .Values.sharedStorage.enabled }}
+            - {name: shared, mountPath: /var/lib/oah-shared}
+            {{- end }}
             {{- with .Values.controller.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
         - {name: data, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
+        {{- if .Values.sharedStorage.enabled }}
+        - {name: shared, persistentVolumeClaim: {claimName: {{ include "oah.sharedClaim" . }}}}
+        {{- end }}
         {{- with .Values.controller.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
 ---
-# Nobody calls it but Prometheus.
+# Used only for Prometheus discovery.
 apiVersion: v1
 kind: Service
 metadata:
@@ -75,7 +85,7 @@ spec:
 {{- include "oah.pdb" $scope }}
 {{- if or $elects $scales }}
 ---
-# `oah doctor --direct` in the controller's pod asks for each of these rights.
+# `oah doctor --direct` in the controller's pod verifies these permissions.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

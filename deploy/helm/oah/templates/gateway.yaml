@@ -6,8 +6,9 @@ kind: Deployment
 metadata:
   name: {{ $name }}
   labels: {{ include "oah.labels" $scope | nindent 4 }}
+  annotations: {oah/replicas: {{ .Values.gateway.replicas | quote }}}
 spec:
-  replicas: {{ .Values.gateway.replicas }}
+  replicas: {{ include "oah.replicas" $scope }}
   selector:
     matchLabels: {{ include "oah.selector" $scope | nindent 6 }}
   template:
@@ -29,7 +30,7 @@ spec:
             {{- include "oah.env" .Values.gateway.env | nindent 12 }}
           ports: [{name: nats, containerPort: 4222}, {name: http, containerPort: 8222}]
           {{- include "oah.probes" 3 | nindent 10 }}
-          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # until every proxy has heard that it goes
+          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # let proxies remove the endpoint first
           {{- include "oah.confined" . | nindent 10 }}
           resources: {{ toYaml .Values.gateway.resources | nindent 12 }}
           volumeMounts:

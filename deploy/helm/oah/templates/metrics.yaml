@@ -15,7 +15,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: {{ default $.Chart.Name $.Values.nameOverride }}
-      app.kubernetes.io/instance: {{ $.Release.Name }}
+      app.kubernetes.io/instance: {{ $.Release.Name | quote }}
   endpoints: [{port: http, path: /metrics, interval: {{ .interval }}}]
 {{- end }}
 {{- end }}

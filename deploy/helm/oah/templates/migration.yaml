@@ -1,6 +1,6 @@
 {{- if .Values.migration.enabled }}
 {{- $scope := dict "root" . "component" "migration" "of" (dict) }}
-# With the configuration of the release before, which is what a hook finds: new URLs take effect with the pods.
+# The hook runs the new image with the previous release's ConfigMap and Secret.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -3,7 +3,7 @@
 {{- $monitoring := dict "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" .monitoringNamespace)) }}
 {{- $api := dict "podSelector" (dict "matchLabels" (include "oah.selector" (dict "root" $ "component" "api") | fromYaml)) }}
 {{- $names := include "oah.fullname" $ }}
-# Into a worker: the API (attach, screens, recordings) and Prometheus. Nothing else, above all not another worker's agents.
+# Only the API and Prometheus may connect to a worker. Other workers' agents may not.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -22,6 +22,10 @@ spec:
     {{- else }}
     - to: [{ipBlock: {cidr: 0.0.0.0/0, except: [169.254.169.254/32]}}]
     - to: [{ipBlock: {cidr: "::/0", except: ["fd00:ec2::254/128"]}}]
+    # On Cilium, ipBlock rules do not match pods.
+    - to: [{namespaceSelector: {}}]
+    # DNS may be node-local, or share the metadata address as on GKE.
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
     {{- end }}
 ---
 apiVersion: networking.k8s.io/v1

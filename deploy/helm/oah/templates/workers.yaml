@@ -1,9 +1,7 @@
 {{- /*
-A workload for each pool. A StatefulSet, because a worker's name is a locked directory on its volume: the same name finds,
-kills and declares what its earlier life left there, at once instead of after a lease.
-
-Stopping: SIGTERM goes to process 1 only (tini, which hands it to the worker), so the PTY host lives on and the worker
-drains. No preStop hook is needed: nothing is sent to a worker, it asks for its work, and SIGTERM ends that at once.
+One workload per pool. A StatefulSet keeps a worker's name and volume, so a restarted worker recovers its runs without
+waiting for leases to expire. tini forwards SIGTERM to the worker alone, which drains. Workers pull their work and need
+no preStop hook.
 */ -}}
 {{- $root := . }}
 {{- range $pool := keys .Values.pools | sortAlpha }}
@@ -12,15 +10,21 @@ drains. No preStop hook is needed: nothing is sent to a worker, it asks for its 
 {{- $scope := dict "root" $root "component" "worker" "pool" $pool "of" $of "name" $name }}
 {{- $scaler := include "oah.scaler" (dict "root" $root "pool" $pool) }}
 {{- $keeps := and (eq $of.kind "StatefulSet") $of.persistence.enabled }}
+{{- $images := list $root.Values.image $root.Values.worker.image (get $root.Values.pools $pool | default dict).image }}
+{{- $image := include "oah.imageOf" (dict "root" $root "layers" $images) }}
+{{- $pullPolicy := default $root.Values.image.pullPolicy ($of.image).pullPolicy }}
+{{- $security := include "oah.workerSecurity" $of | fromYaml }}
+{{- $ownsBlobs := and $root.Values.sharedStorage.enabled (not $of.restricted) }}
 ---
 apiVersion: apps/v1
 kind: {{ $of.kind }}
 metadata:
   name: {{ $name }}
   labels: {{ include "oah.labels" $scope | nindent 4 }}
+  annotations: {oah/replicas: {{ $of.replicas | quote }}}
 spec:
   {{- if not $scaler }}
-  replicas: {{ $of.replicas }}
+  replicas: {{ include "oah.replicas" $scope }}
   {{- end }}
   {{- if eq $of.kind "StatefulSet" }}
   serviceName: {{ $name }}
@@ -33,16 +37,43 @@ spec:
   template:
     metadata: {{ include "oah.podMetadata" $scope | nindent 6 }}
     spec:
-      # Agents run code that somebody's input asked for: no token of the cluster for them.
+      # Agents run untrusted code, so the pod gets no Kubernetes API token.
       serviceAccountName: {{ include "oah.fullname" $root }}-worker
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: {{ add $of.drainGraceSeconds 30 }}
-      securityContext: {seccompProfile: {type: RuntimeDefault}}
+      securityContext: {{ mergeOverwrite $security.pod (default dict $of.podSecurityContext) | toJson }}
+      {{- with $of.runtimeClassName }}
+      runtimeClassName: {{ . | quote }}
+      {{- end }}
       {{- include "oah.placement" $scope | nindent 6 }}
+      {{- if or $ownsBlobs $of.initContainers }}
+      initContainers:
+        {{- if $ownsBlobs }}
+        # The root worker hands new blobs to the directory's owner, which must be the user of the API and controller.
+        - name: own-blobs
+          image: {{ $image }}
+          imagePullPolicy: {{ $pullPolicy }}
+          args:
+            - sh
+            - -c
+            - >-
+              mkdir -p -m 700 /shared/blobs; [ "$(stat -c %u /shared/blobs)" = 10001 ] ||
+              chown -hR 10001 /shared/blobs || echo "this volume does not allow chown; see docs/how-to/storage.md"
+          securityContext:
+            runAsUser: 0
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL], add: [CHOWN, DAC_OVERRIDE]}
+          resources: {requests: {cpu: 50m, memory: 32Mi}, limits: {memory: 256Mi}}
+          volumeMounts: [{name: shared, mountPath: /shared}]
+        {{- end }}
+        {{- with $of.initContainers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- end }}
       containers:
         - name: worker
-          image: {{ include "oah.image" $root }}
-          imagePullPolicy: {{ $root.Values.image.pullPolicy }}
+          image: {{ $image }}
+          imagePullPolicy: {{ $pullPolicy }}
           args: [oah-worker]
           envFrom: {{ include "oah.envFrom" $scope | nindent 12 }}
           env:
@@ -56,9 +87,11 @@ spec:
             {{- end }}
             - {name: OAH_WORKER__DRAIN_GRACE_SECONDS, value: {{ include "oah.text" $of.drainGraceSeconds | quote }}}
             - {name: OAH_WORKER__DRAIN_THEN, value: {{ $of.drainThen }}}
+            {{- if not $of.restricted }}
             - {name: OAH_WORKER__AGENT_UID, value: {{ include "oah.text" $of.agentUid | quote }}}
             - {name: OAH_WORKER__AGENT_GID, value: {{ include "oah.text" $of.agentGid | quote }}}
-            # Where agents speak of their runs, with the keys of these.
+            {{- end }}
+            # Addresses that agents use to call OAH.
             {{- $own := merge (dict) $of.env $root.Values.config }}
             {{- if not (hasKey $own "OAH_API_URL") }}
             - {name: OAH_API_URL, value: "http://{{ include "oah.fullname" $root }}-api:{{ $root.Values.api.service.port }}"}
@@ -72,15 +105,15 @@ spec:
             {{- end }}
             {{- include "oah.env" $of.env | nindent 12 }}
           ports: [{name: http, containerPort: 8789}]
-          # The live probe tests that the claim loop moves, and is slow to judge: busy is not dead.
+          # Liveness checks that the claim loop is advancing, and tolerates slow answers from a busy worker.
           {{- include "oah.probes" 5 | nindent 10 }}
-          securityContext:
-            runAsUser: 0 # to run agents as another uid, and for nothing else
-            allowPrivilegeEscalation: false
-            capabilities: {drop: [ALL], add: [SETUID, SETGID, KILL, CHOWN, FOWNER, DAC_OVERRIDE]}
+          securityContext: {{ mergeOverwrite $security.container (default dict $of.securityContext) | toJson }}
           resources: {{ toYaml $of.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/oah}
+            {{- if $of.restricted }}
+            - {name: tmp, mountPath: /tmp}
+            {{- end }}
             {{- if $root.Values.sharedStorage.enabled }}
             - {name: shared, mountPath: /var/lib/oah-shared}
             {{- end }}
@@ -88,6 +121,9 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
+        {{- if $of.restricted }}
+        - {name: tmp, emptyDir: {}}
+        {{- end }}
         {{- if not $keeps }}
         - {name: data, emptyDir: {}}
         {{- end }}
@@ -103,12 +139,7 @@ spec:
     whenDeleted: {{ $of.persistence.whenDeleted }}
   volumeClaimTemplates:
     - metadata: {name: data}
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with $of.persistence.storageClass }}
-        storageClassName: {{ . }}
-        {{- end }}
-        resources: {requests: {storage: {{ $of.persistence.size }}}}
+      spec: {{ include "oah.claimSpec" $scope }}
   {{- end }}
 ---
 apiVersion: v1

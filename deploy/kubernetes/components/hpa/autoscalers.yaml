@@ -8,7 +8,7 @@ spec:
   metrics:
     - type: External
       external:
-        # Queued and running: an adapter's rule over max(oah_pool_load{pool="default"}), see docs/how-to/kubernetes.md.
+        # Queued plus running runs. docs/how-to/kubernetes.md has the adapter rule.
         metric: {name: oah_pool_load, selector: {matchLabels: {pool: default}}}
         target: {type: AverageValue, averageValue: "8"}
   behavior:

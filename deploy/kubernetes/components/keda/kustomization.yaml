@@ -1,5 +1,4 @@
-# KEDA scales the workers instead of the controller, by what is queued and what runs. It cannot choose who goes: a pod with
-# runs gets SIGTERM, drains for its grace and gives back what is left. Give it a grace that your runs fit into.
+# Let KEDA scale the workers. A scale-down may stop a busy worker, so choose a drain grace that fits your runs.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [scaledobject.yaml]

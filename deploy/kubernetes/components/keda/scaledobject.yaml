@@ -6,7 +6,7 @@ spec:
   minReplicaCount: 1
   maxReplicaCount: 10
   pollingInterval: 5
-  # From zero or back to it; with a minimum of 0 nobody goes before nothing is queued, runs or waits for an answer.
+  # Applies to scaling to zero, which happens only when no run is queued, running or waiting for an answer.
   cooldownPeriod: 300
   fallback: {failureThreshold: 3, replicas: 4, behavior: currentReplicasIfHigher}
   advanced:
@@ -15,11 +15,12 @@ spec:
         scaleUp: {stabilizationWindowSeconds: 0, policies: [{type: Percent, value: 400, periodSeconds: 15}]}
         scaleDown: {stabilizationWindowSeconds: 300, policies: [{type: Pods, value: 1, periodSeconds: 60}]}
   triggers:
-    # 503 while the figure could be too little: KEDA then holds.
+    # The API answers 503 if the count may be too low, and KEDA then keeps the current size.
     - type: metrics-api
       metricType: AverageValue
       metadata:
-        url: http://oah-api:8787/v1/pools/default/metric
+        # KEDA resolves this from its own namespace. Patch it if OAH is not in the namespace `oah`.
+        url: http://oah-api.oah.svc:8787/v1/pools/default/metric
         valueLocation: value
         targetValue: "8" # the slots of a worker
         authMode: bearer

@@ -1,4 +1,4 @@
-# For the Prometheus operator. The rules of alerts are deploy/prometheus/rules.yml (the Helm chart wraps them).
+# Requires the Prometheus operator's CRDs. Load the alerts from deploy/prometheus/rules.yml.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [monitor.yaml]

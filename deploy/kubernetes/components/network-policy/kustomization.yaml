@@ -1,4 +1,4 @@
-# Who may speak to whom. Needs a network plugin that enforces policies.
+# Network policies. Requires a network plugin that enforces them.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [policies.yaml]

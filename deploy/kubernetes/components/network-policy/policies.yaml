@@ -1,4 +1,4 @@
-# Into a worker: the API (attach, screens, recordings) and Prometheus. Nothing else, above all not another worker's agents.
+# Only the API and Prometheus may connect to a worker. Other workers' agents may not.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: oah-worker, labels: {app: oah}}
@@ -11,10 +11,14 @@ spec:
         - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
       ports: [{port: 8789}]
   egress:
-    # Agents call models, clone and install: anywhere but the credentials of the node. Narrow it to what yours need;
-    # PostgreSQL, Redis and DNS must stay.
+    # Allow everything except the cloud metadata service. If you narrow this, keep DNS, PostgreSQL, Redis, the object
+    # store, the API and the gateway reachable.
     - to: [{ipBlock: {cidr: 0.0.0.0/0, except: [169.254.169.254/32]}}]
     - to: [{ipBlock: {cidr: "::/0", except: ["fd00:ec2::254/128"]}}]
+    # On Cilium, ipBlock rules do not match pods.
+    - to: [{namespaceSelector: {}}]
+    # DNS may be node-local, or share the metadata address as on GKE.
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -15,9 +15,9 @@ spec:
             - {name: OAH_SCALE__POOL, value: default}
             - {name: OAH_SCALE__MINIMUM, value: "1"}
             - {name: OAH_SCALE__MAXIMUM, value: "10"}
-            # Pods take most of a minute to start: a shrink goes to the most that was wanted in five minutes.
+            # Pods start slowly, so shrink only to the largest size needed in the last five minutes.
             - {name: OAH_SCALE__EVERY_SECONDS, value: "5"}
             - {name: OAH_SCALE__DOWN_WINDOW, value: "60"}
             - {name: OAH_SCALE__UP_COOLDOWN_SECONDS, value: "15"}
             - {name: OAH_SCALE__DOWN_COOLDOWN_SECONDS, value: "120"}
-            - {name: OAH_WORKER__SLOTS, value: "8"} # as the workers have: what one of them carries
+            - {name: OAH_WORKER__SLOTS, value: "8"} # must match the workers

@@ -1,5 +1,4 @@
-# The controller scales the StatefulSet oah-worker by what is queued and what runs, and is elected by a Lease. It drains who
-# goes and shrinks when they are empty. Not together with the components keda or hpa: two would write the same field.
+# Let the controller scale the workers and use a Lease for its election. Do not combine with keda or hpa.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [rights.yaml]

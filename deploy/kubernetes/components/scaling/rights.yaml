@@ -1,4 +1,4 @@
-# `oah doctor --direct` in the controller's pod asks for each of these rights.
+# `oah doctor --direct` in the controller's pod verifies these permissions.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {name: oah-controller, labels: {app: oah}}

@@ -1,7 +1,9 @@
-# A volume that API and workers share: recordings, long results and packed homes (blobs), homes of mode `shared`.
+# A ReadWriteMany volume for recordings, long outputs, session archives and shared homes.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [claim.yaml]
 patches:
   - path: api.yaml
   - path: worker.yaml
+  - path: controller.yaml
+  - path: config.yaml

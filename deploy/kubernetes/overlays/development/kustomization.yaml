@@ -1,4 +1,4 @@
-# One of each, small: kubectl apply -k deploy/kubernetes/overlays/development
+# For development: one small replica of each process.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: oah

@@ -1,5 +1,5 @@
-# Scaled by the controller, watched, with policies for the network: kubectl apply -k deploy/kubernetes/overlays/production.
-# The Secret is yours: this deletes the one of the base, and expects one named oah (OAH_DATABASE_URL, OAH_REDIS_URL).
+# For production: autoscaling, monitoring and network policies. Requires the Secret `oah`, a ReadWriteMany storage class
+# and the Prometheus operator's CRDs. See docs/how-to/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: oah
@@ -17,6 +17,5 @@ images:
 replicas:
   - {name: oah-api, count: 3}
 patches:
-  - path: secret.yaml
   - path: worker.yaml
   - path: controller.yaml

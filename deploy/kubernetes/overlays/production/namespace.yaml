@@ -2,5 +2,5 @@ apiVersion: v1
 kind: Namespace
 metadata:
   name: oah
-  # The workers run agents as another user and need for that a few capabilities that `restricted` does not have.
+  # Running agents under another uid needs capabilities that `restricted` forbids.
   labels: {pod-security.kubernetes.io/enforce: baseline}

@@ -1,4 +1,4 @@
-# The controller says how many there are: applying this again must not.
+# Omit replicas, so that applying the overlay does not undo the controller's scaling.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: oah-worker}
@@ -6,8 +6,7 @@ spec:
   replicas: null
   template:
     spec:
-      # A stop by Kubernetes (a node's drain, a new release) leaves runs half an hour; the controller itself waits for as
-      # long as they take. Always the drain grace and 30 seconds.
+      # Give runs half an hour during a node drain or upgrade. Keep this 30 s above the drain grace.
       terminationGracePeriodSeconds: 1830
       containers:
         - name: worker

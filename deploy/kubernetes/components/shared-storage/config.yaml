@@ -1,0 +1,5 @@
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: oah}
+data:
+  OAH_BLOBS_URL: null

@@ -1,0 +1,67 @@
+"""Chart values for pools, storage and the network. tests/system/test_cluster.py runs the chart."""
+
+import helm_python
+import pytest
+
+from tests.support.manifests import TREES, build, by_name, containers, render, settings
+
+SECRET = {"secret": {"existing": "oah"}}
+DIGEST = "sha256:" + "a" * 64
+
+
+def worker_pods(**values):
+    workloads = by_name(render(SECRET | values), "StatefulSet").values()
+    return {each["metadata"]["labels"]["pool"]: each["spec"]["template"]["spec"] for each in workloads}
+
+
+def test_pool_image_inherits_a_digest_only_for_the_same_image():
+    pods = worker_pods(image={"digest": DIGEST}, pools={"4090": {"image": {"repository": "gpu", "tag": "v2"}}})
+    assert {pool: pod["containers"][0]["image"] for pool, pod in pods.items()} == {
+        "default": f"oah@{DIGEST}",
+        "4090": "gpu:v2",
+    }
+
+
+def test_pool_overrides_security_runtime_and_init_containers():
+    extras = {"runtimeClassName": "gvisor", "initContainers": [{"name": "clone", "image": "git"}]}
+    pools = {"default": {"securityContext": {"readOnlyRootFilesystem": False}}, "root": {"restricted": False, **extras}}
+    pods = worker_pods(worker={"restricted": True, "podSecurityContext": {"fsGroup": 7}}, pools=pools)
+    assert pods["default"]["securityContext"].items() >= {"runAsNonRoot": True, "fsGroup": 7}.items()
+    assert pods["default"]["containers"][0]["securityContext"]["readOnlyRootFilesystem"] is False
+    assert pods["root"]["containers"][0]["securityContext"]["runAsUser"] == 0
+    assert pods["root"].items() >= extras.items()
+
+
+@pytest.mark.parametrize("scaling", [{"by": "hpa", "minimum": 0}, {"by": "keda", "minimum": 11}])
+def test_impossible_minimum_is_refused(scaling):
+    with pytest.raises(helm_python.HelmError, match=r"scaling\.minimum"):
+        worker_pods(worker={"scaling": scaling})
+
+
+@pytest.mark.parametrize(
+    ("source", "store"),
+    [
+        ({}, "database://"),
+        ({"sharedStorage": {"enabled": True}}, "/var/lib/oah-shared/blobs"),
+        ({"config": {"OAH_BLOBS_DIR": "/mnt"}}, "/mnt"),
+        ({"config": {"OAH_BLOBS_URL": "s3://bucket"}}, "s3://bucket"),
+        ("overlays/development", "database://"),
+        ("overlays/production", "/var/lib/oah-shared/blobs"),
+    ],
+)
+def test_writer_reader_and_pruner_share_one_blob_store(source, store):
+    documents = build(TREES / source) if isinstance(source, str) else render(SECRET | source)
+    found = [
+        settings(documents, each)
+        for _, _, each in containers(documents)
+        if each["name"] in {"api", "worker", "controller"}
+    ]
+    assert [(each.blobs_url or str(each.blobs), each.homes_mode) for each in found] == [(store, "archived")] * 3
+    assert not by_name(documents, "Secret")
+
+
+def test_worker_egress_allows_dns_and_pods_without_ip_blocks():
+    for documents in (render(SECRET | {"networkPolicy": {"enabled": True}}), build(TREES / "overlays/production")):
+        egress = by_name(documents, "NetworkPolicy")["oah-worker"]["spec"]["egress"]
+        assert {"to": [{"namespaceSelector": {}}]} in egress
+        assert {"ports": [{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]} in egress
