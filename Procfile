@@ -1,4 +1,4 @@
-api: oah-api --api-only
-worker: oah-worker
-controller: oah-controller
-gateway: oah-gateway
+web: oah-api --api-only --platform-env
+worker: oah-worker --platform-env
+controller: oah-controller --platform-env
+gateway: oah-gateway --platform-env

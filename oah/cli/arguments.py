@@ -1,71 +1,137 @@
-"""Parameter types and options shared by several commands."""
+"""Parameter types, options and input readers shared by several commands."""
 
 from __future__ import annotations
 
+import os
 import re
 import sys
-from typing import Any
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, TypeVar
 
 import click
 
-_UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
-_PART = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d)")
+from oah.cli.errors import print_warning
+from oah.core.parsing.names import did_you_mean, match_name
+from oah.core.parsing.text import decode_text
+from oah.core.parsing.values import parse_duration, parse_list, parse_timestamp, unquote
+
+_T = TypeVar("_T")
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+_GENERATED_ID = re.compile(r"[a-z]+_[0-9a-z]{26}", re.IGNORECASE)
+_CREDENTIAL_PREFIX = re.compile(r"sk-|gh[pousr]_|github_pat_|glpat-|xox[a-z]-|AKIA|AIza|oahk_")
+_CREDENTIAL_BODY = re.compile(r"[A-Za-z0-9]{20}")
 
 
-class Duration(click.ParamType[float]):
-    """A duration such as `90`, `90s`, `5m` or `1h30m`."""
+class Parsed(click.ParamType[_T]):
+    """A parameter type backed by a function that raises ValueError for invalid text."""
 
-    name = "duration"
+    def __init__(self, name: str, parse: Callable[[str], _T]) -> None:
+        self.name = name
+        self._parse = parse
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Parse a duration into seconds."""
-        if isinstance(value, (int, float)):
-            return float(value)
-        text = str(value).strip().lower()
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> _T:
+        """Parse the value. Errors do not repeat it, because it may be a credential."""
         try:
-            seconds = float(text)
-        except ValueError:
-            parts = _PART.findall(text)
-            if not parts or "".join(number + unit for number, unit in parts) != text:
-                self.fail(f"{value!r} is not a duration; write 90, 90s, 5m or 1h30m", param, ctx)
-            seconds = sum(float(number) * _UNITS[unit] for number, unit in parts)
-        if not 0 <= seconds < float("inf"):
-            self.fail(f"{value!r} is not a duration; it must not be negative or endless", param, ctx)
-        return seconds
+            return self._parse(str(value).encode().decode())
+        except UnicodeEncodeError as error:
+            self.fail(f"not UTF-8 text (character {error.start + 1})", param, ctx)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
 
-class Pair(click.ParamType[tuple[str, str]]):
-    """A `NAME=VALUE` pair."""
+class Choice(click.Choice[Any]):
+    """A choice that ignores letter case and word separators, and suggests the nearest name."""
 
-    name = "name=value"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, str]:
-        """Split the value at the first `=`."""
-        if isinstance(value, tuple):
-            return value
-        name, separator, rest = str(value).partition("=")
-        if not separator or not name:
-            self.fail(f"{value!r} is not NAME=VALUE", param, ctx)
-        return name, rest
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return the matching choice."""
+        choice = match_name(str(value), self.choices)
+        if choice is None:
+            suggestion = did_you_mean(str(value), self.choices)
+            self.fail(f"{value!r} is not one of {', '.join(self.choices)}{suggestion}", param, ctx)
+        return choice
 
 
-class Worktree(click.ParamType[dict[str, str]]):
-    """A `REPO[@REF]` value. REF is required if the repository path contains `@`."""
+class ChoiceList(Choice):
+    """One or more choices separated by commas."""
 
-    name = "repo[@ref]"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> dict[str, str]:
-        """Parse the value into the API's worktree object."""
-        if isinstance(value, dict):
-            return value
-        repo, at, ref = str(value).rpartition("@")
-        return {"repo": repo, "ref": ref} if at and repo else {"repo": str(value)}
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return the list of matching choices."""
+        return [Choice.convert(self, item, param, ctx) for item in str(value).strip(", ").split(",")]
 
 
-DURATION = Duration()
-PAIR = Pair()
-WORKTREE = Worktree()
+def _parse_identifier(text: str) -> str:
+    text = unquote(text)
+    return text.lower() if _GENERATED_ID.fullmatch(text) else text
 
+
+def _parse_pair(text: str) -> tuple[str, str]:
+    name, separator, value = text.partition("=")
+    if not separator or not name.strip():
+        raise ValueError("expected NAME=VALUE")
+    return name.strip(), value
+
+
+def _parse_secret(text: str) -> tuple[str, str]:
+    """Parse `VARIABLE=SECRET_NAME`, or a single name that serves as both."""
+    variable, name = _parse_pair(text if "=" in text else f"{text}={text}")
+    name = name.strip()
+    if _CREDENTIAL_PREFIX.match(name):
+        advice = "pass the name of a secret that the worker has as OAH_SECRET_NAME or as a file in OAH_SECRETS_DIR"
+        if _CREDENTIAL_BODY.search(name):
+            raise ValueError(f"this looks like a credential, which would be stored in plain text; {advice}")
+        print_warning(f"the value of --secret looks like a credential; {advice}")
+    return variable, name
+
+
+def _parse_directory(text: str) -> str:
+    if not text.strip():
+        raise ValueError("expected a path")
+    return text if os.path.isabs(text) else os.path.abspath(os.path.expanduser(text.strip()))
+
+
+def _parse_worktree(text: str) -> dict[str, str]:
+    """Parse `REPO[@REF]`. REF is required if the repository path contains `@`."""
+    repo, _, ref = text.rpartition("@")
+    worktree = {"repo": repo, "ref": ref} if repo else {"repo": text}
+    # A remote address must not turn into a local path.
+    return worktree if ":" in text else {**worktree, "repo": _parse_directory(worktree["repo"])}
+
+
+def _parse_timezone(text: str) -> str:
+    from zoneinfo import available_timezones
+
+    return match_name(text, available_timezones()) or text
+
+
+def _parse_address(text: str) -> tuple[str | None, int | None]:
+    """Parse `HOST:PORT`, either part alone, or a URL."""
+    from urllib.parse import urlsplit
+
+    text = text.strip()
+    try:
+        parts = urlsplit(text if "://" in text else f"//:{text}" if text.isdigit() else f"//{text}")
+        if not re.fullmatch(r"[\w.:%-]*", parts.hostname or ""):
+            raise ValueError
+        return parts.hostname, parts.port
+    except ValueError:
+        raise ValueError("expected HOST:PORT or a URL") from None
+
+
+TEXT = Parsed("text", str)
+IDENTIFIER = Parsed("text", _parse_identifier)
+DURATION = Parsed("duration", parse_duration)
+PAST_TIME = Parsed("time", lambda text: parse_timestamp(text, now=datetime.now(UTC), zone=None))
+FUTURE_TIME = Parsed("time", lambda text: parse_timestamp(text, now=datetime.now(UTC), zone=None, future=True))
+TIMEZONE = Parsed("zone", _parse_timezone)
+PAIR = Parsed("name=value", _parse_pair)
+SECRET = Parsed("variable[=secret_name]", _parse_secret)
+DIRECTORY = Parsed("directory", _parse_directory)
+WORKTREE = Parsed("repo[@ref]", _parse_worktree)
+ADDRESS = Parsed("host:port", _parse_address)
+INPUT_FILE = click.Path(exists=True, dir_okay=False, allow_dash=True)
 
 limit_option = click.option(
     "--limit", type=click.IntRange(1, 100_000), default=100, show_default=True, help="Maximum number of items."
@@ -73,17 +139,45 @@ limit_option = click.option(
 workspace_option = click.option(
     "--workspace", help="Workspace name or ID. Needed only with a key that can access all workspaces."
 )
+file_option = click.option("--file", "-f", type=INPUT_FILE, help="Read the text from this file.")
+
+
+def read_file(path: str | Path) -> str:
+    """Read a text file, or standard input for `-`. Raises InvalidRequest if it is not valid text."""
+    if path == "-":
+        return decode_text(sys.stdin.buffer.read(), source="standard input")
+    return decode_text(Path(path).read_bytes(), source=str(path))
 
 
 def read_text(text: str) -> str:
-    """Return the text, or read standard input for `-`. Invalid UTF-8 is a usage error."""
-    if text != "-":
-        return text
-    raw = sys.stdin.buffer.read()
-    try:
-        return raw.decode("utf-8")
-    except UnicodeDecodeError as error:
-        raise click.UsageError(f"standard input is not UTF-8 text (byte {error.start})") from error
+    """Return the text, or read standard input for `-`."""
+    if text == "-":
+        return read_file(text)
+    if "\r\n" in text:  # "$(cat FILE)" of a Windows file keeps the last CR but not its LF.
+        text = text.replace("\r\n", "\n").removesuffix("\r")
+    return text.removeprefix("\ufeff")
+
+
+def read_input(text: str | None, file: str | Path | None) -> str:
+    """Return the input given as exactly one of a TEXT argument and `--file`."""
+    if (text is None) == (file is None):
+        raise click.UsageError("pass exactly one of TEXT, - for standard input, or --file")
+    return read_text(text or "") if file is None else read_file(file)
+
+
+def read_ids(arguments: Sequence[str]) -> tuple[str, ...]:
+    """Expand ID arguments, each of which may be a list, or `-` for a list on standard input."""
+    ids: list[str] = []
+    for argument in arguments:
+        try:
+            items = parse_list(re.sub(r"(?m)(^|\s)#.*", "", read_text(argument)))
+        except ValueError as error:
+            raise click.BadParameter(str(error)) from None
+        ids += [_parse_identifier(word) for item in items for word in str(item).replace(";", " ").split()]
+    if arguments and not ids:
+        # Without IDs, the command would fall back to its filters and could select far more.
+        raise click.BadParameter("the list of IDs is empty")
+    return tuple(ids)
 
 
 def omit_unset(**values: Any) -> dict[str, Any]:

@@ -2,120 +2,25 @@
 
 from __future__ import annotations
 
-import json
+import contextlib
 import os
-import re
-import tomllib
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from functools import reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.connection import env_name, load_settings
-from oah.cli.output import emit_json, json_option, print_table
+from oah.cli.arguments import read_file
+from oah.cli.connection import load_client_settings
+from oah.cli.environment import parse_env_file
+from oah.cli.errors import print_warning
+from oah.cli.output import Document, emit_json, field, json_option, print_table
+from oah.core.parsing.masking import MASK, mask_text, mask_url
+from oah.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from oah.settings import Settings
-
-_MASK = "***"
-_URL_SECRET = re.compile(r"(?P<head>[a-z0-9+.-]+://[^/@\s]*?):(?P<secret>[^@\s]*)@", re.IGNORECASE)
-_QUERY_SECRET = re.compile(r"(?P<name>[?&](?:password|secret|token|key)=)[^&\s]*", re.IGNORECASE)
-NOT_SETTINGS = frozenset({"OAH_CONFIG"})
-"""`OAH_` variables that are valid but are not settings."""
-
-
-@dataclass(frozen=True, slots=True)
-class EffectiveSetting:
-    """A setting's effective value and its source."""
-
-    name: str
-    value: Any
-    source: str
-    """`environment`, `default`, or the name of the configuration file."""
-
-
-def mask_url(url: str) -> str:
-    """Mask the password and secret query parameters in a URL."""
-    return _QUERY_SECRET.sub(rf"\g<name>{_MASK}", _URL_SECRET.sub(rf"\g<head>:{_MASK}@", url))
-
-
-def config_file() -> Path:
-    """Return the path in `OAH_CONFIG`, or `oah.toml` in the current directory."""
-    return Path(os.environ.get("OAH_CONFIG", "oah.toml"))
-
-
-def iter_effective_settings(settings: Settings, environment: Mapping[str, str]) -> Iterator[EffectiveSetting]:
-    """Yield every setting with its source, in declaration order."""
-    path = config_file()
-    try:
-        in_file = tomllib.loads(path.read_text(encoding="utf-8"))
-    except FileNotFoundError:
-        in_file = {}
-    environment = {name.upper(): value for name, value in environment.items()}
-    for key_path, value in _iter_fields(settings):
-        yield EffectiveSetting(
-            ".".join(key_path), _format_value(key_path, value), _find_source(key_path, environment, in_file, path.name)
-        )
-
-
-def _iter_fields(section: Any, prefix: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
-    for name in type(section).model_fields:
-        value = getattr(section, name)
-        if hasattr(type(value), "model_fields"):
-            yield from _iter_fields(value, (*prefix, name))
-        else:
-            yield (*prefix, name), value
-
-
-def _format_value(where: tuple[str, ...], value: Any) -> Any:
-    secret = getattr(value, "get_secret_value", None)
-    if secret is not None:
-        return mask_url(secret()) if where[-1].endswith("_url") else _MASK
-    if isinstance(value, Path):
-        return str(value)
-    if isinstance(value, tuple):
-        return [
-            each.model_dump(exclude_none=True, mode="json") if hasattr(each, "model_dump") else each for each in value
-        ]
-    return value
-
-
-def _find_source(
-    where: tuple[str, ...], environment: Mapping[str, str], in_file: Mapping[str, Any], file_name: str
-) -> str:
-    if _in_environment(where, environment):
-        return "environment"
-    node: Any = in_file
-    for part in where:
-        if not isinstance(node, Mapping) or part not in node:
-            return "default"
-        node = node[part]
-    return file_name
-
-
-def _in_environment(where: tuple[str, ...], environment: Mapping[str, str]) -> bool:
-    if env_name(where) in environment:
-        return True
-    # A whole section may be given as JSON: OAH_WORKER='{"slots": 4}'.
-    try:
-        node: Any = json.loads(environment.get(env_name(where[:1]), "null"))
-    except ValueError:
-        return False
-    for part in where[1:]:
-        if not isinstance(node, Mapping) or part not in node:
-            return False
-        node = node[part]
-    return len(where) > 1
-
-
-def find_unknown_variables(settings: Settings, environment: Mapping[str, str]) -> list[str]:
-    """Return unrecognized `OAH_` environment variables, which are probably typos."""
-    known = set(NOT_SETTINGS)
-    for key_path, _ in _iter_fields(settings):
-        known |= {env_name(key_path[:depth]) for depth in range(1, len(key_path) + 1)}
-    return sorted(name for name in environment if name.upper().startswith("OAH_") and name.upper() not in known)
 
 
 @click.group()
@@ -130,12 +35,8 @@ def show(*, as_json: bool) -> None:
 
     Secrets are masked.
     """
-    settings = load_settings()
-    items = [
-        {"name": item.name, "env": env_name(tuple(item.name.split("."))), "value": item.value, "source": item.source}
-        for item in iter_effective_settings(settings, os.environ)
-    ]
-    unknown = find_unknown_variables(settings, os.environ)
+    settings = load_client_settings(warn=False)
+    items, ignored = list(_describe_settings(settings)), find_ignored_settings()
     derived = {
         "database": mask_url(settings.database),
         "broker": mask_url(settings.broker),
@@ -144,18 +45,51 @@ def show(*, as_json: bool) -> None:
         "margin_seconds": settings.margin.total_seconds(),
     }
     if as_json:
-        emit_json({"items": items, "next_cursor": None, "derived": derived, "unknown": unknown})
-        return
-    print_table(
-        items,
-        (
-            ("SETTING", lambda item: item["name"]),
-            ("VALUE", lambda item: item["value"]),
-            ("SOURCE", lambda item: item["source"]),
-        ),
-    )
-    click.echo()
-    for name, value in derived.items():
-        click.echo(f"in force: {name} = {value}")
-    for name in unknown:
-        click.echo(f"warning: {name} is in the environment but means nothing", err=True)
+        emit_json({"items": items, "next_cursor": None, "derived": derived, "unknown": list(ignored)})
+    else:
+        print_table(items, (("SETTING", field("name")), ("VALUE", field("value")), ("SOURCE", field("source"))))
+        click.echo()
+        for name, value in derived.items():
+            click.echo(f"effective {name} = {value}")
+    for warning in ignored.values():
+        print_warning(warning)
+
+
+def find_ignored_settings() -> dict[str, str]:
+    """Return a warning for each setting that has no effect, including those in a `.env` file that was not loaded."""
+    from oah.settings import Settings
+    from oah.settings.sources import PREFIX, find_ignored
+
+    ignored = find_ignored(Settings)
+    with contextlib.suppress(OSError, InvalidRequest):
+        names = parse_env_file(read_file(".env"), source=".env") if Path(".env").is_file() else {}
+        if any(name.startswith(PREFIX) and name not in os.environ for name in names):
+            ignored[".env"] = ".env contains OAH settings but is not loaded; pass --env-file .env"
+    return ignored
+
+
+def _describe_settings(settings: Settings) -> Iterator[Document]:
+    from oah.settings.sources import env_name, read_sources, setting_paths
+
+    sources, values = read_sources(type(settings)), settings.model_dump(exclude_none=True)
+    for path in setting_paths(type(settings)):
+        section = reduce(lambda table, name: table[name], path[:-1], values)
+        fallback = "oah up" if len(path) == 1 and path[0] in settings.model_fields_set else "default"
+        yield {
+            "name": ".".join(path),
+            "env": env_name(path),
+            "value": _mask(path[-1], section.get(path[-1])),
+            "source": next((source.name for source in sources if source.defines(path)), fallback),
+        }
+
+
+def _mask(name: str, value: Any) -> Any:
+    if isinstance(value, Mapping):
+        return {key: _mask(key, item) for key, item in value.items()}
+    if isinstance(value, (tuple, list)):
+        return [_mask(name, item) for item in value]
+    if hasattr(value, "get_secret_value"):
+        return mask_url(value.get_secret_value()) if name.endswith("url") else MASK
+    if isinstance(value, str):
+        return mask_url(value) if name.endswith("url") else mask_text(value)
+    return value

@@ -8,7 +8,7 @@ local API.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,6 +16,10 @@ from urllib.parse import urlsplit
 
 import click
 
+from oah.cli.errors import print_warning
+from oah.cli.running_stack import read_published_settings
+from oah.core.parsing.masking import mask_url
+from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest
 
 if TYPE_CHECKING:
@@ -30,35 +34,27 @@ _LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 
 def load_settings(**overrides: Any) -> Settings:
     """Load settings, ignoring overrides that are None. Raises `InvalidRequest` naming each invalid setting."""
-    from oah.settings import Settings
+    from oah.settings.loading import load
 
-    try:
-        return Settings(**_drop_unset(overrides))
-    except ValueError as error:
-        raise InvalidRequest(
-            f"bad settings: {_format_validation_errors(error)}",
-            code="invalid_settings",
-            hint="correct the environment or oah.toml",
-        ) from error
+    return load(overrides)
 
 
-def _drop_unset(overrides: Mapping[str, Any]) -> dict[str, Any]:
-    """Remove None values and empty sections recursively."""
-    nested = {k: _drop_unset(v) if isinstance(v, Mapping) else v for k, v in overrides.items()}
-    return {name: value for name, value in nested.items() if value is not None and value != {}}
+def load_client_settings(*, warn: bool = True) -> Settings:
+    """Load settings, taking those that the user has not set from an `oah up` on the same data directory."""
+    from oah.settings.sources import find_ignored
+
+    settings = load_settings()
+    if warn and not is_inside_run():
+        for warning in find_ignored(type(settings)).values():
+            print_warning(warning)
+    published = read_published_settings(settings.data_dir)
+    unset = {name: value for name, value in published.items() if name not in settings.model_fields_set}
+    return load_settings(**unset) if unset else settings
 
 
-def _format_validation_errors(error: ValueError) -> str:
-    """Format validation errors on one line, omitting the values because they may be secrets."""
-    faults = getattr(error, "errors", None)
-    if faults is None:
-        return str(error)
-    return "; ".join(f"{env_name(fault['loc'])}: {fault['msg']}" for fault in faults())
-
-
-def env_name(path: tuple[Any, ...]) -> str:
-    """Return a setting's environment variable, such as `OAH_WORKER__SLOTS` for `("worker", "slots")`."""
-    return "OAH_" + "__".join(str(part).upper() for part in path)
+def is_inside_run() -> bool:
+    """Return whether an agent or hook started this command. Its environment then has `OAH_` variables of its own."""
+    return any(name in os.environ for name in ("OAH_RUN_KEY", "OAH_RUN_ID", "OAH_SESSION_ID"))
 
 
 def is_local(url: str) -> bool:
@@ -81,7 +77,7 @@ def resolve_api_key(settings: Settings, url: str) -> str | None:
 def read_admin_key(data_dir: Path) -> str | None:
     """Return the local admin key, or None if its file is empty or unreadable."""
     try:
-        text = (data_dir / ADMIN_KEY_FILE).read_text(encoding="utf-8").strip()
+        text = decode_text((data_dir / ADMIN_KEY_FILE).read_bytes(), source=ADMIN_KEY_FILE).strip()
     except OSError:
         return None
     return text or None
@@ -107,14 +103,14 @@ class Connection:
     @cached_property
     def settings(self) -> Settings:
         """The effective settings. Raises InvalidRequest."""
-        return load_settings()
+        return load_client_settings()
 
     @cached_property
     def url(self) -> str:
         """The API's base URL."""
-        url = self._url or self.settings.api_url
-        if urlsplit(url).scheme not in ("http", "https") or not urlsplit(url).hostname:
-            raise InvalidRequest(f"not an http URL: {url!r}", hint="OAH_API_URL=http://127.0.0.1:8787")
+        url = (self._url or self.settings.api_url).strip()
+        if not _is_http_url(url):
+            raise InvalidRequest(f"invalid API URL {mask_url(url)!r}", hint="expected a URL like http://127.0.0.1:8787")
         return url.rstrip("/")
 
     @cached_property
@@ -125,6 +121,14 @@ class Connection:
         if context is not None:
             context.find_root().call_on_close(client.close)
         return client
+
+
+def _is_http_url(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        return parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0 and url.isprintable()
+    except ValueError:
+        return False
 
 
 def _open_client(url: str, key: str | None) -> Client:

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import os
 import sys
+import warnings
 from collections.abc import Sequence
 from enum import IntEnum
 from typing import Any
 
 import click
 
+from oah.core.parsing.masking import mask_text
 from oah.errors import (
     Conflict,
     Forbidden,
@@ -47,6 +49,9 @@ _EXIT_CODES: tuple[tuple[tuple[type[OahError], ...], Exit], ...] = (
 )
 
 
+_KEY_HINT = "set OAH_API_KEY to a valid key, or set OAH_DATA_DIR to the data directory of the running `oah up`"
+
+
 def exit_code(error: OahError) -> Exit:
     """Return the exit code for an error, defaulting to 1."""
     for kinds, code in _EXIT_CODES:
@@ -62,10 +67,15 @@ def one_line(text: str) -> str:
 
 def print_error(message: str, *, hint: str | None = None) -> None:
     """Print an error and an optional hint as one line on stderr."""
-    line = f"error: {one_line(message)}"
+    line = f"error: {one_line(mask_text(message))}"
     if hint:
         line += f" (hint: {one_line(hint)})"
     click.echo(line, err=True)
+
+
+def print_warning(message: object, *_location: object, **_details: object) -> None:
+    """Print a warning as one line on stderr. The signature also fits `warnings.showwarning`."""
+    click.echo(f"warning: {one_line(mask_text(str(message)))}", err=True)
 
 
 def _print_usage_error(error: click.ClickException) -> None:
@@ -83,7 +93,11 @@ class OneLineErrors(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, hiding a broken pipe from click, which would exit with 1."""
         try:
-            return super().invoke(ctx)
+            with warnings.catch_warnings():
+                warnings.showwarning = print_warning  # type: ignore[assignment]
+                return super().invoke(ctx)
+        except UnicodeError as error:
+            raise click.ClickException("an argument, variable or file contains invalid characters") from error
         except BrokenPipeError as error:
             raise OutputClosed from error
 
@@ -114,7 +128,7 @@ class OneLineErrors(click.Command):
             _print_usage_error(error)
             return Exit.USAGE
         except OahError as error:
-            print_error(error.message, hint=error.hint)
+            print_error(error.message, hint=_KEY_HINT if isinstance(error, Unauthorized) else error.hint)
             return exit_code(error)
         except (click.Abort, KeyboardInterrupt):
             return Exit.INTERRUPTED

@@ -36,17 +36,43 @@ from oah.cli.commands.workers import worker as worker_group
 from oah.cli.commands.workspaces import workspace
 from oah.cli.configuration import config
 from oah.cli.connection import Connection
+from oah.cli.conventions import apply_conventions
 from oah.cli.doctor.command import doctor
+from oah.cli.environment import env_file_option
 from oah.cli.errors import OneLineErrors
+
+COMMAND_GROUPS = {
+    "Get started": "up exec doctor top",
+    "Run agents": "session run agent schedule usage",
+    "Messages and events": "mailbox message webhook bus gateway",
+    "Handle failures": "requeue recovery quarantine dead-letter job",
+    "Operate the fleet": "worker pool rollout queue pause resume pauses cap",
+    "Administer": "workspace key audit config db api controller",
+}
+"""Sections of `oah --help`. Commands that are not listed appear under "Other"."""
 
 
 class Root(OneLineErrors, click.Group):
-    """The ``oah`` command."""
+    """The `oah` command."""
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by task."""
+        summaries = {name: each.get_short_help_str() for name, each in self.commands.items() if not each.hidden}
+        width = max(map(len, summaries))
+        for title, names in {**COMMAND_GROUPS, "Other": " ".join(summaries)}.items():
+            with formatter.section(title):
+                formatter.write_dl(
+                    [(name.ljust(width), summaries.pop(name)) for name in names.split() if name in summaries]
+                )
 
 
-@click.group(cls=Root, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
+@click.group(
+    cls=Root,
+    params=[env_file_option()],
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
+)
 @click.version_option(__version__, prog_name="oah")
-@click.option("--url", help="Address of the API; OAH_API_URL when left out.")
+@click.option("--url", help="URL of the API. Default: OAH_API_URL.")
 @click.pass_context
 def oah(ctx: click.Context, /, *, url: str | None) -> None:
     """Queue and run CLI agents on a pool of workers.
@@ -102,6 +128,7 @@ for command in (
     api_run,
 ):
     oah.add_command(command)
+apply_conventions(oah)
 
 
 def main() -> None:

@@ -34,6 +34,9 @@ STATUS_COLOURS: Mapping[str, str] = {
     "stopping": "yellow",
 }
 
+_FREE_TEXT_COLUMNS = frozenset({"INPUT", "TITLE", "DESCRIPTION", "NOTE"})
+"""Only these are truncated. IDs and error messages are always shown in full."""
+
 json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
@@ -156,7 +159,10 @@ def field(name: str) -> Callable[[Document], Any]:
 
 def print_table(items: Iterable[Document], columns: Sequence[Column]) -> None:
     """Print aligned columns with a header. Statuses are coloured on a terminal."""
-    rows = [[format_cell(pick(item), width=60) for _, pick in columns] for item in items]
+    rows = [
+        [format_cell(pick(item), width=60 if title in _FREE_TEXT_COLUMNS else None) for title, pick in columns]
+        for item in items
+    ]
     headers = [title for title, _ in columns]
     widths = [
         max(len(headers[i]), *(len(row[i]) for row in rows)) if rows else len(headers[i]) for i in range(len(headers))

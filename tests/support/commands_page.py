@@ -33,7 +33,7 @@ def row(path: str, command: click.Command) -> str:
     """One line of the table."""
     ctx = click.Context(command)
     arguments = [p.make_metavar(ctx) for p in command.params if isinstance(p, click.Argument)]
-    names = [max(p.opts, key=len) for p in command.params if isinstance(p, click.Option)]
+    names = [max(p.opts, key=len) for p in command.params if isinstance(p, click.Option) and not p.hidden]
     options = [f"`{name}`" for name in names if name not in EVERYWHERE]
     words = " ".join((command.help or "").split("\n\n")[0].split())
     assert words, f"{path} has no help"

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import click
 
-from oah.cli.configuration import mask_url
-from oah.cli.connection import load_settings
+from oah.cli.connection import load_client_settings
 from oah.cli.direct import direct_store
 from oah.cli.output import emit_json, json_option, print_item
+from oah.core.parsing.masking import mask_url
 
 
 @click.group()
@@ -25,7 +25,7 @@ def upgrade(*, as_json: bool) -> None:
 
     Does nothing if the schema is up to date.
     """
-    settings = load_settings()
+    settings = load_client_settings()
     with direct_store(settings) as store:
         store.migrate()
         print_item({"url": mask_url(settings.database), **store.server_info()}, as_json=as_json)
@@ -35,7 +35,7 @@ def upgrade(*, as_json: bool) -> None:
 @json_option
 def current(*, as_json: bool) -> None:
     """Show the current and required schema versions."""
-    settings = load_settings()
+    settings = load_client_settings()
     with direct_store(settings) as store:
         store.check()
         print_item({"url": mask_url(settings.database), **store.server_info()}, as_json=as_json)
@@ -52,7 +52,7 @@ def prune(*, dry_run: bool, as_json: bool) -> None:
     """
     from oah.bootstrap.retention import open_pruner
 
-    settings = load_settings()
+    settings = load_client_settings()
     with open_pruner(settings) as pruner:
         counts = pruner(dry_run=dry_run)
     if as_json:

@@ -103,7 +103,7 @@ def show(connection: Connection, /, address: str, *, workspace: str | None, as_j
 
 @mailbox.command()
 @click.argument("address")
-@click.argument("text", metavar="[TEXT|-]", required=False)
+@click.argument("text", metavar="[TEXT|-]", type=click.UNPROCESSED, required=False)
 @click.option("--file", "path", type=click.Path(exists=True, dir_okay=False, path_type=Path), help="Send this file.")
 @click.option(
     "--priority", type=click.Choice(PRIORITIES), help="Higher priorities are delivered first. Default: normal."

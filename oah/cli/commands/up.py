@@ -13,11 +13,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.adapters.processes.state_file import PoolStateFile
+from oah.cli.commands.serve import ServeCommand
 from oah.cli.connection import load_settings
 from oah.cli.errors import Exit, print_error
+from oah.cli.running_stack import publish_settings
 from oah.cli.supervisor.instance_lock import instance_lock
 from oah.cli.supervisor.log_output import InterruptCounter, LogOutput, report_child_exit, stop_stack
 from oah.cli.supervisor.stack import (
+    EMBEDDED_URL,
     WORKER,
     ChildExit,
     LocalStack,
@@ -36,7 +39,7 @@ _MAX_STARTUP_FAILURES = 3
 """Number of consecutive exits of one child after which startup is abandoned."""
 
 
-@click.command()
+@click.command(cls=ServeCommand)
 @click.option(
     "--workers",
     type=WorkerRangeParam(most=64),
@@ -80,10 +83,14 @@ def _run(settings: Settings, *, workers: WorkerRange, slots: int | None, gateway
         worker_pool = LocalWorkerPool(stack, state_file, output.log, count=workers.least, prefix=WORKER)
     interrupts = InterruptCounter()
     interrupts.install()
+    broker = EMBEDDED_URL if plan.redis_url == EMBEDDED_URL else None  # Another URL may contain a password.
     code = Exit.FAILED
     try:
-        stack.start()
-        code = _supervise(stack, output, interrupts, worker_pool)
+        with publish_settings(
+            plan.data_dir, {"api_url": plan.url, "gateway_port": plan.gateway_port, "redis_url": broker}
+        ):
+            stack.start()
+            code = _supervise(stack, output, interrupts, worker_pool)
     finally:
         stop_stack(stack, output, interrupts, grace=settings.worker.drain_grace_seconds + 5)
     return code

@@ -6,7 +6,6 @@ Redis for versions, eviction, durability, clocks and consistency, and the Kubern
 
 from __future__ import annotations
 
-import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -15,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah import __version__
-from oah.cli.configuration import find_unknown_variables
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.configuration import find_ignored_settings
+from oah.cli.connection import Connection, load_client_settings, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
 from oah.cli.doctor.consistency import check_consistency, check_epoch
 from oah.cli.doctor.findings import (
@@ -37,6 +36,7 @@ from oah.cli.doctor.scaling import check_scaling
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.errors import Exit
 from oah.cli.output import STATUS_COLOURS, emit_json, json_option
+from oah.core.parsing.masking import mask_text, mask_url
 from oah.errors import InvalidRequest, OahError
 from oah.services.monitoring import wait_reasons as explain
 
@@ -56,8 +56,8 @@ def doctor(ctx: click.Context, connection: Connection, /, *, direct: bool, as_js
 
     Exits with 1 if any check reports an error.
     """
-    settings = connection.settings
-    findings = [*check_settings(settings, find_unknown_variables(settings, os.environ)), *check_platform(settings)]
+    settings = connection.settings = load_client_settings(warn=False)
+    findings = [*check_settings(settings, list(find_ignored_settings().values())), *check_platform(settings)]
     findings += check_election(settings)
     findings += examine_stores(settings) + examine_cluster(settings) if direct else examine_api(connection)
     worst = Level.ERROR if any(finding.level is Level.ERROR for finding in findings) else Level.OK
@@ -81,7 +81,7 @@ def run_check(check: str, probe: Callable[[], Iterator[Finding]]) -> list[Findin
     try:
         found.extend(probe())
     except OahError as error:
-        found.append(fail(check, error.message, error.hint))
+        found.append(fail(check, mask_text(error.message), error.hint))
     return found
 
 
@@ -94,7 +94,7 @@ def examine_api(connection: Connection) -> list[Finding]:
 
     def alive() -> Iterator[Finding]:
         client.health()
-        yield ok("api", connection.url)
+        yield ok("api", mask_url(connection.url))
 
     def ready() -> Iterator[Finding]:
         client.ready()

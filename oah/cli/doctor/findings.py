@@ -68,12 +68,10 @@ def fail(check: str, message: str, hint: str | None = None) -> Finding:
 # Settings
 
 
-def check_settings(settings: Settings, unknown: Sequence[str]) -> Iterator[Finding]:
-    """Check for conflicting settings and unknown variables."""
+def check_settings(settings: Settings, ignored: Sequence[str]) -> Iterator[Finding]:
+    """Check for conflicting settings, and report the warnings about `ignored` ones."""
     found = [*_check_storage_settings(settings), *_check_policy_settings(settings), *_check_timing_settings(settings)]
-    found += [
-        warn("settings", f"{name} means nothing", "a typing error? oah config show lists the names") for name in unknown
-    ]
+    found += [warn("settings", warning, "oah config show lists all settings") for warning in ignored]
     yield from found or [ok("settings", "no conflicts")]
 
 

@@ -212,7 +212,7 @@ def test_steps(call: Oah) -> None:
 
 
 def test_submit_rejects_non_utf8_input(call: Oah) -> None:
-    result, api = call("run", "submit", "ses_1", "-", routes=ACCEPT, stdin=b"\xff\xfe")
+    result, api = call("run", "submit", "ses_1", "-", routes=ACCEPT, stdin=b"caf\xe9")
     assert result.exit_code == 2
     assert "not UTF-8" in result.stderr
     assert not api.asked
@@ -564,7 +564,8 @@ def test_exit_codes(call: Oah, status: int, code: str, exit_code: int) -> None:
     problem = {"code": code, "detail": "two\nlines", "hint": "do this"}
     result, _ = call("run", "show", "run_1", routes={"GET /v1/runs/run_1": (status, problem)})
     assert (result.exit_code, result.stdout) == (exit_code, "")
-    assert result.stderr == "error: two lines (hint: do this)\n"
+    key_hint = "set OAH_API_KEY to a valid key, or set OAH_DATA_DIR to the data directory of the running `oah up`"
+    assert result.stderr == f"error: two lines (hint: {key_hint if status == 401 else 'do this'})\n"
 
 
 def test_connection_failure_exits_5(call: Oah) -> None:

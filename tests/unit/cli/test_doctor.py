@@ -73,7 +73,7 @@ def test_contradicting_settings(settings: dict, level: str, words: str) -> None:
 
 
 def test_unknown_setting_produces_warning() -> None:
-    assert _bad(check_settings(Settings(), ["OAH_WORKERS__SLOTS"])) == [("warning", "OAH_WORKERS__SLOTS means nothing")]
+    assert _bad(check_settings(Settings(), ["X is ignored"])) == [("warning", "X is ignored")]
 
 
 def test_world_readable_data_directory_is_reported(tmp_path) -> None:
@@ -258,6 +258,6 @@ def test_stuck_work_is_reported_with_hint(document: dict, check: str, level: str
 
 def test_diagnosis_truncates_long_lists_and_passes_when_empty() -> None:
     [finding] = check_diagnosis({"silent": [_one(f"r{n}") for n in range(9)]})
-    assert finding.message.endswith("r4 (since 3m) …")
+    assert finding.message.endswith("r4 (for 3m) …")
     [well] = check_diagnosis({})
     assert (well.check, well.level) == ("stuck", Level.OK)

@@ -9,9 +9,9 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.arguments import DURATION
-from oah.cli.configuration import mask_url
 from oah.cli.connection import Connection, load_settings, resolve_api_key
 from oah.cli.main import oah
+from oah.core.parsing.masking import mask_url
 from oah.errors import InvalidRequest
 
 
@@ -171,7 +171,7 @@ def test_version() -> None:
 def test_missing_command_prints_help_and_exits_2() -> None:
     result = CliRunner().invoke(oah, [])
     assert result.exit_code == 2
-    assert "Commands:" in result.stderr
+    assert "Get started:" in result.stderr
 
 
 def test_config_show_uses_file_format_for_hooks(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,70 @@
+"""Give every command the same input handling and global options.
+
+Commands declare plain click parameters. Applying the conventions to the finished tree means that a new command cannot
+forget them.
+"""
+
+from __future__ import annotations
+
+import inspect
+from typing import Any
+
+import click
+
+from oah.cli.arguments import IDENTIFIER, TEXT, Choice, ChoiceList, read_ids
+from oah.cli.commands.serve import ServeCommand
+from oah.cli.connection import Connection
+from oah.cli.environment import env_file_option, platform_env_option
+
+_IDENTIFIERS = frozenset({"session", "parent", "letter", "lease", "workspace", "agent", "pool", "address"})
+
+
+def apply_conventions(group: click.Group) -> None:
+    """Update every command below `group` in place."""
+    for command in group.commands.values():
+        # click truncates the summary that it derives, but wraps an explicit one.
+        command.short_help = command.short_help or inspect.cleandoc(command.help or "").partition("\n\n")[0]
+        for param in command.params:
+            _accept_common_forms(param)
+        if isinstance(command, click.Group):
+            apply_conventions(command)
+        else:
+            _add_global_options(command)
+
+
+def _accept_common_forms(param: click.Parameter) -> None:
+    name = param.name or ""
+    if type(param.type) is click.Choice:
+        if param.multiple and param.callback is None:
+            param.type, param.callback = ChoiceList(param.type.choices), _flatten
+        else:
+            param.type = Choice(param.type.choices)
+    elif param.type is click.STRING:
+        param.type = IDENTIFIER if name.endswith("_id") or name in _IDENTIFIERS else TEXT
+        if param.nargs == -1 and (name.endswith("_ids") or name == "letters"):
+            param.callback = lambda ctx, _param, values: values if ctx.resilient_parsing else read_ids(values)
+
+
+def _flatten(_ctx: click.Context, _param: click.Parameter, lists: Any) -> tuple[str, ...]:
+    return tuple(item for items in lists for item in items)
+
+
+def _add_global_options(command: click.Command) -> None:
+    taken = {name for param in command.params for name in param.opts}
+    if isinstance(command, ServeCommand):
+        options = [env_file_option(), platform_env_option()]
+    elif "--env" in taken:
+        options = [_url_option()]  # Next to --env, --env-file would be mistaken for the agent's environment.
+    else:
+        options = [_url_option(), env_file_option(hidden=True)]
+    command.params += [option for option in options if taken.isdisjoint(option.opts)]
+
+
+def _url_option() -> click.Option:
+    return click.Option(
+        ["--url", "global_url"],
+        expose_value=False,
+        hidden=True,
+        callback=lambda ctx, _param, url: ctx.ensure_object(Connection).override_url(url),
+        help="URL of the API.",
+    )

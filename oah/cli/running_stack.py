@@ -1,0 +1,35 @@
+"""Let other commands find the `oah up` that is running on the same data directory."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+_FILENAME = "up.json"
+
+
+@contextmanager
+def publish_settings(data_dir: Path, settings: Mapping[str, Any]) -> Iterator[None]:
+    """Publish settings, which must not contain credentials, until the block or the process ends."""
+    with (data_dir / _FILENAME).open("w", encoding="utf-8") as file:
+        json.dump(settings, file)
+        file.flush()
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
+def read_published_settings(data_dir: Path) -> dict[str, Any]:
+    """Return the settings of the running `oah up`, if any. An unlocked file is left over from an earlier one."""
+    try:
+        with (data_dir / _FILENAME).open(encoding="utf-8") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return dict(json.load(file))
+    except (OSError, ValueError):
+        pass
+    return {}

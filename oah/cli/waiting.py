@@ -1,0 +1,85 @@
+"""Tell the user on stderr what a waiting command is waiting for."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+import click
+
+from oah.cli.connection import is_inside_run
+from oah.cli.output import Document, format_cell
+from oah.errors import OahError
+
+if TYPE_CHECKING:
+    from oah.client import Client
+
+_FIRST_POLL_SECONDS = 1.0
+_MAX_POLL_SECONDS = 5.0
+
+
+@contextmanager
+def report_waiting(client: Client, run_id: str) -> Iterator[None]:
+    """Print the run's ID and each change of its wait reason while the block waits for the run.
+
+    Wait reasons are computed on request and produce no events, so a thread polls for them. Nothing is printed inside a
+    run, where stderr is part of the parent's result.
+
+    Raises:
+        OahError: If the block raises TimeoutError.
+    """
+    done = threading.Event()
+    if not is_inside_run():
+        click.echo(f"waiting for {run_id}", err=True)
+        threading.Thread(target=_report_changes, args=(client, run_id, done), name="wait-reason", daemon=True).start()
+    try:
+        yield
+    except KeyboardInterrupt:
+        click.echo(f"stopped waiting; the run continues: oah run show {run_id}", err=True)
+        raise
+    except TimeoutError:
+        raise OahError(f"timed out waiting for {run_id}", hint=f"the run continues: oah run wait {run_id}") from None
+    finally:
+        done.set()
+
+
+def _report_changes(client: Client, run_id: str, done: threading.Event) -> None:
+    reported: tuple[object, ...] = ("running", None)
+    delay = _FIRST_POLL_SECONDS
+    while not done.wait(delay):
+        delay = min(delay * 1.5, _MAX_POLL_SECONDS)
+        try:
+            run: Document = client.run(run_id)
+        except (OahError, RuntimeError):
+            continue  # The main thread reports API failures. RuntimeError means that it has closed the client.
+        state = (run["status"], (run.get("wait_reason") or {}).get("code"))
+        if state != reported and not run.get("ended_at") and not done.is_set():
+            reported = state
+            click.echo(describe_state(run), err=True)
+
+
+def describe_state(run: Document) -> str:
+    """Describe a run's status and wait reason in one line."""
+    text = f"{run['id']} is {run['status']}"
+    if reason := run.get("wait_reason"):
+        text += f" ({reason['code']}): {reason['message']}"
+    if run.get("question"):
+        text += f"; see its question with: oah run input {run['id']}"
+    return format_cell(text)
+
+
+@contextmanager
+def progress_bar(title: str) -> Iterator[Callable[[int, int], None]]:
+    """Yield a callback that takes the completed and total counts. The bar is shown only if stderr is a terminal."""
+    from rich.console import Console
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+
+    console = Console(stderr=True)
+    columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
+    with Progress(
+        *columns, console=console, disable=not console.is_terminal, transient=True, redirect_stdout=False
+    ) as bar:
+        task = bar.add_task(title, total=None)
+        yield lambda completed, total: bar.update(task, completed=completed, total=total or None)
