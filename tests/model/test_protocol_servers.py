@@ -31,7 +31,7 @@ def test_the_protocol_on_servers(valkey_server: RealServer, postgres_server: Pos
 
             def make(self) -> World:
                 valkey_server.reset()
-                behind.execute(f"TRUNCATE {TABLES}")
+                behind.execute(f"TRUNCATE {TABLES} CASCADE")
                 return World(store, broker, RawPostgres(behind), RawRedis(valkey_server.client()))
 
         run_state_machine_as_test(  # type: ignore[no-untyped-call]

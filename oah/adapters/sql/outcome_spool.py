@@ -17,6 +17,7 @@ from typing import Any
 from oah.adapters.sql.db.errors import translate_sql_errors
 from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, RunId, SessionId
+from oah.core.model.report import report_from_dict
 from oah.core.model.run import Outcome, RunError, RunStatus
 from oah.core.model.session import HoldReason
 from oah.ports.store.protocol import RetryPlan, RunFence, Settlement
@@ -108,6 +109,8 @@ def _serialize(settlement: Settlement) -> dict[str, Any]:
         "home_mode": outcome.home_mode,
         "home": None if outcome.home is None else outcome.home.to_dict(),
         "output_cut": outcome.output_cut,
+        "report": outcome.report.to_dict(),
+        "uploads_saved": outcome.uploads_saved,
         "hold": str(settlement.hold) if settlement.hold is not None else None,
         "retry": [retry.delay.total_seconds(), retry.max_retries] if retry is not None else None,
     }
@@ -128,6 +131,8 @@ def _deserialize(run_id: str, attempt: int, token: str, session_id: str, body: s
         session_ref=data.get("session_ref"),
         home_mode=data.get("home_mode"),
         home=session_home_from_dict(data.get("home")),
+        report=report_from_dict(data.get("report")),
+        uploads_saved=bool(data.get("uploads_saved")),
         output_cut=bool(data.get("output_cut")),
     )
     fence = RunFence(SessionId(session_id), RunId(run_id), attempt, ClaimToken(token))

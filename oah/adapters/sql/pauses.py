@@ -14,6 +14,7 @@ from oah.adapters.sql.db.rows import session_from_row, to_datetime
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.fleet import caps, pauses
+from oah.adapters.sql.schema.results import budgets
 from oah.adapters.sql.schema.runs import runs, sessions, workspaces
 from oah.core.model.group import Cap, Group, GroupKind, Pause
 from oah.core.model.ids import WorkspaceId
@@ -34,6 +35,12 @@ class PauseRepository(Repository):
         with self._database.read() as connection:
             rows = connection.execute(select(pauses).order_by(pauses.c.kind, pauses.c.subject))
             return [_pause_from_row(row) for row in rows]
+
+    def list_over_budget(self) -> list[WorkspaceId]:
+        """List the workspaces whose budget is exhausted. They are dispatched as if paused."""
+        statement = select(budgets.c.workspace_id).where(budgets.c.exhausted_until > now())
+        with self._database.read() as connection:
+            return sorted(connection.execute(statement).scalars())
 
     def pause_group(self, group: Group, *, by: str, reason: str | None = None) -> Pause:
         """Pause a group, or return its existing pause unchanged."""

@@ -33,6 +33,7 @@ from oah.adapters.sql.postgres.database import PostgresDatabase
 from oah.adapters.sql.recovery.owners import OwnerRepository
 from oah.adapters.sql.recovery.queued_sessions import QueueRepository
 from oah.adapters.sql.recovery.recover import RecoveryRepository
+from oah.adapters.sql.runs.agent_steps import AgentStepRepository
 from oah.adapters.sql.runs.attempts import AttemptRepository
 from oah.adapters.sql.runs.children import ChildRunRepository
 from oah.adapters.sql.runs.events import EventRepository
@@ -44,10 +45,12 @@ from oah.adapters.sql.runs.steps import StepRepository
 from oah.adapters.sql.runs.submit import SubmissionRepository
 from oah.adapters.sql.runs.terminal_audit import TerminalAuditRepository
 from oah.adapters.sql.runs.timeouts import TimeoutRepository
+from oah.adapters.sql.runs.uploads import UploadRepository
 from oah.adapters.sql.scaling import ScalingRepository
 from oah.adapters.sql.schedules.definitions import ScheduleRepository
 from oah.adapters.sql.schedules.firings import FiringRepository
 from oah.adapters.sql.sqlite.database import SqliteDatabase
+from oah.adapters.sql.usage import UsageRepository
 from oah.adapters.sql.webhooks.deliveries import DeliveryRepository
 from oah.adapters.sql.webhooks.endpoints import WebhookRepository
 from oah.errors import InvalidRequest
@@ -66,6 +69,9 @@ class SqlStore:
         self.sessions = SessionRepository(database, telemetry)
         self.events = EventRepository(database, telemetry)
         self.steps = StepRepository(database, telemetry)
+        self.agent_steps = AgentStepRepository(database, telemetry)
+        self.usage = UsageRepository(database, telemetry)
+        self.uploads = UploadRepository(database, telemetry)
         self.questions = QuestionRepository(database, telemetry)
         self.timeouts = TimeoutRepository(database, telemetry)
         self.child_runs = ChildRunRepository(database, telemetry)

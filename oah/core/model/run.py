@@ -10,6 +10,7 @@ from typing import Any
 
 from oah.core.model.home import SessionHome
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
+from oah.core.model.report import EMPTY_REPORT, RunReport
 
 
 class RunStatus(StrEnum):
@@ -203,6 +204,7 @@ class Run:
     ended_at: datetime | None = None
     heartbeat_at: datetime | None = None
     """The owner row's ``seen_at`` while the run is active."""
+    report: RunReport = EMPTY_REPORT
 
     @property
     def allows_command(self) -> bool:
@@ -270,6 +272,9 @@ class Outcome:
     """The new location of the session's home, or None if it is unchanged."""
     output_cut: bool = False
     """Whether the start of the reply scrolled off screen. Reported in the run's final event."""
+    report: RunReport = EMPTY_REPORT
+    uploads_saved: bool = False
+    """Whether the saved directory contains uploads, whose copies in SQL can now be deleted."""
 
 
 READY_CLASS_ORDER = (

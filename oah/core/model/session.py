@@ -13,6 +13,7 @@ from oah.core.model.home import SessionHome, Worktree
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
+from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
 EnvValue = str | Mapping[str, str]
 """A literal environment value, or a `{"secret": NAME}` reference that only workers resolve."""
@@ -91,3 +92,7 @@ class Session:
     """Number of messages that are not yet acknowledged, expired or dead."""
     parent_run_id: RunId | None = None
     """The run whose agent created this session for its child runs."""
+    usage: Usage = UNKNOWN_USAGE
+    """Total usage of the session's runs."""
+    has_uploads: bool = False
+    """Whether SQL holds uploaded files for the session."""

@@ -50,6 +50,8 @@ class WaitCode(StrEnum):
     """
     PAUSED = "paused"
     """The workspace, pool, profile or deployment is paused. Data: `kind`, `name`, `by`, `since`, `reason`."""
+    BUDGET_EXHAUSTED = "budget_exhausted"
+    """The workspace has used up its budget for the period. Data: `until`."""
     WORKSPACE_CAP = "workspace_cap"
     """The workspace is at its cap. Data: `active`, `max_active_runs`."""
     PROFILE_CAP = "profile_cap"
@@ -109,6 +111,7 @@ class View:
     holds: Mapping[HoldReason, datetime | None] = field(default_factory=dict)
     before: BlockingRun | None = None
     pause: Pause | None = None
+    over_budget_until: datetime | None = None
     caps: Sequence[CapUsage] = ()
     workers: Sequence[WorkerReport] = ()
     broker_away: bool = False
@@ -137,7 +140,7 @@ def find_wait_reason(view: View) -> WaitReason | None:
         return WaitReason(WaitCode.WAITING_INPUT, "waits for an answer to the agent")
     if view.status is not RunStatus.QUEUED:
         return None
-    return _check_run(view) or _check_pause(view) or _check_broker(view) or _check_workers(view)
+    return _check_run(view) or _check_pause(view) or _check_budget(view) or _check_broker(view) or _check_workers(view)
 
 
 def _check_run(view: View) -> WaitReason | None:
@@ -170,6 +173,14 @@ def _check_pause(view: View) -> WaitReason | None:
     data = {"kind": str(group.kind), "name": group.name, "by": pause.by, "since": pause.at, "reason": pause.reason}
     text = f"{group} is paused" if group.name else "everything is paused"
     return WaitReason(WaitCode.PAUSED, f"{text}: {pause.reason}" if pause.reason else text, data)
+
+
+def _check_budget(view: View) -> WaitReason | None:
+    until = view.over_budget_until
+    if until is None:
+        return None
+    message = f"the workspace has used up its budget, which resets at {until.isoformat()}"
+    return WaitReason(WaitCode.BUDGET_EXHAUSTED, message, {"until": until})
 
 
 def _check_broker(view: View) -> WaitReason | None:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from oah.core.model.group import Cap, Group, Pause
-from oah.core.model.ids import SessionId
+from oah.core.model.ids import SessionId, WorkspaceId
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +24,10 @@ class PauseStore(Protocol):
 
     def list_pauses(self) -> list[Pause]:
         """List all pauses, ordered by group."""
+        ...
+
+    def list_over_budget(self) -> list[WorkspaceId]:
+        """List the workspaces whose budget is exhausted. They are dispatched as if paused."""
         ...
 
     def pause_group(self, group: Group, *, by: str, reason: str | None = None) -> Pause:

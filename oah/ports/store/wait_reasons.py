@@ -30,6 +30,7 @@ class WaitDetails:
     """The workspace, profile and global caps that apply."""
     pause: Pause | None = None
     """The broadest pause that applies to the run."""
+    over_budget_until: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True)

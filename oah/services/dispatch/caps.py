@@ -28,8 +28,9 @@ class DispatchLimits:
 
     @classmethod
     def read(cls, access: AccessStore, pauses: PauseStore) -> DispatchLimits:
-        """Load the limits from SQL, treating pauses as zero caps. Raises `Unavailable`."""
+        """Load the limits from SQL, treating pauses and exhausted budgets as zero caps. Raises `Unavailable`."""
         paused = {pause.group for pause in pauses.list_pauses()}
+        paused.update(map(group_for_workspace, pauses.list_over_budget()))
         workspaces = tuple(
             WorkspaceLimit(w.id, w.weight, 0 if group_for_workspace(w.id) in paused else w.max_active_runs)
             for w in access.list_workspaces()
@@ -58,10 +59,10 @@ def try_sync_limits(pause_store: PauseStore, access_store: AccessStore, broker: 
 
 @dataclass(slots=True)
 class LimitSync:
-    """Syncs pause and cap changes that Redis may have missed during an outage.
+    """Syncs pause and cap changes that Redis may have missed, and budgets that were exhausted or reset.
 
-    A pass costs two small reads when nothing has changed. If it raises `Unavailable` or `EpochMismatch`, the next pass
-    retries.
+    A pass costs three small reads when nothing has changed. If it raises `Unavailable` or `EpochMismatch`, the next
+    pass retries.
     """
 
     pause_store: PauseStore
@@ -71,7 +72,12 @@ class LimitSync:
 
     def __call__(self, epoch: EpochId) -> bool:
         """Sync the limits if they or the epoch changed, and return whether a sync was needed."""
-        rows = (epoch, self.pause_store.list_pauses(), self.pause_store.list_caps())
+        rows = (
+            epoch,
+            self.pause_store.list_pauses(),
+            self.pause_store.list_caps(),
+            self.pause_store.list_over_budget(),
+        )
         if rows == self._told:
             return False
         self._told = None

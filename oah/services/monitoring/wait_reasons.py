@@ -114,6 +114,7 @@ def _explain_wait(facts: WaitDetails, at: DispatchState) -> WaitReason:
             holds=facts.holds,
             before=facts.before,
             pause=facts.pause,
+            over_budget_until=facts.over_budget_until,
             caps=facts.caps,
             workers=at.workers,
             broker_away=at.away,

@@ -16,6 +16,7 @@ from oah.core.model.home import session_home_from_dict, worktree_from_dict
 from oah.core.model.ids import ClaimToken, KeyId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
+from oah.core.model.report import report_from_dict, usage_from_dict
 from oah.core.model.run import (
     Attempt,
     OrderMode,
@@ -39,12 +40,12 @@ RUN_COLUMNS = (
     "parent_run_id", "worker_id", "claim_token", "cancel_requested_at", "cancel_requested_by", "result", "result_blob",
     "exit_code", "error_code", "error_message", "recovery", "recovery_state", "note", "metadata", "started_at",
     "ended_at", "order_mode", "start_by", "idle_timeout_ms", "step_timeout_ms", "retry", "recovery_strategy",
-    "recovery_max_attempts", "stop_reason", "voided", "kind", "priority",
+    "recovery_max_attempts", "stop_reason", "voided", "kind", "priority", "report",
 )  # fmt: skip
 SESSION_COLUMNS = (
     "id", "workspace_id", "pool", "agent", "state", "created_at", "queued_count", "event_seq", "holds", "session_ref",
     "home", "cwd", "env", "title", "labels", "metadata", "closed_at", "worktree", "wake", "wake_failures", "wake_after",
-    "wake_stopped", "wake_run_id", "unsettled", "parent_run_id",
+    "wake_stopped", "wake_run_id", "unsettled", "parent_run_id", "usage", "has_uploads",
 )  # fmt: skip
 WORKSPACE_COLUMNS = (
     "id", "name", "created_at", "weight", "max_active_runs", "max_queued_runs", "recovery_strategy",
@@ -110,6 +111,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         recoveries, failures, retries, timeout_ms, deadline, parent, worker, token, cancel_at, cancel_by, result, blob,
         exit_code, error_code, error_message, recovery, recovery_state, note, metadata, started, ended,
         order_mode, start_by, idle_ms, step_ms, retry, strategy, max_attempts, stop_reason, voided, kind, priority,
+        report,
     ) = row  # fmt: skip
     return Run(
         id=RunId(run_id),
@@ -143,6 +145,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         note=note,
         metadata=decode_json(metadata),
         priority=priority,
+        report=report_from_dict(decode_json(report)),
         order_mode=OrderMode(order_mode),
         start_by=to_optional_datetime(start_by),
         idle_timeout=duration_from_ms(idle_ms),
@@ -164,7 +167,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
     (
         session_id, workspace_id, pool, agent, state, created, queued_count, event_seq, holds, session_ref, home, cwd,
         env, title, labels, metadata, closed, worktree, wake, wake_failures, wake_after, wake_stopped, wake_run,
-        unsettled, parent,
+        unsettled, parent, usage, has_uploads,
     ) = row  # fmt: skip
     return Session(
         id=SessionId(session_id),
@@ -190,6 +193,8 @@ def session_from_row(row: Sequence[Any]) -> Session:
         wake_stopped=wake_stopped,
         wake_run_id=None if wake_run is None else RunId(wake_run),
         unsettled=unsettled,
+        usage=usage_from_dict(decode_json(usage)),
+        has_uploads=bool(has_uploads),
         parent_run_id=None if parent is None else RunId(parent),
     )
 

@@ -7,6 +7,7 @@ that one bad item cannot fail the others.
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Mapping
 from typing import Any
@@ -40,6 +41,17 @@ def sanitize_text(text: str) -> str:
 def sanitize_optional_text(text: str | None) -> str | None:
     """Apply `sanitize_text` unless the value is None."""
     return None if text is None else sanitize_text(text)
+
+
+def sanitize_json(value: Any) -> Any:
+    """Apply `sanitize_text` throughout a JSON value, and replace non-finite numbers with None."""
+    if isinstance(value, Mapping):
+        return {sanitize_text(key): sanitize_json(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [sanitize_json(item) for item in value]
+    if isinstance(value, float) and not math.isfinite(value):
+        return None
+    return sanitize_text(value) if isinstance(value, str) else value
 
 
 def require_storable(**texts: str | None) -> None:

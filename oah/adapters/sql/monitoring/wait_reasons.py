@@ -8,12 +8,13 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, select, text, union_all
 
-from oah.adapters.sql.columns import MICROSECOND, age_us
+from oah.adapters.sql.columns import MICROSECOND, age_us, now
 from oah.adapters.sql.db.rows import decode_holds, to_optional_datetime
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.agent_recovery import select_overdue_sessions
 from oah.adapters.sql.pauses import PausesAndCaps, read_pauses_and_caps
 from oah.adapters.sql.recovery.owners import ACTIVE
+from oah.adapters.sql.schema.results import budgets
 from oah.adapters.sql.schema.runs import dispatch_epochs, runs, session_owners, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
@@ -84,6 +85,9 @@ def _select_wait_state(ids: Sequence[RunId]) -> Any:
             .scalar_subquery()
         )
 
+    over_budget_until = select(budgets.c.exhausted_until).where(
+        budgets.c.workspace_id == runs.c.workspace_id, budgets.c.exhausted_until > now()
+    )
     ahead = (
         select(other.c.id)
         .where(
@@ -109,6 +113,7 @@ def _select_wait_state(ids: Sequence[RunId]) -> Any:
             sessions.c.agent,
             sessions.c.holds,
             workspaces.c.max_active_runs,
+            over_budget_until.correlate(runs).label("over_budget_until"),
             ahead.label("ahead"),
             active(other.c.id).label("active"),
             active(other.c.status).label("active_status"),
@@ -151,6 +156,7 @@ def _wait_state_from_row(row: Any, active: dict[str, int], governed: PausesAndCa
         recovery_attempts=row.recovery_attempts,
         holds=decode_holds(row.holds),
         before=before,
+        over_budget_until=to_optional_datetime(row.over_budget_until),
         caps=(*of_workspace, *governed.find_caps(lane)),
         pause=governed.find_pause(lane, WorkspaceId(row.workspace_id)),
     )

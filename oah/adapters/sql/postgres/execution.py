@@ -31,11 +31,16 @@ from oah.ports.store.protocol import RunFence
 
 LOCK_ONLY = "SELECT id FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE"
 LOCK = f"""
-SELECT {join_columns(SESSION_COLUMNS)}, EXISTS (SELECT FROM pauses)
+SELECT {join_columns(SESSION_COLUMNS)},
+  EXISTS (SELECT FROM pauses) OR EXISTS (SELECT FROM budgets WHERE exhausted_until > now())
 FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id
 FOR NO KEY UPDATE
 """
-PAUSES = "SELECT kind, subject FROM pauses"
+# An exhausted budget acts as a pause of its workspace.
+PAUSES = """
+SELECT kind, subject FROM pauses
+UNION ALL SELECT 'workspace', workspace_id FROM budgets WHERE exhausted_until > now()
+"""
 
 START = f"""
 WITH c AS MATERIALIZED (SELECT * FROM unnest(%(sessions)s::text[], %(tokens)s::text[], %(suspects)s::bool[],

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import asdict, replace
 from datetime import timedelta
 from typing import Any
 
@@ -26,7 +26,9 @@ from oah.adapters.sql.db.text import sanitize_optional_text, sanitize_text
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.pauses import find_paused_sessions
 from oah.adapters.sql.runs.retries import QueuedRetry, find_deferred_run, queue_retry
+from oah.adapters.sql.runs.uploads import delete_written_uploads
 from oah.adapters.sql.schema.runs import run_attempts, run_events, runs
+from oah.adapters.sql.usage import record_reports
 from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.lane import Lane
@@ -148,11 +150,11 @@ class AttemptRepository(Repository):
     def settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
         """Record outcomes under the fence and return each session's resulting state.
 
-        Retries are queued in the same transaction.
+        Retries and reports are written in the same transaction.
         """
         if not settlements:
             return []
-        if any(settlement.retry is not None for settlement in settlements):
+        if any(each.retry is not None or each.outcome.report or each.outcome.uploads_saved for each in settlements):
             return self._settle_or_retry(settlements)
         with self._database.hot() as sql:
             ids = sorted({settlement.fence.session_id for settlement in settlements})
@@ -176,6 +178,11 @@ class AttemptRepository(Repository):
                 FencedRow(RunStatus.QUEUED, retries[index].number) if index in retries else next(ended)
                 for index in range(len(settlements))
             ]
+            applied = [each for each, row in zip(settlements, done, strict=True) if row.status is not None]
+            record_reports(transaction, applied)
+            for settlement in applied:
+                if settlement.outcome.uploads_saved:
+                    delete_written_uploads(transaction.connection, settlement.fence.session_id)
             queue_states = transaction.hot.read_queue_states(ids)
         results = _build_write_results([settlement.fence.session_id for settlement in settlements], done, queue_states)
         return [replace(each, due=retries[n].due) if n in retries else each for n, each in enumerate(results)]
@@ -334,6 +341,8 @@ def _build_settle_row(settlement: Settlement) -> SettleRow:
     data: dict[str, Any] = {} if outcome.exit_code is None else {"exit_code": outcome.exit_code}
     if outcome.output_cut:
         data["output_cut"] = True
+    if outcome.report.usage:
+        data["usage"] = asdict(outcome.report.usage)
     if code is not None:
         data["error"] = {"code": code, "message": message}
     return SettleRow(

@@ -119,6 +119,10 @@ sessions = Table(
     Column("unsettled", Integer, nullable=False, server_default="0"),
     # The run whose agent created this session.
     Column("parent_run_id", Text),
+    # Total usage of the session's runs.
+    Column("usage", Json),
+    # Whether session_uploads has rows for the session. Saves a query on every start.
+    Column("has_uploads", Boolean, nullable=False, server_default=text("false")),
     Index("ix_sessions_workspace_id_created_at", "workspace_id", "created_at"),
     # Used by retention.
     Index("ix_sessions_closed_at", "closed_at", postgresql_where=text(CLOSED), sqlite_where=text(CLOSED)),
@@ -186,6 +190,8 @@ runs = Table(
     Column("kind", Text, nullable=False, server_default="prompt"),
     # Within a workspace, sessions whose first run has a higher priority are claimed first.
     Column("priority", SmallInteger, nullable=False, server_default="0"),
+    # Usage, diff summary and result source. See `oah/core/model/report.py`.
+    Column("report", Json),
 )
 Index("ux_runs_active", runs.c.session_id, unique=True, postgresql_where=text(ACTIVE), sqlite_where=text(ACTIVE))
 Index(
@@ -307,6 +313,8 @@ run_steps = Table(
     Column("deadline_at", Timestamp),
     Column("ended_at", Timestamp),
     Column("outcome", Text),
+    # Identifies a step that a driver reported, so that a repeated write has no effect.
+    Column("call_id", Text),
     PrimaryKeyConstraint("run_id", "number"),
 )
 # Open steps with a deadline, polled once a second by the leader.

@@ -82,7 +82,11 @@ DELETE_OWNER = "DELETE FROM session_owners WHERE session_id = ? AND claim_token 
 PARK = "UPDATE session_owners SET parked = 1 WHERE session_id = ? AND claim_token = ?"
 QUEUE_STATE = "SELECT held, holds, event_seq FROM sessions WHERE id = ?"
 MARK_ENQUEUED = "UPDATE runs SET dispatched_epoch = ? WHERE id = ? AND status = 'queued' AND dispatched_epoch <> ?"
-PAUSES = "SELECT kind, subject FROM pauses"
+# An exhausted budget acts as a pause of its workspace.
+PAUSES = """
+SELECT kind, subject FROM pauses
+UNION ALL SELECT 'workspace', workspace_id FROM budgets WHERE exhausted_until > now_us()
+"""
 HOLD = "UPDATE sessions SET holds = ?, held = ? WHERE id = ?"
 READ_RUN = f"SELECT {join_columns(RUN_COLUMNS)} FROM runs WHERE id = ?"
 DROP_OWNER = """

@@ -1,0 +1,99 @@
+"""Hold uploaded files until a worker has written them. Every change takes the session's lock."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from sqlalchemy import Connection, delete, exists, func, insert, select, update
+
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.schema.results import session_uploads
+from oah.adapters.sql.schema.runs import sessions
+from oah.core.model.ids import SessionId
+from oah.core.model.session_file import MAX_PENDING_BYTES, MAX_PENDING_FILES, Upload
+from oah.errors import Conflict, PayloadTooLarge
+
+_c = session_uploads.c
+_PENDING = _c.written_to.is_(None)
+
+
+class UploadRepository(Repository):
+    """Implements `UploadStore`."""
+
+    def add(self, session_id: SessionId, upload: Upload) -> None:
+        """Store an upload, replacing any with the same path."""
+        with self._transaction([session_id]) as transaction:
+            connection = transaction.connection
+            connection.execute(delete(session_uploads).where(_c.session_id == session_id, _c.path == upload.path))
+            _check_fits(upload, _read_sizes(connection, session_id))
+            connection.execute(
+                insert(session_uploads).values(
+                    session_id=session_id,
+                    path=upload.path,
+                    upload_id=secrets.token_hex(8),
+                    executable=upload.executable,
+                    content=upload.content,
+                )
+            )
+            _update_flag(connection, session_id)
+
+    def pending_sizes(self, session_id: SessionId) -> Mapping[str, int]:
+        """Return the size of each pending upload by path."""
+        with self._database.read() as connection:
+            return _read_sizes(connection, session_id, _PENDING)
+
+    def read_pending(self, session_id: SessionId, path: str) -> bytes | None:
+        """Return the content of a pending upload, or None if there is none."""
+        statement = select(_c.content).where(_c.session_id == session_id, _c.path == path, _PENDING)
+        with self._database.read() as connection:
+            return connection.execute(statement).scalar()
+
+    def missing_from(self, session_id: SessionId, storage_id: str) -> Mapping[str, Upload]:
+        """Return the uploads that have not been written to this storage, by upload ID."""
+        missing = (_c.session_id == session_id, _c.written_to.is_distinct_from(storage_id))
+        with self._database.read() as connection:
+            rows = connection.execute(select(session_uploads).where(*missing).order_by(_c.path))
+            return {row.upload_id: Upload(row.path, row.content, row.executable) for row in rows}
+
+    def mark_written(self, session_id: SessionId, upload_ids: Sequence[str], storage_id: str) -> None:
+        """Record that the uploads were written to this storage."""
+        written = update(session_uploads).where(_c.session_id == session_id, _c.upload_id.in_(upload_ids))
+        with self._transaction([session_id]) as transaction:
+            transaction.connection.execute(written.values(written_to=storage_id))
+
+    def discard(self, session_id: SessionId) -> int:
+        """Delete the session's stored uploads and return their number."""
+        with self._transaction([session_id]) as transaction:
+            count = transaction.connection.execute(delete(session_uploads).where(_c.session_id == session_id)).rowcount
+            _update_flag(transaction.connection, session_id)
+            return count
+
+
+def delete_written_uploads(connection: Connection, session_id: SessionId) -> None:
+    """Delete the uploads that have become part of a locked session's saved directory."""
+    connection.execute(delete(session_uploads).where(_c.session_id == session_id, ~_PENDING))
+    _update_flag(connection, session_id)
+
+
+def _read_sizes(connection: Connection, session_id: SessionId, *conditions: Any) -> dict[str, int]:
+    statement = select(_c.path, func.length(_c.content)).where(_c.session_id == session_id, *conditions)
+    return {row[0]: row[1] for row in connection.execute(statement)}
+
+
+def _check_fits(upload: Upload, others: Mapping[str, int]) -> None:
+    if len(others) >= MAX_PENDING_FILES or sum(others.values()) + len(upload.content) > MAX_PENDING_BYTES:
+        raise PayloadTooLarge(
+            f"at most {MAX_PENDING_FILES} files and {MAX_PENDING_BYTES >> 20} MiB can wait for a session's next run",
+            code="too_many_uploads",
+            hint="submit a run to write the pending files, then upload the rest",
+        )
+    for other in others:
+        if other.startswith(f"{upload.path}/") or upload.path.startswith(f"{other}/"):
+            raise Conflict(f"{upload.path!r} conflicts with the pending upload {other!r}", code="path_conflict")
+
+
+def _update_flag(connection: Connection, session_id: SessionId) -> None:
+    any_left = exists().where(_c.session_id == session_id)
+    connection.execute(update(sessions).where(sessions.c.id == session_id).values(has_uploads=any_left))

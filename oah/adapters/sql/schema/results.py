@@ -1,0 +1,45 @@
+"""Tables for usage totals, budgets and pending uploads."""
+
+from __future__ import annotations
+
+from sqlalchemy import BigInteger, Boolean, Column, Date, Double, ForeignKey, LargeBinary, Table, Text
+
+from oah.adapters.sql.columns import Timestamp
+from oah.adapters.sql.schema.runs import metadata
+
+# Totals per UTC day. They outlive the runs that retention deletes. Null means that no run reported the value.
+workspace_usage = Table(
+    "workspace_usage",
+    metadata,
+    Column("workspace_id", Text, primary_key=True),
+    Column("day", Date, primary_key=True),
+    Column("agent", Text, primary_key=True),
+    Column("input_tokens", BigInteger),
+    Column("output_tokens", BigInteger),
+    Column("cached_tokens", BigInteger),
+    Column("cost_usd", Double),
+)
+
+budgets = Table(
+    "budgets",
+    metadata,
+    Column("workspace_id", Text, primary_key=True),
+    Column("period", Text, nullable=False),
+    Column("max_tokens", BigInteger),
+    Column("max_cost_usd", Double),
+    # No run starts before this time. Stored so that a start does not have to add up usage.
+    Column("exhausted_until", Timestamp),
+)
+
+session_uploads = Table(
+    "session_uploads",
+    metadata,
+    Column("session_id", Text, ForeignKey("sessions.id", ondelete="CASCADE"), primary_key=True),
+    Column("path", Text, primary_key=True),
+    # Changes when the file is uploaded again, so that a worker marks only the version that it wrote.
+    Column("upload_id", Text, nullable=False),
+    # Storage ID of the worker that wrote the file, or null while the upload is pending.
+    Column("written_to", Text),
+    Column("executable", Boolean, nullable=False),
+    Column("content", LargeBinary, nullable=False),
+)

@@ -1,0 +1,75 @@
+"""What a run produced besides its reply: usage, a summary of its file changes and the source of its result."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import Any
+
+from oah.core.model.usage import UNKNOWN_USAGE, Usage
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiffSummary:
+    """The changes that a run made in a git repository.
+
+    Attributes:
+        blob: Blob key of the patch, or None if nothing changed or the capture failed.
+        since_attempt: The first attempt whose changes are included.
+        error: Why there is no patch. The counts are None in this case.
+        warning: Git's message about files that it could not read, which the patch omits.
+    """
+
+    blob: str | None = None
+    files: int | None = None
+    insertions: int | None = None
+    deletions: int | None = None
+    since_attempt: int = 1
+    error: str | None = None
+    warning: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunReport:
+    """The report of one attempt, or of all attempts of a run.
+
+    Attributes:
+        source: A `ResultSource` value.
+        diff: None if the working directory is not in a git repository.
+    """
+
+    usage: Usage = UNKNOWN_USAGE
+    source: str | None = None
+    diff: DiffSummary | None = None
+
+    def __bool__(self) -> bool:
+        """Return whether there is anything to store."""
+        return self is not EMPTY_REPORT and self != EMPTY_REPORT
+
+    def followed_by(self, later: RunReport) -> RunReport:
+        """Merge in a later attempt. Usage adds up, because failed attempts are billed too."""
+        return replace(later, usage=self.usage + later.usage, diff=later.diff or self.diff)
+
+    def to_dict(self) -> dict[str, Any]:
+        """Serialize for storage."""
+        return asdict(self)
+
+
+EMPTY_REPORT = RunReport()
+
+
+def usage_from_dict(document: Mapping[str, Any] | None) -> Usage:
+    """Deserialize stored usage, ignoring fields from later releases."""
+    return Usage(**{name: document.get(name) for name in Usage.__slots__}) if document else UNKNOWN_USAGE
+
+
+def report_from_dict(document: Mapping[str, Any] | None) -> RunReport:
+    """Deserialize the output of `RunReport.to_dict`, ignoring fields from later releases."""
+    if not document:
+        return EMPTY_REPORT
+    diff = document.get("diff")
+    return RunReport(
+        usage=usage_from_dict(document.get("usage")),
+        source=document.get("source"),
+        diff=DiffSummary(**{name: diff[name] for name in DiffSummary.__slots__ if name in diff}) if diff else None,
+    )

@@ -1,0 +1,53 @@
+"""Files in a session's working directory."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Literal
+
+from oah.errors import InvalidRequest
+
+MAX_PATH_BYTES = 1024
+MAX_NAME_BYTES = 255
+MAX_PENDING_FILES = 1_000
+MAX_PENDING_BYTES = 64 * 1024 * 1024
+"""Maximum total size of the uploads that wait in SQL for a session's next run."""
+
+
+@dataclass(frozen=True, slots=True)
+class Upload:
+    """A file to write. `path` is relative to the session's directory."""
+
+    path: str
+    content: bytes = field(repr=False)
+    executable: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class FileEntry:
+    """A directory entry. `pending` marks an upload that will be written before the next run."""
+
+    name: str
+    type: Literal["file", "directory", "symlink", "other"]
+    size: int | None = None
+    pending: bool = False
+
+
+def normalize_path(path: str, *, allow_root: bool = False) -> str:
+    """Return a relative path without empty or `.` parts. The directory itself is the empty string.
+
+    Raises:
+        InvalidRequest: With code `invalid_path` if the path is absolute, contains `..` or cannot name a file.
+    """
+    parts = [part for part in path.split("/") if part not in ("", ".")]
+    if path.startswith("/") or ".." in parts:
+        problem = "must be relative to the session's directory and must not contain '..'"
+    elif any(character == "\0" or "\ud800" <= character <= "\udfff" for character in path):
+        problem = "must be valid Unicode without NUL"
+    elif len(path.encode()) > MAX_PATH_BYTES or any(len(part.encode()) > MAX_NAME_BYTES for part in parts):
+        problem = f"is too long: the limits are {MAX_PATH_BYTES} bytes in all and {MAX_NAME_BYTES} per name"
+    elif not parts and not allow_root:
+        problem = "must name a file"
+    else:
+        return "/".join(parts)
+    raise InvalidRequest(f"path {path[:100]!r} {problem}", code="invalid_path")

@@ -1,0 +1,127 @@
+"""Test the storage of usage, budgets, agent steps and uploads."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import date, timedelta
+
+import pytest
+
+from oah.core.model.budget import Budget, BudgetPeriod
+from oah.core.model.ids import SessionId
+from oah.core.model.report import DiffSummary, RunReport
+from oah.core.model.run import Outcome, RunStatus
+from oah.core.model.session_file import Upload
+from oah.core.model.step import StepKind, StepOutcome, StepReport
+from oah.core.model.usage import Usage
+from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.errors import Conflict, PayloadTooLarge
+from oah.ports.store.pauses import SessionPaused
+from oah.ports.store.protocol import RetryPlan, Settlement
+from oah.ports.store.results import AgentStep
+from tests.support.store_driver import StoreDriver, fence_of
+
+S1 = SessionId("s1")
+USAGE = Usage(input_tokens=10, output_tokens=5)
+
+
+def complete_run(clerk: StoreDriver, report: RunReport) -> Settlement:
+    clerk.submit()
+    settlement = Settlement(fence_of(clerk.start()), Outcome(RunStatus.COMPLETED, report=report))
+    assert clerk.store.attempts.settle([settlement])[0].applied
+    return settlement
+
+
+def test_usage_adds_up_once_and_unknown_values_stay_null(clerk: StoreDriver) -> None:
+    report = RunReport(usage=USAGE, source="hook", diff=DiffSummary(blob="b", files=1))
+    first = complete_run(clerk, report)
+    assert not clerk.store.attempts.settle([first])[0].applied
+    complete_run(clerk, RunReport(usage=Usage(input_tokens=2**33, cost_usd=0.25)))
+    silent = complete_run(clerk, RunReport())
+
+    total = Usage(input_tokens=2**33 + 10, output_tokens=5, cached_tokens=None, cost_usd=0.25)
+    assert clerk.run(first.fence.run_id).report == report
+    assert clerk.run(silent.fence.run_id).report.usage == Usage()
+    assert clerk.store.sessions.get_session(S1, None).usage == total
+    assert clerk.store.usage.usage_by_agent(DEFAULT_WORKSPACE) == {"shell": total}
+    assert clerk.store.usage.usage_by_agent(DEFAULT_WORKSPACE, until=date(2020, 1, 1)) == {}
+    clerk.audit()
+
+
+def test_usage_of_a_retried_attempt_counts(clerk: StoreDriver) -> None:
+    run = clerk.submit()
+    outcome = Outcome(RunStatus.FAILED, report=RunReport(usage=USAGE))
+    clerk.store.attempts.settle([Settlement(fence_of(clerk.start()), outcome, retry=RetryPlan(timedelta(0), 1))])
+    clerk.behind.query("UPDATE sessions SET holds = '{}', held = 0")
+    clerk.store.attempts.settle([Settlement(fence_of(clerk.start()), outcome)])
+    assert clerk.run(run.id).report.usage == Usage(input_tokens=20, output_tokens=10)
+
+
+@pytest.mark.parametrize("limit", [{"max_tokens": 30}, {"max_cost_usd": 1.0}])
+@pytest.mark.parametrize("release", ["raised", "removed", "period_ended"])
+def test_exhausted_budget_holds_new_runs(clerk: StoreDriver, limit: dict, release: str) -> None:
+    store, budget = clerk.store, Budget(BudgetPeriod.MONTH, **limit)
+    store.usage.set_budget(DEFAULT_WORKSPACE, budget, by="admin")
+    for _ in range(2):
+        complete_run(clerk, RunReport(usage=replace(USAGE, cost_usd=0.5)))
+    held = clerk.submit()
+    status = store.usage.get_budget(DEFAULT_WORKSPACE)
+    assert status is not None and status.exhausted
+    assert clerk.try_start(clerk.claim()) == [SessionPaused(S1)]
+    assert store.pauses.list_over_budget() == [DEFAULT_WORKSPACE]
+    assert store.wait_reasons.get_wait_details([held.id])[held.id].over_budget_until == status.resets_at
+
+    if release == "period_ended":
+        clerk.behind.query("UPDATE budgets SET exhausted_until = (SELECT min(created_at) FROM runs)")
+    else:
+        raised = Budget(BudgetPeriod.MONTH, 31, 1.5) if release == "raised" else None
+        store.usage.set_budget(DEFAULT_WORKSPACE, raised, by="admin")
+    assert store.pauses.list_over_budget() == []
+    assert clerk.start().run.id == held.id
+
+
+def test_agent_steps_are_idempotent_sanitized_and_fenced(clerk: StoreDriver) -> None:
+    run = clerk.submit()
+    fence = fence_of(clerk.start())
+    start = StepReport("1", StepKind.TOOL, "Bash\0", data={"input": ["\0", float("nan")]})
+    end = StepReport("1", StepKind.TOOL, outcome=StepOutcome.DENIED, data={"error": "no"})
+    batch = [AgentStep(fence, start), AgentStep(fence, end)]
+    assert clerk.store.agent_steps.record(batch) == {S1: 4}
+    assert clerk.store.agent_steps.record(batch) == {}
+    clerk.settle(fence)
+    assert clerk.store.agent_steps.record([AgentStep(fence, replace(start, call_id="2"))]) == {}
+
+    (step,) = clerk.store.runs.list_steps(run.id)
+    assert (step.name, step.outcome, step.data) == ("Bash\ufffd", "denied", {"input": ["\ufffd", None], "error": "no"})
+    assert clerk.events()[2:] == ["run.step_started", "run.step_finished", "run.completed"]
+    clerk.audit()
+
+
+def test_uploads_are_kept_until_their_attempt_is_settled(clerk: StoreDriver) -> None:
+    uploads = clerk.store.uploads
+    uploads.add(S1, Upload("a", b"\0\xff"))
+    uploads.add(S1, Upload("b", b"old"))
+    clerk.submit()
+    start = clerk.start()
+    assert start.session.has_uploads
+    taken = uploads.missing_from(S1, "disk-1")
+    uploads.add(S1, Upload("b", b"newer"))
+    uploads.mark_written(S1, list(taken), "disk-1")
+    assert uploads.pending_sizes(S1) == {"b": 5}
+    assert list(uploads.missing_from(S1, "disk-2").values()) == [Upload("a", b"\0\xff"), Upload("b", b"newer")]
+
+    clerk.store.attempts.settle([Settlement(fence_of(start), Outcome(RunStatus.COMPLETED, uploads_saved=True))])
+    assert list(uploads.missing_from(S1, "disk-2").values()) == [Upload("b", b"newer")]
+    assert uploads.discard(S1) == 1
+    assert not clerk.store.sessions.get_session(S1, None).has_uploads
+
+
+def test_rejected_upload_keeps_the_earlier_one(clerk: StoreDriver) -> None:
+    uploads = clerk.store.uploads
+    uploads.add(S1, Upload("a/b", b"kept"))
+    for path in ("a", "a/b/c"):
+        with pytest.raises(Conflict, match="conflicts with the pending upload"):
+            uploads.add(S1, Upload(path, b""))
+    with pytest.raises(PayloadTooLarge):
+        uploads.add(S1, Upload("a/b", bytes(65 << 20)))
+    assert uploads.read_pending(S1, "a/b") == b"kept"
