@@ -28,6 +28,7 @@ from oah.api.schemas.responses import (
     step_document,
 )
 from oah.api.state import ApiStateDep
+from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, RunClass, RunStatus
 from oah.core.model.workspace import Scope
@@ -103,7 +104,7 @@ def result(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
             "id": run.id,
             "status": run.status,
             "output": run.result,
-            "output_complete": run.result_blob is None,
+            "output_complete": run.result_blob is None and not (run.result or "").startswith(TRUNCATION_NOTICE),
             "exit_code": run.exit_code,
             "error": error_document(run),
         }
@@ -115,7 +116,13 @@ def output(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a run's full output as plain text, even if the result contains only part of it."""
     run = get_visible_run(state, caller, run_id)
     blobs, key = state.context.blobs, run.result_blob
-    if key is not None and blobs.size(key) is not None:
+    if key is not None:
+        if blobs.size(key) is None:
+            raise NotFound(
+                "the run's full output is not in the blob store; its result still has the start and the end",
+                code="output_unavailable",
+                hint="check that the blob store has free space and that workers and the API share it",
+            )
         return StreamingResponse(blobs.chunks(key), media_type="text/plain; charset=utf-8")
     if run.result is None:
         raise NotFound("the run has no output (yet)", code="no_output")

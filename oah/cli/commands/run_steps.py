@@ -48,7 +48,8 @@ def _show_question(run: Document, *, as_json: bool) -> None:
     """Print the run's question or wait reason. Raises `Conflict` if the run is not waiting."""
     question, reason = run.get("question"), run.get("wait_reason") or {}
     if run["status"] != "waiting_tool":
-        raise Conflict(f"the run is {run['status']} and is not waiting for input", code="run_not_waiting")
+        hint = "to type into a running script, use: oah run steer SESSION TEXT" if run["status"] == "running" else None
+        raise Conflict(f"the run is {run['status']} and is not waiting for input", code="run_not_waiting", hint=hint)
     if as_json:
         emit_json({"id": run["id"], "status": run["status"], "question": question, "wait_reason": reason or None})
     elif question is None:

@@ -280,15 +280,22 @@ def wait(ctx: click.Context, connection: Connection, /, run_id: str, *, as_json:
 
 @run.command()
 @click.argument("run_id", metavar="RUN")
+@click.option("--full", is_flag=True, help="Print all stored output, even if it exceeds 1 MiB.")
 @json_option
 @pass_connection
-def result(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
+def result(connection: Connection, /, run_id: str, *, full: bool, as_json: bool) -> None:
     """Print the result of a finished run."""
+    if full and as_json:
+        raise click.UsageError("--full cannot be combined with --json")
     response = connection.client.result(run_id)
     if as_json:
         emit_json(response)
-    else:
-        write_text(_ensure_newline(str(response.get("output") or "")))
+        return
+    truncated = response.get("output_complete") is False
+    text = connection.client.output(run_id) if full and truncated else str(response.get("output") or "")
+    write_text(_ensure_newline(text))
+    if truncated and not full:
+        click.echo(f"output truncated; see: oah run result --full {run_id}", err=True)
 
 
 @run.command()

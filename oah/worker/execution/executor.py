@@ -315,7 +315,7 @@ class AttemptExecutor:
             self._context.telemetry.count("oah_output_truncated_total", what="buffer")
         if result.output_blob is not None:
             self._context.telemetry.count("oah_output_truncated_total", what="result")
-        if result.output_cut:
+        if result.output_cut and result.output_blob is None:
             self._context.telemetry.count("oah_output_truncated_total", what="screen")
 
     def _build_result(

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 
+from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.core.model.question import Question
 from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
@@ -70,9 +71,11 @@ class WorkerTurnControl:
         self.entry.heard_at = self.boottime()
 
     def on_output(self, text: str) -> None:
-        """Queue output for recording, up to the per-attempt byte limit."""
+        """Queue output for recording, up to the per-attempt byte limit, where a notice ends it."""
         size = len(text.encode("utf-8", "replace"))
-        if not text or self.assignment.said + size > self.limit:
+        if not text or self.assignment.said > self.limit:
             return
         self.assignment.said += size
+        if self.assignment.said > self.limit:
+            text = LIMIT_NOTICE
         self.settler.queue_output(OutputChunk(self.assignment.fence, text))
