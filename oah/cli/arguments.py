@@ -142,6 +142,18 @@ workspace_option = click.option(
 file_option = click.option("--file", "-f", type=INPUT_FILE, help="Read the text from this file.")
 
 
+def selection_options(command: _F) -> _F:
+    """Add the filters that runs and sessions share."""
+    for option in (
+        click.option("--until", type=PAST_TIME, help="Only those created before this date or duration ago."),
+        click.option("--since", type=PAST_TIME, help="Only those created since this date or duration, such as 2h."),
+        click.option("--label", metavar="NAME[=VALUE]", multiple=True, help="Filter by session label. Repeatable."),
+        click.option("--agent", help="Filter by agent."),
+    ):
+        command = option(command)
+    return command
+
+
 def read_file(path: str | Path) -> str:
     """Read a text file, or standard input for `-`. Raises InvalidRequest if it is not valid text."""
     if path == "-":

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import click
 
-from oah.cli.arguments import DURATION, limit_option, omit_unset, workspace_option
+from oah.cli.arguments import PAST_TIME, limit_option, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import field, json_option, print_list
 
@@ -29,13 +28,12 @@ def audit() -> None:
 @click.option("--actor", help="Filter by actor, such as key:KEY_ID.")
 @click.option("--action", help="Filter by action, or by a prefix such as 'run.'.")
 @click.option("--subject", help="Filter by the ID of the affected run, key, worker, dead letter or job.")
-@click.option("--since", type=DURATION, help="Only records since this date or duration, such as 2026-01-31 or 2h.")
+@click.option("--since", type=PAST_TIME, help="Only records since this date or duration, such as 2026-01-31 or 2h.")
 @workspace_option
 @limit_option
 @json_option
 @pass_connection
-def list_(connection: Connection, /, *, since: float | None, limit: int, as_json: bool, **options: Any) -> None:
+def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
     """List audit records, newest first."""
-    cutoff = None if since is None else datetime.now(UTC) - timedelta(seconds=since)
-    found = connection.client.audit(since=cutoff, limit=limit + 1, **omit_unset(**options))
+    found = connection.client.audit(limit=limit + 1, **omit_unset(**options))
     print_list(found, _COLUMNS, as_json=as_json, limit=limit)

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import limit_option
+from oah.cli.arguments import ADDRESS, limit_option
 from oah.cli.commands.serve import controller_run
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import field, json_option, print_item, print_list
@@ -55,13 +55,15 @@ def show(connection: Connection, /, *, as_json: bool) -> None:
 @click.option("--pool", help="Filter by pool.")
 @click.option(
     "--at",
-    metavar="HOST:PORT",
+    type=ADDRESS,
     help="Instead, list the recoveries and repairs made by the controller at this address since it started.",
 )
 @limit_option
 @json_option
 @pass_connection
-def decisions(connection: Connection, /, *, pool: str | None, at: str | None, limit: int, as_json: bool) -> None:
+def decisions(
+    connection: Connection, /, *, pool: str | None, at: tuple[str | None, int | None] | None, limit: int, as_json: bool
+) -> None:
     """List scaling decisions, newest first."""
     if at is not None:
         print_list(_fetch_recovery_decisions(connection, at), _RECOVERY_COLUMNS, as_json=as_json, limit=limit)
@@ -70,12 +72,14 @@ def decisions(connection: Connection, /, *, pool: str | None, at: str | None, li
     print_list(found, _COLUMNS, as_json=as_json, limit=limit)
 
 
-def _fetch_recovery_decisions(connection: Connection, at: str) -> list[Any]:
+def _fetch_recovery_decisions(connection: Connection, at: tuple[str | None, int | None]) -> list[Any]:
     """Fetch a controller's recovery decisions. A missing host or port in `at` comes from the settings."""
     section = connection.settings.controller
-    host, _, port = at.rpartition(":")
+    host, port = at
     if not host:
         host = "127.0.0.1" if section.host in ("0.0.0.0", "::") else section.host
+    if ":" in host:
+        host = f"[{host}]"
     page = fetch_json(
         f"http://{host}:{port or section.port}/decisions",
         timeout=10,

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
 import click
 
-from oah.cli.arguments import DURATION, limit_option, omit_unset, workspace_option
+from oah.cli.arguments import PAST_TIME, limit_option, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error
 from oah.cli.output import Document, emit_json, field, format_age, format_cell, json_option, print_item, print_list
@@ -44,7 +43,7 @@ def _filter_options(command: F) -> F:
     """Add the dead letter filter options to a command."""
     for option in (
         click.option(
-            "--since", type=DURATION, help="Only failures since this date or duration, such as 2026-01-31 or 24h."
+            "--since", type=PAST_TIME, help="Only failures since this date or duration, such as 2026-01-31 or 24h."
         ),
         click.option("--code", help="Filter by error code, such as worker_lost."),
         click.option("--session", help="Filter by session."),
@@ -53,13 +52,6 @@ def _filter_options(command: F) -> F:
     ):
         command = option(command)
     return command
-
-
-def _build_filter(options: dict[str, Any]) -> dict[str, Any]:
-    since = options.pop("since", None)
-    if since is not None:
-        options["since"] = datetime.now(UTC) - timedelta(seconds=since)
-    return omit_unset(**options)
 
 
 @click.group("dead-letter")
@@ -84,7 +76,7 @@ def dead_letter() -> None:
 @pass_connection
 def list_(connection: Connection, /, *, state: str, limit: int, as_json: bool, **options: Any) -> None:
     """List dead letters, most recent failure first."""
-    selection = _build_filter(options) | ({} if state == "all" else {"state": state})
+    selection = omit_unset(**options) | ({} if state == "all" else {"state": state})
     print_list(connection.client.dead_letters(limit=limit + 1, **selection), _COLUMNS, as_json=as_json, limit=limit)
 
 
@@ -173,7 +165,7 @@ def purge(
 
 
 def _build_selection(letters: Sequence[str], options: dict[str, Any], *, everything: bool) -> dict[str, Any]:
-    selection = _build_filter(options)
+    selection = omit_unset(**options)
     if letters and (selection or everything):
         raise click.UsageError("pass dead letter IDs or a filter, not both")
     if not letters and not selection and not everything:

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from oah.cli.arguments import ADDRESS, DURATION
 from oah.cli.commands.serve import gateway_run
-from oah.cli.connection import load_settings
+from oah.cli.connection import load_client_settings
 from oah.cli.output import print_item
 from oah.errors import Unavailable
 
@@ -30,18 +31,19 @@ gateway.add_command(gateway_run)
 
 
 @gateway.command()
-@click.option("--at", metavar="HOST:PORT", help="Gateway address or nats:// URL. Default: from the settings.")
-@click.option("--timeout", type=click.FloatRange(0.1, 60), default=3.0, show_default=True, help="Connection timeout.")
+@click.option("--at", type=ADDRESS, help="Gateway address or nats:// URL. Default: from the settings.")
+@click.option("--timeout", type=DURATION, default=3.0, show_default=True, help="Connection timeout.")
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
-def check(*, at: str | None, timeout: float, as_json: bool) -> None:
+def check(*, at: tuple[str | None, int | None] | None, timeout: float, as_json: bool) -> None:
     """Check that a gateway accepts connections.
 
     Connects as a NATS client with the configured token or user.
     """
-    settings = load_settings()
-    host, _, port = (at or f"{settings.gateway.host}:{settings.gateway_listens_at}").rpartition(":")
+    settings = load_client_settings()
+    host, port = at or (None, None)
+    host, port = host or settings.gateway.host, port or settings.gateway_listens_at
     try:
-        found = _handshake(host.strip("[]"), int(port), settings, timeout)
+        found = _handshake(host, port, settings, timeout)
     except (OSError, ValueError) as error:
         raise Unavailable(f"cannot connect to a gateway at {host}:{port}: {error}", hint="oah gateway run") from error
     print_item(found, as_json=as_json)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -13,10 +13,8 @@ from oah.cli.commands.serve import ServeCommand
 from oah.cli.connection import Connection, load_settings, pass_connection
 from oah.cli.errors import Exit, print_error
 from oah.cli.output import Document, emit_json, field, format_age, json_option, print_fields, print_list
+from oah.cli.waiting import progress_bar
 from oah.runtime.gc_tuning import pause_gc
-
-if TYPE_CHECKING:
-    from rich.progress import TaskID
 
 _STATES = ("queued", "running", "completed", "failed", "cancelled")
 _COLUMNS = (
@@ -141,15 +139,5 @@ def report_job_result(ended: Document, *, as_json: bool) -> Exit:
 @contextmanager
 def job_progress_bar(title: str) -> Iterator[Callable[[Document], None]]:
     """Yield a callback that updates a progress bar from a job. The bar is shown only if stderr is a terminal."""
-    from rich.console import Console
-    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
-
-    console = Console(stderr=True)
-    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
-    with Progress(*columns, console=console, disable=not console.is_terminal, transient=True) as bar:
-        task: TaskID = bar.add_task(title, total=None)
-
-        def advance(found: Document) -> None:
-            bar.update(task, total=found["total"] or None, completed=found["done"] + found["failed"])
-
-        yield advance
+    with progress_bar(title) as advance:
+        yield lambda job: advance(job["done"] + job["failed"], job["total"])

@@ -97,15 +97,16 @@ def list_(connection: Connection, /, *, as_json: bool) -> None:
 
 @cap.command("set")
 @click.argument("kind", metavar="KIND", type=click.Choice(["profile", "workspace", "all"]))
-@click.argument("name_and_most", metavar="[NAME] RUNS|none", nargs=-1)
+@click.argument("name_and_limit", metavar="[NAME] RUNS|none", nargs=-1)
 @json_option
 @pass_connection
-def set_(connection: Connection, /, kind: str, name_and_most: tuple[str, ...], *, as_json: bool) -> None:
+def set_(connection: Connection, /, kind: str, name_and_limit: tuple[str, ...], *, as_json: bool) -> None:
     """Set or remove a limit on concurrent runs.
 
     KIND is profile, workspace or all. Examples: `oah cap set profile shell 20`, `oah cap set all 200`.
     """
-    *names, word = name_and_most or ("",)
+    *names, word = name_and_limit or ("",)
+    word = word.strip().lower()
     if len(names) != (kind != "all"):
         raise click.UsageError(
             "expected: oah cap set all RUNS" if kind == "all" else f"expected: oah cap set {kind} NAME RUNS"

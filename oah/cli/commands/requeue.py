@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, omit_unset, workspace_option
+from oah.cli.arguments import PAST_TIME, omit_unset, workspace_option
 from oah.cli.commands.jobs import follow_job, job_progress_bar, report_job_result
 from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_option, direct_store
@@ -46,7 +45,7 @@ _SAMPLE_COLUMNS = (
 @click.option("--agent", help="Filter by agent.")
 @click.option("--session", help="Filter by session.")
 @click.option(
-    "--since", type=DURATION, help="Only runs that ended since this date or duration, such as 2026-01-31 or 2h."
+    "--since", type=PAST_TIME, help="Only runs that ended since this date or duration, such as 2026-01-31 or 2h."
 )
 @workspace_option
 @click.option("--dry-run", is_flag=True, help="Show the matching runs without requeuing them.")
@@ -74,7 +73,7 @@ def requeue(
     """Requeue finished runs by ID or by filter.
 
     Each run goes to the end of its session's queue with its retry and recovery counters reset. Runs of the same session
-    keep their order. Exits with 1 if any run could not be requeued.
+    keep their order. Exits with 1 if any run could not be requeued. Pass - to read IDs from standard input.
     """
     filters = _collect_filters(**options)
     if bool(run_ids) == bool(filters):
@@ -101,9 +100,8 @@ def requeue(
     ctx.exit(backend.requeue_matching(filters, reason=reason, wait=wait, as_json=as_json))
 
 
-def _collect_filters(*, since: float | None, status: tuple[str, ...], **options: Any) -> dict[str, Any]:
-    cutoff = None if since is None else datetime.now(UTC) - timedelta(seconds=since)
-    return omit_unset(status=list(status) or None, since=cutoff, **options)
+def _collect_filters(*, status: tuple[str, ...], **options: Any) -> dict[str, Any]:
+    return omit_unset(status=list(status) or None, **options)
 
 
 def _requeue_by_id(

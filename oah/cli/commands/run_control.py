@@ -2,17 +2,33 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
 import click
 
-from oah.cli.arguments import DURATION, read_text
+from oah.cli.arguments import DURATION, omit_unset, read_text, selection_options, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, exit_code, print_error
-from oah.cli.output import Document, emit_json, json_option
-from oah.errors import OahError
+from oah.cli.output import Document, emit_json, field, format_cell, json_option, print_list
+from oah.errors import InvalidRequest, OahError
+
+if TYPE_CHECKING:
+    from oah.client import Client
+
+
+_CANCELLABLE = ("queued", "running", "waiting_tool")
+_MAX_PREVIEW_RUNS = 5
 
 
 @click.command()
-@click.argument("run_ids", metavar="RUN...", nargs=-1, required=True)
+@click.argument("run_ids", metavar="[RUN]...", nargs=-1)
+@click.option("--session", help="Filter by session.")
+@click.option("--status", type=click.Choice(_CANCELLABLE), multiple=True, help="Filter by status. Repeatable.")
+@selection_options
+@workspace_option
+@click.option("--dry-run", is_flag=True, help="List the selected runs without cancelling them.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt for filters.")
 @click.option("--force", is_flag=True, help="Kill the agent immediately instead of interrupting it first.")
 @click.option("--grace", type=DURATION, help="Kill the agent if it has not stopped after this long.")
 @json_option
@@ -26,36 +42,76 @@ def cancel(
     *,
     force: bool,
     grace: float | None,
+    dry_run: bool,
+    yes: bool,
     as_json: bool,
+    **options: Any,
 ) -> None:
-    """Cancel runs and their children.
+    """Cancel runs and their children, by ID or by filter.
 
     Prints a result for each run: removed (it will not start), signalled (its worker will stop it) or too_late (it has
-    already finished).
+    already finished). Pass - to read IDs from standard input.
     """
     if force and grace is not None:
         raise click.UsageError("--force and --grace cannot be used together")
-    if len(run_ids) == 1:
-        response = connection.client.cancel(run_ids[0], grace=grace, force=force)
-        emit_json(response) if as_json else click.echo(
-            f"{response['id']} {response.get('result') or response['status']}"
+    client, filters = connection.client, omit_unset(**options)
+    if bool(run_ids) == bool(filters):
+        raise click.UsageError("pass either run IDs or filters such as --session and --label")
+    if dry_run:
+        runs = _find_cancellable(client, filters) if filters else [client.run(run_id) for run_id in run_ids]
+        print_list(
+            runs, (("RUN", field("id")), ("STATUS", field("status")), ("INPUT", field("input"))), as_json=as_json
         )
-        return
+    elif len(run_ids) == 1:
+        response = client.cancel(run_ids[0], grace=grace, force=force)
+        emit_json(response) if as_json else _print_cancelled(response)
+    else:
+        selected = run_ids or _confirm(_find_cancellable(client, filters), yes=yes)
+        ctx.exit(_cancel_all(client, selected, grace=grace, force=force, as_json=as_json))
+
+
+def _find_cancellable(client: Client, filters: dict[str, Any]) -> Sequence[Document]:
+    """Return unfinished runs, newest first, so that cancelling an active run does not start the one behind it."""
+    if "" in (*filters.values(), *filters.get("label", ())):
+        raise click.UsageError("a filter is empty")  # Usually an unset shell variable.
+    runs: Sequence[Document] = client.runs(**{"status": _CANCELLABLE, **filters})
+    # Version 0.1.0, whose runs have no agent field, ignores these filters and returns every run.
+    if filters.keys() & {"agent", "label", "since", "until"} and any("agent" not in run for run in runs):
+        raise InvalidRequest("the API is too old to filter by agent, label or time", hint="upgrade it, or pass run IDs")
+    return runs
+
+
+def _confirm(runs: Sequence[Document], *, yes: bool) -> list[str]:
+    if not runs:
+        click.echo("no unfinished runs match", err=True)
+    elif not yes:
+        for run in runs[:_MAX_PREVIEW_RUNS]:
+            click.echo(format_cell(f"  {run['id']} {run['status']} {run['input']}", width=80), err=True)
+        if not click.confirm(f"Cancel {len(runs)} run(s)?", err=True):
+            raise OahError("nothing was cancelled")
+    return [run["id"] for run in runs]
+
+
+def _cancel_all(client: Client, run_ids: Sequence[str], *, grace: float | None, force: bool, as_json: bool) -> Exit:
     items: list[Document] = []
-    worst = Exit.DONE
+    code = Exit.DONE
     for run_id in run_ids:
         try:
-            response = connection.client.cancel(run_id, grace=grace, force=force)
+            items.append(client.cancel(run_id, grace=grace, force=force))
         except OahError as error:
-            worst = worst or exit_code(error)
+            code = code or exit_code(error)
             print_error(f"{run_id}: {error.message}", hint=error.hint)
-            response = {"id": run_id, "error": {"code": error.code, "message": error.message}}
-        items.append(response)
-        if not as_json and "error" not in response:
-            click.echo(f"{response['id']} {response.get('result') or response['status']}")
+            items.append({"id": run_id, "error": {"code": error.code, "message": error.message}})
+        else:
+            if not as_json:
+                _print_cancelled(items[-1])
     if as_json:
         emit_json({"items": items})
-    ctx.exit(worst)
+    return code
+
+
+def _print_cancelled(response: Document) -> None:
+    click.echo(f"{response['id']} {response.get('result') or response['status']}")
 
 
 @click.command()

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import DURATION, limit_option, omit_unset, read_text, workspace_option
+from oah.cli.arguments import DIRECTORY, DURATION, TIMEZONE, limit_option, omit_unset, read_text, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
 
@@ -41,8 +41,8 @@ def schedule() -> None:
 @click.option("--session", "session_id", metavar="SESSION", help="Submit every run to this session.")
 @click.option("--agent", help="Create a new session with this agent for each run.")
 @click.option("--pool", help="Pool of the sessions created with --agent.")
-@click.option("--cwd", help="Working directory of the sessions created with --agent.")
-@click.option("--timezone", "-z", help="Time zone, such as Europe/Berlin. Default: UTC.")
+@click.option("--cwd", type=DIRECTORY, help="Working directory of the sessions created with --agent.")
+@click.option("--timezone", "-z", type=TIMEZONE, help="Time zone, such as Europe/Berlin. Default: UTC.")
 @click.option("--overlap", type=_OVERLAPS, help="Action if the previous run has not finished. Default: skip.")
 @click.option("--class", "run_class", type=_CLASSES, help="Scheduling class. Default: background.")
 @click.option("--priority", type=click.IntRange(-100, 100), help="Higher priorities start first. Default: 0.")
@@ -99,7 +99,12 @@ def create(
 @pass_connection
 def list_(connection: Connection, /, *, workspace: str | None, limit: int, as_json: bool) -> None:
     """List schedules and their next fire times."""
-    print_list(connection.client.schedules(limit=limit, **omit_unset(workspace=workspace)), _COLUMNS, as_json=as_json)
+    print_list(
+        connection.client.schedules(limit=limit + 1, **omit_unset(workspace=workspace)),
+        _COLUMNS,
+        as_json=as_json,
+        limit=limit,
+    )
 
 
 @schedule.command()
@@ -114,7 +119,7 @@ def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @schedule.command()
 @click.argument("name", metavar="SCHEDULE")
 @click.option("--cron", help="New cron expression.")
-@click.option("--timezone", "-z", help="New time zone.")
+@click.option("--timezone", "-z", type=TIMEZONE, help="New time zone.")
 @click.option("--overlap", type=_OVERLAPS, help="Action if the previous run has not finished.")
 @click.option("--name", "renamed", help="New name.")
 @click.option("--session", "session_id", metavar="SESSION", help="Submit every run to this session.")
@@ -184,12 +189,12 @@ def trigger(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @pass_connection
 def firings(connection: Connection, /, name: str, *, limit: int, as_json: bool) -> None:
     """List a schedule's firings, newest first."""
-    print_list(connection.client.schedule_firings(name, limit=limit), _FIRING_COLUMNS, as_json=as_json)
+    print_list(connection.client.schedule_firings(name, limit=limit + 1), _FIRING_COLUMNS, as_json=as_json, limit=limit)
 
 
 @schedule.command()
 @click.argument("cron")
-@click.option("--timezone", "-z", help="Time zone, such as Europe/Berlin. Default: UTC.")
+@click.option("--timezone", "-z", type=TIMEZONE, help="Time zone, such as Europe/Berlin. Default: UTC.")
 @click.option(
     "--count", type=click.IntRange(1, 100), default=5, show_default=True, help="Number of fire times to list."
 )

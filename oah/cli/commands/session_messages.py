@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any
 
 import click
 
 from oah.cli.arguments import DURATION, limit_option, omit_unset, read_text
+from oah.cli.commands.agents import PROFILES_DIR
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.errors import print_warning
 from oah.cli.output import emit_json, field, format_age, json_option, print_list
+from oah.errors import OahError
 
 _MESSAGE_COLUMNS = (
     ("MESSAGE", field("id")),
@@ -47,6 +51,8 @@ def send(
     By default, it is delivered at the next turn boundary.
     """
     sent = connection.client.send_to_session(session_id, read_text(text), **omit_unset(mode=mode, **options))
+    if mode != "run":
+        _warn_if_undeliverable(connection, session_id)
     if as_json:
         emit_json(sent)
         return
@@ -84,3 +90,17 @@ def wake(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
         click.echo(f"{woken['run_id']} {woken['waiting']} waiting")
     else:
         click.echo(f"{session_id} not woken: {woken['why_not']}")
+
+
+def _warn_if_undeliverable(connection: Connection, session_id: str) -> None:
+    """Warn if this machine's profile of the agent refuses messages. The worker's profile has the final say."""
+    from oah.adapters.pty.profiles import load_profiles
+
+    with contextlib.suppress(OahError, OSError):  # The message has been sent, so the command must not fail now.
+        agent = connection.client.session(session_id)["agent"]
+        profile = load_profiles(connection.settings.data_dir / PROFILES_DIR).get(agent)
+        if profile is not None and not profile.accepts_messages:
+            print_warning(
+                f"the {agent} agent does not accept messages, so this one will become a dead letter; "
+                "use `oah run submit` to run the text"
+            )

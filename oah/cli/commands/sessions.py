@@ -6,7 +6,16 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import PAIR, WORKTREE, limit_option, omit_unset, workspace_option
+from oah.cli.arguments import (
+    DIRECTORY,
+    PAIR,
+    SECRET,
+    WORKTREE,
+    limit_option,
+    omit_unset,
+    selection_options,
+    workspace_option,
+)
 from oah.cli.commands.attach import attach_session
 from oah.cli.commands.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection
@@ -43,12 +52,12 @@ for command in (send, messages, wake):
     type=click.Choice(["eager", "lazy"]),
     help="Whether a message starts the agent (eager) or waits for the next run (lazy).",
 )
-@click.option("--cwd", help="Working directory of the agent.")
+@click.option("--cwd", type=DIRECTORY, help="Working directory of the agent.")
 @click.option("--worktree", type=WORKTREE, help="Work in a new git worktree of this repository on the worker.")
 @click.option("--env", type=PAIR, multiple=True, help="Environment variable for the agent. Repeatable.")
 @click.option(
     "--secret",
-    type=PAIR,
+    type=SECRET,
     multiple=True,
     help="Set VARIABLE from a secret stored on the worker. Pass the secret's name, not its value. Repeatable.",
 )
@@ -84,6 +93,7 @@ def create(
 
 @session.command("list")
 @click.option("--state", type=click.Choice(["open", "closing", "closed"]), help="Filter by state.")
+@selection_options
 @workspace_option
 @limit_option
 @json_option

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
-import time
+import os
+import select
+import sys
+import termios
+import tty
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from oah.cli.arguments import DURATION
 from oah.cli.commands.pools import POOL_COLUMNS
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import STATUS_COLOURS, format_age, format_cell, pressure_cell, slots_cell
+from oah.cli.output import STATUS_COLOURS, Document, format_age, format_cell, pressure_cell, slots_cell
+from oah.core.model.ids import WorkerId, worker_name
 from oah.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -19,35 +27,56 @@ if TYPE_CHECKING:
     from oah.client import Client
 
 _MAX_RUNS = 15
+_MIN_REFRESH_SECONDS = 0.2
+_SHORT_ID_LENGTH = 8
+"""Taken from the end of an ID, because its start is a timestamp that many IDs share."""
 _POOL_COLUMN_NAMES = ("POOL", "LOAD", "READY", "RUNNING", "WAITING", "SLOTS", "IDLE", "DESIRED", "OLDEST", "P95")
 
 
 @click.command()
-@click.option(
-    "--every", type=click.FloatRange(0.2, 3600), default=1.0, show_default=True, help="Seconds between looks."
-)
-@click.option("--once", is_flag=True, help="One look, then leave.")
+@click.option("--every", type=DURATION, default="1s", show_default=True, help="Refresh interval, at least 200ms.")
+@click.option("--once", is_flag=True, help="Print the dashboard once and exit.")
 @pass_connection
 def top(connection: Connection, /, *, every: float, once: bool) -> None:
     """Show workers, queues and runs live.
 
-    Press Ctrl-C to exit.
+    Press q to exit. Other commands accept the short IDs.
     """
     from rich.console import Console
     from rich.live import Live
 
-    console = Console()
+    console = Console(markup=False, emoji=False)
     client = connection.client
     if once or not console.is_terminal:
         console.print(render_dashboard(client))
         return
-    with Live(render_dashboard(client), console=console, screen=True, auto_refresh=False) as live:
-        try:
-            while True:
-                time.sleep(every)
-                live.update(_render_dashboard_or_error(client), refresh=True)
-        except KeyboardInterrupt:
-            return
+    live = Live(render_dashboard(client), console=console, screen=True, auto_refresh=False)
+    with suppress(KeyboardInterrupt), _keyboard() as inputs, live:
+        while not _wait_for_quit(inputs, max(every, _MIN_REFRESH_SECONDS)):
+            live.update(_render_dashboard_or_error(client), refresh=True)
+
+
+@contextmanager
+def _keyboard() -> Iterator[list[int]]:
+    """Yield the descriptors from which keys can be read without Enter. There are none if stdin is redirected."""
+    if not sys.stdin.isatty():
+        yield []
+        return
+    stdin = sys.stdin.fileno()
+    previous = termios.tcgetattr(stdin)
+    try:
+        tty.setcbreak(stdin)
+        yield [stdin]
+    finally:
+        termios.tcsetattr(stdin, termios.TCSADRAIN, previous)
+
+
+def _wait_for_quit(inputs: list[int], timeout: float) -> bool:
+    readable, _, _ = select.select(inputs, [], [], timeout)
+    if not readable:
+        return False
+    keys = os.read(readable[0], 1024)
+    return not keys or b"q" in keys.lower()
 
 
 def _render_dashboard_or_error(client: Client) -> RenderableType:
@@ -88,23 +117,23 @@ def _create_table(title: str) -> Table:
     """Create a borderless table, so that all columns fit in 80 characters."""
     from rich.table import Table
 
-    return Table(title=title, title_justify="left", box=None, pad_edge=False, padding=(0, 2, 0, 0))
+    return Table(title=title, title_justify="left", box=None, pad_edge=False, padding=(0, 1, 0, 0))
 
 
-def _render_pools(pools: list[dict[str, Any]]) -> RenderableType:
+def _render_pools(pools: Sequence[Document]) -> RenderableType:
     table = _create_table("pools")
     columns = [(name, pick) for name, pick in POOL_COLUMNS if name in _POOL_COLUMN_NAMES]
     for name, _ in columns:
-        table.add_column(name.lower(), no_wrap=True)
+        table.add_column(name.lower(), no_wrap=name != "POOL", overflow="fold")
     for pool in pools:
         table.add_row(*(format_cell(pick(pool)) for _, pick in columns))
     return table
 
 
-def _render_workers(workers: list[dict[str, Any]]) -> RenderableType:
+def _render_workers(workers: Sequence[Document]) -> RenderableType:
     table = _create_table("workers")
     for name in ("worker", "state", "busy", "pressure", "parked", "cpu", "rss", "seen"):
-        table.add_column(name, no_wrap=True)
+        table.add_column(name, no_wrap=name != "worker", overflow="fold")
     for worker in workers:
         state = "draining" if worker.get("draining") else "cordoned" if worker.get("cordoned") else worker.get("state")
         table.add_row(
@@ -120,21 +149,27 @@ def _render_workers(workers: list[dict[str, Any]]) -> RenderableType:
     return table
 
 
-def _render_runs(runs: list[dict[str, Any]]) -> RenderableType:
+def _render_runs(runs: Sequence[Document]) -> RenderableType:
     from rich.text import Text
 
     table = _create_table("runs, newest first")
-    for name in ("run", "session", "status", "attempt", "worker", "age", "input"):
+    table.expand = True
+    for name in ("run", "session", "agent", "status", "try", "age", "worker/wait"):
         table.add_column(name, no_wrap=True)
+    table.add_column("input", no_wrap=True, ratio=1)  # Takes the width that the other columns leave.
     for run in runs:
         status = str(run.get("status"))
         table.add_row(
-            format_cell(run.get("id"))[-8:],
-            format_cell(run.get("session_id"))[-8:],
+            format_cell(run.get("id"))[-_SHORT_ID_LENGTH:],
+            format_cell(run.get("session_id"))[-_SHORT_ID_LENGTH:],
+            format_cell(run.get("agent"), width=12),
             Text(status, style=STATUS_COLOURS.get(status, "white")),
             format_cell(run.get("attempt")),
-            format_cell(run.get("worker_id")).rpartition(".")[0] or "-",
             format_age(run.get("created_at")),
-            Text(format_cell(run.get("input"), width=40)),
+            format_cell(
+                (run.get("wait_reason") or {}).get("code") or worker_name(run.get("worker_id") or WorkerId("")),
+                width=18,
+            ),
+            format_cell(run.get("input"), width=200),
         )
     return table

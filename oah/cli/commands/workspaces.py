@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import WORKTREE, omit_unset
+from oah.cli.arguments import INPUT_FILE, WORKTREE, Choice, omit_unset, read_file
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
 
@@ -81,11 +81,11 @@ def show(connection: Connection, /, workspace: str, *, as_json: bool) -> None:
     print_item(found, as_json=as_json)
 
 
-def _load_answer_rules(file: Any) -> list[Any]:
+def _load_answer_rules(file: str) -> list[Any]:
     try:
-        rules = json.load(file)
-    except ValueError as error:
-        raise click.BadParameter(f"no JSON: {error}", param_hint="--answers") from None
+        rules = json.loads(read_file(file))
+    except (ValueError, RecursionError) as error:
+        raise click.BadParameter(f"invalid JSON: {error}", param_hint="--answers") from None
     if not isinstance(rules, list):
         raise click.BadParameter("expected a JSON list of rules", param_hint="--answers")
     return rules
@@ -100,9 +100,9 @@ class _OrNone(click.ParamType[object]):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> object:
         """Return the converted value, or `CLEARED` for `none`."""
-        if value in ("none", CLEARED):
+        if value is CLEARED or str(value).strip().lower() == "none":
             return CLEARED
-        if isinstance(self.inner, click.IntRange) and not str(value).lstrip("+-").isdigit():
+        if isinstance(self.inner, click.IntRange) and not str(value).strip().lstrip("+-").isdigit():
             self.fail(f"{value!r} is neither a number nor none", param, ctx)
         return self.inner.convert(value, param, ctx)
 
@@ -130,7 +130,7 @@ CLEARED = object()
 )
 @click.option(
     "--recovery-strategy",
-    type=_OrNone(click.Choice(_STRATEGIES)),
+    type=_OrNone(Choice(_STRATEGIES)),
     help="Action if a run's worker is lost. If unset, the deployment's setting applies.",
 )
 @click.option(
@@ -140,7 +140,7 @@ CLEARED = object()
 )
 @click.option(
     "--answers",
-    type=_OrNone(click.File("r")),
+    type=_OrNone(INPUT_FILE),
     metavar="FILE|-|none",
     help="JSON list of rules that answer agents' questions. Pass none to remove the rules.",
 )

@@ -23,6 +23,7 @@ from oah.cli.connection import read_admin_key
 from oah.cli.demo.state import DemoState
 from oah.cli.errors import Exit, OneLineErrors, print_error
 from oah.cli.supervisor.stack import LocalStack, StackPlan, free_port
+from oah.cli.waiting import describe_state
 from oah.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -54,6 +55,8 @@ def demo_plan(data_dir: Path) -> StackPlan:
         "OAH_DATABASE_URL": f"sqlite:///{data_dir / 'oah.db'}",
         "OAH_STALE_RUN_RECOVERY_STRATEGY": "requeue_running",
         "OAH_WORKER__DRAIN_GRACE_SECONDS": "5",
+        # The demo's runs are tiny, so they may start on a busy machine.
+        **{f"OAH_WORKER__PRESSURE__{resource}": "0" for resource in ("LOAD", "MEMORY", "DISK")},
         "OAH_WORKER__PORT": "0",
         "OAH_CONTROLLER__PORT": "0",
     }
@@ -149,7 +152,9 @@ def find_failures(client: Client, state: DemoState) -> list[str]:
         if run["status"] != "completed"
     ]
     if state.killed_worker is None:
-        return [*failures, "no worker was killed: the run that was to be interrupted ended too soon"]
+        victim = state.seen.get(state.victim, {})
+        cause = describe_state(victim) if victim.get("status") == "queued" else "the target run ended too soon"
+        return [*failures, f"no worker was killed: {cause}"]
     attempts = client.attempts(state.victim)
     if len(attempts) < 2 or attempts[0]["worker_id"] != state.killed_id:
         failures.append("the run of the killed worker was not recovered")

@@ -1,0 +1,191 @@
+"""`oah run batch`: submit runs from a JSON Lines file."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Sequence
+from time import monotonic
+from typing import TYPE_CHECKING, Any, cast
+
+import click
+
+from oah.cli.arguments import DURATION, INPUT_FILE, PAIR, omit_unset, read_file, workspace_option
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.errors import Exit, print_error
+from oah.cli.output import Document, emit_json, json_option
+from oah.cli.waiting import describe_state, progress_bar
+from oah.core.parsing.names import normalize_name
+from oah.core.parsing.values import parse_duration
+from oah.errors import InvalidRequest, PayloadTooLarge
+
+if TYPE_CHECKING:
+    from oah.client import Client, SubmitItem
+
+_CHUNK_RUNS = 200
+_REPORT_SECONDS = 3.0
+_ALIASES = {"session": "session_id", "prompt": "input", "timeout": "timeout_seconds", "delay": "delay_seconds"}
+_BETWEEN_VALUES = re.compile(r"(?:[\s,\ufeff]|(?:#|//).*)*")
+
+Entry = tuple[int, dict[str, Any]]
+"""A line number and the run request that starts on that line."""
+
+
+@click.command()
+@click.argument("file", type=INPUT_FILE)
+@click.option("--session", "session_id", help="Session for lines that name none. Its runs execute in order.")
+@click.option("--agent", help="Create a session with this agent for each line that names none, to run in parallel.")
+@click.option("--pool", help="Pool of the sessions created with --agent.")
+@click.option("--label", type=PAIR, multiple=True, help="Label for the sessions created with --agent. Repeatable.")
+@click.option("--idempotency-key", help="Key that lets an interrupted batch be repeated without duplicating runs.")
+@click.option("--wait", is_flag=True, help="Wait for all runs. Exits with 1 unless all complete.")
+@click.option("--wait-timeout", type=DURATION, help="Wait at most this long. The runs continue.")
+@workspace_option
+@json_option
+@pass_connection
+@click.pass_context
+def batch(
+    ctx: click.Context,
+    connection: Connection,
+    /,
+    file: str,
+    *,
+    session_id: str | None,
+    label: tuple[tuple[str, str], ...],
+    idempotency_key: str | None,
+    wait: bool,
+    wait_timeout: float | None,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Submit runs from a JSON Lines file and print their IDs.
+
+    Each line is an object such as {"session_id": "ses_...", "input": "make test"} with any field of the API's run
+    request, or a JSON string with the input alone. Pass - to read standard input.
+
+    Nothing is submitted if the file is malformed. If the API refuses a run, the others are still submitted and the
+    command exits with 1.
+    """
+    new_session = omit_unset(labels=dict(label), **options)
+    if new_session and (session_id or "agent" not in new_session):
+        raise click.UsageError("pass either --session, or --agent with optional --pool, --label and --workspace")
+    entries = parse_batch(read_file(file), source=file)
+    for number, (line, request) in enumerate(entries):
+        request["session_id"] = request.get("session_id") or session_id
+        if not (request["session_id"] or new_session):
+            raise InvalidRequest(f"{file}, line {line}: missing session_id", hint="or pass --session or --agent")
+        if idempotency_key:
+            request.setdefault("idempotency_key", f"{idempotency_key}-{number}")
+    items: list[dict[str, Any]] = []
+    wait = wait or wait_timeout is not None
+    try:
+        items.extend(_submit_all(connection.client, entries, new_session))
+        if wait:
+            _wait_for_all(connection.client, [item for item in items if "id" in item], wait_timeout)
+    finally:
+        # Also after a failure or Ctrl-C, so that the user knows which runs exist.
+        code = _report(items, waited=wait, as_json=as_json)
+    ctx.exit(code)
+
+
+def parse_batch(text: str, *, source: str) -> list[Entry]:
+    """Parse JSON Lines or a JSON array into run requests. Raises InvalidRequest with the number of a bad line."""
+    entries: list[Entry] = []
+    decoder, line, start, end = json.JSONDecoder(), 1, 0, 0
+    while (gap := _BETWEEN_VALUES.match(text, end)) and gap.end() < len(text):
+        line, start = line + text.count("\n", start, gap.end()), gap.end()
+        try:
+            value, end = decoder.raw_decode(text, start)
+            entries += [(line, _parse_request(each)) for each in (value if isinstance(value, list) else [value])]
+        except json.JSONDecodeError as error:
+            raise InvalidRequest(f"{source}, line {line}: invalid JSON ({error})") from None
+        except (ValueError, RecursionError) as error:
+            raise InvalidRequest(f"{source}, line {line}: {error}") from None
+    if not entries:
+        raise InvalidRequest(f"{source} contains no runs")
+    return entries
+
+
+def _parse_request(value: object) -> dict[str, Any]:
+    request: dict[str, Any] = {}
+    for key, item in (value if isinstance(value, dict) else {"input": value}).items():
+        name = _ALIASES.get(normalize_name(key), normalize_name(key))
+        if name in request:
+            raise ValueError(f"{name} is given twice")
+        if item is not None:
+            request[name] = parse_duration(item) if name.endswith("_seconds") and isinstance(item, str) else item
+    if not isinstance(request.get("input"), str):
+        raise ValueError('expected a string, or an object with an "input" string')
+    json.dumps(request, allow_nan=False, ensure_ascii=False).encode()  # Python parses values that cannot be sent.
+    return request
+
+
+def _submit_all(client: Client, entries: Sequence[Entry], new_session: Document) -> Iterator[dict[str, Any]]:
+    # A batch request needs full IDs, and the file may have short ones.
+    short_ids = {name for _, request in entries if _is_short_id(name := request["session_id"])}
+    full_ids = {name: client.session(name.strip())["id"] for name in short_ids}
+    with progress_bar("submitting") as advance:
+        for start in range(0, len(entries), _CHUNK_RUNS):
+            advance(start, len(entries))
+            chunk = entries[start : start + _CHUNK_RUNS]
+            for _, request in chunk:
+                if request["session_id"] is None:
+                    key = omit_unset(idempotency_key=request.get("idempotency_key"))
+                    request["session_id"] = client.create_session(**new_session, **key)["id"]
+                request["session_id"] = full_ids.get(str(request["session_id"]), request["session_id"])
+            yield from _submit_chunk(client, chunk)
+
+
+def _is_short_id(value: object) -> bool:
+    return isinstance(value, str) and not re.fullmatch(r"ses_\w{26}", value)
+
+
+def _submit_chunk(client: Client, chunk: Sequence[Entry]) -> Iterator[dict[str, Any]]:
+    """Submit runs in order, splitting the request until it fits the server's limits."""
+    results: Sequence[Document]
+    try:
+        results = client.submit_many([cast("SubmitItem", request) for _, request in chunk])
+    except PayloadTooLarge as error:
+        if middle := len(chunk) // 2:
+            yield from _submit_chunk(client, chunk[:middle])
+            yield from _submit_chunk(client, chunk[middle:])
+            return
+        results = [{"error": {"code": error.code, "detail": error.message}}]
+    for (line, _), result in zip(chunk, results, strict=True):
+        yield {"line": line, **result}
+
+
+def _wait_for_all(client: Client, runs: Sequence[dict[str, Any]], timeout: float | None) -> None:
+    """Update each run with its status and result, once it has finished or the timeout has expired."""
+    deadline = monotonic() + (float("inf") if timeout is None else timeout)
+    reported: set[str] = set()
+    with progress_bar("running") as advance:
+        for done, run in enumerate(runs):
+            advance(done, len(runs))
+            while (remaining := deadline - monotonic()) > 0:
+                try:
+                    client.wait(run["id"], timeout=min(remaining, _REPORT_SECONDS))
+                    break
+                except TimeoutError:
+                    current: Document = client.run(run["id"])
+                    if (reason := current.get("wait_reason")) and reason["code"] not in reported:
+                        reported.add(reason["code"])
+                        click.echo(describe_state(current), err=True)
+            run.update(client.result(run["id"]))
+
+
+def _report(items: Sequence[Document], *, waited: bool, as_json: bool) -> Exit:
+    if as_json:
+        emit_json({"items": items})
+    code = Exit.DONE
+    for item in items:
+        if "id" not in item:
+            code = Exit.FAILED
+            print_error(f"line {item['line']}: {item['error']['detail']}", hint=item["error"].get("hint"))
+            continue
+        if not as_json:
+            click.echo(f"{item['id']} {item['status']}" if waited else item["id"])
+        if waited and item["status"] != "completed":
+            code = Exit.FAILED
+            print_error(f"line {item['line']}: status is {item['status']}", hint=f"oah run show {item['id']}")
+    return code
