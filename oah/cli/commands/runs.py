@@ -8,12 +8,22 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, limit_option, omit_unset, read_text, workspace_option
+from oah.cli.arguments import (
+    DURATION,
+    FUTURE_TIME,
+    file_option,
+    limit_option,
+    omit_unset,
+    read_input,
+    selection_options,
+    workspace_option,
+)
 from oah.cli.commands.attach import attach_run
+from oah.cli.commands.run_batch import batch
 from oah.cli.commands.run_control import cancel, steer
 from oah.cli.commands.run_steps import format_question, give_input, steps, wait_children
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import Exit, print_error
+from oah.cli.errors import Exit, print_error, print_warning
 from oah.cli.output import (
     Document,
     emit_json,
@@ -25,6 +35,7 @@ from oah.cli.output import (
     print_list,
     write_text,
 )
+from oah.cli.waiting import report_waiting
 
 if TYPE_CHECKING:
     from oah.client import Client, Event
@@ -58,6 +69,7 @@ def run() -> None:
     """Submit, inspect and control runs."""
 
 
+run.add_command(batch)
 run.add_command(cancel)
 run.add_command(steer)
 run.add_command(give_input)
@@ -68,9 +80,12 @@ run.add_command(attach_run)
 
 @run.command()
 @click.argument("session_id", metavar="SESSION")
-@click.argument("text", metavar="TEXT|-")
+@click.argument("text", metavar="[TEXT|-]", required=False)
+@file_option
 @click.option("--wait", is_flag=True, help="Wait for the run and print its result. Exits with 1 unless it completes.")
 @click.option("--follow", is_flag=True, help="Stream the run's output. Exits with 1 unless it completes.")
+@click.option("--wait-timeout", type=DURATION, help="Wait at most this long, then exit with 1. The run continues.")
+@click.option("--at", "run_at", type=FUTURE_TIME, help="Earliest start, such as 2026-01-31T09:00 in local time.")
 @click.option("--class", "run_class", type=click.Choice(CLASSES), help="Scheduling class. Default: interactive.")
 @click.option("--delay", type=DURATION, help="Wait this long before starting the run.")
 @click.option("--idempotency-key", help="Key that makes a repeated submit return the original run.")
@@ -110,8 +125,10 @@ def submit(
     connection: Connection,
     /,
     session_id: str,
-    text: str,
+    text: str | None,
     *,
+    file: str | None,
+    wait_timeout: float | None,
     wait: bool,
     follow: bool,
     as_json: bool,
@@ -119,30 +136,28 @@ def submit(
 ) -> None:
     """Submit a run to a session and print its ID.
 
-    Pass the input as TEXT, or - to read standard input.
+    Pass the input as TEXT, with --file, or - to read standard input. While waiting, the run ID and the reason for any
+    delay go to standard error.
     """
     if follow and as_json:
         raise click.UsageError("--follow and --json cannot be used together; use --wait --json")
     client = connection.client
     policies = {"retry": _pop_retry_options(options) or None, "recovery": _pop_recovery_options(options) or None}
-    accepted = client.submit(session_id, read_text(text), **omit_unset(**options, **policies))
-    if not (wait or follow):
+    accepted = client.submit(session_id, read_input(text, file), **omit_unset(**options, **policies))
+    if not (wait or follow or wait_timeout is not None):
         if as_json:
             emit_json(accepted)
         else:
             click.echo(accepted["id"])
         return
-    try:
+    with report_waiting(client, accepted["id"]):
         if follow:
-            _print_output(client.stream(accepted["id"]))
-        ended = client.wait(accepted["id"])
-    except KeyboardInterrupt:
-        click.echo(f"stopped waiting; the run continues: oah run show {accepted['id']}", err=True)
-        raise
+            _print_output(client.stream(accepted["id"], timeout=wait_timeout))
+        ended = client.wait(accepted["id"], timeout=wait_timeout)
     result = client.result(accepted["id"])
     if as_json:
         emit_json({**ended, "output": result.get("output"), "exit_code": result.get("exit_code")})
-    elif wait and not follow:
+    elif not follow:
         write_text(_ensure_newline(str(result.get("output") or "")))
     ctx.exit(_report_outcome(ended))
 
@@ -194,6 +209,7 @@ def _print_output(events: Iterable[Event]) -> None:
     "--recovery-state", type=click.Choice(["requeued", "failed", "quarantined"]), help="Filter by recovery state."
 )
 @click.option("--class", "run_class", type=click.Choice(CLASSES), help="Filter by scheduling class.")
+@selection_options
 @workspace_option
 @limit_option
 @json_option
@@ -262,15 +278,17 @@ def _format_event(event: Event) -> str:
 
 @run.command()
 @click.argument("run_id", metavar="RUN")
+@click.option("--timeout", type=DURATION, help="Stop waiting after this long and exit with 1. The run continues.")
 @json_option
 @pass_connection
 @click.pass_context
-def wait(ctx: click.Context, connection: Connection, /, run_id: str, *, as_json: bool) -> None:
+def wait(ctx: click.Context, connection: Connection, /, run_id: str, *, timeout: float | None, as_json: bool) -> None:
     """Wait for a run to finish.
 
     Exits with 1 unless it completes.
     """
-    ended = connection.client.wait(run_id)
+    with report_waiting(connection.client, run_id):
+        ended = connection.client.wait(run_id, timeout=timeout)
     if as_json:
         emit_json(ended)
     else:
@@ -291,6 +309,10 @@ def result(connection: Connection, /, run_id: str, *, full: bool, as_json: bool)
     if as_json:
         emit_json(response)
         return
+    if response["status"] not in TERMINAL:
+        print_warning(f"the run is {response['status']} and has no result yet; wait with: oah run wait {run_id}")
+    elif response["status"] != "completed":
+        print_warning(f"the run's status is {response['status']}; see: oah run show {run_id}")
     truncated = response.get("output_complete") is False
     text = connection.client.output(run_id) if full and truncated else str(response.get("output") or "")
     write_text(_ensure_newline(text))

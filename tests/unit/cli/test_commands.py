@@ -243,7 +243,10 @@ def test_wait_for_failed_run_exits_1_with_reason(call: Oah) -> None:
     }
     result, _ = call("run", "submit", "ses_1", "exit 3", "--wait", routes=routes)
     assert (result.exit_code, result.stdout) == (1, "oops\n")
-    assert result.stderr == "error: run run_1 failed: exit_nonzero: exit code 3 (hint: oah run logs run_1)\n"
+    assert (
+        result.stderr
+        == "waiting for run_1\nerror: run run_1 failed: exit_nonzero: exit code 3 (hint: oah run logs run_1)\n"
+    )
     result, _ = call("run", "submit", "ses_1", "exit 3", "--wait", "--json", routes=routes)
     assert result.exit_code == 1
     assert json.loads(result.stdout) == {**FAILED, "output": "oops\n", "exit_code": 3}
