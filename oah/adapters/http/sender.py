@@ -11,10 +11,12 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from typing import cast
 
 import httpcore
 
-from oah.adapters.http.network import Deadline, EgressCheckedBackend, EgressDenied, HostNotResolved
+from oah.adapters.http.deadline import Deadline
+from oah.adapters.http.network import EgressCheckedBackend, EgressDenied, HostNotResolved
 from oah.core.policy import egress as addresses
 from oah.errors import InvalidRequest
 from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
@@ -65,13 +67,12 @@ class HttpCoreSender:
 
     def _request(self, call: HttpRequest) -> tuple[int, str, timedelta | None]:
         target = addresses.parse_target_url(call.url)
-        deadline = Deadline(call.timeout.total_seconds())
+        deadline = Deadline(call.timeout.total_seconds(), time.monotonic)
+        backend = cast(httpcore.NetworkBackend, EgressCheckedBackend(self._rules, deadline))
         default_headers = {"host": target.authority, "connection": "close", "accept-encoding": "identity"}
         headers = [(name.encode(), value.encode()) for name, value in (default_headers | dict(call.headers)).items()]
         tls = self._ssl_context() if target.scheme == "https" else None
-        with httpcore.ConnectionPool(
-            ssl_context=tls, network_backend=EgressCheckedBackend(self._rules, deadline)
-        ) as pool:
+        with deadline.start(), httpcore.ConnectionPool(ssl_context=tls, network_backend=backend) as pool:
             url = httpcore.URL(scheme=target.scheme, host=target.host, port=target.port, target=target.path)
             with pool.stream(call.method, url, headers=headers, content=call.body) as response:
                 return response.status, _read_excerpt(response, call.excerpt), _retry_after(response)

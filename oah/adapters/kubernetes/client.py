@@ -20,7 +20,8 @@ from lightkube.core.exceptions import ConfigError
 from lightkube.generic_resource import create_global_resource, create_namespaced_resource
 from lightkube.types import PatchType
 
-from oah.adapters.kubernetes.network import Deadline, install_deadline
+from oah.adapters.http.deadline import Deadline
+from oah.adapters.kubernetes.network import install_deadline
 from oah.errors import InvalidRequest, OahError, Unavailable
 
 Document = dict[str, Any]

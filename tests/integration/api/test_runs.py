@@ -474,7 +474,7 @@ def test_command_flag_is_stored_and_returned(shared_api):
             run_id = submit(http, session, **fields).json()["id"]
             run = http.get(f"/v1/runs/{run_id}").json()
             shown.append((run["command"], run["metadata"]))
-            assert shared_api.store.runs.get_run(run_id, None).command is run["command"]
+            assert shared_api.store.runs.get_run(run_id, None).allows_command is run["command"]
         assert shown == [(False, {}), (True, {"k": 1}), (False, {})]
         headers = {"Idempotency-Key": "as-a-command"}
         assert submit(http, session, headers=headers, command=True).status_code == 202

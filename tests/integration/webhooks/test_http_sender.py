@@ -39,7 +39,7 @@ def resolve(monkeypatch: pytest.MonkeyPatch, *answers: list[str]) -> list[str]:
         found = left.pop(0) if len(left) > 1 else left[0]
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (address, port)) for address in found]
 
-    monkeypatch.setattr("oah.adapters.http.network.socket.getaddrinfo", getaddrinfo)
+    monkeypatch.setattr("oah.adapters.http.deadline.socket.getaddrinfo", getaddrinfo)
     return asked
 
 
@@ -87,7 +87,7 @@ def test_transport_failures_are_classified(receiver: Receiver, monkeypatch: pyte
     def nothing(*_: Any, **__: Any) -> Any:
         raise socket.gaierror(-2, "Name or service not known")
 
-    monkeypatch.setattr("oah.adapters.http.network.socket.getaddrinfo", nothing)
+    monkeypatch.setattr("oah.adapters.http.deadline.socket.getaddrinfo", nothing)
     assert failed(OPEN.send(HttpRequest("http://nowhere.example/", b""))) is HttpFault.NAME
 
 

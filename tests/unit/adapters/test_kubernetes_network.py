@@ -9,7 +9,7 @@ from typing import Any
 import httpcore2
 import pytest
 
-from oah.adapters.kubernetes.network import Deadline, DeadlineBackend
+from oah.adapters.http.deadline import Deadline, DeadlineBackend
 from tests.support.clock import ManualClock
 
 NAME = "api.example"
@@ -40,9 +40,9 @@ def connecting(
     def make(answers: dict[str, float | None]) -> tuple[FakeNetwork, Callable[[], Any]]:
         clock = ManualClock()
         wires, deadline = FakeNetwork(clock, answers), Deadline(3, clock.monotonic)
-        network = DeadlineBackend(deadline)
+        network = DeadlineBackend(deadline, httpcore2)
         monkeypatch.setattr(network, "_inner", wires)
-        monkeypatch.setattr("oah.adapters.kubernetes.network.resolve_host", lambda *_: list(answers))
+        monkeypatch.setattr("oah.adapters.http.deadline.resolve_host", lambda *_: list(answers))
 
         def connect() -> Any:
             with deadline.start():
