@@ -43,6 +43,18 @@ class Backoff:
         doubled = self.first * (1 << min(failures - 1, 20))
         return min(doubled, self.cap) * (1 - chance / 2)
 
+    def next_seconds(self, previous: float) -> float:
+        """Return the delay that follows one of `previous` seconds, without jitter. Pass 0 for the first delay."""
+        return min(max(previous * 2, self.first.total_seconds()), self.cap.total_seconds())
+
+
+STORE_BACKOFF = Backoff(cap=timedelta(seconds=2))
+"""Backoff while SQL or Redis is unavailable.
+
+After a database outage, recovery is deferred for longer than the cap with the shortest allowed lease. A waiting
+worker must be up before recovery resumes.
+"""
+
 
 class Loop(ThreadComponent):
     """Component that calls `work` repeatedly until stopped.

@@ -14,15 +14,9 @@ from oah.errors import OahError
 from oah.ports.clock import Clock
 from oah.runtime.component import Component, ThreadComponent
 from oah.runtime.group import ComponentGroup
+from oah.runtime.loop import STORE_BACKOFF
 
 log = logging.getLogger(__name__)
-
-MAX_RETRY_SECONDS = 2.0
-"""Maximum seconds between attempts.
-
-After a database outage, recovery is deferred for longer than this even with the shortest allowed lease. A waiting
-worker must be up before recovery resumes.
-"""
 
 
 class StartupGate(ThreadComponent):
@@ -79,7 +73,7 @@ class StartupGate(ThreadComponent):
                     raise
                 log.warning("not ready, again in %.1f s: %s", delay, error, extra={"hint": error.hint or ""})
                 self.stopping.wait(delay)
-                delay = min(delay * 2, MAX_RETRY_SECONDS)
+                delay = STORE_BACKOFF.next_seconds(delay)
             else:
                 return True
         return False

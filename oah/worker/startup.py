@@ -12,6 +12,7 @@ from collections.abc import Callable
 from oah.core.model.ids import WorkerId
 from oah.errors import Broken, OahError
 from oah.ports.terminal import HostLost
+from oah.runtime.loop import STORE_BACKOFF
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.settler import Settler
 
@@ -60,4 +61,4 @@ def _retry(operation: Callable[[], object], stopping: threading.Event) -> None:
                 raise
             log.warning("not ready yet, again in %.1f s: %s", wait, error)
             stopping.wait(wait)
-            wait = min(wait * 2, 2.0)
+            wait = STORE_BACKOFF.next_seconds(wait)

@@ -12,6 +12,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,6 +20,7 @@ from oah.cli.connection import ADMIN_KEY_FILE
 from oah.cli.probe_client import responds_ok
 from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
 from oah.errors import Conflict, Unavailable
+from oah.runtime.loop import Backoff
 from oah.worker.identity import is_ready
 
 if TYPE_CHECKING:
@@ -31,8 +33,7 @@ WORKER = "worker"
 """Prefix of worker names."""
 EMBEDDED_URL = "embedded://"
 
-INITIAL_BACKOFF_SECONDS = 0.5
-MAX_BACKOFF_SECONDS = 30.0
+RESTART_BACKOFF = Backoff(first=timedelta(seconds=0.5), cap=timedelta(seconds=30))
 ADMIN_KEY_WAIT_SECONDS = 5.0
 """How long to wait for the admin key file once the API is ready."""
 DRAINED_SECONDS = 1.0
@@ -322,7 +323,7 @@ class LocalStack:
             restart.in_a_row, delay = 1, 0.0
         else:
             restart.in_a_row = 1 if now - child.started_at >= BACKOFF_RESET_SECONDS else restart.in_a_row + 1
-            delay = min(MAX_BACKOFF_SECONDS, INITIAL_BACKOFF_SECONDS * 2 ** (restart.in_a_row - 1))
+            delay = RESTART_BACKOFF.delay(failures=restart.in_a_row, chance=0).total_seconds()
         restart.restart_at = now + delay
         return ChildExit(child.name, code if code is not None else 0, restart.in_a_row, delay, tuple(child.last_lines))
 

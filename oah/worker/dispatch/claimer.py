@@ -17,6 +17,7 @@ from oah.core.model.lane import Lane
 from oah.core.policy.claim_order import Rules, View, build_claim_order
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, ClaimRequest
+from oah.runtime.loop import STORE_BACKOFF
 from oah.services.dispatch.claim import ClaimSessions
 from oah.worker.capacity.lane_shares import LaneShare, LaneShares
 from oah.worker.capacity.slots import Slots
@@ -272,7 +273,7 @@ class Claimer:
         self._work_available.set()
 
     def _schedule_retry(self, error: Unavailable) -> None:
-        self._backoff = min(max(self._backoff * 2, 0.1), 2.0)
+        self._backoff = STORE_BACKOFF.next_seconds(self._backoff)
         self._retry_at = self._context.clock.monotonic() + self._backoff
         self._shares.begin()
         self._work_available.set()

@@ -15,6 +15,7 @@ from oah.errors import EpochMismatch, InDoubt, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, FreeRequest, TargetPlacement
 from oah.ports.store.protocol import RunFence, StartClaim, StartedRun, StartReply
 from oah.ports.store.questions import ResumedAnswer
+from oah.runtime.loop import STORE_BACKOFF
 from oah.services.dispatch.host_affinity import HostAffinity
 from oah.services.dispatch.start import StartRuns
 from oah.worker.capacity.slots import Slots
@@ -235,7 +236,7 @@ class RunStarter:
             except Unavailable as error:
                 log.warning("start still in doubt: %s", error)
                 pause.wait(wait)
-                wait = min(wait * 2, 2.0)
+                wait = STORE_BACKOFF.next_seconds(wait)
 
     def _release_claims(self, claimed: Sequence[ClaimedSession]) -> None:
         self._drop_claims(claimed, told=self._start.release_claims(claimed))

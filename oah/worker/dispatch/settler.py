@@ -20,6 +20,7 @@ from oah.core.policy import retry
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.agent import Agent
 from oah.ports.store.protocol import OutputChunk, OwnerRow, RunFence, RunTransitionResult
+from oah.runtime.loop import STORE_BACKOFF
 from oah.services.dispatch.settle import SettledSession, SettleRuns
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.question_recorder import QuestionRecorder
@@ -386,6 +387,6 @@ class Settler:
             threading.Thread(target=agent.close, args=(self._context.rules.ladder.key,), daemon=True).start()
 
     def _schedule_retry(self, error: Unavailable) -> None:
-        self._backoff = min(max(self._backoff * 2, 0.1), 2.0)
+        self._backoff = STORE_BACKOFF.next_seconds(self._backoff)
         self._retry_at = self._context.clock.monotonic() + self._backoff
         log.warning("settle again in %.1f s: %s", self._backoff, error)

@@ -158,7 +158,7 @@ def test_send_all_runs_concurrently(receiver: Receiver) -> None:
     receiver.answers = [receiver.silence, status(204)]
     calls = [HttpRequest(receiver.url, b"%d" % n, timeout=timedelta(seconds=1)) for n in range(16)]
     answers = OPEN.send_all(calls)
-    assert sorted(type(each).__name__ for each in answers) == ["HttpAnswer"] * 15 + ["HttpFailed"]
+    assert sorted(type(each).__name__ for each in answers) == ["HttpFailure"] + ["HttpResponse"] * 15
     assert {got.body for got in receiver.got} == {call.body for call in calls}
     assert OPEN.send_all([]) == []
 

@@ -8,8 +8,6 @@ import pytest
 
 from oah.cli.supervisor.process import ChildSpec, SupervisedProcess
 from oah.cli.supervisor.stack import (
-    INITIAL_BACKOFF_SECONDS,
-    MAX_BACKOFF_SECONDS,
     LocalStack,
     StackPlan,
     describe_exit,
@@ -60,7 +58,7 @@ def test_restart_backoff_grows(tmp_path: Path) -> None:
         assert not fleet["mortal"].running
         clock.now += death.restart_in
         assert fleet.restart_dead() == []
-    assert pauses == [INITIAL_BACKOFF_SECONDS * 2**n for n in range(4)]
+    assert pauses == [0.5 * 2**n for n in range(4)]
     assert fleet["mortal"].starts == 5
     eventually(lambda: lines == [("mortal", "0.1.0")] * 5, within=30, what="five lines")
     fleet.stop(grace=5)
@@ -75,7 +73,7 @@ def test_backoff_is_capped_and_resets_after_long_uptime(tmp_path: Path, monkeypa
     fleet._restarts["mortal"].in_a_row = 20
     monkeypatch.setattr(fleet["mortal"], "started_at", 0.0)
     [death] = eventually(fleet.restart_dead, within=30)
-    assert (death.in_a_row, death.restart_in) == (21, MAX_BACKOFF_SECONDS)
+    assert (death.in_a_row, death.restart_in) == (21, 30)
     clock.now += death.restart_in
     fleet.restart_dead()
     monkeypatch.setattr(fleet["mortal"], "started_at", clock.now)
