@@ -61,11 +61,6 @@ class Parser:
         """Number of bytes not yet parsed."""
         return len(self._buffer)
 
-    @property
-    def within_payload(self) -> bool:
-        """Whether the parser is waiting for the rest of a payload."""
-        return self._pending is not None
-
     def feed(self, data: bytes | bytearray | memoryview) -> None:
         """Buffer a chunk of any size."""
         self._buffer += data

@@ -251,10 +251,6 @@ class RecoveryStore(Protocol):
 class StatsStore(RunStatsStore, Protocol):
     """Count runs and sessions, and repair the queued-run counters."""
 
-    def recount(self) -> int:
-        """Recompute each workspace's queued-run counter, and return how many were wrong."""
-        ...
-
     def get_counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta) -> StoreCounts: ...
 
 

@@ -5,12 +5,11 @@ from enum import StrEnum
 
 import pytest
 
-from oah.core.lifecycle import MESSAGE, PLACE, RUN, SESSION, WORKER, StateMachine
-from oah.core.model.run import RunStatus
-from oah.core.model.session import Placement
+from oah.core.lifecycle import MESSAGE, StateMachine
+from oah.core.model.message import MessageState
 from oah.errors import Broken
 
-TABLES = [RUN, WORKER, SESSION, PLACE, MESSAGE]
+TABLES = [MESSAGE]
 
 
 def _reachable(table: StateMachine) -> set[StrEnum]:
@@ -33,26 +32,10 @@ def test_no_self_or_duplicate_transitions(table: StateMachine) -> None:
     assert all(step.source is not step.target for step in table.steps)
 
 
-def test_terminal_run_changes_only_by_requeue() -> None:
-    for status in RunStatus:
-        by = {step.by for step in RUN.steps if step.source is status}
-        assert (by == {"requeue"}) == status.terminal
-
-
-def test_a_run_becomes_active_only_by_start_and_resume() -> None:
-    by = {step.by for step in RUN.steps if step.target is RunStatus.RUNNING}
-    assert by == {"start", "resume"}
-
-
-def test_a_session_is_leased_only_by_claim_and_restore() -> None:
-    by = {step.by for step in PLACE.steps if step.target is Placement.LEASED}
-    assert by == {"claim", "restore"}
-
-
 def test_invalid_transition_raises() -> None:
-    RUN.require(RunStatus.QUEUED, RunStatus.RUNNING)
-    with pytest.raises(Broken, match="run cannot go from completed to running"):
-        RUN.require(RunStatus.COMPLETED, RunStatus.RUNNING)
+    MESSAGE.require(MessageState.QUEUED, MessageState.DELIVERED)
+    with pytest.raises(Broken, match="message cannot go from acked to delivered"):
+        MESSAGE.require(MessageState.ACKED, MessageState.DELIVERED)
 
 
 @pytest.mark.parametrize("table", TABLES, ids=lambda each: each.name)

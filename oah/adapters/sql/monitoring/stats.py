@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 
-from sqlalchemy import ColumnElement, Connection, case, delete, distinct, exists, func, insert, select, text
+from sqlalchemy import ColumnElement, Connection, case, distinct, exists, func, select, text
 
 from oah.adapters.sql.columns import MICROSECOND, age_us
 from oah.adapters.sql.db.rows import to_datetime as moment
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.recovery.owners import ACTIVE
-from oah.adapters.sql.schema.runs import RECOVERED, runs, session_owners, sessions, workspace_counters
+from oah.adapters.sql.schema.runs import RECOVERED, runs, session_owners, sessions
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RecoveryState, RunStatus
@@ -129,28 +129,6 @@ class StatsRepository(Repository):
             newest_quarantined_at=max((moment(row[4]) for row in quarantined if row[4]), default=None),
             newest_recovered_at=None if latest is None else datetime.fromisoformat(latest),
         )
-
-    def recount(self) -> int:
-        """Recompute the workspaces' queued-run counters and return how many were wrong.
-
-        Writers are blocked meanwhile.
-        """
-        with self._database.write() as connection:
-            if self._database.dialect == "postgresql":
-                connection.execute(text("LOCK TABLE workspace_counters IN SHARE ROW EXCLUSIVE MODE"))
-            queued = select(runs.c.workspace_id, func.count()).where(text("status = 'queued'"))
-            actual = {row[0]: int(row[1]) for row in connection.execute(queued.group_by(runs.c.workspace_id))}
-            summed = select(workspace_counters.c.workspace_id, func.sum(workspace_counters.c.queued))
-            counter_rows = connection.execute(summed.group_by(workspace_counters.c.workspace_id))
-            counted = {row[0]: int(row[1]) for row in counter_rows}
-            mismatched = [
-                name for name in actual.keys() | counted.keys() if actual.get(name, 0) != counted.get(name, 0)
-            ]
-            for name in mismatched:
-                connection.execute(delete(workspace_counters).where(workspace_counters.c.workspace_id == name))
-                values = {"workspace_id": name, "part": self._database.part, "queued": actual.get(name, 0)}
-                connection.execute(insert(workspace_counters).values(**values))
-            return len(mismatched)
 
 
 def _read_count(connection: Connection, statement: object) -> int:

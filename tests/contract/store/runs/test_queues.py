@@ -207,14 +207,3 @@ def test_counts_reflect_run_and_session_states(clerk: StoreDriver) -> None:
     )
     everywhere = clerk.store.stats.get_counts(None, lease=timedelta(seconds=30))
     assert (everywhere.runs[RunStatus.QUEUED], everywhere.ready_sessions) == (6, 2)
-
-
-def test_recount_repairs_counters(clerk: StoreDriver) -> None:
-    clerk.submit()
-    assert clerk.store.stats.recount() == 0
-    clerk.behind.query("UPDATE workspace_counters SET queued = 77")
-    assert clerk.store.stats.recount() == 1
-    clerk.audit()
-    clerk.behind.query("DELETE FROM workspace_counters")
-    assert clerk.store.stats.recount() == 1
-    clerk.audit()

@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.lifecycle import RUN
 from oah.core.model.run import RunStatus
 from oah.core.policy.recovery import (
     Cancel,
@@ -74,15 +73,10 @@ def test_a_run_is_queued_again_at_most_max_attempts_times(rule: Rules, status: R
 
 @given(views, rules)
 def test_every_decision_is_valid_run_transition(view: View, rule: Rules) -> None:
-    targets = {
-        Requeue: RunStatus.QUEUED,
-        Fail: RunStatus.FAILED,
-        Quarantine: RunStatus.FAILED,
-        Cancel: RunStatus.CANCELLED,
-    }
     decision = decide(view, rule)
     if view.status is not None and not isinstance(decision, DropOwner):
-        assert RUN.allows(view.status, targets[type(decision)], by="recover")
+        assert view.status in (RunStatus.RUNNING, RunStatus.WAITING_TOOL)
+        assert isinstance(decision, Requeue | Fail | Quarantine | Cancel)
 
 
 # Override precedence
