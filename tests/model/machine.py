@@ -21,7 +21,7 @@ few = st.integers(0, 7).map(lambda each: each == 0)
 """True about one time in eight."""
 
 INTERLUDES = ("mark", "renew", "settle", "submit", "recover")
-BETWEEN = ("leases", "apply_recovery", "owners_of", "queued_sessions_of", "recover", "restore", "ensure", "free")
+BETWEEN = ("get_leases", "apply_recovery", "get_owners", "get_queued_sessions", "recover", "restore", "ensure", "free")
 DUTIES = ("epoch", "sweep", "audit", "look_again", "reconcile", "relay", "promote")
 
 

@@ -41,7 +41,7 @@ class CrashInjector:
         return intercept(self._inner, name, self._wrap)
 
     def _wrap(self, name: str, found: Any) -> Any:
-        if name not in ("add_decision", "change_decision", "resize"):
+        if name not in ("add_decision", "update_decision", "resize"):
             return found
 
         def call(*args: Any, **more: Any) -> Any:

@@ -157,7 +157,12 @@ def inject_crash(monkeypatch: pytest.MonkeyPatch, where: str, *, done: bool) -> 
 @pytest.mark.parametrize("session", [None, {"agent": "shell"}], ids=["in_one", "of_its_own"])
 @pytest.mark.parametrize(
     ("where", "done"),
-    [("submit_within", False), ("submit_within", True), ("_record_firings", True), ("_forget_oldest", True)],
+    [
+        ("submit_in_transaction", False),
+        ("submit_in_transaction", True),
+        ("_record_firings", True),
+        ("_forget_oldest", True),
+    ],
     ids=["before_the_run", "after_the_run", "after_the_firing", "before_the_commit"],
 )
 def test_crashed_firing_rolls_back_and_fires_once_later(

@@ -152,7 +152,7 @@ def test_rolled_back_settle_creates_no_delivery(clerk: StoreDriver, monkeypatch:
         raise RuntimeError("power cut")
 
     with monkeypatch.context() as patched, pytest.raises(RuntimeError):
-        patched.setattr(statements, "look", power_cut)
+        patched.setattr(statements, "read_queue_states", power_cut)
         clerk.settle(start)
     assert seen == [("run.completed",)], "it was written in the transaction of the event"
     assert list_deliveries(clerk) == []

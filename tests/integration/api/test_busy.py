@@ -55,7 +55,7 @@ def test_interrupt_queues_first_and_notifies_owner(apis: Deployment) -> None:
     apis.broker.calls.clear()
     new = client.submit(of, "now", on_busy="interrupt")
     assert [run["id"] for run in client.session_queue(of)] == [first, new["id"], waiting]
-    assert "look" in apis.broker.calls
+    assert "notify_workers" in apis.broker.calls
     stopped = client.run(first)
     assert (stopped["status"], stopped["stop_reason"]) == ("running", "interrupt")
     assert stopped["cancel_requested_by"]

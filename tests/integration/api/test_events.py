@@ -171,9 +171,8 @@ def test_stream_survives_store_outage(api):
     api.store.broken.add("list_events_since")
     api.store.broken.add("list_events")
     seen = len(api.store.calls)
-    api.store.__dict__["_inner"]  # The writer keeps using the same store.
     api.output(run, "a")
-    eventually(lambda: "events_since" in api.store.calls[seen:])
+    eventually(lambda: "list_events_since" in api.store.calls[seen:])
     api.store.broken.clear()
     api.output(run, "b")
     assert [event.number for event in take(events, 3)] == [2, 3, 4]
@@ -301,7 +300,7 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
         await asyncio.wait_for(asyncio.gather(*(until(reader, b"run.started") for reader, _ in watching)), 30)
         wanted = {session, *others}
         await asyncio.to_thread(eventually, lambda: api.state.streams.tailer._cursors.keys() == wanted)
-        await asyncio.to_thread(eventually, lambda: "heard" in api.store.calls, what="the submit is all over")
+        await asyncio.to_thread(eventually, lambda: "mark_enqueued" in api.store.calls, what="the submit is all over")
         seen = len(api.store.calls)
         begun = time.monotonic()
         await asyncio.to_thread(eventually, lambda: time.monotonic() - begun > 2.5)
@@ -314,7 +313,7 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
         return idle
 
     idle = asyncio.run(scenario())
-    assert set(idle) == {"events_since"}
+    assert set(idle) == {"list_events_since"}
     assert len(idle) <= 4
     eventually(lambda: not api.state.streams._buffers, what="closed connections leave no feed behind")
     assert not api.state.streams.tailer._cursors

@@ -125,7 +125,7 @@ def test_a_wait_for_children_over_http(api) -> None:
     assert client.run(other["id"])["class"] == "background"
     api.broker.calls.clear()
     assert client.begin_wait(parent["id"], children=True)["status"] == "waiting_tool"
-    assert "look" in api.broker.calls, "its worker hears of it"
+    assert "notify_workers" in api.broker.calls, "its worker hears of it"
     shown = client.run(parent["id"])
     assert (shown["wait_reason"]["code"], shown["question"]) == ("waiting_children", None)
     with pytest.raises(InvalidRequest):

@@ -207,7 +207,7 @@ def test_epoch_change_during_check_is_trusted(make_world: MakeWorld) -> None:
         assert world.broker.mint(new, seen=world.broker.read_epoch().id)
         assert world.broker.open(new)
 
-    world.leaders[0].broker.before["view"] = mint
+    world.leaders[0].broker.before["read_epoch"] = mint
     assert isinstance(world.leaders[0].epochs.check().decision, Trusted)
     assert world.leaders[0].epochs.current() == new
 

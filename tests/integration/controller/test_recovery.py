@@ -191,7 +191,7 @@ def test_concurrent_mark_prevents_recovery(make_world: MakeWorld) -> None:
         world.workers["w1"].mark()
         world.advance(2.1)
 
-    world.leaders[0].broker.before["leases"] = stall
+    world.leaders[0].broker.before["get_leases"] = stall
     world.lead(0, "audit")
     world.workers["w2"].claim()
     world.workers["w2"].start()
@@ -246,7 +246,7 @@ def test_concurrent_leaders_recover_run_once(make_world: MakeWorld) -> None:
     assert (after.status, after.recovery_attempts) == (RunStatus.QUEUED, 1)
 
 
-@pytest.mark.parametrize("call", ["recover", "queued_sessions_of"])
+@pytest.mark.parametrize("call", ["recover", "get_queued_sessions"])
 def test_next_sweep_finishes_partial_recovery(make_world: MakeWorld, call: str) -> None:
     world = make_world()
     run = _running(world)
@@ -266,7 +266,7 @@ def test_recovery_requires_both_stores(make_world: MakeWorld) -> None:
     run = _running(world)
     world.workers["w1"].entries.clear()
     world.advance(L + 0.1)
-    for call in ("leases", "read_epoch", "now"):
+    for call in ("get_leases", "read_epoch", "now"):
         world.leaders[0].broker.fails.add(call)
         world.lead(0, "audit")
         assert _run(world, run.id).status is RunStatus.RUNNING, call

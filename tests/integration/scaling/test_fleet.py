@@ -101,7 +101,7 @@ def test_next_leader_resumes_drain(world: ScaleWorld) -> None:
     assert sorted(world.ended) == sorted(before)
 
 
-@pytest.mark.parametrize("at", ["add_decision", "change_decision", "resize"])
+@pytest.mark.parametrize("at", ["add_decision", "update_decision", "resize"])
 def test_scale_down_survives_leader_crash_at_any_call(
     world: ScaleWorld, at: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
