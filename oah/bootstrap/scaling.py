@@ -69,7 +69,7 @@ def resolve_scaled_pools(settings: Settings) -> dict[str, PoolScaleSettings]:
             hint="[scale.pools.NAME] workload = …",
         )
     workloads = [
-        (pool_settings.kind, pool_settings.workload, pool_settings.selector)
+        (pool_settings.kind or settings.kubernetes.kind, pool_settings.workload, pool_settings.selector)
         for pool_settings in pools.values()
         if pool_settings.workload or pool_settings.selector
     ]

@@ -26,6 +26,7 @@ from oah.bootstrap.auto_answer import WorkspaceRuleCache, build_wait_timeouts, c
 from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.hardening import harden_worker
 from oah.bootstrap.homes import build_home_directories, build_local_home_cleanup
+from oah.bootstrap.preflight import build_preflight
 from oah.bootstrap.resources import (
     PROFILES_DIR,
     ProcessResources,
@@ -153,6 +154,7 @@ def build_worker(
         takes_messages=_build_message_support(catalogue),
         message_attempts=settings.mail.max_attempts,
         wait_timeout=build_wait_timeouts(settings, catalogue),
+        preflight=build_preflight(settings, host, worker_id, resources.blobs),
         on_ready=identity.mark_ready,
         on_drain=on_drain or _keep_running,
         embedded=on_drain is None,
@@ -277,7 +279,7 @@ def run_worker(settings: Settings) -> int:
         resources,
         host=section.host,
         port=section.port,
-        reasons=lambda: [] if worker.ready() else [f"the worker is {worker.state}"],
+        reasons=lambda: [] if worker.ready() else [worker.unready_reason],
         stuck=lambda: worker.liveness.stuck(),
         pages={"/pool": lambda: worker.slot_scaler.view()},
     )

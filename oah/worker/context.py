@@ -28,6 +28,7 @@ from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
 from oah.services.recovery.recover import RecoverOwners
+from oah.worker.preflight import Preflight
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -155,6 +156,8 @@ class WorkerContext:
     """Delivery attempts after which a message becomes a dead letter."""
     wait_timeout: Callable[[str], timedelta] = lambda profile: timedelta(days=1)
     """Returns how long a question from the profile's agent may remain unanswered."""
+    preflight: Preflight | None = None
+    """Checks that must pass before the worker registers."""
     on_ready: Callable[[], None] = lambda: None
     """Called once, when the worker starts to accept runs."""
     on_drain: Callable[[], None] = lambda: None

@@ -67,5 +67,7 @@ def send_heartbeat(
         disk_ratio=usage.disk or 0.0,
         cordon=cordon,
     )
-    serves = () if cordoned or draining else context.home_lanes
+    # Sessions whose files are on this host keep waiting during a drain, since the worker is usually about to restart.
+    drained = draining and not working and not parked and state is not WorkerState.STOPPING
+    serves = () if cordoned or drained else context.home_lanes
     context.broker.heartbeat(report, ttl=max(context.rules.heartbeat * 3, context.rules.lease), serves=serves)

@@ -28,7 +28,7 @@ def prepare_worker(
     mark_now: Callable[[], None],
     cordons: Callable[[], None],
 ) -> None:
-    """Kill leftover processes, deliver spooled outcomes, recover runs and load cordons, in that order.
+    """Kill leftover processes, deliver spooled outcomes, recover runs, pass the preflight and load cordons.
 
     Raises `Broken` (`agent_unkillable`) if a leftover process survives.
     """
@@ -46,6 +46,8 @@ def prepare_worker(
         _retry(lambda: context.recover.recover_dead_workers(previous_ids, by=worker_id), stopping)
     context.outcomes.record_worker_id(worker_id)
     _retry(context.epochs.current, stopping)
+    if context.preflight is not None:
+        _retry(context.preflight, stopping)
     _retry(cordons, stopping)
 
 

@@ -249,6 +249,12 @@ class Worker(ThreadComponent):
         """Return whether the worker has started, is not draining and has no failing loops."""
         return self._phase is WorkerState.IDLE and not self._draining and all(not loop.failures for loop in self._loops)
 
+    @property
+    def unready_reason(self) -> str:
+        """The explanation for a failing readiness probe."""
+        preflight = self._context.preflight
+        return preflight.failure if preflight and preflight.failure else f"the worker is {self.state}"
+
     def report(self) -> None:
         """Send a heartbeat to the registry. Raises `Unavailable`."""
         send_heartbeat(

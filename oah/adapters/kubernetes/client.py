@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from itertools import islice
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -27,6 +28,7 @@ from oah.errors import InvalidRequest, OahError, Unavailable
 Document = dict[str, Any]
 T = TypeVar("T")
 
+PAGE_SIZE = 100
 PLURALS = {"Deployment": "deployments", "StatefulSet": "statefulsets"}
 KINDS = tuple(PLURALS)
 _WORKLOADS: dict[str, Any] = {kind: create_namespaced_resource("apps", "v1", kind, PLURALS[kind]) for kind in KINDS}
@@ -219,9 +221,17 @@ class KubernetesClient:
         return None if seconds is None else timedelta(seconds=seconds)
 
     def _list(self, resource: Any, labels: Mapping[str, Any]) -> list[Document]:
-        listed = self._call(
-            resource.__name__, lambda: [_to_document(each) for each in self._client.list(resource, labels=dict(labels))]
+        """List in pages, each with its own deadline, so that a large pool does not time out."""
+        objects = iter(
+            self._call(
+                resource.__name__, lambda: self._client.list(resource, labels=dict(labels), chunk_size=PAGE_SIZE)
+            )
         )
+        listed: list[Document] = []
+        while page := self._call(
+            resource.__name__, lambda: [_to_document(each) for each in islice(objects, PAGE_SIZE)]
+        ):
+            listed += page
         return sorted(listed, key=lambda each: str(each["metadata"]["name"]))
 
 

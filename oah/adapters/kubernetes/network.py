@@ -8,6 +8,7 @@ import httpcore2
 import httpx2
 
 from oah.adapters.http.deadline import Deadline, DeadlineBackend
+from oah.errors import Broken
 
 
 def install_deadline(client: httpx2.Client, deadline: Deadline) -> None:
@@ -18,4 +19,8 @@ def install_deadline(client: httpx2.Client, deadline: Deadline) -> None:
     for transport in (client._transport, *client._mounts.values()):
         if isinstance(transport, httpx2.HTTPTransport):
             pool: Any = transport._pool
+            if not hasattr(pool, "_network_backend"):
+                raise Broken(
+                    "this version of httpcore2 is not supported", hint="install with --constraint constraints.txt"
+                )
             pool._network_backend = DeadlineBackend(deadline, httpcore2)

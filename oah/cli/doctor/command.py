@@ -18,6 +18,7 @@ from oah.cli.configuration import find_ignored_settings
 from oah.cli.connection import Connection, load_client_settings, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
 from oah.cli.doctor.consistency import check_consistency, check_epoch
+from oah.cli.doctor.execution import examine_blobs, examine_registry, examine_spawn
 from oah.cli.doctor.findings import (
     ClockReading,
     Finding,
@@ -209,6 +210,8 @@ def examine_stores(settings: Settings) -> list[Finding]:
             store.check()
             yield from check_store(store.server_info())
             yield from _check_schema(store)
+            found.extend(run_check("blobs", lambda: examine_blobs(settings, store)))
+            found.extend(run_check("spawn", lambda: examine_spawn(settings)))
             found.extend(run_check("broker", lambda: _examine_broker(settings, store)))
 
     database_findings = run_check("database", database)
@@ -242,6 +245,7 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             yield from examine_clocks(store, broker, margin=settings.margin.total_seconds())
             yield from check_epoch(store, broker)
             yield from check_leader({"leader": broker.leader()})
+            yield from examine_registry(broker)
             yield from check_poison(broker)
             yield from check_consistency(store, broker, lease=settings.lease, pause=time.sleep).findings()
             yield from check_diagnosis(

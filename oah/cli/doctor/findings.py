@@ -167,7 +167,9 @@ def check_platform(settings: Settings) -> Iterator[Finding]:
         return
     mode = directory.stat().st_mode & 0o777
     allowed = 0o011 if settings.worker.agent_uid is not None else 0
-    if mode & 0o077 & ~allowed:
+    # The mode of a mounted volume, such as a Kubernetes emptyDir, is not this user's to change.
+    volume = directory.stat().st_uid != os.geteuid() and directory.is_mount()
+    if mode & 0o077 & ~allowed and not volume:
         yield warn("data_dir", f"{directory} is open to other users ({mode:o})", f"chmod 700 {directory}")
     elif not os.access(directory, os.W_OK):
         yield fail("data_dir", f"{directory} is not writable")

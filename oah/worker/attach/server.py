@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hmac
 import json
+import logging
 import threading
 from typing import Any
 
@@ -28,6 +29,8 @@ from oah.runtime.component import ThreadComponent
 from oah.runtime.probe import ProbeRoutes
 from oah.worker.attach.stream import KeyboardStream, TerminalStream
 from oah.worker.attach.write_lease import WriteLeases
+
+log = logging.getLogger(__name__)
 
 MAX_VIEWERS = 200
 """Maximum WebSocket connections. An API process uses one per terminal and one per writer."""
@@ -82,7 +85,13 @@ class AttachServer(ThreadComponent):
         except Unavailable:
             if self._port == 0:
                 raise
-        return self._open(host=self._host, port=0, page=self._handle_request, talk=self._handle_websocket)
+        server = self._open(host=self._host, port=0, page=self._handle_request, talk=self._handle_websocket)
+        log.warning(
+            "port %d is taken, so metrics and probes are on port %d; set OAH_WORKER__PORT for a fixed one",
+            self._port,
+            server.address[1],
+        )
+        return server
 
     def interrupt(self) -> None:
         """Shut down the server and close all connections."""

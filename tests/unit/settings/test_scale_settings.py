@@ -85,3 +85,11 @@ def test_kubernetes_pools_require_distinct_workloads() -> None:
         resolve_scaled_pools(
             Settings(scale={"target": "kubernetes", "pools": {"a": {"workload": "w"}, "b": {"workload": "w"}}})
         )
+
+
+def test_duplicate_workload_is_found_through_the_default_kind() -> None:
+    pools = {"a": {"workload": "w", "kind": "Deployment"}, "b": {"workload": "w"}}
+    with pytest.raises(InvalidRequest, match="two pools have one workload"):
+        resolve_scaled_pools(
+            Settings(scale={"target": "kubernetes", "pools": pools}, kubernetes={"kind": "Deployment"})
+        )

@@ -18,6 +18,7 @@ from typing import Any
 
 from oah.adapters.pty.host import orphan_cleanup as incarnations
 from oah.adapters.pty.host.connection import Connection, boottime
+from oah.adapters.pty.host.oom import prefer_as_oom_victim
 from oah.adapters.pty.host.process import PtyProcess
 from oah.adapters.pty.host.spawn_request import build_spawn_error, build_spawn_request
 from oah.adapters.pty.hostside import forking
@@ -156,6 +157,7 @@ class PtyHostClient:
         finally:
             with self._lock:
                 self._pending_spawns.discard(spec.agent_id)
+        prefer_as_oom_victim(process.pid)
         self._incarnation.record("agent", process.pid)
         return process
 

@@ -1,0 +1,44 @@
+"""Assemble the worker's startup checks, which `oah doctor --direct` also runs."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+
+from oah.adapters.pty.host.client import PtyHostClient
+from oah.adapters.system.clock import SystemClock
+from oah.bootstrap.blobs import open_blobs
+from oah.ports.blobs import Blobs
+from oah.ports.store.protocol import Store
+from oah.ports.terminal import AgentHost
+from oah.settings import Settings
+from oah.worker.preflight import Preflight, check_blobs
+
+
+def build_preflight(settings: Settings, host: AgentHost, worker_id: str, blobs: Blobs | None) -> Preflight:
+    """Build the checks. The blob store is checked only if the settings name one."""
+    return Preflight(
+        host=host,
+        clock=SystemClock(),
+        worker_id=worker_id,
+        directory=settings.data_dir,
+        uid=settings.worker.agent_uid,
+        gid=settings.worker.agent_gid,
+        blobs=blobs if settings.blobs_url or settings.blobs_dir else None,
+    )
+
+
+def probe_spawn(settings: Settings) -> None:
+    """Start a process through a temporary PTY host. Raises Unavailable."""
+    with tempfile.TemporaryDirectory(prefix="oah-") as directory:
+        host = PtyHostClient(state_dir=Path(directory), worker_id="doctor", margin=settings.margin)
+        host.start()
+        try:
+            build_preflight(settings, host, "doctor", None)()
+        finally:
+            host.stop()
+
+
+def probe_blobs(settings: Settings, store: Store) -> None:
+    """Write, read and delete a blob. Raises Unavailable or InvalidRequest."""
+    check_blobs(open_blobs(settings, store))

@@ -1,0 +1,42 @@
+"""Direct checks of what a run needs besides the queue: a worker, an agent process and the blob store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from oah.cli.doctor.findings import Finding, ok, warn
+
+if TYPE_CHECKING:
+    from oah.ports.broker.protocol import Broker
+    from oah.ports.store.protocol import Store
+    from oah.settings import Settings
+
+
+def examine_blobs(settings: Settings, store: Store) -> Iterator[Finding]:
+    """Check the blob store. A missing directory is not created, because this user would then own it."""
+    from oah.bootstrap.preflight import probe_blobs
+
+    if settings.blobs_url or settings.blobs.exists():
+        probe_blobs(settings, store)
+        yield ok("blobs", f"{settings.blobs_url or settings.blobs} can be written and read")
+    elif settings.blobs_dir:
+        yield warn("blobs", f"{settings.blobs_dir} does not exist", "mount it for the API, controller and workers")
+
+
+def examine_spawn(settings: Settings) -> Iterator[Finding]:
+    """Check that agents can be started, if the settings are those of a worker."""
+    from oah.bootstrap.preflight import probe_spawn
+
+    if settings.worker.agent_uid is not None or settings.worker.name is not None:
+        probe_spawn(settings)
+        yield ok("spawn", "agent processes can be started")
+
+
+def examine_registry(broker: Broker) -> Iterator[Finding]:
+    """Warn if no worker accepts runs. That is expected only while every pool is scaled to zero."""
+    accepting = [each for each in broker.workers() if not (each.cordoned or each.draining or each.pressure)]
+    if accepting:
+        yield ok("workers", f"{len(accepting)} accepting runs")
+    else:
+        yield warn("workers", "no worker accepts runs", "check `oah worker list`, and the workers' logs and /readyz")
