@@ -160,8 +160,8 @@ def inject_crash(monkeypatch: pytest.MonkeyPatch, where: str, *, done: bool) -> 
     [
         ("submit_in_transaction", False),
         ("submit_in_transaction", True),
-        ("_record_firings", True),
-        ("_forget_oldest", True),
+        ("_insert_firing", True),
+        ("_trim_history", True),
     ],
     ids=["before_the_run", "after_the_run", "after_the_firing", "before_the_commit"],
 )
@@ -182,7 +182,7 @@ def test_crashed_firing_rolls_back_and_fires_once_later(
     with pytest.raises(Unavailable):
         fire(mine)
     with pytest.raises(Unavailable):
-        mine.trigger("nightly", None, by="someone") if where != "_forget_oldest" else fire(mine)
+        mine.trigger("nightly", None, by="someone") if where != "_trim_history" else fire(mine)
     assert is_unfired(clerk, made, due)
     mend()
     fire(mine)
