@@ -99,6 +99,8 @@ class AgentSpec:
     own_cwd: bool = False
     uid: int | None = None
     gid: int | None = None
+    is_voided: Callable[[str], bool] = lambda run_id: False
+    """Looks up whether an earlier run of the session was rolled back. May raise Unavailable."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,8 +10,9 @@ import logging
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from oah.core.model.ids import RunId
 from oah.core.model.session import Session
-from oah.errors import AgentError, LeaseError, OahError
+from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome
 from oah.ports.store.resume_state import OpenedAgent
@@ -127,8 +128,15 @@ class AgentLauncher:
                 fresh_because=fresh_because,
                 uid=self._context.rules.agent_uid,
                 gid=self._context.rules.agent_gid,
+                is_voided=lambda run_id: self._is_voided(run_id, session),
             )
         )
+
+    def _is_voided(self, run_id: str, session: Session) -> bool:
+        try:
+            return self._context.store.runs.get_run(RunId(run_id), session.workspace_id).voided
+        except NotFound:
+            return False
 
     def _resolve_env(self, session: Session) -> dict[str, str]:
         """Build the session's environment. This is the only place where its secrets are resolved."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 import sys
 import time
@@ -21,6 +22,8 @@ from oah.adapters.pty.host.client import PtyHostClient
 from oah.adapters.pty.host.cpu_usage import cpu_seconds
 from oah.adapters.pty.host.process import PtyProcess
 from oah.adapters.pty.host.spawn_request import NONINTERACTIVE_ENV
+from oah.adapters.pty.signals.expressions import compile_signal_rules
+from oah.adapters.pty.signals.reader import SignalReader
 from oah.adapters.pty.terminal.emulator import ScreenEmulator
 from oah.adapters.pty.terminal.idle_pump import IdlePump
 from oah.adapters.pty.terminal.live_view import LiveView, LiveViewRegistry
@@ -79,7 +82,8 @@ class PtyAgent:
         self._dropped = 0
         self._attempt_continues = False
         self.steering = SteeringQueue()
-        self.conversation = Conversation(spec, profile.tables, source=profile.source)
+        self.signal_rules = compile_signal_rules(profile)
+        self.conversation = Conversation(spec, profile.tables, source=profile.source, signals=self.signal_rules)
 
     @property
     def resume_info(self) -> ResumeInfo:
@@ -119,6 +123,8 @@ class PtyAgent:
         spec, profile = self.spec, self.profile
         values = {
             "{python}": sys.executable,
+            "{home}": spec.home,
+            "{cwd_quoted}": json.dumps(spec.cwd, ensure_ascii=False),
             "{scratch}": str(self.scratch),
             "{package}": str(Path(oah.__file__).parent),
         }
@@ -228,6 +234,13 @@ class PtyAgent:
         return self.finish_recording()
 
     # Turn monitoring and results
+
+    def begin_logged_turn(self, prompt: str) -> SignalReader | None:
+        """Save a checkpoint before the prompt is sent, and return a reader if the profile describes a log."""
+        self.conversation.save_checkpoint(self._run)
+        if self.signal_rules is None:
+            return None
+        return SignalReader(self.signal_rules, self.spec, self.scratch, prompt, ref=self.resume_info.session_ref)
 
     def create_monitor(self, process: PtyProcess, request: TurnRequest, control: TurnControl) -> TurnMonitor:
         """Create the monitor for a turn that starts now."""

@@ -11,10 +11,13 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
-from oah.adapters.pty.drivers.agent_files import write_start_files
+from oah.adapters.pty.confined_files import ConfinedFile
+from oah.adapters.pty.drivers.agent_files import session_arguments, write_start_files
 from oah.adapters.pty.drivers.base import DriverContext, PtyAgent
 from oah.adapters.pty.drivers.output_collector import OutputCollector
 from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
+from oah.adapters.pty.signals.files import STDOUT_FILE
+from oah.adapters.pty.signals.reader import SignalReader
 from oah.adapters.pty.terminal.matching import SLICE_SECONDS, Matcher, TerminalEof, compile_re2
 from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.config.screen_profile import HeadlessRules, parse_screen_profile
@@ -23,7 +26,9 @@ from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.terminal.text import BoundedOutput, strip_escapes
 from oah.core.dialogue.transcripts.json_paths import parse_documents
+from oah.core.dialogue.transcripts.turn_log import TurnLog, find_provider_error
 from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.result_source import ResultSource
 from oah.errors import AgentError, Broken, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
 
@@ -34,10 +39,10 @@ MAX_STDOUT_BYTES = 32 * 1024 * 1024
 LAST_CONVERSATION_REF = "last"
 """Placeholder reference for programs that can only resume their most recent conversation."""
 
-_REDIRECT_SCRIPT = 'answer=$1; shift; exec "$@" >"$answer" </dev/null'
+_REDIRECT_SCRIPT = 'answer=$1; input=$2; shift 2; exec "$@" >"$answer" <"$input"'
 """Shell wrapper that redirects stdout to a file.
 
-Stdin is /dev/null, because some programs would wait for more input.
+Stdin is the prompt or /dev/null, because some programs would wait for more input.
 """
 _MAX_STDERR_CHARACTERS = 16_384
 _TREE_EXIT_TIMEOUT = timedelta(seconds=10)
@@ -113,9 +118,12 @@ class HeadlessAgent(PtyAgent):
 
     def _run_process(self, text: str, request: TurnRequest, control: TurnControl) -> TurnResult | None:
         """Run one process. Return None if it refused to resume the conversation."""
-        stdout_path = self.scratch / "answer"
+        stdout_path = self.scratch / STDOUT_FILE
         try:
-            self.write_scratch_file("answer", "")
+            self.write_scratch_file(STDOUT_FILE, "")
+            if self._headless.stdin:
+                self.write_scratch_file("prompt", text)
+            signals = self.begin_logged_turn(text)
             process = self.spawn(self._build_argv(text, stdout_path), {**self._headless.env, **request.env})
         except (AgentError, Unavailable) as error:
             return self.fail_turn(error)
@@ -126,22 +134,30 @@ class HeadlessAgent(PtyAgent):
         matcher = Matcher(process.terminal)
         matcher.set_listener(_StderrListener(stderr, monitor))
         last_size = 0
+        if signals is not None:
+            signals.log.start_model_call()
         while not monitor.poll_finished():
             if isinstance(matcher.expect([]), TerminalEof):
                 process.wait(timedelta(seconds=SLICE_SECONDS))
             last_size = _report_progress(stdout_path, last_size, monitor)
+            _read_log(signals, control, monitor, collector)
         self.drain(matcher)
-        stdout = _read_stdout(stdout_path)
+        _read_log(signals, control, monitor, collector, force=True)
+        stdout = _read_stdout(ConfinedFile(self.scratch, STDOUT_FILE, self.spec.uid))
         facts = self.collect_facts(monitor)
         if self._was_resume_refused(facts, stderr.text() + stdout) and process.wait_empty(_TREE_EXIT_TIMEOUT):
             return None
-        return self._build_result(monitor, collector, facts, stdout, stderr.text())
+        self.conversation.confirm_ref(signals.ref if signals else None)
+        return self._build_result(
+            monitor, collector, facts, signals.log if signals else TurnLog(), (stdout, stderr.text())
+        )
 
     def _build_argv(self, text: str, answer: Path) -> tuple[str, ...]:
         rules = self._headless
         argv = rules.resume if self._ref is not None and rules.resume else rules.argv
-        filled = (part.replace("{ref}", self._ref or "") for part in argv)
-        return ("sh", "-c", _REDIRECT_SCRIPT, "sh", str(answer), *(part.replace("{input}", text) for part in filled))
+        filled = (part.replace("{ref}", self._ref or "").replace("{input}", text) for part in argv)
+        stdin = str(self.scratch / "prompt") if rules.stdin else os.devnull
+        return ("sh", "-c", _REDIRECT_SCRIPT, "sh", str(answer), stdin, *filled, *session_arguments(self.spec))
 
     def _was_resume_refused(self, facts: TurnFacts, output: str) -> bool:
         resume = self.rules.resume
@@ -150,17 +166,23 @@ class HeadlessAgent(PtyAgent):
         return any(pattern.search(line) for line in output.splitlines() for pattern in resume.refused)
 
     def _build_result(
-        self, watch: TurnMonitor, collector: OutputCollector, facts: TurnFacts, written: str, beside: str
+        self, watch: TurnMonitor, collector: OutputCollector, facts: TurnFacts, log: TurnLog, output: tuple[str, str]
     ) -> TurnResult:
-        rules = self._headless
+        rules, (written, beside) = self._headless, output
         parsed = parse_documents(written) if rules.reply is not None else ()
         reply = self._extract_plain_reply(written) if rules.reply is None else rules.reply.extract(parsed)
         error = rules.error.extract(parsed) if rules.error is not None else None
-        fault = _detect_failure(facts, reply, error, beside)
-        if reply and (fault is None or error is None):
+        logged = bool(log.reply or log.error)
+        fault = log.error or _detect_failure(facts, log.reply or reply, error, beside)
+        if fault is not None and log.error is None and self.signal_rules is not None:
+            fault = _explain_failure(fault, log)
+        if logged:
+            collector.append_result(log.reply)
+        elif reply and (fault is None or error is None):
             collector.write(reply)
         self._ref = self._extract_reference(parsed, worked=fault is None and facts.exit_code == 0)
         result = self.finish_turn(watch, collector, facts if fault is None else replace(facts, fault=fault))
+        result = replace(result, usage=log.usage, source=ResultSource.TRANSCRIPT if logged else ResultSource.STDOUT)
         return replace(result, session_ref=self.conversation.update_ref(told=self._ref), exit_code=facts.exit_code)
 
     def _extract_plain_reply(self, written: str) -> str:
@@ -191,6 +213,30 @@ class _StderrListener:
         """Do nothing. pexpect requires this method."""
 
 
+def _read_log(
+    signals: SignalReader | None,
+    control: TurnControl,
+    monitor: TurnMonitor,
+    collector: OutputCollector,
+    *,
+    force: bool = False,
+) -> None:
+    if signals is not None and signals.poll(control, force=force):
+        monitor.record_progress()
+        collector.append_progress(signals.log.take_text())
+        if signals.log.fatal:
+            monitor.kill()
+    collector.tick()
+
+
+def _explain_failure(fault: tuple[str, str], log: TurnLog) -> tuple[str, str]:
+    """Replace a generic failure with its cause, if that is a denied tool call or a provider error."""
+    code, message = fault
+    if code == "no_reply" and log.denied:
+        return code, f"the agent stopped without a reply after its call of {log.denied} was denied"
+    return find_provider_error(message) or fault
+
+
 def _detect_failure(facts: TurnFacts, reply: str | None, error: str | None, beside: str) -> tuple[str, str] | None:
     """Return the error code and message if the program exited by itself and its output shows a failure."""
     if not facts.exited or facts.killed:
@@ -217,9 +263,9 @@ def _report_progress(answer: Path, seen: int, watch: TurnMonitor) -> int:
     return size
 
 
-def _read_stdout(answer: Path) -> str:
+def _read_stdout(answer: ConfinedFile) -> str:
     try:
-        with answer.open("rb") as file:
+        with answer.open() as file:
             size = file.seek(0, os.SEEK_END)
             file.seek(max(size - MAX_STDOUT_BYTES, 0))
             return file.read().decode("utf-8", "replace")

@@ -15,7 +15,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from oah.adapters.pty.signals.checkpoint import Checkpoint, Rewind
 from oah.adapters.pty.terminal.matching import compile_re2
+from oah.core.dialogue.config.signals import SignalRules
 from oah.core.dialogue.transcripts.reply import TranscriptReplyRules, extract_transcript_reply
 from oah.core.dialogue.transcripts.resume_rules import (
     REF_PLACEHOLDER,
@@ -44,15 +46,20 @@ class Conversation:
     Call `begin` first. `opening` holds the result, which can still change if the program refuses to resume.
     """
 
-    def __init__(self, spec: AgentSpec, tables: Mapping[str, Any], *, source: str) -> None:
+    def __init__(
+        self, spec: AgentSpec, tables: Mapping[str, Any], *, source: str, signals: SignalRules | None = None
+    ) -> None:
         found = tables.get("resume")
         self.rules: ResumeRules | None = (
             None if found is None else parse_resume_rules(found, compile_re2, source=source)
         )
         self._spec = spec
+        self._has_signals = signals is not None
         self._home = Path(spec.home)
         self._existing_refs: frozenset[str] = frozenset()
         self._turns = 0
+        self._checkpoint = None if self.rules is None else Checkpoint(spec, self.rules, signals)
+        self._logged_ref: str | None = None
         self._sizes: dict[Path, int] = {}
         """Transcript sizes at the start of the turn."""
         self.opening = ResumeInfo(reason=spec.fresh_because, resumable=self.rules is not None)
@@ -65,13 +72,32 @@ class Conversation:
     def begin(self) -> tuple[str, ...]:
         """Return the command-line arguments that resume or start a conversation, repairing the transcript if needed."""
         rules = self.rules
-        if rules is None:
+        if rules is None or self._checkpoint is None:
             return ()
+        reason = self._spec.fresh_because
+        if reason is None and self._checkpoint.restore() is Rewind.START_OVER:
+            reason = "rolled_back"
         records = self._find_transcripts()
         self._existing_refs = frozenset(records)
-        if self._spec.fresh_because is not None:
-            return self._start_fresh(self._spec.fresh_because, before=self._spec.session_ref)
-        ref = self._spec.session_ref or _newest(records)
+        if reason is not None:
+            return self._start_fresh(reason, before=self._spec.session_ref)
+        return self._select(rules, records)
+
+    def save_checkpoint(self, run_id: str) -> None:
+        """Record the conversation's state before a turn, so that the next `begin` can remove that turn."""
+        if self._checkpoint is not None:
+            self._checkpoint.save(run_id, self.opening.session_ref, first=not self.is_resuming and not self._turns)
+
+    def confirm_ref(self, ref: str | None) -> None:
+        """Set the reference of the transcript that received this turn's prompt. It overrides any guess."""
+        self._logged_ref = ref
+
+    def _is_shared(self) -> bool:
+        """Return whether transcripts are outside the home, where the newest may belong to another session."""
+        return self.rules is not None and self._transcript_location(self.rules, "")[0] != self._home
+
+    def _select(self, rules: ResumeRules, records: dict[str, Path]) -> tuple[str, ...]:
+        ref = self._spec.session_ref or (None if self._is_shared() else _newest(records))
         if ref is None or not is_valid_session_ref(ref):
             return self._start_fresh("first" if ref is None else "refused", before=None)
         if rules.record:
@@ -112,6 +138,7 @@ class Conversation:
         rules, known = self.rules, self.opening.session_ref
         if rules is None:
             return told
+        told = told or self._logged_ref
         found = told or (rules.capture_ref(shown()) if rules.capture is not None else None) or self._latest_ref(known)
         if found is None and known is None and not any(REF_PLACEHOLDER in part for part in rules.argv):
             found = UNNAMED_REF
@@ -171,6 +198,8 @@ class Conversation:
 
     def _latest_ref(self, known: str | None) -> str | None:
         """Return the newest transcript's reference, unless it is another conversation that predates this agent."""
+        if self._has_signals and self._is_shared():
+            return None
         newest = _newest(self._find_transcripts())
         return None if newest is None or (newest in self._existing_refs and newest != known) else newest
 

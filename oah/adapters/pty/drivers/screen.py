@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 
-from oah.adapters.pty.drivers.agent_files import write_start_files
+from oah.adapters.pty.drivers.agent_files import session_arguments, write_start_files
 from oah.adapters.pty.drivers.base import DRAIN_SECONDS, DriverContext, PtyAgent
 from oah.adapters.pty.drivers.recorded_reply import read_recorded_reply
 from oah.adapters.pty.drivers.screen_turn import InputRefused, ScreenTurn, summarize_screen
@@ -29,6 +29,7 @@ from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.screens.classify import ScreenState
 from oah.core.dialogue.terminal.screen import Screen
+from oah.core.dialogue.transcripts.turn_log import find_provider_error
 from oah.core.policy.input_backoff import InputBackoff
 from oah.errors import AgentError, Conflict, LeaseError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
@@ -93,7 +94,7 @@ class ScreenAgent(PtyAgent):
         self.begin_recording()
         try:
             write_start_files(self.spec, self.rules.files)
-            process = self.spawn((*self.profile.argv, *self.conversation.begin()))
+            process = self.spawn((*self.profile.argv, *self.conversation.begin(), *session_arguments(self.spec)))
             self._screen = ScreenTerminal(process.terminal, self.model, self.rules)
             self._await_ready(self._screen)
         except BaseException:
@@ -146,7 +147,7 @@ class ScreenAgent(PtyAgent):
             raise AgentError(message, code="agent_blocked")
         screen.drain(DRAIN_SECONDS)
         if notice is None:
-            raise self._not_ready_error("the program gave its terminal up before it was ready")
+            raise self._not_ready_error("the program closed its terminal before it was ready")
         if notice.cause in (ExitCause.DEADLINE, ExitCause.LATE):
             raise LeaseError("the deadman killed the agent while it started", code="fenced")
         if notice.cause is ExitCause.HOST_LOST:
@@ -184,7 +185,13 @@ class ScreenAgent(PtyAgent):
         if self.rules.recorded is not None:
             self.conversation.begin_turn(self.rules.recorded)
         self._current_turn = ScreenTurn(
-            self.screen, request, collector, self.steering, self.throttle, recorded=self._read_recorded_reply
+            self.screen,
+            request,
+            collector,
+            self.steering,
+            self.throttle,
+            on_submit=self.begin_logged_turn,
+            recorded=self._read_recorded_reply,
         )
         return self._drive(self._current_turn, monitor, control, None)
 
@@ -235,6 +242,10 @@ class ScreenAgent(PtyAgent):
         facts = self.collect_facts(monitor, status=status)
         if error is not None and (monitor.killed or not facts.exited):
             facts = replace(facts, fault=(error.code, error.message))
+        elif screen_turn.failure is not None:
+            facts = replace(facts, fault=screen_turn.failure)
+        elif self.signal_rules is not None and facts.exited and (facts.exit_code or 0) > 0:
+            facts = replace(facts, fault=find_provider_error(self.model.capture().text))
         return self._build_result(screen_turn, facts)
 
     def _ensure_exited(self, screen_turn: ScreenTurn, error: AgentError | None) -> None:
@@ -245,7 +256,10 @@ class ScreenAgent(PtyAgent):
         self.screen.drain(DRAIN_SECONDS)
 
     def _build_result(self, screen_turn: ScreenTurn, facts: TurnFacts) -> TurnResult:
+        signals = screen_turn.signals
+        self.conversation.confirm_ref(signals.ref if signals else None)
         result = self.finish_turn(screen_turn.monitor, screen_turn.collector, facts)
+        result = replace(result, source=screen_turn.source, usage=signals.log.usage if signals else result.usage)
         result = replace(result, delivery=screen_turn.delivery, output_cut=screen_turn.truncated)
         if self.steering.may_have_unread_input:  # unread steering text would leak into the next run
             result = replace(result, keep_warm=False)

@@ -7,16 +7,18 @@ question and can be resumed later.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
 from oah.adapters.pty.drivers.output_collector import PROGRESS_SECONDS, OutputCollector
 from oah.adapters.pty.drivers.pending_question import PendingQuestion
 from oah.adapters.pty.drivers.steering_queue import SteeringMessage, SteeringQueue
-from oah.adapters.pty.drivers.text_input import clear_composer, submit_text, wait_for_backoff
+from oah.adapters.pty.drivers.text_input import clear_composer, dismiss_program_text, submit_text, wait_for_backoff
 from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
+from oah.adapters.pty.signals.reader import SignalReader
 from oah.adapters.pty.terminal.screen_terminal import PUMP_INTERVAL, ScreenTerminal
+from oah.core.dialogue.config.signals import Signal
 from oah.core.dialogue.input import injection
 from oah.core.dialogue.input.answer_keys import AnswerKeys, build_answer_keys
 from oah.core.dialogue.input.readiness import InputReadiness, check_input_readiness
@@ -33,7 +35,8 @@ from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE, extract_reply, is
 from oah.core.dialogue.terminal.progress import ScreenProgress
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.delivery import InjectionOutcome
-from oah.core.model.question import Question
+from oah.core.model.question import DialogKind, Question
+from oah.core.model.result_source import ResultSource
 from oah.core.policy.input_backoff import InputBackoff, update_backoff
 from oah.errors import AgentError, InvalidRequest
 from oah.ports.agent import TurnControl, TurnRequest
@@ -43,6 +46,7 @@ MAX_AUTO_ANSWERS = 100
 """Maximum questions per turn that a policy may answer. Further questions go to a user."""
 
 _DIALOG_STATES = (InputReadiness.ASKS, InputReadiness.BLOCKED, InputReadiness.UNKNOWN)
+_STATUS_LINES = 4
 _KEY_PAUSE = timedelta(seconds=0.1)
 
 
@@ -64,10 +68,12 @@ class ScreenTurn:
         steering: SteeringQueue,
         throttle: InputBackoff,
         *,
+        on_submit: Callable[[str], SignalReader | None],
         recorded: Callable[[str, str], str | None] = lambda text, shown: None,
     ) -> None:
         """Initialise the turn.
 
+        `on_submit` is called with the input just before it is typed, and returns a reader if the program has a log.
         `recorded` takes the input and the visible end of the reply, and returns the full reply from the program's
         transcript.
         """
@@ -80,6 +86,11 @@ class ScreenTurn:
         """Whether the program has finished the turn and is ready for more input."""
         self.truncated = False
         """Whether only the end of the reply could be read."""
+        self.signals: SignalReader | None = None
+        self.source: ResultSource | None = None
+        self.failure: tuple[str, str] | None = None
+        """The error code and message, if `finish` found a provider error or no reply."""
+        self._on_submit = on_submit
         self._read_recorded_reply = recorded
         self._steering = steering
         self._pending_question = PendingQuestion(screen)
@@ -157,7 +168,9 @@ class ScreenTurn:
             raise InputRefused(planned.reason, code=planned.code)
         self._input_line = _input_line_number(screen, classify_screen(screen, rules.screen))
         self._text = planned.text
+        self.screen.submitted_at = time.monotonic()
         self._previous_reply = self._extract_reply(screen)
+        self.signals = self._on_submit(planned.text)
         result = submit_text(
             self.screen,
             planned,
@@ -173,6 +186,8 @@ class ScreenTurn:
                 raise AgentError(result.reason, code="delivery_failed")
             self._state = turn.TurnState(time.monotonic())
             self.request.delivered(result.outcome)
+            if self.signals is not None and not self.request.command:
+                self.signals.log.start_model_call()
         elif self.monitor.cancelled and not self.monitor.poll_finished():
             self.completed = clear_composer(self.screen)
 
@@ -191,12 +206,19 @@ class ScreenTurn:
             if found is InputReadiness.TAKEN:
                 draft_since = time.monotonic() if draft_since is None else draft_since
                 self._check_draft_timeout(time.monotonic() - draft_since)
+                self._dismiss_program_text()
             else:
                 draft_since = None
             question = self._handle_dialog(reading.dialog) if found in _DIALOG_STATES else None
             if question is not None or not self.screen.pump(PUMP_INTERVAL):
                 return question
         return None
+
+    def _dismiss_program_text(self) -> None:
+        terminal = self.screen.terminal
+        with terminal.input_lock:
+            if not self.screen.rules.screen.composer.at_cursor and terminal.pressed_at < self.screen.submitted_at:
+                dismiss_program_text(self.screen)
 
     def _input_readiness(self, reading: ScreenClassification) -> InputReadiness:
         rules, quiet = self.screen.rules, self.screen.stable_seconds(reading)
@@ -206,7 +228,7 @@ class ScreenTurn:
 
     def _check_draft_timeout(self, waited: float) -> None:
         if waited >= self.screen.rules.injection.patience.total_seconds():
-            raise InputRefused("somebody's half-typed line stands in the composer", code="composer_not_empty")
+            raise InputRefused("the agent's input box holds unsubmitted text", code="composer_not_empty")
 
     def _should_stop(self) -> bool:
         return self.monitor.poll_finished() or self.monitor.cancelled
@@ -238,7 +260,7 @@ class ScreenTurn:
         screen = self.screen.capture()
         reading = classify_screen(screen, self.screen.rules.screen)
         self._state = turn.record_output(self._state, max(self.screen.output_at, self.screen.key_at))
-        answered = self._publish_progress(screen, reading)
+        answered = self.signals is None and self._publish_progress(screen, reading)
         if self._screen_progress.update(screen.lines, scrolled=screen.scrolled, said=self._latest_reply):
             self.monitor.record_progress()
         self._process_steering(screen, reading)
@@ -251,7 +273,48 @@ class ScreenTurn:
             rules=self.screen.rules.turn,
             stood=stable_seconds,
         )
-        return verdict
+        if self.signals is None:
+            return verdict
+        self._read_log(self.signals, force=isinstance(verdict, turn.NeedsAnswer))
+        self._check_fatal_error(self.signals, screen, reading)
+        if self._is_over(self.signals, reading) and not self._read_log(self.signals, force=True):
+            return turn.TurnFinished() if self.signals.log.started or self._state.worked else turn.NoActivity()
+        return verdict if isinstance(verdict, turn.NeedsAnswer) else turn.TurnInProgress(0)
+
+    def _read_log(self, signals: SignalReader, *, force: bool) -> bool:
+        changed = signals.poll(self.control, force=force)
+        if changed:
+            self.monitor.record_progress()
+            self.collector.append_progress(signals.log.take_text())
+        self.collector.tick()
+        return changed
+
+    def _is_over(self, signals: SignalReader, reading: ScreenClassification) -> bool:
+        # Programs do not reliably log the end of an interrupted turn or of a command.
+        unlogged = self.monitor.cancelled or (self.request.command and reading.condition is ScreenState.READY)
+        return turn.is_logged_turn_over(
+            reading.condition,
+            ended=signals.log.ended or unlogged,
+            log_quiet=self.screen.quiet_seconds
+            if unlogged
+            else self.screen.polled_at - max(signals.changed_at, self.screen.key_at),
+            quiet=self.screen.quiet_seconds,
+            rules=self.screen.rules.turn,
+        )
+
+    def _check_fatal_error(self, signals: SignalReader, screen: Screen, reading: ScreenClassification) -> None:
+        """Raise AgentError if the program is retrying, or offering to retry, a request that has failed for good."""
+        lines: Sequence[str] = ()
+        if reading.dialog is not None and reading.dialog.kind is DialogKind.QUESTION:
+            lines = reading.dialog.text.splitlines()
+        elif reading.condition is ScreenState.WORKING and reading.composer is not None:
+            lines = screen.lines[: reading.composer.first]
+            lines = [line for line in lines if line.strip()][-_STATUS_LINES:]
+        for pattern in signals.rules.fatal_lines:
+            for match in filter(None, map(pattern.search, lines)):
+                signals.log.apply(Signal("error", {"text": match.group(1), "fatal": True}))
+        if signals.log.fatal and signals.log.error is not None:
+            raise AgentError(signals.log.error[1], code=signals.log.error[0])
 
     def _publish_progress(self, screen: Screen, reading: ScreenClassification) -> bool:
         """Publish new reply text, at most a few times per second.
@@ -272,7 +335,7 @@ class ScreenTurn:
 
     def _check_unconfirmed_input(self) -> None:
         if self.delivery is InjectionOutcome.UNVERIFIED and not self.screen.rules.injection.blind:
-            raise AgentError("the text was given, and nothing came of it", code="delivery_unconfirmed")
+            raise AgentError("the input was typed, but the agent did not react", code="delivery_unconfirmed")
 
     def _extract_reply(self, screen: Screen, *, working: bool = False) -> str:
         """Extract the reply from the screen. While the program is working, its busy indicator ends the reply."""
@@ -291,12 +354,11 @@ class ScreenTurn:
         question = dialog.question if dialog is not None else build_unknown_question(self.screen.capture())
         self._pending_question.track(dialog)
         auto_answer = self.control.answer(question) if self._auto_answers < MAX_AUTO_ANSWERS else None
-        typed = self._plan_answer_keys(question, auto_answer) if auto_answer is not None else None
-        if typed is None:
+        if auto_answer is None or self._plan_answer_keys(question, auto_answer) is None:
             self._pending_question.question = question
             return question
         self._auto_answers += 1
-        self._type_answer(typed)
+        self._type_answer(question, auto_answer)
         return None
 
     def validate_answer(self, text: str) -> None:
@@ -309,8 +371,7 @@ class ScreenTurn:
     def answer(self, text: str) -> None:
         """Type the answer, unless the question was already answered at the terminal. Raises AgentError."""
         question = self.question
-        typed = self._plan_answer_keys(question, text) if question is not None else None
-        if typed is None or not self._type_answer(typed):
+        if question is None or not self._type_answer(question, text):
             self.resume_without_answer()
 
     def is_question_pending(self) -> bool:
@@ -323,9 +384,10 @@ class ScreenTurn:
         self._pending_question.mark_resumed()
 
     def _plan_answer_keys(self, question: Question, text: str) -> AnswerKeys | None:
-        return build_answer_keys(question, text, self.screen.rules.keys, self.screen.rules.injection)
+        rules, dialog = self.screen.rules, self._pending_question.dialog
+        return build_answer_keys(question, text, rules.keys, rules.injection, dialog.menu if dialog else None)
 
-    def _type_answer(self, typed: AnswerKeys) -> bool:
+    def _type_answer(self, question: Question, answer: str) -> bool:
         """Type the answer. Return False if the question is no longer on screen.
 
         The input lock keeps an attached user from typing between the check and the answer, or delaying the answer
@@ -333,10 +395,11 @@ class ScreenTurn:
         """
         with self.screen.terminal.input_lock:
             self._wait_for_echo()
-            if not self._pending_question.matches_screen():
+            # Plan after the check, which notices if a user has moved a menu's highlight.
+            if not self._pending_question.matches_screen() or not (typed := self._plan_answer_keys(question, answer)):
                 return False
-            if typed.text:
-                self.screen.press(typed.text)
+            for keys in filter(None, (*typed.moves, typed.text)):
+                self.screen.press(keys)
                 self.screen.pump(_KEY_PAUSE)
             if typed.key:
                 self.screen.press(typed.key)
@@ -401,11 +464,31 @@ class ScreenTurn:
 
     def finish(self) -> None:
         """Collect the final reply. After a cancellation, clear the composer, or kill the program if that fails."""
+        if self._text and not self._collect_logged_reply():
+            self._collect_screen_reply()
+        if self.completed and self.monitor.cancelled and not self.monitor.killed and not clear_composer(self.screen):
+            self.completed = False
+            self.monitor.kill()
+
+    def _collect_logged_reply(self) -> bool:
+        """Take the result from the program's log. Return False if it has to be read from the screen."""
+        if self.signals is None:
+            return False
+        self._read_log(self.signals, force=True)
+        log = self.signals.log
+        if log.reply or log.error or log.denied or (log.ended and log.used_tools):
+            self.source, self.failure = ResultSource.TRANSCRIPT, log.error
+            self.collector.append_result(log.reply)
+            return True
+        return self.monitor.cancelled or not self.completed
+
+    def _collect_screen_reply(self) -> None:
         screen = self.screen.capture()
-        text = self._extract_reply(screen) if self._text else ""
+        text = self._extract_reply(screen)
         if not text and not self.completed:
             text = self._latest_reply
-        if text != self._previous_reply:
+        self.source = ResultSource.SCREEN
+        if text and text != self._previous_reply:
             rules = self.screen.rules
             self.truncated = is_reply_truncated(
                 screen, self._text, rules.reply, rules.screen.composer, mark=self._input_line
@@ -414,9 +497,8 @@ class ScreenTurn:
             self.truncated = full_reply is None
             self.collector.append_result(f"{TRUNCATION_NOTICE}\n{text}" if full_reply is None else full_reply)
             self.collector.append_progress(self._partial_reply.finish(text))
-        if self.completed and self.monitor.cancelled and not self.monitor.killed and not clear_composer(self.screen):
-            self.completed = False
-            self.monitor.kill()
+        elif self.signals is not None and not self.request.command:
+            self.failure = "no_reply", f"no reply in the agent's log or on its screen: {summarize_screen(screen.text)}"
 
 
 def summarize_screen(text: str) -> str:

@@ -9,7 +9,6 @@ from datetime import timedelta
 from oah.adapters.pty.terminal.screen_terminal import PUMP_INTERVAL, ScreenTerminal
 from oah.core.dialogue.input import injection
 from oah.core.dialogue.input.injection import InjectionEnded, InjectionPlan, InjectionState, Phase, ScreenObservation
-from oah.core.dialogue.screens.classify import classify_screen
 from oah.core.policy.input_backoff import MIN_INPUT_DELAY, InputBackoff
 
 WRITE_TIMEOUT = timedelta(seconds=5)
@@ -35,6 +34,7 @@ def submit_text(
     None at EOF, when `stop` returns True, or when `is_cancelled` returns True before submission. Raises AgentError.
     """
     rules = screen.rules.injection
+    screen.placeholder = ""
     screen.write(plan.data, WRITE_TIMEOUT, stop=lambda: stop() or unwanted())
     delivery = InjectionState(plan, time.monotonic(), live=live)
     changes = -1
@@ -59,7 +59,7 @@ def submit_text(
 def _observe_screen(screen: ScreenTerminal, plan: InjectionPlan, mark: int, changes: int) -> ScreenObservation:
     snapshot = screen.capture()
     return ScreenObservation(
-        classify_screen(snapshot, screen.rules.screen),
+        screen.classify(),
         shown=screen.rules.injection.blind and injection.is_shown(plan.text, snapshot, mark),
         moved=changes >= 0 and screen.model.changes != changes,
     )
@@ -76,6 +76,13 @@ def clear_composer(screen: ScreenTerminal) -> bool:
         if not screen.pump(_CLEAR_PAUSE):
             return False
     return False
+
+
+def dismiss_program_text(screen: ScreenTerminal) -> None:
+    """Clear composer text that no user typed. Text that the clear key does not change is a placeholder."""
+    before = screen.classify().composer
+    if before is not None and not clear_composer(screen) and screen.classify().composer == before:
+        screen.placeholder = before.draft
 
 
 def wait_for_backoff(screen: ScreenTerminal, throttle: InputBackoff, stop: Callable[[], bool]) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 
 from oah.adapters.pty.terminal.emulator import ScreenEmulator
@@ -51,6 +52,10 @@ class ScreenTerminal:
         """Monotonic times of the program's last output and the driver's last key press."""
         self.polled_at = self.output_at
         """Monotonic time of the last read. Processing and scheduling delays after it do not count as silence."""
+        self.submitted_at = self.output_at
+        """Monotonic time at which the driver last typed a prompt into the empty composer."""
+        self.placeholder = ""
+        """Composer text that the program drew itself, such as a suggested prompt. It does not count as a draft."""
         self._lost = 0
         self._dialog_stability: turn.TrackedDialog | None = None
         self._returned_at = time.monotonic()
@@ -145,4 +150,7 @@ class ScreenTerminal:
 
     def classify(self) -> ScreenClassification:
         """Classify the current screen using the profile's rules."""
-        return classify_screen(self.capture(), self.rules.screen)
+        reading = classify_screen(self.capture(), self.rules.screen)
+        if self.placeholder and reading.composer is not None and reading.composer.draft == self.placeholder:
+            return replace(reading, composer=replace(reading.composer, draft=""))
+        return reading

@@ -213,7 +213,20 @@ def _parse_retry(section: Mapping[str, Any], *, source: str) -> RetryOptions:
         raise _invalid(source, error.message) from None
 
 
-_SCREEN_TABLES = ("screen", "acp", "files", "resume", "record", "headless", "version", "home", "limits", "worktree")
+_SCREEN_TABLES = (
+    "screen",
+    "acp",
+    "files",
+    "resume",
+    "record",
+    "signals",
+    "check",
+    "headless",
+    "version",
+    "home",
+    "limits",
+    "worktree",
+)
 _TYPES = {
     "name": "string",
     "kind": "string",
@@ -242,6 +255,8 @@ _TYPES = {
     "acp": "table",
     "resume": "table",
     "record": "table",
+    "signals": "table",
+    "check": "table",
     "home": "table",
     "worktree": "table",
     "limits": "table",

@@ -1,29 +1,4 @@
-"""Parse the tables of a `kind = "screen"` profile. Only `screen.composer.start` is required.
-
-`[screen]`: see `ScreenRules` for `busy`, `busy_above` and `near`. See `TurnRules` for `settle_seconds`,
-`unseen_seconds`, `unknown_seconds` (0 disables it) and `still_seconds` (disabled by default). `ready_without` is the
-number of seconds after which an unrecognised startup screen counts as ready.
-
-`[screen.composer]`: the fields of `ComposerRule`.
-
-`[[screen.dialogs]]`: the fields of `DialogRule`. `offers` maps choice keys to labels. `keys` maps choice keys to the
-input to type, which defaults to the key itself.
-
-`[screen.submit]`: `key`, `clear`, `commands`, `words`, `guard`, `multiline`, `placeholders`, `blind`, `window_seconds`
-and `patience_seconds`. See `InjectionRules`.
-
-`[screen.reply]`: the fields of `ReplyRules`.
-
-`[[files]]`: `text` is written to `path` under HOME before startup, unless the file exists. `{cwd}` and `{home}` are
-substituted.
-
-`[resume]` and `[record]`: see `transcripts/resume_rules.py` and `transcripts/reply.py`.
-
-`[headless]`: `argv`, `resume` and `env` start one process per run, with the prompt as `{input}`. `reply`, `ref` and
-`error` are JSON selectors into its output. Without `reply`, all output is the reply.
-
-`[version]`: `argv` prints the program's version, and `known` lists the supported version prefixes.
-"""
+"""Parse the tables of a `kind = "screen"` profile. See docs/reference/profiles.md for the format."""
 
 from __future__ import annotations
 
@@ -32,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
 
+from oah.core.dialogue.config.table_reader import TableReader
 from oah.core.dialogue.input.injection import InjectionRules
 from oah.core.dialogue.screens.classify import ComposerRule, DialogRule, Pattern, ScreenRules
 from oah.core.dialogue.screens.reply import ReplyRules
@@ -40,7 +16,6 @@ from oah.core.dialogue.transcripts.json_paths import JsonSelector, parse_selecto
 from oah.core.dialogue.transcripts.reply import TranscriptReplyRules, parse_transcript_reply_rules
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules, parse_resume_rules
 from oah.core.model.question import Choice, DialogKind
-from oah.errors import InvalidRequest
 
 Compile = Callable[[str], Pattern]
 
@@ -50,10 +25,17 @@ ASSUME_READY_SECONDS = 60.0
 
 @dataclass(frozen=True, slots=True)
 class StartFile:
-    """A file created in the agent's home to suppress first-run prompts."""
+    """A file created in the agent's home to suppress first-run prompts.
+
+    Attributes:
+        if_env: Create the file only if this variable is set.
+        resume_from: A file in the working directory to copy instead of `text` when a conversation is resumed.
+    """
 
     path: str
     text: str
+    if_env: str = ""
+    resume_from: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +51,7 @@ class HeadlessRules:
     ref: JsonSelector | None = None
     error: JsonSelector | None = None
     env: Mapping[str, str] = field(default_factory=dict)
+    stdin: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,57 +73,13 @@ class ScreenProfile:
     release: timedelta = timedelta(seconds=ASSUME_READY_SECONDS)
 
 
-class _TableReader:
-    """Reads typed values from a TOML table, tracking its path and unread keys for error messages."""
-
-    def __init__(self, table: object, where: str, source: str) -> None:
-        if not isinstance(table, Mapping):
-            raise _invalid(source, f"{where} must be a table")
-        self._table, self.where, self._source = dict(table), where, source
-
-    def pop(self, key: str, kind: type | tuple[type, ...], default: Any = None) -> Any:
-        value = self._table.pop(key, default)
-        if value is not default and (not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool)):
-            raise _invalid(self._source, f"{self.where}.{key} has the wrong type")
-        return value
-
-    def pop_bool(self, key: str) -> bool:
-        return bool(self.pop(key, bool, default=False))
-
-    def pop_strings(self, key: str) -> tuple[str, ...]:
-        value = self.pop(key, list, [])
-        if not all(isinstance(each, str) for each in value):
-            raise _invalid(self._source, f"{self.where}.{key} must be a list of strings")
-        return tuple(value)
-
-    def pop_string_map(self, key: str) -> Mapping[str, str]:
-        value = self.pop(key, Mapping, {})
-        if not all(isinstance(each, str) for each in value.values()):
-            raise _invalid(self._source, f"{self.where}.{key} must be a table of strings")
-        return dict(value)
-
-    def pop_table(self, key: str) -> _TableReader:
-        return _TableReader(self.pop(key, Mapping, {}), f"{self.where}.{key}", self._source)
-
-    def pop_tables(self, key: str) -> list[_TableReader]:
-        found = self.pop(key, list, [])
-        return [_TableReader(each, f"{self.where}.{key}[{at}]", self._source) for at, each in enumerate(found)]
-
-    def reject_unknown_keys(self) -> None:
-        if self._table:
-            raise _invalid(self._source, f"unknown key '{self.where}.{min(self._table)}'")
-
-    def missing_key_error(self, key: str) -> InvalidRequest:
-        return _invalid(self._source, f"{self.where}.{key} is missing")
-
-
 def parse_screen_profile(table: Mapping[str, Any], compile_: Compile, *, source: str) -> ScreenProfile:
     """Parse a profile's screen tables and compile their patterns.
 
     Raises:
         InvalidRequest: With code `invalid_profile`, naming the file and key.
     """
-    top = _TableReader({key: table[key] for key in _TABLES if key in table}, "profile", source)
+    top = TableReader({key: table[key] for key in _TABLES if key in table}, "profile", source)
     screen = top.pop_table("screen")
     patterns = _PatternCompiler(compile_)
     dialogs = screen.pop_tables("dialogs")
@@ -148,6 +87,7 @@ def parse_screen_profile(table: Mapping[str, Any], compile_: Compile, *, source:
     rules = ScreenRules(
         composer=_parse_composer(screen.pop_table("composer"), patterns),
         busy=patterns.compile_all(screen.pop_strings("busy")),
+        menus=screen.pop_bool("menus"),
         near=screen.pop("near", int, 24),
         busy_above=screen.pop("busy_above", int),
         dialogs=tuple(_parse_dialog(each, patterns, keys) for each in dialogs),
@@ -176,7 +116,7 @@ def parse_screen_profile(table: Mapping[str, Any], compile_: Compile, *, source:
 _TABLES = ("screen", "files", "resume", "record", "headless", "version")
 
 
-def _parse_record(top: _TableReader, resume: ResumeRules | None, source: str) -> TranscriptReplyRules:
+def _parse_record(top: TableReader, resume: ResumeRules | None, source: str) -> TranscriptReplyRules:
     record = "" if resume is None else resume.record
     return parse_transcript_reply_rules(top.pop("record", Mapping), record=record, source=source)
 
@@ -192,7 +132,7 @@ class _PatternCompiler:
         return tuple(self.compile(text) for text in texts)
 
 
-def _parse_composer(table: _TableReader, patterns: _PatternCompiler) -> ComposerRule:
+def _parse_composer(table: TableReader, patterns: _PatternCompiler) -> ComposerRule:
     start = patterns.compile_optional(table.pop("start", str, ""))
     if start is None:
         raise table.missing_key_error("start")
@@ -200,6 +140,7 @@ def _parse_composer(table: _TableReader, patterns: _PatternCompiler) -> Composer
         start=start,
         above=patterns.compile_optional(table.pop("above", str, "")),
         end=patterns.compile_optional(table.pop("end", str, "")),
+        until=patterns.compile_optional(table.pop("until", str, "")),
         never=patterns.compile_optional(table.pop("never", str, "")),
         hints=patterns.compile_all(table.pop_strings("hints")),
         footer=table.pop("footer", int, 4),
@@ -210,13 +151,12 @@ def _parse_composer(table: _TableReader, patterns: _PatternCompiler) -> Composer
     return rule
 
 
-def _parse_dialog(table: _TableReader, patterns: _PatternCompiler, keys: dict[str, Mapping[str, str]]) -> DialogRule:
+def _parse_dialog(table: TableReader, patterns: _PatternCompiler, keys: dict[str, Mapping[str, str]]) -> DialogRule:
     name = table.pop("name", str, "")
     kind = table.pop("kind", str, "question")
     if not name or kind not in set(DialogKind):
         raise table.missing_key_error("name" if not name else f"kind: one of {', '.join(DialogKind)}")
-    typed = table.pop_table("keys")
-    keys[name] = {key: typed.pop(key, str, "") for key in list(typed._table)}
+    keys[name] = table.pop_table("keys").pop_remaining_strings()
     rule = DialogRule(
         name=name,
         kind=DialogKind(kind),
@@ -236,7 +176,7 @@ def _parse_dialog(table: _TableReader, patterns: _PatternCompiler, keys: dict[st
     return rule
 
 
-def _parse_turn(table: _TableReader, *, blind: bool) -> TurnRules:
+def _parse_turn(table: TableReader, *, blind: bool) -> TurnRules:
     unknown = table.pop("unknown_seconds", (int, float), 0 if blind else 20)
     still = table.pop("still_seconds", (int, float), 0)
     return TurnRules(
@@ -247,7 +187,7 @@ def _parse_turn(table: _TableReader, *, blind: bool) -> TurnRules:
     )
 
 
-def _parse_injection(table: _TableReader, patterns: _PatternCompiler) -> InjectionRules:
+def _parse_injection(table: TableReader, patterns: _PatternCompiler) -> InjectionRules:
     rules = InjectionRules(
         submit=table.pop("key", str, "\r").encode(),
         clear=table.pop("clear", str, "\x15").encode(),
@@ -264,7 +204,7 @@ def _parse_injection(table: _TableReader, patterns: _PatternCompiler) -> Injecti
     return rules
 
 
-def _parse_reply(table: _TableReader, patterns: _PatternCompiler) -> ReplyRules:
+def _parse_reply(table: TableReader, patterns: _PatternCompiler) -> ReplyRules:
     rules = ReplyRules(
         echo=patterns.compile_optional(table.pop("echo", str, "")),
         begin=patterns.compile_optional(table.pop("begin", str, "")),
@@ -276,23 +216,25 @@ def _parse_reply(table: _TableReader, patterns: _PatternCompiler) -> ReplyRules:
     return rules
 
 
-def _parse_start_file(table: _TableReader) -> StartFile:
+def _parse_start_file(table: TableReader) -> StartFile:
     path = table.pop("path", str, "")
     if not path or path.startswith("/") or ".." in path.split("/"):
         raise table.missing_key_error("path (below HOME)")
-    found = StartFile(path, table.pop("text", str, ""))
+    found = StartFile(path, table.pop("text", str, ""), table.pop("if_env", str, ""), table.pop("resume_from", str, ""))
+    if "/" in found.resume_from:
+        raise table.error("resume_from", "expected the name of a file in the working directory")
     table.reject_unknown_keys()
     return found
 
 
-def _read_selector(table: _TableReader, key: str) -> JsonSelector | None:
+def _read_selector(table: TableReader, key: str) -> JsonSelector | None:
     try:
         return parse_selector(table.pop(key, str, ""))
     except ValueError as error:
         raise table.missing_key_error(f"{key}: {error}") from None
 
 
-def _parse_headless(table: _TableReader) -> HeadlessRules:
+def _parse_headless(table: TableReader) -> HeadlessRules:
     rules = HeadlessRules(
         argv=table.pop_strings("argv"),
         resume=table.pop_strings("resume"),
@@ -300,12 +242,9 @@ def _parse_headless(table: _TableReader) -> HeadlessRules:
         ref=_read_selector(table, "ref"),
         error=_read_selector(table, "error"),
         env=table.pop_string_map("env"),
+        stdin=table.pop_bool("stdin"),
     )
     if not rules.argv:
         raise table.missing_key_error("argv")
     table.reject_unknown_keys()
     return rules
-
-
-def _invalid(source: str, reason: str) -> InvalidRequest:
-    return InvalidRequest(f"profile {source}: {reason}", code="invalid_profile")

@@ -6,27 +6,50 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from oah.core.dialogue.input.injection import InjectionRules, sanitize_input
+from oah.core.dialogue.screens.menu import Menu
 from oah.core.model.question import Question
+
+_NAMED_KEYS = {
+    "<enter>": b"\r",
+    "<esc>": b"\x1b",
+    "<tab>": b"\t",
+    "<space>": b" ",
+    "<up>": b"\x1b[A",
+    "<down>": b"\x1b[B",
+    "<right>": b"\x1b[C",
+    "<left>": b"\x1b[D",
+}
+_MAX_NAMED_KEYS = 50
 
 
 @dataclass(frozen=True, slots=True)
 class AnswerKeys:
-    """Input to send as `text`, a pause, then `key`. Either part may be empty."""
+    """Input to send with pauses in between: each of `moves`, then `text`, then `key`. Any part may be empty."""
 
     text: bytes = b""
     key: bytes = b""
+    moves: tuple[bytes, ...] = ()
 
 
 def build_answer_keys(
-    question: Question, answer: str, keys: Mapping[str, Mapping[str, str]], rules: InjectionRules
+    question: Question,
+    answer: str,
+    keys: Mapping[str, Mapping[str, str]],
+    rules: InjectionRules,
+    menu: Menu | None = None,
 ) -> AnswerKeys | None:
     """Return the keystrokes for an answer, or None if the question does not accept it.
 
     `keys` maps a dialog name and choice key to the input to type, which defaults to the choice key. Free text is
-    sanitized, joined into one line and followed by the submit key.
+    sanitized, joined into one line and followed by the submit key, unless it consists of key names such as `<enter>`.
     """
     choice = question.match_choice(answer)
+    if choice is not None and menu is not None:
+        return AnswerKeys(key=b"\r", moves=menu.keys_for(choice))
     if choice is not None:
         return AnswerKeys(key=keys.get(question.name, {}).get(choice.key, choice.key).encode())
     line = " ".join(sanitize_input(answer).split())
+    names = line.lower().replace("><", "> <").split()
+    if question.free and 0 < len(names) <= _MAX_NAMED_KEYS and all(name in _NAMED_KEYS for name in names):
+        return AnswerKeys(moves=tuple(_NAMED_KEYS[name] for name in names))
     return AnswerKeys(line.encode("utf-8", "replace"), rules.submit) if question.free and line else None

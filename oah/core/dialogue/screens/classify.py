@@ -17,6 +17,7 @@ from enum import StrEnum
 from typing import Protocol
 
 from oah.core.dialogue.screens import dialog_identity as ticking
+from oah.core.dialogue.screens.menu import Menu, find_menu, has_key_hint
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.question import Choice, DialogKind, Question
 
@@ -83,6 +84,7 @@ class ComposerRule:
         start: Matches its first line. Optional group 1 is the draft text.
         above: Matches the line above it.
         end: Matches the line below it.
+        until: Without `end`, matches a line that ends it as a blank line does.
         never: Excludes false matches of `start`.
         hints: Placeholder text shown when it is empty.
         footer: Maximum number of non-blank lines below it.
@@ -93,6 +95,7 @@ class ComposerRule:
     start: Pattern
     above: Pattern | None = None
     end: Pattern | None = None
+    until: Pattern | None = None
     never: Pattern | None = None
     hints: tuple[Pattern, ...] = ()
     footer: int = 4
@@ -105,7 +108,8 @@ class ScreenRules:
     """A profile's rules for classifying screens.
 
     `near` is the number of non-blank lines searched from the bottom. A busy indicator must be below the composer or at
-    most `busy_above` rows above it. If `busy_above` is None, it may be anywhere near the bottom.
+    most `busy_above` rows above it. If `busy_above` is None, it may be anywhere near the bottom. `menus`
+    enables the detection of selection menus that no rule describes.
     """
 
     composer: ComposerRule
@@ -113,6 +117,7 @@ class ScreenRules:
     dialogs: tuple[DialogRule, ...] = ()
     near: int = 24
     busy_above: int | None = None
+    menus: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +134,7 @@ class Dialog:
     """A dialog found on screen.
 
     `whole` means that `text` contains the entire dialog and nothing else. `rows` omits animated lines and is used to
-    compare dialogs.
+    compare dialogs. `menu` is set if a choice is made with the arrow keys.
     """
 
     name: str
@@ -139,6 +144,7 @@ class Dialog:
     free: bool = False
     whole: bool = True
     rows: tuple[str, ...] = ()
+    menu: Menu | None = None
 
     @property
     def fingerprint(self) -> ticking.DialogFingerprint:
@@ -182,6 +188,8 @@ def classify_screen(screen: Screen, rules: ScreenRules) -> ScreenClassification:
         return ScreenClassification(ScreenState.WORKING, composer)
     if composer is not None:
         return ScreenClassification(ScreenState.READY, composer)
+    if rules.menus and (dialog := _match_unknown_dialog(screen)) is not None:
+        return ScreenClassification(ScreenState.ASKING, None, dialog)
     return ScreenClassification(ScreenState.UNRECOGNISED)
 
 
@@ -251,6 +259,8 @@ def _find_composer_end(screen: Screen, rule: ComposerRule, first: int) -> int | 
     if rule.end is None:
         row = first
         while not rule.at_cursor and row + 1 < len(screen.lines) and screen.lines[row + 1].strip():
+            if rule.until is not None and rule.until.search(screen.lines[row + 1]):
+                break
             row += 1
         return row
     for row in range(first + 1, len(screen.lines)):
@@ -317,7 +327,26 @@ def _match_dialog(rule: DialogRule, screen: Screen, near: int) -> Dialog | None:
         ticking.mark_title_timer(line.rstrip(_FRAME)) if asks else line.rstrip(_FRAME)
         for line, asks in zip(static_lines, asking, strict=True)
     )
-    return Dialog(rule.name, rule.kind, text, _parse_choices(rule, lines), rule.free, region.whole, rows)
+    choices = _parse_choices(rule, lines)
+    menu = None if choices or rule.free else find_menu(screen.lines[region.first : region.end])
+    choices = menu.choices if menu else choices
+    return Dialog(rule.name, rule.kind, text, choices, rule.free or not choices, region.whole, rows, menu)
+
+
+def _match_unknown_dialog(screen: Screen) -> Dialog | None:
+    """Recognise a dialog by its footer of key hints, or by a menu in a box.
+
+    Only the rows from its top border down are used, because a blinking tool call above it would make it look new.
+    """
+    lines = screen.lines[: screen.last_nonblank_row + 1]
+    borders = [row for row, line in enumerate(lines[:-1]) if line.lstrip(" ╭").startswith("─" * 20)]
+    lines = lines[borders[-1] if borders else 0 :]
+    menu = find_menu(lines)
+    if not lines or not (has_key_hint(lines[-1]) or (menu and lines[-1].startswith(("╰", " ╰")))):
+        return None
+    text = "\n".join(line.strip(_FRAME) for line in lines if line.strip(_FRAME))
+    choices = menu.choices if menu else ()
+    return Dialog("unknown", DialogKind.QUESTION, text, choices, free=not choices, whole=False, menu=menu)
 
 
 def _find_region(rule: DialogRule, screen: Screen, near: int) -> _Region | None:

@@ -156,7 +156,7 @@ def _is_choice_row(row: str, choice: Choice) -> bool:
     text = row.rstrip(_BARS + " ")
     if not choice.words or not text.endswith(choice.words):
         return False
-    return "".join(filter(str.isalnum, text.removesuffix(choice.words))) == choice.key
+    return "".join(filter(str.isalnum, text.removesuffix(choice.words))) in (choice.key, "")
 
 
 def _mask_row(row: str, clocks: list[DialogTimer], *, below: bool) -> str:

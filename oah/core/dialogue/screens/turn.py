@@ -1,7 +1,7 @@
 """Detect the end of a full-screen program's turn.
 
-Silence alone is not enough. The screen must be ready, with an empty composer and no recent output or keystrokes. The
-program must also have worked or replied since the submit; otherwise the screen may still show the previous turn.
+The program's log decides where the profile can read one. Otherwise the screen must be ready and quiet, and the program
+must have worked or replied since the submit, because the screen may still show the previous turn.
 """
 
 from __future__ import annotations
@@ -145,6 +145,23 @@ def evaluate_turn(
     assert_never(reading.condition)
 
 
+def is_logged_turn_over(state: ScreenState, *, ended: bool, log_quiet: float, quiet: float, rules: TurnRules) -> bool:
+    """Return whether the turn of a program with a readable log is over.
+
+    A logged end needs an idle screen too, because the program may retry or take a queued message. If the log and the
+    screen disagree, the turn ends once both have been silent for `rules.unseen`.
+
+    Args:
+        ended: Whether the log's latest event ends the turn.
+        log_quiet: Seconds since that event.
+        quiet: Seconds since the last terminal output or keystroke.
+    """
+    silent, unseen = min(quiet, log_quiet), rules.unseen.total_seconds()
+    if state is ScreenState.READY and ended:
+        return silent >= rules.settle.total_seconds() or log_quiet >= unseen
+    return silent >= unseen and (state is ScreenState.READY or (state is ScreenState.WORKING and ended))
+
+
 def _evaluate_working(reading: ScreenClassification, *, quiet: float, rules: TurnRules) -> TurnStatus:
     is_still = rules.still is not None and reading.composer is not None and quiet >= rules.still.total_seconds()
     return NeedsAnswer(None) if is_still else TurnInProgress(rules.settle.total_seconds())
@@ -153,8 +170,10 @@ def _evaluate_working(reading: ScreenClassification, *, quiet: float, rules: Tur
 def _evaluate_ready(
     turn: TurnState, reading: ScreenClassification, *, answered: bool, quiet: float, rules: TurnRules
 ) -> TurnStatus:
-    remaining = rules.settle.total_seconds() - quiet
-    if remaining > 0 or reading.composer is None or reading.composer.draft:
+    # Text that stays in the composer is a hint or an abandoned draft. It only delays the end.
+    has_draft = reading.composer is not None and reading.composer.draft
+    remaining = (rules.unseen if has_draft else rules.settle).total_seconds() - quiet
+    if remaining > 0 or reading.composer is None:
         return TurnInProgress(max(remaining, 0.05))
     if turn.worked or answered:
         return TurnFinished()

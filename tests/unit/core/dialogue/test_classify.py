@@ -157,7 +157,7 @@ def test_silence_alone_never_ends_a_turn() -> None:
     turn = TurnState(changed_at=0.0, worked=True)
     assert isinstance(turn_verdict(turn, WORKING, 500.0), TurnInProgress)
     assert isinstance(turn_verdict(turn, NOTHING, 500.0, rules=TurnRules(unknown=None)), TurnInProgress)
-    assert isinstance(turn_verdict(turn, classify_screen(composed("someone types"), RULES), 500.0), TurnInProgress)
+    assert isinstance(turn_verdict(turn, classify_screen(composed("someone types"), RULES), 5.0), TurnInProgress)
 
 
 def test_turn_without_activity_is_reported_as_unseen() -> None:

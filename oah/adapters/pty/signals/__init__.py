@@ -1,0 +1,1 @@
+"""Read the transcripts and databases in which agent programs log their turns."""
