@@ -27,13 +27,13 @@ from oah.bootstrap.resources import (
     require_redis_server,
     run_process,
 )
+from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.webhooks import build_webhook_limits
 from oah.bootstrap.worker import build_worker
 from oah.core.model.ids import WorkerId
 from oah.core.policy import admission
 from oah.core.policy.children import ChildAllowlist, ChildBounds
 from oah.errors import Unavailable
-from oah.ports.broker.protocol import Broker
 from oah.ports.store.jobs import JobQueue, NullJobQueue
 from oah.ports.store.protocol import SubmitLimits
 from oah.runtime.component import Component
@@ -62,9 +62,7 @@ def run_api(settings: Settings, *, api_only: bool) -> int:
         endpoint_servers = [endpoint.component for endpoint in endpoints]
         return [] if api_only else [*build_controller(resources, endpoint=None, jobs=jobs), *endpoint_servers, *workers]
 
-    startup_gate = StartupGate(
-        "api-prelude", lambda: _prepare_api(resources), embedded_components, clock=resources.clock
-    )
+    startup_gate = build_startup_gate(resources, "api-prelude", lambda: _prepare_api(resources), embedded_components)
     group = ComponentGroup([server, startup_gate], clock=resources.clock)
     grace = timedelta(seconds=5 if api_only else settings.worker.drain_grace_seconds)
     return run_process(
@@ -113,7 +111,7 @@ def _build_api_context(
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
         body_bytes=limits.body_bytes,
         batch_runs=limits.batch_runs,
-        ready={"database": resources.store.check, "redis": lambda: _check_broker(resources.broker), "start": prepared},
+        ready={"database": resources.store.check, "redis": resources.check_redis, "start": prepared},
         stuck=lambda: [reason for worker in workers for reason in worker.liveness.stuck()],
         local_workers=lambda: frozenset(WorkerId(worker.id) for worker in workers),
         jobs=jobs,
@@ -132,7 +130,3 @@ def _check_started(startup_gate: StartupGate) -> None:
     """Raise Unavailable until the schema is migrated, the admin key exists and embedded components have started."""
     if not startup_gate.prepared:
         raise Unavailable("still starting")
-
-
-def _check_broker(broker: Broker) -> None:
-    broker.leader()

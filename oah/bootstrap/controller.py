@@ -11,12 +11,12 @@ from oah.bootstrap.kubernetes import open_election
 from oah.bootstrap.resources import ProcessResources, open_resources, require_redis_server, run_process
 from oah.bootstrap.scaling import build_autoscalers
 from oah.bootstrap.schedules import build_scheduler
+from oah.bootstrap.startup import build_startup_gate
 from oah.controller.config import build_controller_config
 from oah.controller.process import ControllerContext, ProbeConfig, create_controller
 from oah.ports.store.jobs import JobQueue
 from oah.runtime.component import Component
 from oah.runtime.group import ComponentGroup
-from oah.runtime.startup_gate import StartupGate
 from oah.settings import Settings
 
 
@@ -54,9 +54,9 @@ def run_controller(settings: Settings) -> int:
     require_redis_server(settings, "oah-controller")
     resources = open_resources(settings, process="controller")
     section = settings.controller
-    endpoint = ProbeConfig(section.host, section.port, resources.telemetry.exposition)
+    endpoint = ProbeConfig(section.host, section.port, resources.telemetry.exposition, resources.check_redis)
     *components, probe = build_controller(resources, endpoint=endpoint, jobs=create_job_queue(resources))
-    startup_gate = StartupGate("controller-prelude", resources.store.migrate, lambda: components, clock=resources.clock)
+    startup_gate = build_startup_gate(resources, "controller-prelude", resources.store.migrate, lambda: components)
     return run_process(
         resources, ComponentGroup([probe, startup_gate], clock=resources.clock), grace=timedelta(seconds=5)
     )

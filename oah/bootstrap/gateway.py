@@ -11,8 +11,8 @@ from datetime import timedelta
 from oah.api.auth import is_loopback
 from oah.bootstrap.messaging import build_messaging
 from oah.bootstrap.resources import ProcessResources, oah_version, open_resources, require_redis_server, run_process
+from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.core.model.ids import WorkspaceId
-from oah.errors import OahError
 from oah.gateway.auth import GatewayAuthenticator
 from oah.gateway.config import GatewayConfig
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
@@ -33,11 +33,8 @@ def run_gateway(settings: Settings) -> int:
     config = build_gateway_config(settings)
     listener, tls = bind(config), tls_context(config)
     resources = open_resources(settings, process="gateway")
-    startup_gate = StartupGate(
-        "gateway-prelude",
-        resources.store.migrate,
-        lambda: build_gateway(resources, config, listener, tls),
-        clock=resources.clock,
+    startup_gate = build_startup_gate(
+        resources, "gateway-prelude", resources.store.migrate, lambda: build_gateway(resources, config, listener, tls)
     )
     probe = ProbeServer(
         host=settings.gateway.host,
@@ -114,10 +111,4 @@ def _to_semver(version: str) -> str:
 def _readiness_failures(resources: ProcessResources, startup_gate: StartupGate) -> list[str]:
     if not startup_gate.prepared:
         return ["still starting"]
-    failures = []
-    for name, check in (("database", resources.store.check), ("redis", resources.broker.leader)):
-        try:
-            check()
-        except OahError as error:
-            failures.append(f"{name}: {error.message}")
-    return failures
+    return list_store_failures(resources)

@@ -169,7 +169,7 @@ def _create_rq_queue(settings: Settings) -> RqJobQueue:
     )
     url = settings.jobs_url
     server = open_server(url, data_dir=settings.data_dir, binary=section.server)
-    return RqJobQueue(open_client(url, options=options, server=server))
+    return RqJobQueue(open_client(url, options=options, server=server), name=section.key_prefix)
 
 
 def run_requeue_directly(

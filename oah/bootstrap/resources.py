@@ -39,6 +39,7 @@ from oah.services.dispatch.epoch import EpochTracker
 from oah.services.dispatch.host_affinity import HostAffinity
 from oah.services.dispatch.placement import SessionPlacement
 from oah.services.dispatch.promote import PromoteRuns
+from oah.services.dispatch.reservation import PrefixReservation
 from oah.services.recovery.recover import RecoverOwners
 from oah.settings import Settings
 
@@ -68,6 +69,7 @@ class ProcessResources:
     broker: Broker
     witness_broker: Broker
     epochs: EpochTracker
+    reservation: PrefixReservation
     decisions: DecisionLog
     holder: str
     secrets: Secrets
@@ -76,6 +78,11 @@ class ProcessResources:
     def placement(self) -> SessionPlacement:
         """The service that places sessions in the broker."""
         return SessionPlacement(self.store, self.broker)
+
+    def check_redis(self) -> None:
+        """Raise `Unavailable` if this deployment cannot dispatch through Redis."""
+        self.reservation.check()
+        self.broker.check()
 
     def epoch_or_none(self) -> EpochId | None:
         """Return the current epoch, or None if it is unavailable. The relay enqueues runs submitted meanwhile."""
@@ -170,7 +177,12 @@ def open_resources(settings: Settings, *, process: str) -> ProcessResources:
     secure_data_dir(settings)
     telemetry = PrometheusTelemetry(process=process, version=oah_version())
     clock, ids = SystemClock(), SystemIds()
-    store = open_store(settings.database, telemetry=telemetry)
+    store = open_store(
+        settings.database,
+        telemetry=telemetry,
+        pool=settings.postgres.pool_size,
+        dispatch_pool=settings.postgres.dispatch_pool_size,
+    )
     broker, renewal_broker = _create_brokers(settings, telemetry)
     return ProcessResources(
         settings=settings,
@@ -182,6 +194,7 @@ def open_resources(settings: Settings, *, process: str) -> ProcessResources:
         broker=broker,
         witness_broker=renewal_broker,
         epochs=EpochTracker(store.recovery, broker, ids, telemetry),
+        reservation=PrefixReservation(store.recovery, broker, clock, ttl=settings.lease / 2),
         decisions=DecisionLog(clock),
         secrets=secrets,
         holder=f"{socket.gethostname()}.{os.getpid()}.{ids.nonce()[:8]}",
@@ -198,9 +211,12 @@ def _create_brokers(settings: Settings, telemetry: PrometheusTelemetry | None) -
         answer_timeout=min(timedelta(seconds=section.answer_timeout_seconds), settings.period),
         submit_timeout=timedelta(seconds=section.submit_timeout_seconds),
         longest_block=min(BrokerOptions().longest_block, settings.period),
+        key_prefix=section.key_prefix,
     )
     half = settings.period / 2
-    renewal_options = BrokerOptions(connect_timeout=half, answer_timeout=half, submit_timeout=options.submit_timeout)
+    renewal_options = BrokerOptions(
+        connect_timeout=half, answer_timeout=half, submit_timeout=options.submit_timeout, key_prefix=section.key_prefix
+    )
     return (
         connect_broker(settings.broker, options=options, telemetry=telemetry, server=server),
         connect_broker(settings.broker, options=renewal_options, telemetry=telemetry, server=server),

@@ -35,6 +35,7 @@ from oah.bootstrap.resources import (
     require_redis_server,
     run_process,
 )
+from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.bootstrap.webhooks import create_http_sender
 from oah.core.dialogue.config.home_and_limits import parse_home_rules
 from oah.core.dialogue.config.hooks import parse_hooks
@@ -44,7 +45,6 @@ from oah.core.model.hook import Hook
 from oah.core.model.lane import Lane
 from oah.core.policy import claim_order, pressure, retry
 from oah.runtime.group import ComponentGroup
-from oah.runtime.startup_gate import StartupGate
 from oah.settings import PressureSettings, Settings
 from oah.worker.context import WorkerContext, WorkerRules
 from oah.worker.control.drain import resolve_shutdown_grace
@@ -279,12 +279,12 @@ def run_worker(settings: Settings) -> int:
         resources,
         host=section.host,
         port=section.port,
-        reasons=lambda: [] if worker.ready() else [worker.unready_reason],
+        reasons=lambda: list_store_failures(resources) if worker.ready() else [worker.unready_reason],
         stuck=lambda: worker.liveness.stuck(),
         pages={"/pool": lambda: worker.slot_scaler.view()},
     )
     worker = build_worker(resources, endpoint=endpoint, on_drain=lambda: _request_stop(group))
-    startup_gate = StartupGate("worker-prelude", resources.store.migrate, lambda: [worker], clock=resources.clock)
+    startup_gate = build_startup_gate(resources, "worker-prelude", resources.store.migrate, lambda: [worker])
     group = ComponentGroup([endpoint.component, startup_gate], clock=resources.clock)
     grace = timedelta(seconds=section.drain_grace_seconds)
     return run_process(resources, group, grace=resolve_shutdown_grace(section.drain_then, grace))

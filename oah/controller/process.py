@@ -61,6 +61,8 @@ class ProbeConfig:
     host: str
     port: int
     metrics: Exposition
+    check_redis: Callable[[], None] | None = None
+    """Readiness check for Redis. Defaults to the broker's own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -332,7 +334,10 @@ def _relay(context: ControllerContext, services: LeaderServices) -> timedelta | 
 
 def _create_probe_server(context: ControllerContext, endpoint: ProbeConfig, leadership: Leadership) -> ProbeServer:
     election = context.election or context.broker
-    checks: dict[str, Callable[[], object]] = {"database": context.store.check, "redis": context.broker.leader}
+    checks: dict[str, Callable[[], object]] = {
+        "database": context.store.check,
+        "redis": endpoint.check_redis or context.broker.check,
+    }
     if election is not context.broker:
         checks["election"] = election.leader
 

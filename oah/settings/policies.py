@@ -100,9 +100,20 @@ class RetentionSettings(Section):
     """Maximum batches per kind of record in each pass."""
 
 
+class PostgresSettings(Section):
+    """PostgreSQL connection pools of one process. Connections are opened on demand."""
+
+    pool_size: int = Field(default=8, ge=1)
+    """Maximum connections per process for queries and background work."""
+    dispatch_pool_size: int = Field(default=8, ge=1)
+    """Maximum connections per process for submitting, starting and settling runs."""
+
+
 class RedisSettings(Section):
     """Redis connection settings."""
 
+    key_prefix: str = Field(default="oah", pattern=r"^[A-Za-z0-9][A-Za-z0-9_.:-]{0,63}$")
+    """Prefix of Redis keys and name of the rq queue. Deployments that share a Redis database each need their own."""
     connect_timeout_seconds: float = Field(default=2, gt=0)
     """Timeout for opening a connection."""
     answer_timeout_seconds: float = Field(default=5, gt=0)

@@ -22,6 +22,7 @@ from oah.settings.policies import (
     HookSettings,
     LimitSettings,
     MailSettings,
+    PostgresSettings,
     RedisSettings,
     RetentionSettings,
     RetrySettings,
@@ -67,6 +68,8 @@ class Settings(BaseSettings, Section):
     """`sqlite:///path` or `postgresql://user@host/name`. Defaults to SQLite, in `oah.db` in the data directory."""
     redis_url: SecretStr = SecretStr(MEMORY_URL)
     """`redis://` or `rediss://` for a server, `embedded://` for a private local server, or `memory://` for one process.
+
+    `redis+sentinel://` and `redis+cluster://` follow the primary of a Sentinel group or a cluster.
     """
     jobs_redis_url: SecretStr | None = None
     """Redis URL for the rq job queue. Defaults to `redis_url`. With `memory://`, jobs are read directly from SQL."""
@@ -127,6 +130,7 @@ class Settings(BaseSettings, Section):
     limits: LimitSettings = LimitSettings()
     children: ChildSettings = ChildSettings()
     retention: RetentionSettings = RetentionSettings()
+    postgres: PostgresSettings = PostgresSettings()
     redis: RedisSettings = RedisSettings()
     retry: RetrySettings = RetrySettings()
     hooks: tuple[HookSettings, ...] = ()
@@ -181,7 +185,7 @@ class Settings(BaseSettings, Section):
     @property
     def jobs_inline(self) -> bool:
         """Whether jobs run in a thread, because rq supports neither the in-process broker nor Redis Cluster."""
-        return self.jobs_url.startswith((MEMORY_URL, "redis+cluster://"))
+        return self.jobs_url.startswith((MEMORY_URL, "redis+cluster://", "rediss+cluster://"))
 
     @property
     def in_process(self) -> bool:

@@ -53,6 +53,7 @@ from oah.adapters.sql.sqlite.database import SqliteDatabase
 from oah.adapters.sql.usage import UsageRepository
 from oah.adapters.sql.webhooks.deliveries import DeliveryRepository
 from oah.adapters.sql.webhooks.endpoints import WebhookRepository
+from oah.core.parsing.masking import mask_url
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import NullTelemetry, Telemetry
@@ -112,7 +113,7 @@ class SqlStore:
         migrate(self._database)
 
     def check(self) -> None:
-        """Raise `Unavailable` if the database is unreachable or has no schema."""
+        """Raise `Unavailable` if the database is unreachable, is read-only or has no schema."""
         with self._database.read() as connection:
             connection.exec_driver_sql("SELECT 1 FROM workspaces LIMIT 1").all()
 
@@ -133,7 +134,9 @@ class SqlStore:
         self._database.close()
 
 
-def open_store(url: str, *, telemetry: Telemetry | None = None, pool: int = 8) -> Store:
+def open_store(
+    url: str, *, telemetry: Telemetry | None = None, pool: int = 8, dispatch_pool: int | None = None
+) -> Store:
     """Create a store that connects on first use.
 
     Call `migrate` on it to create the schema.
@@ -142,18 +145,21 @@ def open_store(url: str, *, telemetry: Telemetry | None = None, pool: int = 8) -
         url: A `sqlite:///path` or `postgresql://...` URL.
         telemetry: Receiver of the store's metrics.
         pool: Size of each connection pool. Further callers wait for a connection.
+        dispatch_pool: Size of PostgreSQL's pool for submitting, starting and settling runs. Defaults to `pool`.
 
     Raises:
         InvalidRequest: If the URL is invalid or unsupported.
     """
     telemetry = telemetry or NullTelemetry()
-    return SqlStore(InstrumentedDatabase(_open_database(url, pool), telemetry), telemetry)
+    return SqlStore(InstrumentedDatabase(_open_database(url, pool, dispatch_pool), telemetry), telemetry)
 
 
-def _open_database(url: str, pool: int) -> Database:
+def _open_database(url: str, pool: int, dispatch_pool: int | None) -> Database:
     scheme = url.partition(":")[0].partition("+")[0]
     if scheme == "sqlite":
         return SqliteDatabase(url, pool=pool)
     if scheme in ("postgresql", "postgres"):
-        return PostgresDatabase(url, pool=pool)
-    raise InvalidRequest(f"'{scheme}' is no database we know", hint="sqlite:///path or postgresql://user@host/name")
+        return PostgresDatabase(url, pool=pool, dispatch_pool=dispatch_pool)
+    raise InvalidRequest(
+        f"unsupported database URL '{mask_url(url)}'", hint="sqlite:///path or postgresql://user@host/name"
+    )

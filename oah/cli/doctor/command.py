@@ -34,6 +34,7 @@ from oah.cli.doctor.findings import (
 )
 from oah.cli.doctor.kubernetes import check_cluster, check_election
 from oah.cli.doctor.scaling import check_scaling
+from oah.cli.doctor.servers import check_database_server, check_redis_server
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.errors import Exit
 from oah.cli.output import STATUS_COLOURS, emit_json, json_option
@@ -208,7 +209,9 @@ def examine_stores(settings: Settings) -> list[Finding]:
     def database() -> Iterator[Finding]:
         with direct_store(settings) as store:
             store.check()
-            yield from check_store(store.server_info())
+            facts = store.server_info()
+            yield from check_store(facts)
+            yield from check_database_server(facts)
             yield from _check_schema(store)
             found.extend(run_check("blobs", lambda: examine_blobs(settings, store)))
             found.extend(run_check("spawn", lambda: examine_spawn(settings)))
@@ -242,6 +245,7 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
     try:
         with direct_broker(settings) as broker:
             yield from check_broker(broker.server_info())
+            yield from check_redis_server(store, broker)
             yield from examine_clocks(store, broker, margin=settings.margin.total_seconds())
             yield from check_epoch(store, broker)
             yield from check_leader({"leader": broker.leader()})
@@ -254,7 +258,7 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
                 )
             )
     except InvalidRequest as error:
-        yield warn("broker", error.message, error.hint)
+        yield (warn if settings.in_process else fail)("broker", error.message, error.hint)
 
 
 def check_poison(broker: Broker) -> Iterator[Finding]:

@@ -35,7 +35,7 @@ def examine_spawn(settings: Settings) -> Iterator[Finding]:
 
 def examine_registry(broker: Broker) -> Iterator[Finding]:
     """Warn if no worker accepts runs. That is expected only while every pool is scaled to zero."""
-    accepting = [each for each in broker.workers() if not (each.cordoned or each.draining or each.pressure)]
+    accepting = [each for each in broker.list_workers() if not (each.cordoned or each.draining or each.pressure)]
     if accepting:
         yield ok("workers", f"{len(accepting)} accepting runs")
     else:

@@ -238,6 +238,10 @@ class RecoveryStore(Protocol):
         """Apply each recovery decision in its own savepoint. `applied` is False if its compare-and-set failed."""
         ...
 
+    def deployment_id(self) -> str:
+        """Return a name that distinguishes this database from others and survives a switchover."""
+        ...
+
     def current_epoch(self) -> EpochId | None: ...
     def mint_epoch(self, new: EpochId, *, over: EpochId | None) -> bool:
         """Add an epoch to `dispatch_epochs` if the newest one is still `over`."""

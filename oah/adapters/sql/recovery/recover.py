@@ -10,7 +10,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from sqlalchemy import delete, exists, insert, select, update
+from sqlalchemy import delete, exists, func, insert, literal, select, update
 from sqlalchemy.exc import IntegrityError
 
 from oah.adapters.sql.columns import now
@@ -20,7 +20,15 @@ from oah.adapters.sql.db.statements import SessionQueueState
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.dead_letter_writer import dead_letter_run
 from oah.adapters.sql.recovery.owners import ACTIVE, is_cancellation, parse_seen_at
-from oah.adapters.sql.schema.runs import WORKER_LOST, dispatch_epochs, run_attempts, runs, session_owners, workers
+from oah.adapters.sql.schema.runs import (
+    WORKER_LOST,
+    dispatch_epochs,
+    run_attempts,
+    runs,
+    session_owners,
+    workers,
+    workspaces,
+)
 from oah.core.model.event import EventType
 from oah.core.model.ids import EpochId, WorkerId
 from oah.core.model.run import RecoveryState, Run, RunStatus
@@ -62,6 +70,14 @@ class RecoveryRepository(Repository):
         savepoint.commit()
         status, number = result
         return build_write_result(transaction.read_queue_state(session_id), applied=True, status=status, number=number)
+
+    def deployment_id(self) -> str:
+        """Identify the database by its name and the time at which the first migration created the default workspace."""
+        name = func.current_database() if self._database.dialect == "postgresql" else literal("SQLite")
+        statement = select(name, workspaces.c.created_at).where(workspaces.c.id == "default")
+        with self._database.read() as connection:
+            database, created_at = connection.execute(statement).one()
+        return f"{database}, created {created_at.isoformat()}"
 
     def current_epoch(self) -> EpochId | None:
         """Return the newest epoch, if any."""

@@ -1,0 +1,50 @@
+"""Check how the database and Redis servers are operated."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING
+
+from oah.cli.doctor.findings import Finding, fail, ok, warn
+from oah.services.dispatch import reservation
+
+if TYPE_CHECKING:
+    from oah.ports.broker.protocol import Broker
+    from oah.ports.store.protocol import Store
+
+OLD_SNAPSHOT_SECONDS = 60
+OLD_SNAPSHOT_TRANSACTIONS = 10_000
+
+
+def check_database_server(facts: Mapping[str, str]) -> Iterator[Finding]:
+    """Report the kind of connection, a snapshot that blocks vacuum, and SQLite's known corruption bug."""
+    if "connection" in facts:
+        yield ok("connection", f"{facts['connection']}, statement_timeout={facts['statement_timeout']}")
+    seconds, transactions = int(facts.get("snapshot_seconds", 0)), int(facts.get("snapshot_transactions", 0))
+    if seconds >= OLD_SNAPSHOT_SECONDS or transactions >= OLD_SNAPSHOT_TRANSACTIONS:
+        age = f"{transactions} transactions" + (f" and {seconds} s" if seconds else "")
+        yield warn(
+            "old_snapshot",
+            f"{facts['snapshot_holder']} holds a snapshot that is {age} old: dead rows accumulate and slow the queue",
+            f"let it finish or, if it is abandoned, run {facts['snapshot_remedy']}",
+        )
+    if facts.get("dialect") == "sqlite" and _has_wal_reset_bug(facts["server_version"]):
+        yield ok("sqlite_version", "note: SQLite 3.51.3, 3.50.7 and 3.44.6 fix a rare corruption bug in WAL mode")
+
+
+def check_redis_server(store: Store, broker: Broker) -> Iterator[Finding]:
+    """Check that this deployment can use Redis. Raises `Unavailable` for a replica or a missing permission."""
+    broker.check()
+    if (other := reservation.find_other_deployment(store.recovery, broker)) is not None:
+        yield fail(reservation.CODE, reservation.describe_conflict(other), reservation.HINT)
+    if broker.read_epoch().server_run_id is None:
+        yield warn(
+            "broker_identity",
+            "Redis hides its run ID, so queues are repaired more slowly after a failover or a restart from a snapshot",
+            "grant +info to this Redis user",
+        )
+
+
+def _has_wal_reset_bug(text: str) -> bool:
+    version = tuple(map(int, text.split(".")))
+    return not (version >= (3, 51, 3) or (3, 50, 7) <= version < (3, 51) or (3, 44, 6) <= version < (3, 45))
