@@ -69,10 +69,13 @@ class WorkspaceRuleCache:
     def _read(self) -> dict[WorkspaceId, tuple[Rule, ...]]:
         found: dict[WorkspaceId, tuple[Rule, ...]] = {}
         try:
-            for workspace in self._store.list_workspaces():
-                if workspace.answers:
-                    found[workspace.id] = compile_workspace_rules(workspace.answers)
+            workspaces = self._store.list_workspaces()
         except OahError as error:
-            log.warning("no workspace answers for people now: %s", error.message)
+            log.warning("cannot load workspace answer rules: %s", error.message)
             return {}
+        for workspace in workspaces:
+            try:
+                found[workspace.id] = compile_workspace_rules(workspace.answers or ())
+            except InvalidRequest as error:
+                log.warning("ignoring the answer rules of workspace %s: %s", workspace.id, error.message)
         return found

@@ -1,6 +1,7 @@
 """Structured logging to stderr as `key=value` text or JSON lines.
 
 Fields come from `extra={...}`. Line breaks in messages and fields are escaped so that they cannot forge a record.
+Credentials are masked, including those in the messages and tracebacks of libraries.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ import logging
 import sys
 from datetime import UTC, datetime
 from typing import TextIO
+
+from oah.core.parsing.masking import mask_text
 
 _STANDARD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _NOISY_LOGGERS = ("httpx", "httpcore", "uvicorn.access", "asyncio", "rq.worker", "alembic", "websockets")
@@ -57,14 +60,16 @@ class TextFormatter(logging.Formatter):
         """Format a record as text."""
         pairs = "".join(f" {key}={_quote(value)}" for key, value in _extra_fields(record).items())
         head = f"{_format_timestamp(record)} {record.levelname:<8} {self._process} {record.name} "
-        line = head + record.getMessage().replace("\n", "\\n").replace("\r", "\\r") + pairs
+        line = head + mask_text(record.getMessage()).replace("\n", "\\n").replace("\r", "\\r") + pairs
         if record.exc_info:
-            line += "\n" + "\n".join(f"    {text}" for text in self.formatException(record.exc_info).splitlines())
+            line += "\n" + "\n".join(
+                f"    {text}" for text in mask_text(self.formatException(record.exc_info)).splitlines()
+            )
         return line
 
 
 def _quote(value: object) -> str:
-    text = str(value)
+    text = mask_text(str(value))
     plain = text and all(char.isprintable() and char not in ' "=' for char in text)
     return text if plain else json.dumps(text, ensure_ascii=False)
 
@@ -83,9 +88,15 @@ class JsonFormatter(logging.Formatter):
             "level": record.levelname.lower(),
             "process": self._process,
             "logger": record.name,
-            "message": record.getMessage(),
+            "message": mask_text(record.getMessage()),
         }
-        document.update({key: value for key, value in _extra_fields(record).items() if key not in document})
+        document.update(
+            {
+                key: mask_text(value) if isinstance(value, str) else value
+                for key, value in _extra_fields(record).items()
+                if key not in document
+            }
+        )
         if record.exc_info:
-            document["error"] = self.formatException(record.exc_info)
-        return json.dumps(document, default=str)
+            document["error"] = mask_text(self.formatException(record.exc_info))
+        return json.dumps(document, default=lambda value: mask_text(str(value)))

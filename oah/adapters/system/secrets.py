@@ -5,33 +5,60 @@ Files are read on each lookup, so a rotated secret applies to the next agent tha
 
 from __future__ import annotations
 
-from collections.abc import Mapping, MutableMapping
+import re
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from pathlib import Path
 
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import is_secret_name
+from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.parsing.text import decode_text
+from oah.errors import AgentError, OahError
 
 PREFIX = "OAH_SECRET_"
 MAX_BYTES = 64 * 1024
 
 
 class WorkerSecrets:
-    """`Secrets` implementation that tries the file `<workspace>/NAME`, then the file `NAME`, then the environment."""
+    """`Secrets` implementation that tries the file `<workspace>/NAME`, then the file `NAME`, then the environment.
 
-    def __init__(self, directory: Path | None = None, told: Mapping[str, str] | None = None) -> None:
+    A workspace's directory has its ID or, if `workspace_name` can look that up, its name.
+    """
+
+    def __init__(
+        self,
+        directory: Path | None = None,
+        environment: Mapping[str, str] | None = None,
+        *,
+        workspace_name: Callable[[WorkspaceId], str] | None = None,
+    ) -> None:
         self._directory = directory
-        self._env_secrets = dict(told or {})
+        self._env_secrets = {name: _strip_single_line(value) for name, value in (environment or {}).items()}
+        self._workspace_name = workspace_name
 
     def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
-        """See ports.secrets.Secrets."""
+        """See ports.secrets.Secrets. Raises AgentError if the secret exists but cannot be read."""
         if not is_secret_name(name) or not is_secret_name(workspace_id):
             return None
         if self._directory is not None:
-            for path in (self._directory / workspace_id / name, self._directory / name):
-                found = _read(path)
-                if found is not None:
-                    return found
+            try:
+                for path in self._find_files(self._directory, name, workspace_id):
+                    if path.is_file():
+                        return _read(path)
+            except (OSError, OahError) as error:
+                # Falling back to a global secret would give the agent another account's credentials.
+                raise AgentError(f"cannot read the secret {name}: {error}", code="secret_missing") from error
         return self._env_secrets.get(name)
+
+    def _find_files(self, directory: Path, name: str, workspace_id: WorkspaceId) -> Iterator[Path]:
+        yield directory / workspace_id / name
+        # The lookup costs a query, so it needs a candidate. Kubernetes mounts have a `..data` directory.
+        if self._workspace_name is not None and any(directory.glob(f"[!.]*/{name}")):
+            workspace = self._workspace_name(workspace_id)
+            could_be_another_id = workspace == DEFAULT_WORKSPACE or re.fullmatch(r"ws_\w{26}", workspace)
+            if is_secret_name(workspace) and not could_be_another_id:
+                yield directory / workspace / name
+        yield directory / name
 
 
 def pop_env_secrets(environment: MutableMapping[str, str]) -> dict[str, str]:
@@ -41,12 +68,14 @@ def pop_env_secrets(environment: MutableMapping[str, str]) -> dict[str, str]:
 
 
 def _read(path: Path) -> str | None:
-    """Read a secret without its trailing newline. Return None if the file is missing, unreadable or too large."""
-    try:
-        with path.open("rb") as file:
-            data = file.read(MAX_BYTES + 1)
-    except OSError:
-        return None
+    """Read a secret without its trailing newline. Return None if the file is too large."""
+    with path.open("rb") as file:
+        data = file.read(MAX_BYTES + 1)
     if len(data) > MAX_BYTES:
         return None
-    return data.decode("utf-8", "replace").removesuffix("\n")
+    return _strip_single_line(decode_text(data, source="the file").removesuffix("\n"))
+
+
+def _strip_single_line(value: str) -> str:
+    """Remove the whitespace around a token. Whitespace may matter in a longer value, such as a PEM key."""
+    return value if "\n" in value.strip() else value.strip()

@@ -12,8 +12,9 @@ import click
 
 from oah.cli.arguments import DURATION, PAIR
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import Exit
+from oah.cli.errors import Exit, print_warning
 from oah.cli.output import emit_json, field, format_cell, json_option, print_list, print_table
+from oah.core.parsing.names import did_you_mean
 from oah.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
@@ -121,14 +122,17 @@ def _print_results(items: list[dict[str, Any]], reports: list[dict[str, Any]]) -
 def _run_agent_check(
     connection: Connection, name: str, env: dict[str, str], home: Path | None, *, converse: bool, timeout: float
 ) -> dict[str, Any]:
-    from oah.adapters.pty.profiles import load_profiles
     from oah.bootstrap.agent_check import AgentCheckOptions, run_agent_check
     from oah.bootstrap.agent_path import agent_path
 
     settings = connection.settings
-    profiles = load_profiles(settings.data_dir / PROFILES_DIR)
+    profiles = _load_profiles(settings.data_dir / PROFILES_DIR)
     if name not in profiles:
-        raise NotFound(f"no agent {name!r}", code="unknown_agent", hint=f"known: {', '.join(sorted(profiles))}")
+        raise NotFound(
+            f"unknown agent {name!r}{did_you_mean(name, profiles)}",
+            code="unknown_agent",
+            hint=f"known: {', '.join(sorted(profiles))}",
+        )
     trial = AgentCheckOptions(
         path=agent_path(settings),
         env=env,
@@ -140,12 +144,11 @@ def _run_agent_check(
 
 
 def _list_local_profiles(connection: Connection, *, as_json: bool) -> None:
-    from oah.adapters.pty.profiles import load_profiles
     from oah.adapters.pty.version_probe import VERSION_TIMEOUT, VersionProbe
     from oah.bootstrap.agent_path import agent_path
 
     settings = connection.settings
-    profiles = load_profiles(settings.data_dir / PROFILES_DIR)
+    profiles = _load_profiles(settings.data_dir / PROFILES_DIR)
     found = VersionProbe(agent_path(settings)).probe_all(profiles.values(), within=VERSION_TIMEOUT)
     items = [
         {
@@ -169,13 +172,25 @@ def _check_installed_profiles(directory: Path) -> list[dict[str, Any]]:
     return found + [_check_profile_file(path) for path in sorted(directory.glob("*.toml"))]
 
 
+def _load_profiles(directory: Path) -> dict[str, Profile]:
+    from oah.adapters.pty.profiles import read_catalogue
+
+    catalogue = read_catalogue(directory)
+    for warning in catalogue.warnings:
+        print_warning(warning)
+    return catalogue.profiles
+
+
 def _check_profile_file(path: Path) -> dict[str, Any]:
-    from oah.core.dialogue.config.profile import parse_profile
+    from oah.adapters.pty.profiles import describe_name_clash, load_profiles, read_profile
 
     try:
-        return _profile_document(parse_profile(path.read_text(encoding="utf-8"), source=str(path)))
-    except (InvalidRequest, UnicodeDecodeError) as error:
+        profile = read_profile(path)
+    except InvalidRequest as error:
         return {"name": path.stem, "kind": None, "program": None, "fault": str(error), "source": str(path)}
+    if warning := describe_name_clash(profile, load_profiles()):
+        print_warning(warning)
+    return _profile_document(profile)
 
 
 def _profile_document(profile: Profile) -> dict[str, Any]:

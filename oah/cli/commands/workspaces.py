@@ -82,13 +82,15 @@ def show(connection: Connection, /, workspace: str, *, as_json: bool) -> None:
 
 
 def _load_answer_rules(file: str) -> list[Any]:
+    from oah.core.policy.auto_answer import normalize_answer_rule
+
     try:
         rules = json.loads(read_file(file))
     except (ValueError, RecursionError) as error:
         raise click.BadParameter(f"invalid JSON: {error}", param_hint="--answers") from None
     if not isinstance(rules, list):
         raise click.BadParameter("expected a JSON list of rules", param_hint="--answers")
-    return rules
+    return [normalize_answer_rule(rule) for rule in rules]
 
 
 class _OrNone(click.ParamType[object]):

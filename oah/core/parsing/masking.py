@@ -23,7 +23,7 @@ _SCHEMES_WITH_USER_NAMES = ("postgres", "ssh")
 """In other schemes, a single word before `@` is usually a token."""
 
 _URL_IN_TEXT = re.compile(r"\b[a-z][a-z0-9+._-]{0,40}://\S+", re.IGNORECASE)
-_SECRET_IN_TEXT = re.compile(r"""(password=|\bBearer (?=\S{16})|\boah[kr]_(?=\w))(?:'[^']*'|[^\s&'"]+)""")
+_SECRET_IN_TEXT = re.compile(r"""(password=|\bBearer (?=\S{16})|\boah(?:k_|r\.)(?=\w))(?:'[^']*'|[^\s&'"]+)""")
 
 
 def mask_url(url: str) -> str:

@@ -16,6 +16,7 @@ from enum import StrEnum
 from typing import Any, Protocol
 
 from oah.core.model.question import Choice, DialogKind, Question
+from oah.core.parsing.names import did_you_mean, normalize_name
 from oah.errors import InvalidRequest
 
 UNKNOWN = "unknown"
@@ -156,26 +157,38 @@ def parse_answer_rules(tables: Sequence[Mapping[str, Any]], compile_: Compile, *
         InvalidRequest: With code `invalid_answers`, naming the rule.
     """
     if len(tables) > MAX_ANSWER_RULES:
-        raise _invalid(source, f"at most {MAX_ANSWER_RULES} rules")
+        raise InvalidRequest(f"{source}: at most {MAX_ANSWER_RULES} answer rules are allowed", code="invalid_answers")
     return tuple(_parse_rule(table, compile_, f"{source} {n}") for n, table in enumerate(tables, 1))
+
+
+def normalize_answer_rule(rule: Any) -> Any:
+    """Fold the spelling of a rule's keys, action and kinds. Invalid parts are left for `parse_answer_rules`."""
+    if not isinstance(rule, Mapping):
+        return rule
+    table = {normalize_name(key): value for key, value in rule.items()}
+    if isinstance(table.get("action"), str):
+        table["action"] = normalize_name(table["action"])
+    if isinstance(table.get("kinds"), list):
+        table["kinds"] = [normalize_name(kind) if isinstance(kind, str) else kind for kind in table["kinds"]]
+    return table
 
 
 def _parse_rule(table: Mapping[str, Any], compile_: Compile, source: str) -> Rule:
     if not isinstance(table, Mapping):
-        raise _invalid(source, "a rule is a table")
+        raise _invalid(source, "expected a table or JSON object")
     unknown = sorted(set(table) - _KEYS)
     if unknown:
-        raise _invalid(source, f"unknown key {unknown[0]!r}")
+        raise _invalid(source, f"unknown key {unknown[0]!r}{did_you_mean(unknown[0], _KEYS)}")
     action, kinds = table.get("action"), _get_strings(table, "kinds", source)
-    if action not in set(Action):
-        raise _invalid(source, f"action: one of {', '.join(Action)}")
+    if action not in list(Action):
+        raise _invalid(source, f"action must be one of {', '.join(Action)}")
     invalid_kinds = [kind for kind in kinds if kind not in set(DialogKind)]
     if invalid_kinds:
-        raise _invalid(source, f"kind {invalid_kinds[0]!r}: one of {', '.join(DialogKind)}")
+        raise _invalid(source, f"kind {invalid_kinds[0]!r} must be one of {', '.join(DialogKind)}")
     names = _get_strings(table, "names", source)
     matches = _get_string(table, "matches", source)
     if not (names or kinds or matches is not None):
-        raise _invalid(source, "a rule says for which questions it is: names, kinds or matches")
+        raise _invalid(source, "select questions with at least one of names, kinds or matches")
     return Rule(
         action=Action(action),
         name=_get_string(table, "name", source) or source,
@@ -191,16 +204,17 @@ def _get_string(table: Mapping[str, Any], key: str, source: str) -> str | None:
     if value is None:
         return None
     if not isinstance(value, str) or not 0 < len(value) <= MAX_PATTERN_LENGTH:
-        raise _invalid(source, f"{key} is a text of 1 to {MAX_PATTERN_LENGTH} characters")
+        raise _invalid(source, f"{key} must be a string of 1 to {MAX_PATTERN_LENGTH} characters")
     return value
 
 
 def _get_strings(table: Mapping[str, Any], key: str, source: str) -> tuple[str, ...]:
     value = table.get(key, ())
     if not isinstance(value, list | tuple) or not all(isinstance(each, str) and each for each in value):
-        raise _invalid(source, f"{key} is a list of texts")
+        raise _invalid(source, f"{key} must be a list of strings")
     return tuple(value)
 
 
 def _invalid(source: str, reason: str) -> InvalidRequest:
-    return InvalidRequest(f"answers of {source}: {reason}", code="invalid_answers")
+    owner, _, number = source.rpartition(" ")
+    return InvalidRequest(f"{owner} answer rule {number}: {reason}", code="invalid_answers")

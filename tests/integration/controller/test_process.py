@@ -223,7 +223,7 @@ def test_the_rules_come_from_the_settings() -> None:
     assert rules.leader_lease == timedelta(seconds=15)
 
 
-def test_profile_policies_load_unless_catalog_is_invalid(tmp_path: Path) -> None:
+def test_profile_policies_load_despite_an_invalid_file(tmp_path: Path) -> None:
     assert load_recovery_overrides(tmp_path) == {}, "none of the built-in ones says anything"
     head = 'name = "x"\nkind = "command"\nargv = ["x"]\n'
     (tmp_path / "x.toml").write_text(head + '[recovery]\nstrategy = "fail"\n')
@@ -232,4 +232,4 @@ def test_profile_policies_load_unless_catalog_is_invalid(tmp_path: Path) -> None
         "x": Override(Strategy.FAIL)
     }
     (tmp_path / "y.toml").write_text("name = ")
-    assert load_recovery_overrides(tmp_path) == {}
+    assert load_recovery_overrides(tmp_path) == {"x": Override(Strategy.FAIL)}

@@ -9,7 +9,7 @@ import pytest
 from oah.adapters.system.secrets import MAX_BYTES, WorkerSecrets, pop_env_secrets
 from oah.core.model.ids import WorkspaceId
 from oah.core.policy import admission
-from oah.errors import InvalidRequest
+from oah.errors import AgentError, InvalidRequest
 
 WS = WorkspaceId("ws_1")
 
@@ -27,8 +27,8 @@ def test_precedence_is_workspace_file_global_file_environment(tmp_path: Path) ->
     (tmp_path / "A").write_text("everybody\n")
     (tmp_path / "ws_1").mkdir()
     assert secrets.get_secret("A", WS) == "everybody"
-    (tmp_path / "ws_1" / "A").write_text("own\n\n")
-    assert secrets.get_secret("A", WS) == "own\n", "the last newline alone is no part of it"
+    (tmp_path / "ws_1" / "A").write_text("two\nlines\n\n")
+    assert secrets.get_secret("A", WS) == "two\nlines\n", "a multi-line value loses only its last newline"
     assert secrets.get_secret("A", WorkspaceId("ws_2")) == "everybody"
     assert secrets.get_secret("B", WS) == "told"
     (tmp_path / "ws_1" / "A").write_text("replaced")
@@ -55,3 +55,23 @@ def test_invalid_secret_reference_is_rejected(value: dict[str, str]) -> None:
 def test_valid_secret_reference_is_accepted() -> None:
     env = {"A": {"secret": "TOKEN"}, "B": "text"}
     assert admission.validate_environment(env, admission.Rules()) == env
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_token_is_read_without_encoding_marks_and_whitespace(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "A").write_bytes("token \r\n\r\n".encode(encoding))
+    secrets = WorkerSecrets(tmp_path, {"B": "token\n"})
+    assert secrets.get_secret("A", WS) == secrets.get_secret("B", WS) == "token"
+
+
+@pytest.mark.parametrize(("name", "expected"), [("team", "own"), ("default", "global"), ("ws_" + "0" * 26, "global")])
+def test_workspace_name_selects_a_directory_unless_it_could_be_an_id(tmp_path: Path, name: str, expected: str) -> None:
+    (tmp_path / name).mkdir()
+    (tmp_path / name / "A").write_text("own")
+    assert WorkerSecrets(tmp_path, {"A": "global"}, workspace_name=lambda _: name).get_secret("A", WS) == expected
+
+
+def test_unreadable_secret_does_not_fall_back(tmp_path: Path) -> None:
+    (tmp_path / "A").write_bytes(b"caf\xe9")
+    with pytest.raises(AgentError, match="secret A: the file is not UTF-8"):
+        WorkerSecrets(tmp_path, {"A": "global"}).get_secret("A", WS)

@@ -71,7 +71,8 @@ def test_the_built_in_agents_ship() -> None:
 
 def test_a_later_profile_replaces_an_earlier(tmp_path: Path) -> None:
     (tmp_path / "mine.toml").write_text('name = "shell"\nkind = "command"\nargv = ["zsh", "-c", "{input}"]\n')
-    profiles = load_profiles(TESTING_AGENTS, tmp_path, sections={"exec": {"kind": "noop"}})
+    (tmp_path / "exec.toml").write_text('kind = "noop"')
+    profiles = load_profiles(TESTING_AGENTS, tmp_path)
     assert profiles["shell"].argv[0] == "zsh"
     assert profiles["exec"].kind is Kind.NOOP
     assert {"scripted", "ledger"} <= set(profiles)
