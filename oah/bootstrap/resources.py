@@ -42,6 +42,7 @@ from oah.services.dispatch.promote import PromoteRuns
 from oah.services.dispatch.reservation import PrefixReservation
 from oah.services.recovery.recover import RecoverOwners
 from oah.settings import Settings
+from oah.settings.sources import find_ignored
 
 log = logging.getLogger(__name__)
 PROFILES_DIR = "agents.d"
@@ -129,27 +130,15 @@ class ProcessResources:
 
 
 def load_recovery_overrides(directory: Path) -> dict[str, recovery.Override]:
-    """Load the recovery overrides of the profiles that define any.
-
-    If the profiles are invalid, logs a warning and returns no overrides. Recovery can proceed without them, whereas a
-    worker refuses to start.
-    """
-    try:
-        profiles = load_profiles(directory)
-    except InvalidRequest as error:
-        log.warning("recovery goes by workspaces and deployment alone: %s", error.message)
-        return {}
+    """Load the recovery overrides of the profiles that define any."""
+    profiles = load_profiles(directory)
     overrides = {p.name: recovery.Override(p.recovery_strategy, p.recovery_max_attempts) for p in profiles.values()}
     return {name: override for name, override in overrides.items() if override != recovery.NO_OVERRIDE}
 
 
 def load_slot_weights(directory: Path) -> Callable[[str], int]:
-    """Return a lookup of slots per run by profile. If the profiles are invalid, every run counts as one slot."""
-    try:
-        catalogue = load_profiles(directory)
-    except InvalidRequest as error:
-        log.warning("every run counts as one slot: %s", error.message)
-        return lambda profile: 1
+    """Return a lookup of slots per run by profile."""
+    catalogue = load_profiles(directory)
     weights = {name: profile.slot_weight for name, profile in catalogue.items() if profile.slot_weight != 1}
     return lambda profile: weights.get(profile, 1)
 
@@ -173,7 +162,9 @@ def open_broker(settings: Settings) -> Broker:
 def open_resources(settings: Settings, *, process: str) -> ProcessResources:
     """Configure logging and open the adapters. Connections are lazy, and their users retry on failure."""
     configure(process=process, level=settings.log_level, form=settings.log_format)
-    secrets = WorkerSecrets(settings.secrets_dir, forget_secrets())
+    env_secrets = forget_secrets()
+    for warning in find_ignored(Settings).values():
+        log.warning("%s", warning)
     secure_data_dir(settings)
     telemetry = PrometheusTelemetry(process=process, version=oah_version())
     clock, ids = SystemClock(), SystemIds()
@@ -196,7 +187,9 @@ def open_resources(settings: Settings, *, process: str) -> ProcessResources:
         epochs=EpochTracker(store.recovery, broker, ids, telemetry),
         reservation=PrefixReservation(store.recovery, broker, clock, ttl=settings.lease / 2),
         decisions=DecisionLog(clock),
-        secrets=secrets,
+        secrets=WorkerSecrets(
+            settings.secrets_dir, env_secrets, workspace_name=lambda id_: store.access.get_workspace(id_).name
+        ),
         holder=f"{socket.gethostname()}.{os.getpid()}.{ids.nonce()[:8]}",
     )
 
