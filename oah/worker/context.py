@@ -54,8 +54,8 @@ class WorkerRules:
     """Time without progress after which a dispatch loop fails the liveness check."""
     waiting: int = 64
     """Runs allowed to wait without a slot. Each additional one reduces the capacity for new runs."""
-    output_bytes: int = 1024 * 1024
-    """Maximum bytes of `run.output` event text per attempt."""
+    output_bytes: int = 1152 * 1024
+    """Maximum bytes of `run.output` event text per attempt. It covers the head, notices and tail of one turn."""
     home_wait: timedelta = timedelta(minutes=1)
     """How long a session waits for the absent host that has its local home."""
     tidy: timedelta = timedelta(minutes=1)

@@ -160,7 +160,9 @@ class Settler:
 
     def _step(self) -> None:
         with self._lock:
-            chunks = [self._chunks.popleft() for _ in range(min(len(self._chunks), BATCH_SIZE))]
+            # Settling closes the fence, so results must not overtake any queued output.
+            count = len(self._chunks) if self._results else min(len(self._chunks), BATCH_SIZE)
+            chunks = [self._chunks.popleft() for _ in range(count)]
             batch = [self._results.popleft() for _ in range(min(len(self._results), BATCH_SIZE))]
             self._batch = batch
         if self._trying_since is None:
@@ -218,15 +220,15 @@ class Settler:
             self._spooled.update(settlement.fence for settlement in new)
 
     def _write_output(self, chunks: Sequence[OutputChunk]) -> None:
-        if not chunks:
-            return
-        try:
-            numbers = self._service.record_output(chunks)
-        except Unavailable:
-            with self._lock:
-                self._chunks.extendleft(reversed(chunks))
-            raise
-        self.on_events([(c.fence.session_id, n) for c, n in zip(chunks, numbers, strict=True) if n is not None])
+        for start in range(0, len(chunks), BATCH_SIZE):
+            part = chunks[start : start + BATCH_SIZE]
+            try:
+                numbers = self._service.record_output(part)
+            except Unavailable:
+                with self._lock:
+                    self._chunks.extendleft(reversed(chunks[start:]))
+                raise
+            self.on_events([(c.fence.session_id, n) for c, n in zip(part, numbers, strict=True) if n is not None])
 
     def _commit(self, batch: Sequence[ExecutionResult]) -> None:
         finished = [item for item in batch if isinstance(item, FinishedAttempt)]

@@ -15,6 +15,7 @@ from oah.adapters.system.ids import SystemIds
 from oah.api.admin_key import ensure_admin_key
 from oah.api.app import create_app
 from oah.api.server import Server
+from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
 from oah.core.model.ids import ClaimToken
 from oah.core.model.lane import Lane
 from oah.core.model.run import Outcome, ReadyClass, RunStatus
@@ -372,6 +373,19 @@ def test_a_long_output_is_read_whole(api):
     second = client.submit(session, "2")["id"]
     api.settle(api.start(session), output="naïve")
     assert client.output(second) == "naïve"
+    assert client.result(second)["output_complete"] is True
+
+
+def test_lost_output_is_not_reported_as_complete(api):
+    client = api.client()
+    session = client.create_session("shell")["id"]
+    unstored, scrolled = (client.submit(session, text)["id"] for text in "12")
+    api.settle(api.start(session), output="the middle is missing", result_blob="o/never-stored.txt")
+    api.settle(api.start(session), output=f"{TRUNCATION_NOTICE}\nthe end")
+    assert [client.result(run)["output_complete"] for run in (unstored, scrolled)] == [False, False]
+    with pytest.raises(NotFound) as caught:
+        client.output(unstored)
+    assert caught.value.code == "output_unavailable"
 
 
 def test_a_thread_that_failed_makes_the_process_unready(api):

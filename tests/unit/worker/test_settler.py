@@ -78,6 +78,16 @@ def test_sql_outage_spools_outcome_and_keeps_lease() -> None:
     assert of.outcomes.rows == {} and len(table) == 0 and len(frees(redis)) == 1
 
 
+def test_result_does_not_overtake_a_backlog_of_output() -> None:
+    store = ScriptedStore(append_output=[[None] * 64, [None] * 6], settle=[[settled()]])
+    duty, _ = settler(context(store, broker(free=[[FreeResult(Placement.IDLE)]])))
+    for number in range(70):
+        duty.queue_output(OutputChunk(F, str(number)))
+    duty.queue_results(finished(F))
+    duty.step()
+    assert [name for name, _, _ in store.calls] == ["append_output", "append_output", "settle"]
+
+
 def test_failed_output_write_does_not_lose_outcome() -> None:
     """Output is written first. While that fails, the outcome waits on disk."""
     clock = ManualClock()
