@@ -191,6 +191,7 @@ class ScreenAgent(PtyAgent):
             self.steering,
             self.throttle,
             on_submit=self.begin_logged_turn,
+            dismiss_hints=self.signal_rules is not None,
             recorded=self._read_recorded_reply,
         )
         return self._drive(self._current_turn, monitor, control, None)

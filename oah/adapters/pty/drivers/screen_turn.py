@@ -69,11 +69,13 @@ class ScreenTurn:
         throttle: InputBackoff,
         *,
         on_submit: Callable[[str], SignalReader | None],
+        dismiss_hints: bool,
         recorded: Callable[[str, str], str | None] = lambda text, shown: None,
     ) -> None:
         """Initialise the turn.
 
         `on_submit` is called with the input just before it is typed, and returns a reader if the program has a log.
+        `dismiss_hints` allows clearing composer text that no attached user typed.
         `recorded` takes the input and the visible end of the reply, and returns the full reply from the program's
         transcript.
         """
@@ -90,6 +92,7 @@ class ScreenTurn:
         self.source: ResultSource | None = None
         self.failure: tuple[str, str] | None = None
         """The error code and message, if `finish` found a provider error or no reply."""
+        self._dismiss_hints = dismiss_hints
         self._on_submit = on_submit
         self._read_recorded_reply = recorded
         self._steering = steering
@@ -217,7 +220,7 @@ class ScreenTurn:
     def _dismiss_program_text(self) -> None:
         terminal = self.screen.terminal
         with terminal.input_lock:
-            if not self.screen.rules.screen.composer.at_cursor and terminal.pressed_at < self.screen.submitted_at:
+            if self._dismiss_hints and terminal.pressed_at < self.screen.submitted_at:
                 dismiss_program_text(self.screen)
 
     def _input_readiness(self, reading: ScreenClassification) -> InputReadiness:
