@@ -13,14 +13,20 @@ from oah.api.auth import AuthMiddleware
 from oah.api.context import ApiContext
 from oah.api.middleware.body_limit import BodyLimit
 from oah.api.middleware.metrics import MetricsMiddleware
-from oah.api.routes import access as tenancy
+from oah.api.middleware.short_ids import ShortIds
+from oah.api.middleware.warnings import UnknownParameterWarnings
+from oah.api.openapi.browser import install_docs
 from oah.api.routes import (
+    access,
     dead_letters,
     events,
     fleet,
+    health,
     jobs,
+    mailbox_subscriptions,
     mailboxes,
     messages,
+    pauses,
     pools,
     ready_queue,
     requeue,
@@ -34,13 +40,10 @@ from oah.api.routes import (
     terminal,
     webhooks,
 )
-from oah.api.routes import health as system
-from oah.api.routes import mailbox_subscriptions as mail_readers
-from oah.api.routes import pauses as governance
 from oah.api.state import ApiState
 
 ROUTERS = (
-    system.router,
+    health.router,
     sessions.router,
     submit.router,
     requeue.router,
@@ -51,15 +54,15 @@ ROUTERS = (
     fleet.router,
     pools.router,
     ready_queue.router,
-    governance.router,
+    pauses.router,
     rollouts.router,
-    tenancy.router,
+    access.router,
     jobs.router,
     schedules.router,
     webhooks.router,
     dead_letters.router,
     mailboxes.router,
-    mail_readers.router,
+    mailbox_subscriptions.router,
     messages.router,
     session_messages.router,
 )
@@ -80,19 +83,15 @@ def create_app(context: ApiContext) -> FastAPI:
         finally:
             await asyncio.to_thread(state.stop)
 
-    app = FastAPI(
-        title="OAH",
-        summary="A session-queue worker pool for agent runs",
-        version=context.version,
-        lifespan=lifespan,
-        docs_url=None,
-        redoc_url=None,
-    )
+    app = FastAPI(lifespan=lifespan, openapi_url=None)
     app.state.oah = state
     problems.install(app)
     for router in ROUTERS:
         app.include_router(router)
-    # Middleware runs in reverse order of registration: metrics, authentication, then the body limit.
+    install_docs(app, ROUTERS, context.version)
+    # Middleware runs in reverse order of registration, so metrics and authentication come first.
+    app.add_middleware(UnknownParameterWarnings)
+    app.add_middleware(ShortIds, store=context.store.short_ids)
     app.add_middleware(BodyLimit, limit=context.body_bytes)
     app.add_middleware(AuthMiddleware, mode=context.auth, keyring=state.keyring)
     app.add_middleware(MetricsMiddleware, telemetry=context.telemetry, clock=context.clock)

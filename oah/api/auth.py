@@ -167,7 +167,7 @@ class AuthMiddleware:
         if self._mode is AuthMode.OFF:
             return Principal(None)
         if kind.lower() != "bearer" or not secret:
-            raise Unauthorized("a key is needed", hint="Authorization: Bearer <key>")
+            raise Unauthorized("an API key is required", hint="set OAH_API_KEY, or send 'Authorization: Bearer KEY'")
         key = self._keyring.get_cached(secret) or await run_in_threadpool(self._keyring.look_up, secret)
         return Principal(key, digest=keys.digest(secret))
 
@@ -192,13 +192,16 @@ def require_same_origin(connection: HTTPConnection, mode: AuthMode) -> None:
     """
     origin = connection.headers.get("origin")
     if mode is AuthMode.OFF and origin is not None and urlsplit(origin).netloc != connection.headers.get("host"):
-        raise Forbidden("without keys no pages of other origins are served", hint="OAH_AUTH=keys")
+        raise Forbidden("cross-origin requests are rejected while authentication is off", hint="OAH_AUTH=keys")
 
 
 def _require_loopback_host(host: str) -> None:
     """Raise `Forbidden` unless the Host header is a loopback name, to prevent DNS rebinding."""
     if not is_loopback(host.rpartition("]")[0].removeprefix("[") if host.startswith("[") else host.partition(":")[0]):
-        raise Forbidden("without keys only loopback names are served", hint="use http://127.0.0.1, or OAH_AUTH=keys")
+        raise Forbidden(
+            "only loopback host names are accepted while authentication is off",
+            hint="use http://127.0.0.1, or OAH_AUTH=keys",
+        )
 
 
 def is_loopback(host: str) -> bool:
@@ -230,7 +233,7 @@ class _ScopeGuard:
 def require_scope(caller: Principal, scope: KeyScope) -> None:
     """Raise `Forbidden` unless the caller has the scope."""
     if not caller.has_scope(scope):
-        raise Forbidden(f"the key has no scope '{scope}'", hint="ask an admin for a key that has it")
+        raise Forbidden(f"the API key lacks the scope '{scope}'", hint="ask an admin for a key that has it")
 
 
 def needs_scope(scope: KeyScope) -> dict[str, Any]:

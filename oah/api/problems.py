@@ -111,9 +111,15 @@ def _headers(error: OahError) -> dict[str, str]:
 def _validation_response(error: RequestValidationError) -> Response:
     """Build a 422 response that lists invalid fields without echoing their values."""
     faults = [
-        {"field": ".".join(str(part) for part in fault["loc"]), "message": str(fault["msg"])}
+        {
+            "field": ".".join(str(part) for part in fault["loc"]),
+            "message": str(fault["msg"]).removeprefix("Value error, "),
+        }
         for fault in error.errors()[:20]
     ]
+    if isinstance(error.body, bytes):  # FastAPI leaves a body unparsed unless it is declared as JSON.
+        hint = "add the header 'Content-Type: application/json'"
+        return response(422, "invalid_request", "the request body was not sent as JSON", hint=hint, errors=faults)
     first = f"{faults[0]['field']}: {faults[0]['message']}" if faults else "the request is malformed"
     return response(422, "invalid_request", first, errors=faults)
 
@@ -136,4 +142,4 @@ def install(app: FastAPI) -> None:
 
     @app.exception_handler(Exception)
     async def _bug(_: Request, __: Exception) -> Response:
-        return response(500, "broken", "the server has met a bug; its log says more")
+        return response(500, "broken", "internal server error; see the API log for details")

@@ -46,7 +46,7 @@ class Server(ThreadComponent):
         self._server: _Uvicorn | None = None
         if self._state.context.auth is AuthMode.OFF and not is_loopback(host):
             raise InvalidRequest(
-                f"OAH_AUTH=off serves this machine only, not {host}", code="invalid_settings", hint="OAH_AUTH=keys"
+                f"OAH_AUTH=off requires a loopback address, not {host}", code="invalid_settings", hint="OAH_AUTH=keys"
             )
 
     def bind(self) -> None:
@@ -66,7 +66,7 @@ class Server(ThreadComponent):
             raise Unavailable(
                 f"cannot listen on {self._host}:{self._requested_port}: {error}",
                 code="port_unavailable",
-                hint="is another oah-api running? --port chooses another one",
+                hint="is another oah-api running? use --port to choose a different port",
             ) from error
         listener.set_inheritable(False)
         self._socket = listener
@@ -109,7 +109,7 @@ class Server(ThreadComponent):
             return
         self._server.run(sockets=[self._socket])
         if not self._server.started:
-            raise Unavailable("the HTTP server did not start; its log says more", code="api_not_started")
+            raise Unavailable("the HTTP server did not start; see the log for details", code="api_not_started")
 
     def interrupt(self) -> None:
         """Close streams, reject new requests and let in-flight requests finish."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import Annotated, cast
@@ -11,7 +11,7 @@ from typing import Annotated, cast
 from fastapi import Depends, Request
 
 from oah.api.attach.fanout import FanoutRegistry
-from oah.api.auth import Keyring
+from oah.api.auth import Keyring, Principal
 from oah.api.context import ApiContext
 from oah.api.queue_stats import DispatchStateReader, QueueCountCache
 from oah.api.streaming.event_waiters import EventWaiters
@@ -20,12 +20,17 @@ from oah.api.streaming.mailbox_notifier import MailboxNotifier
 from oah.api.streaming.mailbox_subscriptions import MailboxSubscriptions
 from oah.api.submit.batcher import SubmitBatcher
 from oah.api.submit.enqueuer import Enqueuer
+from oah.core.model.event import Event
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.errors import RequestError, Unavailable
 from oah.ports.store.protocol import AcceptedRun, NewRun
+from oah.ports.store.short_ids import IdKind
 from oah.runtime.component import ThreadComponent
 from oah.runtime.loop import Loop
+from oah.services.access.short_ids import expand_id
+from oah.services.monitoring.snapshots import count_workers_by_agent
 from oah.services.runs.submit import commit
+from oah.services.runs.submitter import RunSubmitter
 
 MAX_CACHED_SESSIONS = 50_000
 MAILBOX_POLL_TIMEOUT = timedelta(seconds=1)
@@ -49,6 +54,14 @@ class ApiState:
         self.components: tuple[ThreadComponent, ...] = (self.enqueuer, self.streams.tailer, self._build_mailbox_loop())
         """Background threads. The readiness check fails if any of them has failed."""
         self.batcher = SubmitBatcher(self._commit, committed=self._on_committed, telemetry=context.telemetry)
+        self.submitter = RunSubmitter(
+            store=context.store,
+            broker=context.broker,
+            telemetry=context.telemetry,
+            epoch=self.epoch,
+            commit=self.batcher.submit,
+            watch_events=self.watch_events,
+        )
         self.stopping = threading.Event()
         self.read_dispatch_state = DispatchStateReader(context.broker)
         self.counts = QueueCountCache(context)
@@ -71,11 +84,31 @@ class ApiState:
         Raises `Unavailable` if too many requests are already waiting.
         """
         if not self._steers.acquire(blocking=False):
-            raise Unavailable("too many texts wait for their workers", retry_after=timedelta(seconds=2))
+            raise Unavailable("too many steering requests are waiting for workers", retry_after=timedelta(seconds=2))
         try:
             yield
         finally:
             self._steers.release()
+
+    @contextmanager
+    def watch_events(
+        self, session_id: SessionId, after: int, matches: Callable[[Event], bool]
+    ) -> Iterator[Callable[[timedelta], object]]:
+        """Watch a session's events after a number, and yield a function that waits for a matching event."""
+        with self.waiters.register(session_id, matches) as waiter:
+            self.streams.tailer.tail(session_id, after)
+            try:
+                yield waiter.wait
+            finally:
+                self.streams.tailer.unwatch(session_id)
+
+    def known_agents(self) -> frozenset[str]:
+        """Return the profiles that are installed here or that a live worker serves."""
+        return frozenset(count_workers_by_agent(self.context.profiles(), self.context.broker))
+
+    def expand_id(self, caller: Principal, kind: IdKind, text: str) -> str:
+        """Expand an abbreviated ID from a query or body. Middleware expands those in the path."""
+        return expand_id(self.context.store.short_ids, kind, text, caller.workspace_id)
 
     def _build_mailbox_loop(self) -> Loop:
         context = self.context

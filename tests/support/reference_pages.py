@@ -8,13 +8,12 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from fastapi import FastAPI
-
 from oah.adapters.prometheus.metrics import METRICS
 from oah.adapters.pty.profiles import load_profiles
 from oah.adapters.redis.keys import KEYS
 from oah.adapters.redis.scripts import load
 from oah.api.app import ROUTERS
+from oah.api.openapi.document import build_openapi
 from oah.core.dialogue.config.profile import Kind
 from tests.support.settings_page import settings
 from tests.support.source import PACKAGE, ROOT
@@ -44,15 +43,12 @@ def metrics() -> str:
 
 def routes() -> str:
     """Every route of the OpenAPI document."""
-    app = FastAPI()
-    for router in ROUTERS:
-        app.include_router(router)
     rows = [
-        [f"`{method.upper()} {path}`", " ".join(operation.get("description", "").split("\n\n")[0].split())]
-        for path, methods in app.openapi()["paths"].items()
+        [f"`{method.upper()} {path}`", operation.get("x-oah-scope", "-"), operation["summary"]]
+        for path, methods in build_openapi(ROUTERS, "0")["paths"].items()
         for method, operation in methods.items()
     ]
-    return _table("method and path | does", rows)
+    return _table("Route | Scope | Purpose", rows)
 
 
 def keys() -> str:

@@ -49,6 +49,7 @@ from oah.adapters.sql.runs.uploads import UploadRepository
 from oah.adapters.sql.scaling import ScalingRepository
 from oah.adapters.sql.schedules.definitions import ScheduleRepository
 from oah.adapters.sql.schedules.firings import FiringRepository
+from oah.adapters.sql.short_ids import ShortIdRepository
 from oah.adapters.sql.sqlite.database import SqliteDatabase
 from oah.adapters.sql.usage import UsageRepository
 from oah.adapters.sql.webhooks.deliveries import DeliveryRepository
@@ -69,6 +70,7 @@ class SqlStore:
         self.runs = RunRepository(database, telemetry)
         self.sessions = SessionRepository(database, telemetry)
         self.events = EventRepository(database, telemetry)
+        self.short_ids = ShortIdRepository(database, telemetry)
         self.steps = StepRepository(database, telemetry)
         self.agent_steps = AgentStepRepository(database, telemetry)
         self.usage = UsageRepository(database, telemetry)

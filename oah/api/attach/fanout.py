@@ -147,9 +147,9 @@ class FanoutRegistry:
     def add_viewer(self, session_id: SessionId) -> tuple[TerminalFanout, asyncio.Event]:
         """Register a viewer and return the session's fanout and a wake-up event. Raises `Unavailable`."""
         if self.closing:
-            raise Unavailable("this process goes away", hint="connect again")
+            raise Unavailable("the API process is shutting down", hint="connect again")
         if self._viewers["read"] >= MAX_VIEWERS:
-            raise Unavailable("too many viewers at this process", code="too_many_viewers")
+            raise Unavailable("this API process has too many terminal viewers", code="too_many_viewers")
         fanout = self._fanouts.get(session_id)
         if fanout is None:
             fanout = self._fanouts[session_id] = TerminalFanout(self._context, session_id)

@@ -139,7 +139,7 @@ class TerminalViewer:
         while True:
             self._wakeup.clear()
             if self._fanouts.closing:
-                raise _ViewerClosed(CLOSE_RESTARTING, "the API restarts")
+                raise _ViewerClosed(CLOSE_RESTARTING, "the API is restarting")
             if not self._has_terminal:
                 await self._wait_for_terminal()
                 continue
@@ -241,7 +241,7 @@ class TerminalViewer:
         if not run.status.active:
             self._no_terminal_since = None  # A queued run may wait indefinitely.
         elif waited_seconds > self._context.lease.total_seconds() * NO_TERMINAL_TIMEOUT_LEASES:
-            raise _ViewerClosed(NO_TERMINAL, "the run shows no terminal: its worker is gone, or its agent has none")
+            raise _ViewerClosed(NO_TERMINAL, "the run has no terminal: its worker has exited, or its agent uses none")
         await self._send_waiting_note(run.status.value, run.attempt)
 
     async def _send_waiting_note(self, status: str, attempt: int) -> None:
@@ -280,7 +280,7 @@ class TerminalViewer:
         if len(keys) > LONGEST_INPUT:
             await self._refuse("too_much", f"at most {LONGEST_INPUT} bytes at a time")
         elif self._write_connection is None or not self._has_terminal or self._is_bound_elsewhere:
-            await self._refuse("not_writing", "keys are not typed: this viewer does not write, or there is no terminal")
+            await self._refuse("not_writing", "input ignored: this viewer is read-only, or there is no terminal")
         else:
             with suppress(Unavailable):
                 await self._write_connection.send_keys(keys)
@@ -288,7 +288,7 @@ class TerminalViewer:
     async def _handle_control_frame(self, text: str) -> None:
         note = decoded(text)
         if not isinstance(note, Note):
-            await self._refuse("invalid_frame", "no frame of ours")
+            await self._refuse("invalid_frame", "invalid terminal frame")
         elif note.type == "snapshot":
             now = asyncio.get_running_loop().time()
             if now - self._snapshot_requested_at >= MIN_SNAPSHOT_INTERVAL:
@@ -298,7 +298,7 @@ class TerminalViewer:
             with suppress(Unavailable):
                 await self._write_connection.send_note("resize", note.data)
         elif note.type == "resize":
-            await self._refuse("not_writing", "only who writes resizes")
+            await self._refuse("not_writing", "resizing requires write access")
 
     async def _refuse(self, code: str, message: str) -> None:
         await self._send(Note("refused", {"code": code, "message": message}))
@@ -338,7 +338,7 @@ class TerminalViewer:
         """Hold the lease. Return True after a takeover, or False if the connection closed."""
         first = await connection.receive()
         if not isinstance(first, Note) or first.type != "granted":
-            raise Conflict("somebody else is typing there", code="writer_present")
+            raise Conflict("another viewer has write access", code="writer_present")
         self._fanouts.adjust_viewer_count("write", 1)
         self._write_connection = connection
         taken_over = False

@@ -27,7 +27,7 @@ from oah.services.access import workspaces
 def _validate_address(text: str) -> str:
     """Validate a mailbox address, reporting a malformed one as not found."""
     if not 0 < len(text) <= MAX_ADDRESS_LENGTH or not all(c.isascii() and (c.isalnum() or c in "._-") for c in text):
-        raise NotFound("there is no mailbox of that address", code="mailbox_not_found")
+        raise NotFound(f"{text[:80]!r} is not a valid mailbox address", code="mailbox_not_found")
     return text
 
 

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
+from typing import Annotated
+
+from fastapi import APIRouter, Query
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
-from oah.api.schemas.requests import Cursor, Filter, KeyBody, Limit, PathId, WorkspaceBody, WorkspaceChanges, key_id
-from oah.api.schemas.responses import json_response, key_document, page_response, workspace_document
+from oah.api.openapi.responses import returns, returns_page
+from oah.api.schemas.requests import Cursor, Filter, KeyBody, PathId, WorkspaceBody, WorkspaceChanges, key_id
+from oah.api.schemas.responses import json_response, key_document, offset_page, page_response, workspace_document
 from oah.api.state import ApiStateDep
+from oah.core import documents
 from oah.core.model.workspace import Scope
 from oah.services.access import api_keys as keyring
 from oah.services.access import workspaces
 from oah.services.dispatch.caps import try_sync_limits
 
-router = APIRouter(prefix="/v1", tags=["tenancy"])
+router = APIRouter(prefix="/v1", tags=["workspaces and keys"])
 
 
-@router.post("/workspaces", status_code=201, **needs_scope(Scope.ADMIN))
+@router.post("/workspaces", **returns(documents.Workspace, 201), **needs_scope(Scope.ADMIN))
 def create_workspace(body: WorkspaceBody, state: ApiStateDep, caller: Caller) -> Response:
     """Create a workspace."""
     created = workspaces.create(
@@ -37,15 +41,18 @@ def create_workspace(body: WorkspaceBody, state: ApiStateDep, caller: Caller) ->
     return json_response(workspace_document(created), 201, {"location": f"/v1/workspaces/{created.id}"})
 
 
-@router.get("/workspaces", **needs_scope(Scope.READ))
-def list_workspaces(state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 100) -> Response:
-    """List the workspaces that the caller can access."""
-    found = state.context.store.access.list_workspaces()
-    return page_response(workspace_document(one) for one in found if caller.workspace_id in (None, one.id))
+@router.get("/workspaces", **returns_page(documents.Workspace), **needs_scope(Scope.READ))
+def list_workspaces(
+    state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Annotated[int | None, Query(ge=1, le=500)] = None
+) -> Response:
+    """List the workspaces that the caller can access. Without `limit`, all are returned."""
+    visible = [one for one in state.context.store.access.list_workspaces() if caller.workspace_id in (None, one.id)]
+    found, next_cursor = offset_page(lambda _: visible, cursor, limit or len(visible))
+    return page_response(map(workspace_document, found), next_cursor)
 
 
-@router.get("/workspaces/{workspace}", **needs_scope(Scope.READ))
-def show_workspace(workspace: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/workspaces/{workspace}", **returns(documents.Workspace), **needs_scope(Scope.READ))
+def get_workspace(workspace: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a workspace by ID or name."""
     store = state.context.store
     return json_response(
@@ -53,8 +60,8 @@ def show_workspace(workspace: PathId, state: ApiStateDep, caller: Caller) -> Res
     )
 
 
-@router.patch("/workspaces/{workspace}", **needs_scope(Scope.ADMIN))
-def change_workspace(workspace: PathId, body: WorkspaceChanges, state: ApiStateDep, caller: Caller) -> Response:
+@router.patch("/workspaces/{workspace}", **returns(documents.Workspace), **needs_scope(Scope.ADMIN))
+def update_workspace(workspace: PathId, body: WorkspaceChanges, state: ApiStateDep, caller: Caller) -> Response:
     """Update a workspace's weight, limits, recovery policy, auto-answer rules or worktree."""
     store = state.context.store
     found = workspaces.resolve(store.access, workspace, caller.workspace_id)
@@ -65,7 +72,7 @@ def change_workspace(workspace: PathId, body: WorkspaceChanges, state: ApiStateD
     return json_response(workspace_document(changed))
 
 
-@router.post("/keys", status_code=201, **needs_scope(Scope.ADMIN))
+@router.post("/keys", **returns(documents.NewApiKey, 201), **needs_scope(Scope.ADMIN))
 def create_key(body: KeyBody, state: ApiStateDep, caller: Caller) -> Response:
     """Create an API key. Its secret is returned only in this response."""
     store = state.context.store
@@ -88,7 +95,7 @@ def create_key(body: KeyBody, state: ApiStateDep, caller: Caller) -> Response:
     return json_response({**key_document(created.key), "secret": created.secret}, 201, {"cache-control": "no-store"})
 
 
-@router.get("/keys", **needs_scope(Scope.ADMIN))
+@router.get("/keys", **returns_page(documents.ApiKey), **needs_scope(Scope.ADMIN))
 def list_keys(state: ApiStateDep, caller: Caller, workspace: Filter = None) -> Response:
     """List API keys, including revoked ones, without their secrets."""
     store = state.context.store
@@ -98,7 +105,7 @@ def list_keys(state: ApiStateDep, caller: Caller, workspace: Filter = None) -> R
     return page_response(map(key_document, store.access.list_keys(workspace_id)))
 
 
-@router.delete("/keys/{key}", **needs_scope(Scope.ADMIN))
+@router.delete("/keys/{key}", **returns(documents.ApiKey), **needs_scope(Scope.ADMIN))
 def revoke_key(key: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Revoke an API key. It stops working immediately in this process and within two seconds in others."""
     revoked = keyring.revoke(state.context.store.access, key_id(key), by=caller.actor)

@@ -11,9 +11,11 @@ from pydantic import AwareDatetime, Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
+from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Body, Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
 from oah.core.model.ids import SessionId
 from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest
@@ -26,6 +28,7 @@ from oah.ports.store.dead_letters import (
     DeadLetterState,
 )
 from oah.ports.store.jobs import Job
+from oah.ports.store.short_ids import IdKind
 from oah.services.access import workspaces
 from oah.services.maintenance.redrive import (
     MAX_DEAD_LETTERS_PER_JOB,
@@ -44,24 +47,26 @@ TEXT_PREVIEW_BYTES = 64 * 1024
 class LetterFilterBody(Body):
     """Filter for dead letters. Omitted fields match everything."""
 
-    workspace: str | None = None
-    kind: DeadLetterKind | None = None
-    session: str | None = None
-    code: str | None = None
-    since: Since = None
-    state: DeadLetterState | None = None
+    workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
+    kind: DeadLetterKind | None = Field(default=None, description="Only include this kind.")
+    session: str | None = Field(default=None, description="Only include this session.")
+    code: str | None = Field(default=None, description="Only include this error code.")
+    since: Since = Field(default=None, description="Only include failures from this time on.")
+    state: DeadLetterState | None = Field(default=None, description="Only include this state.")
 
 
 class RedriveBody(Body):
     """Dead letters to redrive, by ID or by filter. An empty filter matches all in state `dead`."""
 
-    ids: list[str] | None = Field(default=None, max_length=MAX_DEAD_LETTERS_PER_JOB)
-    filter: LetterFilterBody | None = None
-    dry_run: bool = False
+    ids: list[str] | None = Field(
+        default=None, max_length=MAX_DEAD_LETTERS_PER_JOB, description="IDs of the dead letters."
+    )
+    filter: LetterFilterBody | None = Field(default=None, description="Selection to use instead of IDs.")
+    dry_run: bool = Field(default=False, description="Preview the result without changing anything.")
 
 
-@router.get("/dead-letters", **needs_scope(Scope.READ))
-def listing(
+@router.get("/dead-letters", **returns_page(documents.DeadLetter), **needs_scope(Scope.READ))
+def list_dead_letters(
     api_state: ApiStateDep,
     caller: Caller,
     workspace: Filter = None,
@@ -81,8 +86,8 @@ def listing(
     return page_response(map(dead_letter_document, found.items), found.next_cursor)
 
 
-@router.get("/dead-letters/{dead_letter}", **needs_scope(Scope.READ))
-def show(dead_letter: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/dead-letters/{dead_letter}", **returns(documents.DeadLetterDetail), **needs_scope(Scope.READ))
+def get_dead_letter(dead_letter: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Get a dead letter with its payload."""
     return json_response(
         dead_letter_detail_document(
@@ -91,11 +96,18 @@ def show(dead_letter: PathId, api_state: ApiStateDep, caller: Caller) -> Respons
     )
 
 
-@router.post("/dead-letters/redrive", **needs_scope(Scope.OPERATE))
-def redrive(body: RedriveBody, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.post(
+    "/dead-letters/redrive",
+    **returns(documents.DeadLetterResult, also={202: "A job was started."}),
+    **needs_scope(Scope.OPERATE),
+)
+def redrive_dead_letters(body: RedriveBody, api_state: ApiStateDep, caller: Caller) -> Response:
     """Redrive dead letters. A run is requeued under its original ID. Large requests return 202 with a job."""
     if (body.ids is None) == (body.filter is None):
-        raise InvalidRequest("give ids or a filter", hint='{"ids": [...]} or {"filter": {...}}; {} is all')
+        raise InvalidRequest(
+            "exactly one of 'ids' and 'filter' is required",
+            hint='{"ids": [...]} or {"filter": {...}}; an empty filter matches all',
+        )
     selection: list[str] | DeadLetterFilter
     if body.filter is not None:
         selection = replace(
@@ -106,27 +118,32 @@ def redrive(body: RedriveBody, api_state: ApiStateDep, caller: Caller) -> Respon
     return _apply_action(api_state, caller, DeadLetterAction.REDRIVE, selection, dry_run=body.dry_run)
 
 
-@router.delete("/dead-letters", **needs_scope(Scope.OPERATE))
-def purge(
+@router.delete(
+    "/dead-letters",
+    **returns(documents.DeadLetterResult, also={202: "A job was started."}),
+    **needs_scope(Scope.OPERATE),
+)
+def purge_dead_letters(
     api_state: ApiStateDep,
     caller: Caller,
-    ids: Annotated[list[str] | None, Query(alias="id", max_length=500)] = None,
+    ids: Annotated[list[str] | None, Query(alias="id", max_length=500, description="IDs to delete.")] = None,
     workspace: Filter = None,
     kind: DeadLetterKind | None = None,
     session: Filter = None,
     code: Filter = None,
     since: Since = None,
     state: DeadLetterState | None = None,
-    everything: Annotated[bool, Query(alias="all")] = False,  # noqa: FBT002 - a query parameter is named by its alias
-    dry_run: bool = False,  # noqa: FBT001, FBT002
+    *,
+    everything: Annotated[bool, Query(alias="all", description="Allow deletion without IDs or filters.")] = False,
+    dry_run: Annotated[bool, Query(description="Preview the result without changing anything.")] = False,
 ) -> Response:
     """Delete dead letters by ID, by filter, or with `all=true`. Large requests return 202 with a job."""
     filters = LetterFilterBody(workspace=workspace, kind=kind, session=session, code=code, since=since, state=state)
     restricts = bool(filters.model_dump(exclude_none=True))
     if ids is not None and restricts:
-        raise InvalidRequest("give ids or a filter, not both")
+        raise InvalidRequest("IDs and filters cannot be combined")
     if ids is None and not restricts and not everything:
-        raise InvalidRequest("nothing says which letters", hint="id=…, a filter, or all=true")
+        raise InvalidRequest("no dead letters were selected", hint="id=…, a filter, or all=true")
     selection = ids if ids is not None else _build_filter(api_state, caller, filters)
     return _apply_action(api_state, caller, DeadLetterAction.PURGE, selection, dry_run=dry_run)
 
@@ -138,7 +155,9 @@ def _build_filter(api_state: ApiState, caller: Principal, asked: LetterFilterBod
         if asked.workspace is None
         else workspaces.resolve(store.access, asked.workspace, caller.workspace_id),
         kind=asked.kind,
-        session_id=None if asked.session is None else SessionId(asked.session),
+        session_id=None
+        if asked.session is None
+        else SessionId(api_state.expand_id(caller, IdKind.SESSION, asked.session)),
         code=asked.code,
         since=asked.since,
         state=asked.state,

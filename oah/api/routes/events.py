@@ -17,6 +17,7 @@ from starlette.types import Scope as Circumstances
 from oah.api.auth import KEY_CHECK_SECONDS, Caller, Principal, needs_scope, needs_scope_or_parent
 from oah.api.dependencies.mailbox_access import build_access_check
 from oah.api.dependencies.run_scope import resolve_run_workspace
+from oah.api.openapi.responses import returns_media
 from oah.api.schemas.requests import PathId
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import RunId, SessionId
@@ -30,14 +31,18 @@ MAX_EVENT_NUMBER = 2**62
 
 After = Annotated[int | None, Query(ge=0, le=MAX_EVENT_NUMBER)]
 LastEventId = Annotated[str | None, Header(alias="Last-Event-ID")]
-KeepAlive = Annotated[int | None, Query(ge=1, le=60, description="seconds between comments on an idle stream")]
+KeepAlive = Annotated[int | None, Query(ge=1, le=60, description="Seconds between comments on an idle stream.")]
 
 NO_CONTENT = 204
 """Status that tells a browser's EventSource not to reconnect."""
 
 
-@router.get("/sessions/{session_id}/events", **needs_scope(Scope.READ))
-async def of_session(
+@router.get(
+    "/sessions/{session_id}/events",
+    **returns_media("text/event-stream", description="Events whose data is a `SessionEvent`."),
+    **needs_scope(Scope.READ),
+)
+async def stream_session_events(
     session_id: PathId,
     state: ApiStateDep,
     caller: Caller,
@@ -51,8 +56,16 @@ async def of_session(
     )
 
 
-@router.get("/runs/{run_id}/events", **needs_scope_or_parent(Scope.READ))
-async def of_run(
+@router.get(
+    "/runs/{run_id}/events",
+    **returns_media(
+        "text/event-stream",
+        description="Events whose data is a `SessionEvent`.",
+        also={204: "The client already has the last event."},
+    ),
+    **needs_scope_or_parent(Scope.READ),
+)
+async def stream_run_events(
     run_id: PathId,
     state: ApiStateDep,
     caller: Caller,
@@ -69,7 +82,7 @@ def _parse_position(after: int | None, last_event_id: str | None) -> int | None:
     if last_event_id is None or not last_event_id.strip():
         return after
     if not (last_event_id.isascii() and last_event_id.isdigit()) or int(last_event_id[:20]) > MAX_EVENT_NUMBER:
-        raise InvalidRequest("Last-Event-ID is no number of an event")
+        raise InvalidRequest("Last-Event-ID is not a valid event number")
     return int(last_event_id)
 
 
@@ -82,7 +95,7 @@ async def _open_stream(
     keep_alive: int | None,
 ) -> Response:
     if state.streams.closing:
-        raise Unavailable("this process goes away", hint="connect again")
+        raise Unavailable("the API process is shutting down", hint="connect again")
     store = state.context.store
     with ExitStack() as reservation:
         reservation.enter_context(state.streams.reserve_stream(None if caller.fence is None else caller.actor))

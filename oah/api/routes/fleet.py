@@ -10,6 +10,7 @@ from fastapi import APIRouter, Query
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
+from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import CordonBody, DrainBody, Limit, PathId
 from oah.api.schemas.responses import (
     cordon_document,
@@ -20,6 +21,7 @@ from oah.api.schemas.responses import (
     worker_document,
 )
 from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
 from oah.core.model.drain import DrainOptions
 from oah.core.model.workspace import Scope
 from oah.ports.store.commands import CommandKind
@@ -30,20 +32,20 @@ from oah.services.monitoring import wait_reasons as explain
 router = APIRouter(prefix="/v1", tags=["fleet"])
 
 
-@router.get("/workers", **needs_scope(Scope.OPERATE))
-def workers(state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/workers", **returns_page(documents.Worker), **needs_scope(Scope.OPERATE))
+def list_workers(state: ApiStateDep, caller: Caller) -> Response:
     """List workers with a recent heartbeat."""
     found = sorted(state.context.broker.list_workers(), key=lambda worker: worker.id)
     return page_response(worker_document(worker, sessions=caller.admin) for worker in found)
 
 
-@router.get("/workers/{worker_id}", **needs_scope(Scope.OPERATE))
-def worker(worker_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/workers/{worker_id}", **returns(documents.Worker), **needs_scope(Scope.OPERATE))
+def get_worker(worker_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a worker by ID or name."""
     return json_response(worker_document(commands.find_worker(state.context.broker, worker_id), sessions=caller.admin))
 
 
-@router.get("/cordons", **needs_scope(Scope.OPERATE))
+@router.get("/cordons", **returns_page(documents.WorkerCordon), **needs_scope(Scope.OPERATE))
 def list_cordons(state: ApiStateDep, caller: Caller) -> Response:
     """List operator cordons by worker name and host. `alive` is false if the worker has exited."""
     context = state.context
@@ -99,8 +101,8 @@ def _send_pool_command(
     return json_response({"pool": pool, "workers": [report.id for report in reports], "command": kind}, 202)
 
 
-@router.post("/workers/{worker_id}/cordon", status_code=202, **needs_scope(Scope.ADMIN))
-def cordon(worker_id: PathId, state: ApiStateDep, caller: Caller, body: CordonBody | None = None) -> Response:
+@router.post("/workers/{worker_id}/cordon", **returns(documents.WorkerCommand, 202), **needs_scope(Scope.ADMIN))
+def cordon_worker(worker_id: PathId, state: ApiStateDep, caller: Caller, body: CordonBody | None = None) -> Response:
     """Stop a worker from taking new runs.
 
     The cordon survives restarts under the same name. It lasts until it is removed or `for_seconds` has elapsed.
@@ -112,8 +114,8 @@ def cordon(worker_id: PathId, state: ApiStateDep, caller: Caller, body: CordonBo
     return _cordon_response(result, CommandKind.CORDON)
 
 
-@router.post("/workers/{worker_id}/uncordon", status_code=202, **needs_scope(Scope.ADMIN))
-def uncordon(worker_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/workers/{worker_id}/uncordon", **returns(documents.WorkerCommand, 202), **needs_scope(Scope.ADMIN))
+def uncordon_worker(worker_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Let a worker take new runs again. If it has exited, remove the cordon kept for its successor."""
     context = state.context
     return _cordon_response(
@@ -121,8 +123,8 @@ def uncordon(worker_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     )
 
 
-@router.post("/workers/{worker_id}/drain", status_code=202, **needs_scope(Scope.ADMIN))
-def drain(worker_id: PathId, state: ApiStateDep, caller: Caller, body: DrainBody | None = None) -> Response:
+@router.post("/workers/{worker_id}/drain", **returns(documents.WorkerCommand, 202), **needs_scope(Scope.ADMIN))
+def drain_worker(worker_id: PathId, state: ApiStateDep, caller: Caller, body: DrainBody | None = None) -> Response:
     """Let a worker finish its current runs and then stop.
 
     At the deadline, unfinished runs continue (`wait`), return to the head of their queue without counting against their
@@ -133,7 +135,7 @@ def drain(worker_id: PathId, state: ApiStateDep, caller: Caller, body: DrainBody
     )
 
 
-@router.post("/pools/{pool}/cordon", status_code=202, **needs_scope(Scope.ADMIN))
+@router.post("/pools/{pool}/cordon", **returns(documents.PoolCommand, 202), **needs_scope(Scope.ADMIN))
 def cordon_pool(pool: PathId, state: ApiStateDep, caller: Caller, body: CordonBody | None = None) -> Response:
     """Cordon every live worker in a pool. The cordons survive restarts under the same names."""
     context = state.context
@@ -143,7 +145,7 @@ def cordon_pool(pool: PathId, state: ApiStateDep, caller: Caller, body: CordonBo
     return _pool_cordon_response(pool, result, CommandKind.CORDON)
 
 
-@router.post("/pools/{pool}/uncordon", status_code=202, **needs_scope(Scope.ADMIN))
+@router.post("/pools/{pool}/uncordon", **returns(documents.PoolCommand, 202), **needs_scope(Scope.ADMIN))
 def uncordon_pool(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Remove the cordons of all workers in a pool, including those that have exited."""
     context = state.context
@@ -152,7 +154,7 @@ def uncordon_pool(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
     )
 
 
-@router.post("/pools/{pool}/drain", status_code=202, **needs_scope(Scope.ADMIN))
+@router.post("/pools/{pool}/drain", **returns(documents.PoolCommand, 202), **needs_scope(Scope.ADMIN))
 def drain_pool(pool: PathId, state: ApiStateDep, caller: Caller, body: DrainBody | None = None) -> Response:
     """Drain all workers in a pool at once. Use a rollout to drain them in batches."""
     return _send_pool_command(
@@ -160,8 +162,8 @@ def drain_pool(pool: PathId, state: ApiStateDep, caller: Caller, body: DrainBody
     )
 
 
-@router.get("/recovery", **needs_scope(Scope.READ))
-def recovery(state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/recovery", **returns(documents.RecoveryOverview), **needs_scope(Scope.READ))
+def get_recovery(state: ApiStateDep, caller: Caller) -> Response:
     """Get recovery statistics for the workspaces that the caller can access."""
     context = state.context
     return json_response(
@@ -173,11 +175,13 @@ def recovery(state: ApiStateDep, caller: Caller) -> Response:
     )
 
 
-@router.get("/diagnosis", **needs_scope(Scope.READ))
-def diagnosis(
+@router.get("/diagnosis", **returns(documents.Diagnosis), **needs_scope(Scope.READ))
+def get_diagnosis(
     state: ApiStateDep,
     caller: Caller,
-    waiting_seconds: Annotated[float, Query(ge=0, le=2_592_000)] = explain.LONG_WAIT.total_seconds(),
+    waiting_seconds: Annotated[
+        float, Query(ge=0, le=2_592_000, description="Shortest wait to report.")
+    ] = explain.LONG_WAIT.total_seconds(),
     limit: Limit = 20,
 ) -> Response:
     """Report stalled work in the workspaces that the caller can access.
@@ -201,8 +205,8 @@ def diagnosis(
     return json_response(document)
 
 
-@router.get("/controller", **needs_scope(Scope.OPERATE))
-def controller(state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/controller", **returns(documents.Controller), **needs_scope(Scope.OPERATE))
+def get_controller(state: ApiStateDep, caller: Caller) -> Response:
     """Get the current leader and the epoch recorded in SQL and in Redis."""
     view = inspect.load_controller_view(state.context.store.recovery, state.context.broker)
     return json_response(
@@ -220,8 +224,8 @@ def controller(state: ApiStateDep, caller: Caller) -> Response:
     )
 
 
-@router.get("/agents", **needs_scope(Scope.READ))
-def agents(state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/agents", **returns_page(documents.Agent), **needs_scope(Scope.READ))
+def list_agents(state: ApiStateDep, caller: Caller) -> Response:
     """List available agent profiles and the number of live workers that serve each."""
     known = inspect.count_workers_by_agent(state.context.profiles(), state.context.broker)
     return page_response({"name": name, "workers": count} for name, count in known.items())

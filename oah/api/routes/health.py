@@ -5,15 +5,17 @@ from __future__ import annotations
 from fastapi import APIRouter
 from starlette.responses import Response
 
+from oah.api.openapi.responses import returns, returns_media
 from oah.api.schemas.responses import json_response
 from oah.api.state import ApiStateDep
+from oah.core import documents
 from oah.errors import OahError
 
 router = APIRouter(tags=["system"])
 
 
-@router.get("/healthz")
-async def healthz(api_state: ApiStateDep) -> Response:
+@router.get("/healthz", **returns(documents.Health, also={503: "The process is stuck."}))
+async def check_health(api_state: ApiStateDep) -> Response:
     """Check liveness. Returns 503 if an embedded worker is stuck."""
     stuck = list(api_state.context.stuck())
     if stuck:
@@ -21,8 +23,8 @@ async def healthz(api_state: ApiStateDep) -> Response:
     return json_response({"status": "ok", "version": api_state.context.version})
 
 
-@router.get("/readyz")
-def readyz(api_state: ApiStateDep) -> Response:
+@router.get("/readyz", **returns(documents.Readiness, also={503: "The process is not ready."}))
+def check_readiness(api_state: ApiStateDep) -> Response:
     """Check readiness. Returns 503 if a dependency or background thread has failed, or during shutdown."""
     checks: dict[str, str] = {}
     for name, check in api_state.context.ready.items():
@@ -52,8 +54,8 @@ def _describe_not_ready(checks: dict[str, str], *, stopping: bool) -> str:
     return "; ".join(f"{name}: {state}" for name, state in checks.items() if state != "ok")
 
 
-@router.get("/metrics")
-async def metrics(api_state: ApiStateDep) -> Response:
+@router.get("/metrics", **returns_media("text/plain"))
+async def get_metrics(api_state: ApiStateDep) -> Response:
     """Get this process's metrics in Prometheus format."""
     body, content_type = api_state.context.exposition()
     return Response(body, media_type=content_type)

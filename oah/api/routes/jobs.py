@@ -9,12 +9,13 @@ from pydantic import AfterValidator, AwareDatetime
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
+from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
-from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response
+from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response, parse_offset
 from oah.api.state import ApiStateDep
+from oah.core import documents
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
-from oah.errors import InvalidRequest
 from oah.ports.store.audit import AuditFilter, AuditRow
 from oah.ports.store.jobs import Job, JobItem, JobState
 from oah.services.access import workspaces
@@ -24,8 +25,8 @@ router = APIRouter(prefix="/v1", tags=["operations"])
 MAX_INLINE_IDS = 100
 
 
-@router.get("/jobs", **needs_scope(Scope.OPERATE))
-def jobs(
+@router.get("/jobs", **returns_page(documents.Job), **needs_scope(Scope.OPERATE))
+def list_jobs(
     api_state: ApiStateDep,
     caller: Caller,
     state: JobState | None = None,
@@ -40,8 +41,8 @@ def jobs(
     return page_response(map(job_document, found.items), found.next_cursor)
 
 
-@router.get("/jobs/{job_id}", **needs_scope(Scope.OPERATE))
-def job(job_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/jobs/{job_id}", **returns(documents.JobDetail), **needs_scope(Scope.OPERATE))
+def get_job(job_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Get a job with its progress and outcome counts."""
     found = api_state.context.store.jobs.get_job(job_id, caller.workspace_id)
     return json_response(
@@ -49,20 +50,18 @@ def job(job_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     )
 
 
-@router.get("/jobs/{job_id}/items", **needs_scope(Scope.OPERATE))
-def items(
+@router.get("/jobs/{job_id}/items", **returns_page(documents.JobItem), **needs_scope(Scope.OPERATE))
+def list_job_items(
     job_id: PathId, api_state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
     """List the outcome of each item of a job, in processing order."""
     found = api_state.context.store.jobs.get_job(job_id, caller.workspace_id)
-    if cursor is not None and not (cursor.isdigit() and len(cursor) < 10):
-        raise InvalidRequest("the cursor is none that was handed out", code="invalid_cursor")
-    rows = api_state.context.store.jobs.list_job_items(found.id, after=int(cursor or 0), limit=limit + 1)
+    rows = api_state.context.store.jobs.list_job_items(found.id, after=parse_offset(cursor), limit=limit + 1)
     next_cursor = str(rows[limit - 1].number) if len(rows) > limit else None
     return page_response(map(item_document, rows[:limit]), next_cursor)
 
 
-@router.post("/jobs/{job_id}/cancel", status_code=202, **needs_scope(Scope.OPERATE))
+@router.post("/jobs/{job_id}/cancel", **returns(documents.Job, 202), **needs_scope(Scope.OPERATE))
 def cancel_job(job_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Cancel a job.
 
@@ -110,11 +109,13 @@ def _validate_filter_text(text: str | None) -> str | None:
     return None if text is None else admission.validate_text(text, what="a filter", limit=200)
 
 
-Text = Annotated[str | None, Query(), AfterValidator(_validate_filter_text)]
+Text = Annotated[
+    str | None, Query(description="Only include records with this value."), AfterValidator(_validate_filter_text)
+]
 
 
-@router.get("/audit", **needs_scope(Scope.OPERATE))
-def audit(
+@router.get("/audit", **returns_page(documents.AuditRecord), **needs_scope(Scope.OPERATE))
+def list_audit_records(
     api_state: ApiStateDep,
     caller: Caller,
     workspace: Filter = None,

@@ -20,12 +20,14 @@ from oah.api.dependencies.mailbox_access import (
     qualify_holder,
     resolve_caller_workspace,
 )
+from oah.api.openapi.responses import returns, returns_media
 from oah.api.schemas.message_requests import to_timedelta
 from oah.api.schemas.message_responses import OCTET_STREAM, leased_document, parse_position, payload_response
 from oah.api.schemas.requests import Body, Number, PathId
 from oah.api.schemas.responses import json_response, to_seconds
 from oah.api.state import ApiState, ApiStateDep
 from oah.api.streaming.mailbox_subscriptions import LongPollReceive, MailboxReadOptions
+from oah.core import documents
 from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Priority, parse_priority
 from oah.core.model.workspace import Scope
@@ -40,34 +42,48 @@ MAX_RECEIVE_BATCH = 100
 MAX_HOLDER_LENGTH = 64
 
 LastEventId = Annotated[str | None, Header(alias="Last-Event-ID")]
-KeepAlive = Annotated[int | None, Query(ge=1, le=60, description="seconds between comments on an idle stream")]
-PriorityFilter = Annotated[list[str] | None, Query(max_length=len(Priority))]
+KeepAlive = Annotated[int | None, Query(ge=1, le=60, description="Seconds between comments on an idle stream.")]
+PriorityFilter = Annotated[
+    list[str] | None, Query(max_length=len(Priority), description="Only include these priorities.")
+]
 
 
 class ReceiveBody(Body):
     """Options for receiving messages. `holder` names the group member so that it can extend its leases."""
 
-    group: str = Field(default="default", min_length=1, max_length=MAX_IDENTIFIER_LENGTH)
-    limit: int = Field(default=1, ge=1, le=MAX_RECEIVE_BATCH)
-    wait_seconds: Number = Field(default=0, ge=0, le=MAX_WAIT_SECONDS)
-    holder: str | None = Field(default=None, min_length=1, max_length=MAX_HOLDER_LENGTH)
-    priorities: list[str] | None = Field(default=None, max_length=len(Priority))
+    group: str = Field(
+        default="default", min_length=1, max_length=MAX_IDENTIFIER_LENGTH, description="Name of the queue group."
+    )
+    limit: int = Field(default=1, ge=1, le=MAX_RECEIVE_BATCH, description="Maximum number of entries.")
+    wait_seconds: Number = Field(
+        default=0, ge=0, le=MAX_WAIT_SECONDS, description="Maximum wait for the first message."
+    )
+    holder: str | None = Field(
+        default=None, min_length=1, max_length=MAX_HOLDER_LENGTH, description="Name of the group member."
+    )
+    priorities: list[str] | None = Field(
+        default=None, max_length=len(Priority), description="Only include these priorities."
+    )
 
 
 class NackBody(Body):
     """Options for returning a message to its group."""
 
-    delay_seconds: Number = Field(default=0, ge=0)
+    delay_seconds: Number = Field(default=0, ge=0, description="Time before the message can be delivered.")
 
 
 class HolderBody(Body):
     """The holder whose leases to extend."""
 
-    holder: str = Field(min_length=1, max_length=MAX_HOLDER_LENGTH)
+    holder: str = Field(min_length=1, max_length=MAX_HOLDER_LENGTH, description="Name of the group member.")
 
 
-@router.get("/{address}/subscribe", **needs_mailbox_access(Scope.READ))
-async def subscribe(
+@router.get(
+    "/{address}/subscribe",
+    **returns_media("text/event-stream", description="Events whose data is an `EncodedMessage`."),
+    **needs_mailbox_access(Scope.READ),
+)
+async def subscribe_to_mailbox(
     address: Address,
     state: ApiStateDep,
     caller: Caller,
@@ -86,7 +102,7 @@ async def subscribe(
     position = last_event_id if last_event_id is not None and last_event_id.strip() else after
     watermarks = parse_position(position, mailbox.id)
     if watermarks is None:
-        raise InvalidRequest("Last-Event-ID is no position in a mailbox")
+        raise InvalidRequest("Last-Event-ID is not a valid mailbox position")
     interval = state.context.keep_alive if keep_alive is None else timedelta(seconds=keep_alive)
     options = _build_read_options(
         state, caller, mailbox, had=watermarks, priorities=_parse_priorities(priority), keep_alive=interval
@@ -96,8 +112,12 @@ async def subscribe(
     return StreamingResponse(state.subscriptions.open(options), media_type="text/event-stream", headers=headers)
 
 
-@router.post("/{address}/receive", **needs_mailbox_access(Scope.RUN))
-async def receive(
+@router.post(
+    "/{address}/receive",
+    **returns(documents.ReceivedMessages, or_media=OCTET_STREAM, also={204: "No raw message is available."}),
+    **needs_mailbox_access(Scope.RUN),
+)
+async def receive_messages(
     address: Address,
     body: ReceiveBody,
     request: Request,
@@ -115,7 +135,7 @@ async def receive(
     """
     raw = OCTET_STREAM in request.headers.get("accept", "")
     if raw and body.limit != 1:
-        raise InvalidRequest("as plain bytes there is one message at a time", hint="leave limit out, or ask for JSON")
+        raise InvalidRequest("a raw response can hold only one message", hint="leave limit out, or ask for JSON")
     mailbox = await run_in_threadpool(get_readable_mailbox, state, caller, workspace, address)
     priorities = _parse_priorities(body.priorities)
     context = state.context
@@ -145,16 +165,16 @@ async def receive(
     return json_response(document, headers={"cache-control": "no-store"})
 
 
-@router.post("/leases/extend", **needs_mailbox_access(Scope.RUN))
-def extend(body: HolderBody, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
+@router.post("/leases/extend", **returns(documents.LeaseExtension), **needs_mailbox_access(Scope.RUN))
+def extend_leases(body: HolderBody, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
     """Renew all of a holder's leases. `extended` is the number renewed, or 0 if all had expired."""
     holder = qualify_holder(resolve_caller_workspace(state, caller, workspace), body.holder)
     service = state.context.post
     return json_response({"extended": service.extend(holder), "lease_seconds": to_seconds(service.rules.lease)})
 
 
-@router.post("/leases/{lease_id}/ack", **needs_mailbox_access(Scope.RUN))
-def ack(lease_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/leases/{lease_id}/ack", **returns(documents.LeaseSettlement), **needs_mailbox_access(Scope.RUN))
+def ack_message(lease_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Acknowledge a message for its group.
 
     Returns 404 or 409 if the lease has ended, in which case another member may have the message.
@@ -162,8 +182,8 @@ def ack(lease_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     return _settle_lease(state, caller, lease_id, ack=True)
 
 
-@router.post("/leases/{lease_id}/nack", **needs_mailbox_access(Scope.RUN))
-def nack(lease_id: PathId, state: ApiStateDep, caller: Caller, body: NackBody | None = None) -> Response:
+@router.post("/leases/{lease_id}/nack", **returns(documents.LeaseSettlement), **needs_mailbox_access(Scope.RUN))
+def nack_message(lease_id: PathId, state: ApiStateDep, caller: Caller, body: NackBody | None = None) -> Response:
     """Return a message to its group for redelivery after `delay_seconds`."""
     delay = to_timedelta(body.delay_seconds if body else 0, "delay_seconds") or timedelta(0)
     return _settle_lease(state, caller, lease_id, ack=False, delay=delay)
@@ -178,7 +198,7 @@ def _settle_lease(
         raise NotFound(f"no lease {lease_id}", code="lease_not_found")
     if not state.context.post.settle(mailbox.id, lease_id, ack=ack, delay=delay):
         raise Conflict(
-            "the lease is over: another member may have the message", code="lease_over", hint="receive it again"
+            "the lease has ended: another member may have the message", code="lease_over", hint="receive it again"
         )
     return json_response({"lease_id": lease_id, "address": mailbox.address, "settled": "ack" if ack else "nack"})
 

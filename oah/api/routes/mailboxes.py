@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from fastapi import APIRouter, Path, Query, Request
-from pydantic import AwareDatetime
+from pydantic import AwareDatetime, Field
 from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response
 
@@ -17,6 +17,7 @@ from oah.api.dependencies.mailbox_access import (
     get_readable_mailbox,
     resolve_caller_workspace,
 )
+from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.message_requests import is_json_request, openapi_request_body, parse_message_request, to_timedelta
 from oah.api.schemas.message_responses import (
     OCTET_STREAM,
@@ -29,6 +30,7 @@ from oah.api.schemas.message_responses import (
 from oah.api.schemas.requests import Body, Cursor, Limit, Number
 from oah.api.schemas.responses import json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
 from oah.core.model.workspace import Scope
 from oah.errors import NotFound, RequestError
 from oah.ports.store.mailboxes import OutgoingMessage, SendReceipt
@@ -39,22 +41,31 @@ router = APIRouter(prefix="/v1/mailboxes", tags=["mailboxes"])
 MAX_SEQ = 2**62
 
 Seq = Annotated[int, Path(ge=1, le=MAX_SEQ)]
-MessageFilterParam = Annotated[str | None, Query(max_length=MAX_IDENTIFIER_LENGTH)]
+MessageFilterParam = Annotated[
+    str | None, Query(max_length=MAX_IDENTIFIER_LENGTH, description="Only include messages with this value.")
+]
 
 
 SEND_ROUTE_OPTIONS = needs_mailbox_access(Scope.RUN)
 SEND_ROUTE_OPTIONS["openapi_extra"]["requestBody"] = openapi_request_body()
+SEND_ROUTE_OPTIONS["openapi_extra"]["parameters"] = [
+    {"name": "Idempotency-Key", "in": "header", "schema": {"type": "string"}}
+]
 
 
 class MailboxBody(Body):
     """A mailbox to create. It is public if `address` is set, and otherwise private with an unguessable address."""
 
-    address: str | None = None
-    ttl_seconds: Number | None = None
-    description: str = ""
+    address: str | None = Field(default=None, description="Public address; omit for a private mailbox.")
+    ttl_seconds: Number | None = Field(default=None, description="Time until it expires.")
+    description: str = Field(default="", description="Free text that states its purpose.")
 
 
-@router.post("", status_code=201, **needs_mailbox_access(Scope.RUN))
+@router.post(
+    "",
+    **returns(documents.CreatedMailbox, 201, also={200: "The mailbox already existed."}),
+    **needs_mailbox_access(Scope.RUN),
+)
 def create_mailbox(body: MailboxBody, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
     """Create a public or private mailbox. An existing one is returned unchanged, with 200 and `new` false."""
     created = state.context.post.create(
@@ -70,13 +81,13 @@ def create_mailbox(body: MailboxBody, state: ApiStateDep, caller: Caller, worksp
     )
 
 
-@router.get("", **needs_mailbox_access(Scope.READ))
+@router.get("", **returns_page(documents.Mailbox), **needs_mailbox_access(Scope.READ))
 def list_mailboxes(
     state: ApiStateDep,
     caller: Caller,
     *,
     workspace: WorkspaceParam = None,
-    private: Annotated[bool, Query()] = False,
+    private: Annotated[bool, Query(description="Include private mailboxes.")] = False,
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
@@ -89,13 +100,13 @@ def list_mailboxes(
     return page_response(map(mailbox_document, found.items), found.next_cursor)
 
 
-@router.get("/{address}", **needs_mailbox_access(Scope.READ))
-def show_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
+@router.get("/{address}", **returns(documents.Mailbox), **needs_mailbox_access(Scope.READ))
+def get_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
     """Get a mailbox. Returns 404 with `mailbox_not_found`, or with `mailbox_expired` if it expired recently."""
     return json_response(mailbox_document(get_readable_mailbox(state, caller, workspace, address)))
 
 
-@router.delete("/{address}", **needs_scope(Scope.RUN))
+@router.delete("/{address}", **returns(documents.Deletion), **needs_scope(Scope.RUN))
 def delete_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
     """Delete a mailbox and its messages, and notify its readers. Returns 409 for a session mailbox."""
     workspace_id = resolve_caller_workspace(state, caller, workspace)
@@ -104,7 +115,11 @@ def delete_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspa
     return json_response({"address": address, "deleted": True})
 
 
-@router.post("/{address}/messages", status_code=201, **SEND_ROUTE_OPTIONS)
+@router.post(
+    "/{address}/messages",
+    **returns(documents.SendReceipt, 201, also={200: "The message was already sent."}),
+    **SEND_ROUTE_OPTIONS,
+)
 async def send_message(
     address: Address, request: Request, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None
 ) -> Response:
@@ -135,7 +150,7 @@ def _send_one(state: ApiState, message: OutgoingMessage) -> SendReceipt:
     return found
 
 
-@router.get("/{address}/messages", **needs_mailbox_access(Scope.READ))
+@router.get("/{address}/messages", **returns_page(documents.MessageSummary), **needs_mailbox_access(Scope.READ))
 def list_messages(
     address: Address,
     state: ApiStateDep,
@@ -154,15 +169,19 @@ def list_messages(
     return page_response(map(message_metadata_document, found.items), found.next_cursor)
 
 
-@router.delete("/{address}/messages", **needs_scope(Scope.RUN))
+@router.delete("/{address}/messages", **returns(documents.MailboxPurge), **needs_scope(Scope.RUN))
 def purge_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
     """Delete all messages, including delayed ones, but keep the mailbox. Returns 409 for a session mailbox."""
     mailbox = get_readable_mailbox(state, caller, workspace, address)
     return json_response({"address": address, "deleted": state.context.post.purge(mailbox.id)})
 
 
-@router.get("/{address}/messages/{seq}", **needs_mailbox_access(Scope.READ))
-def read_message(
+@router.get(
+    "/{address}/messages/{seq}",
+    **returns(documents.EncodedMessage, or_media=OCTET_STREAM),
+    **needs_mailbox_access(Scope.READ),
+)
+def get_message(
     address: Address, seq: Seq, request: Request, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None
 ) -> Response:
     """Get a message without consuming it.
@@ -176,7 +195,7 @@ def read_message(
     return json_response(message_document(message))
 
 
-@router.delete("/{address}/messages/{seq}", **needs_mailbox_access(Scope.RUN))
+@router.delete("/{address}/messages/{seq}", **returns(documents.Deletion), **needs_mailbox_access(Scope.RUN))
 def delete_message(
     address: Address, seq: Seq, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None
 ) -> Response:

@@ -6,17 +6,19 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
+from oah.api.openapi.responses import returns
 from oah.api.schemas.message_responses import trace_document
 from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response
 from oah.api.state import ApiStateDep
+from oah.core import documents
 from oah.core.model.ids import MessageId
 from oah.core.model.workspace import Scope
 
 router = APIRouter(prefix="/v1/messages", tags=["messages"])
 
 
-@router.get("/{message_id}/trace", **needs_scope(Scope.READ))
+@router.get("/{message_id}/trace", **returns(documents.MessageTrace), **needs_scope(Scope.READ))
 def trace_message(message_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a message's delivery history and its state in each queue group.
 

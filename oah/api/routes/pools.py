@@ -6,10 +6,12 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
+from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.fleet import pool_document, pool_metric_document, queue_document, scale_decision_document
 from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import json_response, page_response, worker_document
 from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
 from oah.core.model.workspace import Scope
 from oah.ports.store.scaling import DecisionFilter
 from oah.services.monitoring import snapshots as inspect
@@ -24,8 +26,8 @@ def _build_pool_service(state: ApiState) -> PoolQueries:
     return PoolQueries(context.store, context.broker, context.clock, context.lease, context.weigh)
 
 
-@router.get("/queue", **needs_scope(Scope.OPERATE))
-def queue(state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/queue", **returns(documents.QueueHealth), **needs_scope(Scope.OPERATE))
+def get_queue_health(state: ApiStateDep, caller: Caller) -> Response:
     """Get a health snapshot of the queue, workers and pools.
 
     SQL counts are fresh while counting is fast. A slow count is cached for up to 20 times as long as it took.
@@ -48,8 +50,8 @@ def queue(state: ApiStateDep, caller: Caller) -> Response:
     )
 
 
-@router.get("/pools", **needs_scope(Scope.OPERATE))
-def pools(state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/pools", **returns_page(documents.Pool), **needs_scope(Scope.OPERATE))
+def list_pools(state: ApiStateDep, caller: Caller) -> Response:
     """List pools that have work or workers, with their load, slots and desired size.
 
     The cost depends on the number of lanes, workers and active runs, not on the backlog.
@@ -57,8 +59,8 @@ def pools(state: ApiStateDep, caller: Caller) -> Response:
     return page_response(pool_document(pool) for pool in _build_pool_service(state).all())
 
 
-@router.get("/pools/{pool}", **needs_scope(Scope.OPERATE))
-def pool(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/pools/{pool}", **returns(documents.PoolDetail), **needs_scope(Scope.OPERATE))
+def get_pool(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a pool with its workers and recent scaling decisions, newest first."""
     found = _build_pool_service(state).get(pool)
     return json_response(
@@ -70,8 +72,8 @@ def pool(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
     )
 
 
-@router.get("/pools/{pool}/metric", **needs_scope(Scope.OPERATE))
-def pool_metric(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/pools/{pool}/metric", **returns(documents.PoolMetric), **needs_scope(Scope.OPERATE))
+def get_pool_metric(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a pool's load for an autoscaler.
 
     `value` is ready plus running work, in slots. It is at least 1 while an agent waits for input, and 0 only if
@@ -81,8 +83,8 @@ def pool_metric(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
     return json_response(pool_metric_document(_build_pool_service(state).get_reliable_view(pool)))
 
 
-@router.get("/controller/decisions", **needs_scope(Scope.OPERATE))
-def decisions(
+@router.get("/controller/decisions", **returns_page(documents.ScaleDecision), **needs_scope(Scope.OPERATE))
+def list_scale_decisions(
     state: ApiStateDep, caller: Caller, pool: Filter = None, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
     """List scaling decisions with their inputs, reasons and outcomes, newest first.

@@ -10,9 +10,11 @@ from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
+from oah.api.openapi.responses import returns
 from oah.api.schemas.requests import Body, Cursor, Limit, PathId
 from oah.api.schemas.responses import Document, json_response, to_seconds
 from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
 from oah.core.model.ids import SessionId
 from oah.core.model.workspace import Scope
 from oah.services.recovery.queue_repair import QueueRepair, ScanPage, get_session_ownership
@@ -25,9 +27,9 @@ REPAIR_AUDIT_ACTION = "queue.repaired"
 class QueueRepairBody(Body):
     """One page of a repair scan. `reconcile` sends every session on it to the broker again, even if consistent."""
 
-    cursor: str | None = None
-    limit: Annotated[int, Field(ge=1, le=500)] = 500
-    reconcile: bool = False
+    cursor: str | None = Field(default=None, description="The `next_cursor` of the previous page.")
+    limit: Annotated[int, Field(ge=1, le=500)] = Field(default=500, description="Maximum number of entries.")
+    reconcile: bool = Field(default=False, description="Also resend consistent sessions to the broker.")
 
 
 def _build_repair_service(state: ApiState) -> QueueRepair:
@@ -46,8 +48,8 @@ def _scan_document(look: ScanPage, repaired: Sequence[SessionId] = (), reconcile
     }
 
 
-@router.get("/faults", **needs_scope(Scope.ADMIN))
-def faults(state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 500) -> Response:
+@router.get("/faults", **returns(documents.QueueScan), **needs_scope(Scope.ADMIN))
+def scan_queue(state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 500) -> Response:
     """Scan one page of queued sessions, owners and ready-set entries across all workspaces.
 
     A fault is reported only if two checks, two seconds apart, both find it.
@@ -55,8 +57,8 @@ def faults(state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Lim
     return json_response(_scan_document(_build_repair_service(state).check_page(cursor, limit=limit)))
 
 
-@router.post("/repair", **needs_scope(Scope.ADMIN))
-def repair(state: ApiStateDep, caller: Caller, body: QueueRepairBody) -> Response:
+@router.post("/repair", **returns(documents.QueueScan), **needs_scope(Scope.ADMIN))
+def repair_queue(state: ApiStateDep, caller: Caller, body: QueueRepairBody) -> Response:
     """Scan one page and repair its faults.
 
     Missing sessions are restored in the broker and stale entries are removed. Ownership faults are left to the leader.
@@ -72,8 +74,8 @@ def repair(state: ApiStateDep, caller: Caller, body: QueueRepairBody) -> Respons
     return json_response(_scan_document(scan, repaired, reconciled))
 
 
-@router.get("/sessions/{session_id}", **needs_scope(Scope.OPERATE))
-def session(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/sessions/{session_id}", **returns(documents.SessionDispatch), **needs_scope(Scope.OPERATE))
+def get_session_dispatch(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a session's owner in SQL and its placement in the broker."""
     context = state.context
     found = context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)

@@ -9,16 +9,19 @@ from pydantic import AwareDatetime, Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
+from oah.api.openapi.responses import returns
 from oah.api.routes.jobs import job_document
 from oah.api.schemas.requests import Body, PathId
 from oah.api.schemas.responses import Document, json_response, receipt_document, run_document
 from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, RunStatus
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.errors import InvalidRequest
 from oah.ports.store.requeue import RequeueFilter, RequeueOutcome, RequeueResult
+from oah.ports.store.short_ids import IdKind
 from oah.services.access import workspaces
 from oah.services.maintenance import requeue
 
@@ -28,33 +31,37 @@ router = APIRouter(prefix="/v1", tags=["runs"])
 class ReasonBody(Body):
     """An optional reason for a requeue."""
 
-    reason: str | None = None
+    reason: str | None = Field(default=None, description="Reason to record.")
 
 
 class RequeueFilterBody(Body):
     """Filter for finished runs. `since` and `until` apply to the end time."""
 
-    status: list[RunStatus] | RunStatus | None = None
-    error_code: str | None = None
-    recovery_state: RecoveryState | None = None
-    workspace: str | None = None
-    agent: str | None = None
-    session: str | None = None
-    created_after: AwareDatetime | None = None
-    since: AwareDatetime | None = None
-    until: AwareDatetime | None = None
+    status: list[RunStatus] | RunStatus | None = Field(
+        default=None, description="Defaults to `failed` and `timed_out`."
+    )
+    error_code: str | None = Field(default=None, description="Only include this error code.")
+    recovery_state: RecoveryState | None = Field(default=None, description="Only include this recovery state.")
+    workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
+    agent: str | None = Field(default=None, description="Name of the agent profile.")
+    session: str | None = Field(default=None, description="Only include this session.")
+    created_after: AwareDatetime | None = Field(default=None, description="Only include runs created after this time.")
+    since: AwareDatetime | None = Field(default=None, description="Earliest end time.")
+    until: AwareDatetime | None = Field(default=None, description="Latest end time.")
 
 
 class RequeueBody(Body):
     """Runs to requeue, by ID or by filter."""
 
-    run_ids: Annotated[list[str], Field(max_length=requeue.MAX_REQUEUE_IDS)] | None = None
-    filter: RequeueFilterBody | None = None
-    dry_run: bool = False
-    reason: str | None = None
+    run_ids: Annotated[list[str], Field(max_length=requeue.MAX_REQUEUE_IDS)] | None = Field(
+        default=None, description="IDs of the runs."
+    )
+    filter: RequeueFilterBody | None = Field(default=None, description="Selection to use instead of IDs.")
+    dry_run: bool = Field(default=False, description="Preview the result without changing anything.")
+    reason: str | None = Field(default=None, description="Reason to record.")
 
 
-@router.post("/runs/{run_id}/requeue", status_code=202, **needs_scope(Scope.OPERATE))
+@router.post("/runs/{run_id}/requeue", **returns(documents.RunReceipt, 202), **needs_scope(Scope.OPERATE))
 def requeue_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: ReasonBody | None = None) -> Response:
     """Requeue a finished run at a new queue position, with its retry and recovery counters reset."""
     context = state.context
@@ -65,7 +72,9 @@ def requeue_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: Reason
     return json_response(receipt_document(accepted), 202)
 
 
-@router.post("/runs/requeue", **needs_scope(Scope.OPERATE))
+@router.post(
+    "/runs/requeue", **returns(documents.RequeueResult, also={202: "A job was started."}), **needs_scope(Scope.OPERATE)
+)
 def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Response:
     """Requeue runs by ID or by filter.
 
@@ -73,11 +82,14 @@ def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Respo
     previews the result.
     """
     if (body.run_ids is None) == (body.filter is None):
-        raise InvalidRequest("give run_ids or a filter")
+        raise InvalidRequest("exactly one of 'run_ids' and 'filter' is required")
     reason = _validate_reason(state, body.reason)
     if body.filter is not None:
         return _requeue_by_filter(state, caller, body.filter, reason, dry_run=body.dry_run)
-    run_ids = [RunId(run_id) for run_id in dict.fromkeys(body.run_ids or ())]
+    given = body.run_ids or []
+    if len(given) <= requeue.REQUEUE_BATCH_SIZE:  # Each abbreviation costs a query.
+        given = [state.expand_id(caller, IdKind.RUN, text) for text in given]
+    run_ids = [RunId(run_id) for run_id in dict.fromkeys(given)]
     if len(run_ids) > requeue.REQUEUE_BATCH_SIZE and not body.dry_run:
         context = state.context
         job = requeue.create_requeue_job(
@@ -144,7 +156,7 @@ def _build_filter(state: ApiState, caller: Principal, which: RequeueFilterBody) 
         workspace_id = workspaces.resolve(state.context.store.access, which.workspace, caller.workspace_id)
     return RequeueFilter(
         workspace_id=workspace_id,
-        session_id=None if which.session is None else SessionId(which.session),
+        session_id=None if which.session is None else SessionId(state.expand_id(caller, IdKind.SESSION, which.session)),
         agent=which.agent,
         error_code=which.error_code,
         recovery_state=which.recovery_state,

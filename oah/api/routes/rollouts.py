@@ -10,9 +10,11 @@ from pydantic import AfterValidator, Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
+from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Body, Cursor, Filter, Limit, Number, PathId
 from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response, to_seconds
 from oah.api.state import ApiStateDep
+from oah.core import documents
 from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.core.model.rollout import Member, Rollout, RolloutRules, Stage
 from oah.core.model.workspace import Scope
@@ -31,14 +33,20 @@ def _validate_reason(text: str | None) -> str | None:
 class RolloutBody(Body):
     """Options for a rollout. `deadline_seconds` and `then` apply to each worker's drain."""
 
-    pool: str = Field(max_length=64)
-    batch: int = Field(default=1, ge=1, le=1000)
-    deadline_seconds: Number | None = Field(default=None, ge=0, le=604_800)
-    then: AtDeadline | None = None
-    settle_seconds: Number = Field(default=5, ge=0, le=3600)
-    health_seconds: Number = Field(default=120, gt=0, le=86_400)
-    version: str | None = Field(default=None, pattern=r"^[A-Za-z0-9][A-Za-z0-9.+_-]{0,63}$")
-    reason: Annotated[str | None, AfterValidator(_validate_reason)] = None
+    pool: str = Field(max_length=64, description="Name of the worker pool.")
+    batch: int = Field(default=1, ge=1, le=1000, description="Number of workers to restart at once.")
+    deadline_seconds: Number | None = Field(
+        default=None, ge=0, le=604_800, description="Time allowed for runs to finish."
+    )
+    then: AtDeadline | None = Field(default=None, description="Action for unfinished runs at the deadline.")
+    settle_seconds: Number = Field(default=5, ge=0, le=3600, description="How long a successor must stay healthy.")
+    health_seconds: Number = Field(default=120, gt=0, le=86_400, description="Maximum wait for a healthy successor.")
+    version: str | None = Field(
+        default=None, pattern=r"^[A-Za-z0-9][A-Za-z0-9.+_-]{0,63}$", description="Version that successors must run."
+    )
+    reason: Annotated[str | None, AfterValidator(_validate_reason)] = Field(
+        default=None, description="Reason to record."
+    )
 
     @property
     def rules(self) -> RolloutRules:
@@ -53,8 +61,8 @@ class RolloutBody(Body):
         )
 
 
-@router.get("/rollouts", **needs_scope(Scope.OPERATE))
-def rollouts(
+@router.get("/rollouts", **returns_page(documents.Rollout), **needs_scope(Scope.OPERATE))
+def list_rollouts(
     state: ApiStateDep, caller: Caller, pool: Filter = None, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
     """List rollouts, newest first."""
@@ -62,8 +70,8 @@ def rollouts(
     return page_response((rollout_document(each, named=caller.admin) for each in found.items), found.next_cursor)
 
 
-@router.post("/rollouts", status_code=201, **needs_scope(Scope.ADMIN))
-def restart(body: RolloutBody, state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/rollouts", **returns(documents.Rollout, 201), **needs_scope(Scope.ADMIN))
+def start_rollout(body: RolloutBody, state: ApiStateDep, caller: Caller) -> Response:
     """Start a rolling restart of a pool.
 
     Workers drain one batch at a time, and their process supervisor must restart them. Each successor must have the same
@@ -77,14 +85,14 @@ def restart(body: RolloutBody, state: ApiStateDep, caller: Caller) -> Response:
     return json_response(rollout_document(found, named=caller.admin), 201)
 
 
-@router.get("/rollouts/{rollout_id}", **needs_scope(Scope.OPERATE))
-def rollout(rollout_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/rollouts/{rollout_id}", **returns(documents.Rollout), **needs_scope(Scope.OPERATE))
+def get_rollout(rollout_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a rollout with the stage of each worker."""
     return json_response(rollout_document(state.context.store.rollouts.get_rollout(rollout_id), named=caller.admin))
 
 
-@router.post("/rollouts/{rollout_id}/abort", **needs_scope(Scope.ADMIN))
-def abort(rollout_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/rollouts/{rollout_id}/abort", **returns(documents.Rollout), **needs_scope(Scope.ADMIN))
+def abort_rollout(rollout_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Abort a rollout. Draining workers return to service and no more workers are restarted."""
     context = state.context
     ended = service.abort(context.store, context.broker, rollout_id, by=caller.actor)

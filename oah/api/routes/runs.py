@@ -5,11 +5,14 @@ from __future__ import annotations
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query
-from pydantic import AwareDatetime
+from pydantic import AwareDatetime, BeforeValidator
 from starlette.responses import Response, StreamingResponse
 
 from oah.api.auth import Caller, needs_scope, needs_scope_or_parent
+from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_visible_run, resolve_run_workspace
+from oah.api.middleware.warnings import warn_if_unknown
+from oah.api.openapi.responses import returns, returns_media, returns_page
 from oah.api.schemas.requests import (
     CancelBody,
     Cursor,
@@ -17,6 +20,7 @@ from oah.api.schemas.requests import (
     Limit,
     PathId,
     RunChanges,
+    split_names,
 )
 from oah.api.schemas.responses import (
     attempt_document,
@@ -28,6 +32,7 @@ from oah.api.schemas.responses import (
     step_document,
 )
 from oah.api.state import ApiStateDep
+from oah.core import documents
 from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, RunClass, RunStatus
@@ -36,6 +41,7 @@ from oah.core.policy import admission
 from oah.core.policy.children import resolve_parent
 from oah.errors import NotFound
 from oah.ports.store.protocol import RunFilter
+from oah.ports.store.short_ids import IdKind
 from oah.services.access import workspaces
 from oah.services.monitoring import wait_reasons as explain
 from oah.services.runs import cancel
@@ -43,18 +49,21 @@ from oah.services.runs import cancel
 router = APIRouter(prefix="/v1", tags=["runs"])
 
 
-@router.get("/runs", **needs_scope_or_parent(Scope.READ))
-def listing(
+@router.get("/runs", **returns_page(documents.ListedRun), **needs_scope_or_parent(Scope.READ))
+def list_runs(
     state: ApiStateDep,
     caller: Caller,
+    matching: ListFilterDep,
     workspace: Filter = None,
     session: Filter = None,
-    parent: Filter = None,
-    status: Annotated[list[RunStatus] | None, Query()] = None,
-    error_code: Filter = None,
-    recovery_state: RecoveryState | None = None,
-    run_class: Annotated[RunClass | None, Query(alias="class")] = None,
-    created_after: AwareDatetime | None = None,
+    parent: Annotated[Filter, Query(description="Only include children of this run.")] = None,
+    status: Annotated[
+        list[RunStatus] | None, Query(description="Only include these statuses."), BeforeValidator(split_names)
+    ] = None,
+    error_code: Annotated[Filter, Query(description="Only include this error code.")] = None,
+    recovery_state: Annotated[RecoveryState | None, Query(description="Only include this recovery state.")] = None,
+    run_class: Annotated[RunClass | None, Query(alias="class", description="Only include this class.")] = None,
+    created_after: Annotated[AwareDatetime | None, Query(description="Created strictly after this time.")] = None,
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
@@ -68,24 +77,32 @@ def listing(
     found = store.runs.list_runs(
         RunFilter(
             workspace_id=workspace_id,
-            parent_run_id=None if parent is None else RunId(parent),
-            session_id=None if session is None else SessionId(session),
+            parent_run_id=None if parent is None else RunId(state.expand_id(caller, IdKind.RUN, parent)),
+            session_id=None if session is None else SessionId(state.expand_id(caller, IdKind.SESSION, session)),
             status=tuple(status or ()),
             error_code=error_code,
             recovery_state=recovery_state,
             run_class=run_class,
             created_after=created_after,
+            matching=matching,
             cursor=cursor,
             limit=limit,
         )
     )
     reasons = explain.get_wait_reasons(store.wait_reasons, store.steps, state.read_dispatch_state, found.items)
-    documents = (run_document(run, wait_reason=reasons.get(run.id), excerpt=True) for run in found.items)
-    return page_response(documents, found.next_cursor)
+    agents = store.sessions.get_session_agents({run.session_id for run in found.items})
+    items = (
+        run_document(run, wait_reason=reasons.get(run.id), excerpt=True) | {"agent": agents.get(run.session_id)}
+        for run in found.items
+    )
+    response = page_response(items, found.next_cursor)
+    if matching.agent is not None and not found.items:
+        warn_if_unknown(response, "agent", matching.agent, state.known_agents())
+    return response
 
 
-@router.get("/runs/{run_id}", **needs_scope_or_parent(Scope.READ))
-def show(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/runs/{run_id}", **returns(documents.RunDetail), **needs_scope_or_parent(Scope.READ))
+def get_run(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a run with its wait reason and pending question."""
     run = get_visible_run(state, caller, run_id)
     reasons = explain.get_wait_reasons(
@@ -95,13 +112,14 @@ def show(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     return json_response({**run_document(run, wait_reason=reasons.get(run.id)), "question": question})
 
 
-@router.get("/runs/{run_id}/result", **needs_scope_or_parent(Scope.READ))
-def result(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/runs/{run_id}/result", **returns(documents.RunResult), **needs_scope_or_parent(Scope.READ))
+def get_run_result(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a run's result. `output` is null until the run has produced one."""
     run = get_visible_run(state, caller, run_id)
     return json_response(
         {
             "id": run.id,
+            "session_id": run.session_id,
             "status": run.status,
             "output": run.result,
             "output_complete": run.result_blob is None and not (run.result or "").startswith(TRUNCATION_NOTICE),
@@ -111,8 +129,8 @@ def result(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     )
 
 
-@router.get("/runs/{run_id}/output", **needs_scope_or_parent(Scope.READ))
-def output(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/runs/{run_id}/output", **returns_media("text/plain"), **needs_scope_or_parent(Scope.READ))
+def get_run_output(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a run's full output as plain text, even if the result contains only part of it."""
     run = get_visible_run(state, caller, run_id)
     blobs, key = state.context.blobs, run.result_blob
@@ -125,31 +143,35 @@ def output(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
             )
         return StreamingResponse(blobs.chunks(key), media_type="text/plain; charset=utf-8")
     if run.result is None:
-        raise NotFound("the run has no output (yet)", code="no_output")
+        raise NotFound("the run has not produced any output", code="no_output")
     return Response(run.result.encode("utf-8", "replace"), media_type="text/plain; charset=utf-8")
 
 
-@router.get("/runs/{run_id}/attempts", **needs_scope_or_parent(Scope.READ))
-def attempts(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/runs/{run_id}/attempts", **returns_page(documents.Attempt), **needs_scope_or_parent(Scope.READ))
+def list_run_attempts(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """List a run's attempts and why each was started."""
     run = get_visible_run(state, caller, run_id)
     return page_response(map(attempt_document, state.context.store.runs.list_attempts(run.id)))
 
 
-@router.get("/runs/{run_id}/steps", **needs_scope_or_parent(Scope.READ))
-def steps(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/runs/{run_id}/steps", **returns_page(documents.Step), **needs_scope_or_parent(Scope.READ))
+def list_run_steps(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """List a run's steps, including system steps such as `run.requeued`."""
     run = get_visible_run(state, caller, run_id)
     return page_response(step_document(step, run) for step in state.context.store.runs.list_steps(run.id))
 
 
-@router.get("/runs/{run_id}/transcript", **needs_scope_or_parent(Scope.READ))
-def transcript(
+@router.get(
+    "/runs/{run_id}/transcript",
+    **returns_media("application/x-asciicast", "text/plain"),
+    **needs_scope_or_parent(Scope.READ),
+)
+def get_run_transcript(
     run_id: PathId,
     state: ApiStateDep,
     caller: Caller,
-    attempt: Annotated[int | None, Query(ge=1, le=2**31)] = None,
-    form: Annotated[Literal["cast", "text"], Query(alias="format")] = "cast",
+    attempt: Annotated[int | None, Query(ge=1, le=2**31, description="Attempt number.")] = None,
+    form: Annotated[Literal["cast", "text"], Query(alias="format", description="Format of the recording.")] = "cast",
 ) -> Response:
     """Get an attempt's recording as asciicast v2 or plain text. Defaults to the latest recorded attempt."""
     run = get_visible_run(state, caller, run_id)
@@ -158,7 +180,7 @@ def transcript(
     ]
     key = next((one.recording_blob for one in reversed(recorded) if one.recording_blob), None)
     if key is None or state.context.blobs.size(key) is None:
-        raise NotFound("there is no recording of it (yet)", code="no_recording")
+        raise NotFound("no recording is available for this run or attempt", code="no_recording")
     chunks = state.context.blobs.chunks(key)
     if form == "text":
         return StreamingResponse(state.context.written(chunks), media_type="text/plain; charset=utf-8")
@@ -170,7 +192,7 @@ def transcript(
     )
 
 
-@router.post("/runs/{run_id}/cancel", status_code=202, **needs_scope_or_parent(Scope.RUN))
+@router.post("/runs/{run_id}/cancel", **returns(documents.Cancellation, 202), **needs_scope_or_parent(Scope.RUN))
 def cancel_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: CancelBody | None = None) -> Response:
     """Cancel a run and its unfinished children.
 
@@ -190,8 +212,8 @@ def cancel_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: CancelB
     return json_response({"id": found.run.id, "status": found.run.status, "result": found.result}, 202)
 
 
-@router.patch("/runs/{run_id}", **needs_scope(Scope.OPERATE))
-def annotate(run_id: PathId, body: RunChanges, state: ApiStateDep, caller: Caller) -> Response:
+@router.patch("/runs/{run_id}", **returns(documents.Run), **needs_scope(Scope.OPERATE))
+def annotate_run(run_id: PathId, body: RunChanges, state: ApiStateDep, caller: Caller) -> Response:
     """Set the operator note on a run."""
     note = admission.validate_text(body.note, what="note", limit=state.context.rules.note_bytes)
     return json_response(

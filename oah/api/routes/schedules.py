@@ -9,15 +9,16 @@ from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
+from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Body, Cursor, Filter, Limit, Number, PathId, RecoveryBody, RetryBody, SecretRef
-from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response
+from oah.api.schemas.responses import Document, format_timestamp, json_response, offset_page, page_response
 from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
 from oah.core.model.ids import SessionId
 from oah.core.model.run import RunClass
 from oah.core.model.schedule import Firing, Overlap, Schedule
 from oah.core.model.workspace import Scope
 from oah.services.access import workspaces
-from oah.services.monitoring import snapshots as inspect
 from oah.services.schedules.definitions import ScheduleRequest, ScheduleService
 
 router = APIRouter(prefix="/v1", tags=["schedules"])
@@ -26,68 +27,70 @@ router = APIRouter(prefix="/v1", tags=["schedules"])
 class ScheduledRun(Body):
     """Template for scheduled runs. Fields are as in POST /sessions/{id}/runs."""
 
-    input: str
-    run_class: RunClass = Field(default=RunClass.BACKGROUND, alias="class")
-    timeout_seconds: Number | None = None
-    start_timeout_seconds: Number | None = None
-    idle_timeout_seconds: Number | None = None
-    step_timeout_seconds: Number | None = None
-    max_retries: int | None = None
-    retry: RetryBody | None = None
-    recovery: RecoveryBody | None = None
-    priority: int = 0
-    command: bool = False
-    metadata: dict[str, Any] = Field(default_factory=dict)
+    input: str = Field(description="Text to send to the agent.")
+    run_class: RunClass = Field(default=RunClass.BACKGROUND, alias="class", description="Scheduling class.")
+    timeout_seconds: Number | None = Field(default=None, description="Maximum duration of one attempt.")
+    start_timeout_seconds: Number | None = Field(default=None, description="Maximum wait before the first attempt.")
+    idle_timeout_seconds: Number | None = Field(default=None, description="Maximum time without progress.")
+    step_timeout_seconds: Number | None = Field(default=None, description="Default maximum duration of a step.")
+    max_retries: int | None = Field(default=None, description="Retry limit. Defaults to the profile's.")
+    retry: RetryBody | None = Field(default=None, description="Backoff, and the errors to retry.")
+    recovery: RecoveryBody | None = Field(default=None, description="Policy to apply if the worker is lost.")
+    priority: int = Field(
+        default=0, description="From -100 to 100. Higher values start first within a class and workspace."
+    )
+    command: bool = Field(default=False, description="Allow the input to be a command of the agent program.")
+    metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
 
 
 class ScheduledSession(Body):
     """Template for each run's own session. Fields are as in POST /sessions; refer to secrets by name."""
 
-    agent: str
-    pool: str = "default"
-    title: str | None = None
-    cwd: str | None = None
-    env: dict[str, str | SecretRef] = Field(default_factory=dict)
-    labels: dict[str, str] = Field(default_factory=dict)
-    metadata: dict[str, Any] = Field(default_factory=dict)
+    agent: str = Field(description="Name of the agent profile.")
+    pool: str = Field(default="default", description="Name of the worker pool.")
+    title: str | None = Field(default=None, description="Display title.")
+    cwd: str | None = Field(default=None, description="Absolute path of the working directory on the worker.")
+    env: dict[str, str | SecretRef] = Field(default_factory=dict, description="Environment variables for the agent.")
+    labels: dict[str, str] = Field(default_factory=dict, description="Labels to filter by.")
+    metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
 
 
 class ScheduleBody(Body):
     """A schedule to create. Set either `session_id` to reuse one session, or `session` to create one per run."""
 
-    name: str
-    cron: str = Field(max_length=200)
-    timezone: str = Field(default="UTC", max_length=100)
-    overlap: Overlap = Overlap.SKIP
-    session_id: str | None = None
-    session: ScheduledSession | None = None
-    run: ScheduledRun
-    workspace: str | None = None
-    paused: bool = False
+    name: str = Field(description="Unique name.")
+    cron: str = Field(max_length=200, description="Five cron fields, or six with seconds first.")
+    timezone: str = Field(default="UTC", max_length=100, description="IANA time zone.")
+    overlap: Overlap = Field(default=Overlap.SKIP, description="Action if the previous run is unfinished.")
+    session_id: str | None = Field(default=None, description="Existing session to submit to.")
+    session: ScheduledSession | None = Field(default=None, description="Template for a new session per run.")
+    run: ScheduledRun = Field(description="Template for each run.")
+    workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
+    paused: bool = Field(default=False, description="Whether the schedule is paused.")
 
 
 class ScheduleChanges(Body):
     """Changes to a schedule. Omitted fields are unchanged."""
 
-    name: str = ""
-    cron: str = Field(default="", max_length=200)
-    timezone: str = Field(default="UTC", max_length=100)
-    overlap: Overlap = Overlap.SKIP
-    session_id: str | None = None
-    session: ScheduledSession | None = None
-    run: ScheduledRun | None = None
-    paused: bool = False
+    name: str = Field(default="", description="Unique name.")
+    cron: str = Field(default="", max_length=200, description="Five cron fields, or six with seconds first.")
+    timezone: str = Field(default="UTC", max_length=100, description="IANA time zone.")
+    overlap: Overlap = Field(default=Overlap.SKIP, description="Action if the previous run is unfinished.")
+    session_id: str | None = Field(default=None, description="Existing session to submit to.")
+    session: ScheduledSession | None = Field(default=None, description="Template for a new session per run.")
+    run: ScheduledRun | None = Field(default=None, description="Template for each run.")
+    paused: bool = Field(default=False, description="Whether the schedule is paused.")
 
 
 class SchedulePreviewBody(Body):
     """A cron expression to preview."""
 
-    cron: str = Field(max_length=200)
-    timezone: str = Field(default="UTC", max_length=100)
-    count: int = Field(default=5, ge=1, le=100)
+    cron: str = Field(max_length=200, description="Five cron fields, or six with seconds first.")
+    timezone: str = Field(default="UTC", max_length=100, description="IANA time zone.")
+    count: int = Field(default=5, ge=1, le=100, description="Number of fire times.")
 
 
-@router.post("/schedules", status_code=201, **needs_scope(Scope.RUN))
+@router.post("/schedules", **returns(documents.Schedule, 201), **needs_scope(Scope.RUN))
 def create_schedule(body: ScheduleBody, state: ApiStateDep, caller: Caller) -> Response:
     """Create a schedule. It first fires at the next matching time."""
     request = ScheduleRequest(
@@ -105,8 +108,8 @@ def create_schedule(body: ScheduleBody, state: ApiStateDep, caller: Caller) -> R
     return json_response(schedule_document(created), 201, {"location": f"/v1/schedules/{created.id}"})
 
 
-@router.post("/schedules:preview", **needs_scope(Scope.READ))
-def preview(body: SchedulePreviewBody, state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/schedules:preview", **returns(documents.SchedulePreview), **needs_scope(Scope.READ))
+def preview_schedule(body: SchedulePreviewBody, state: ApiStateDep, caller: Caller) -> Response:
     """Describe a cron expression and list its next fire times, without creating a schedule."""
     service = build_schedule_service(state)
     service.times.validate(body.cron, body.timezone)
@@ -123,7 +126,7 @@ def preview(body: SchedulePreviewBody, state: ApiStateDep, caller: Caller) -> Re
     )
 
 
-@router.get("/schedules", **needs_scope(Scope.READ))
+@router.get("/schedules", **returns_page(documents.Schedule), **needs_scope(Scope.READ))
 def list_schedules(
     state: ApiStateDep, caller: Caller, workspace: Filter = None, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
@@ -136,16 +139,16 @@ def list_schedules(
     return page_response(map(schedule_document, found.items), found.next_cursor)
 
 
-@router.get("/schedules/{schedule_id}", **needs_scope(Scope.READ))
-def show_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/schedules/{schedule_id}", **returns(documents.Schedule), **needs_scope(Scope.READ))
+def get_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a schedule by ID or name."""
     return json_response(
         schedule_document(state.context.store.schedules.get_schedule(schedule_id, caller.workspace_id))
     )
 
 
-@router.patch("/schedules/{schedule_id}", **needs_scope(Scope.RUN))
-def change_schedule(schedule_id: PathId, body: ScheduleChanges, state: ApiStateDep, caller: Caller) -> Response:
+@router.patch("/schedules/{schedule_id}", **returns(documents.Schedule), **needs_scope(Scope.RUN))
+def update_schedule(schedule_id: PathId, body: ScheduleChanges, state: ApiStateDep, caller: Caller) -> Response:
     """Update, pause or resume a schedule. Fire times missed while it was paused are skipped."""
     changes = {name: getattr(body, name) for name in body.model_fields_set}
     for name in ("run", "session"):
@@ -158,7 +161,7 @@ def change_schedule(schedule_id: PathId, body: ScheduleChanges, state: ApiStateD
     )
 
 
-@router.delete("/schedules/{schedule_id}", **needs_scope(Scope.RUN))
+@router.delete("/schedules/{schedule_id}", **returns(documents.Schedule), **needs_scope(Scope.RUN))
 def delete_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Delete a schedule but keep its runs."""
     return json_response(
@@ -168,7 +171,7 @@ def delete_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> 
     )
 
 
-@router.post("/schedules/{schedule_id}/trigger", status_code=202, **needs_scope(Scope.RUN))
+@router.post("/schedules/{schedule_id}/trigger", **returns(documents.Firing, 202), **needs_scope(Scope.RUN))
 def trigger_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Submit a schedule's run now, in addition to its regular fire times."""
     return json_response(
@@ -176,12 +179,15 @@ def trigger_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) ->
     )
 
 
-@router.get("/schedules/{schedule_id}/firings", **needs_scope(Scope.READ))
-def list_firings(schedule_id: PathId, state: ApiStateDep, caller: Caller, limit: Limit = 100) -> Response:
+@router.get("/schedules/{schedule_id}/firings", **returns_page(documents.Firing), **needs_scope(Scope.READ))
+def list_firings(
+    schedule_id: PathId, state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 100
+) -> Response:
     """List a schedule's firings and their outcomes, newest first."""
     store = state.context.store
-    found = store.firings.firings(store.schedules.get_schedule(schedule_id, caller.workspace_id).id, limit=limit)
-    return page_response(map(firing_document, found))
+    schedule = store.schedules.get_schedule(schedule_id, caller.workspace_id)
+    firings, next_cursor = offset_page(lambda count: store.firings.firings(schedule.id, limit=count), cursor, limit)
+    return page_response(map(firing_document, firings), next_cursor)
 
 
 def build_schedule_service(state: ApiState) -> ScheduleService:
@@ -196,7 +202,7 @@ def build_schedule_service(state: ApiState) -> ScheduleService:
         epoch=state.epoch,
         rules=context.rules,
         limits=context.limits,
-        agents=lambda: frozenset(inspect.count_workers_by_agent(context.profiles(), context.broker)),
+        agents=state.known_agents,
     )
 
 

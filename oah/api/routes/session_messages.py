@@ -10,10 +10,12 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_mailbox_access, needs_scope, require_scope
 from oah.api.dependencies.mailbox_access import build_sender, resolve_caller_workspace
+from oah.api.openapi.responses import returns
 from oah.api.schemas.message_requests import to_timedelta
 from oah.api.schemas.requests import Body, Cursor, Limit, Number, PathId
 from oah.api.schemas.responses import Document, format_timestamp, json_bytes, json_response
 from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
 from oah.core.model.event import Event, EventType
 from oah.core.model.ids import MessageId, SessionId
 from oah.core.model.message import AgentMessage, MessageMode, MessageState, parse_priority
@@ -34,22 +36,22 @@ IdempotencyKey = Annotated[str | None, Header(alias="Idempotency-Key")]
 class AgentMessageBody(Body):
     """A message for an agent. `callback` is a webhook in the workspace to notify of later state changes."""
 
-    text: str
-    mode: MessageMode = MessageMode.WAIT
-    priority: str | None = None
-    ttl_seconds: Number | None = None
-    delay_seconds: Number | None = None
-    callback: str | None = None
+    text: str = Field(description="Message text.")
+    mode: MessageMode = Field(default=MessageMode.WAIT, description="Deliver between turns, into a turn or as a run.")
+    priority: str | None = Field(default=None, description="`normal` (default), `urgent` or `critical`.")
+    ttl_seconds: Number | None = Field(default=None, description="Time until it expires.")
+    delay_seconds: Number | None = Field(default=None, description="Time before the message can be delivered.")
+    callback: str | None = Field(default=None, description="ID of a webhook to notify of state changes.")
 
 
 class AckBody(Body):
     """The highest sequence number to acknowledge."""
 
-    up_to: int = Field(ge=0, le=MAX_SEQ)
+    up_to: int = Field(ge=0, le=MAX_SEQ, description="Highest sequence number to acknowledge.")
 
 
-@router.post("/{session_id}/messages", status_code=202, **needs_mailbox_access(Scope.RUN))
-def send(
+@router.post("/{session_id}/messages", **returns(documents.SentAgentMessage, 202), **needs_mailbox_access(Scope.RUN))
+def send_session_message(
     session_id: PathId, body: AgentMessageBody, api_state: ApiStateDep, caller: Caller, key: IdempotencyKey = None
 ) -> Response:
     """Send a message to a session's agent.
@@ -91,15 +93,11 @@ def send(
 def _wait_for_steer_result(api_state: ApiState, sent: SendReceipt, session_id: SessionId) -> None:
     """Wait until the worker reports the steering result or the timeout expires."""
 
-    def about_it(event: Event) -> bool:
+    def is_result(event: Event) -> bool:
         return event.type == EventType.RUN_STEERED and event.data.get("message_id") == sent.message_id
 
-    with api_state.waiters.register(session_id, about_it) as waiter:
-        api_state.streams.tailer.tail(session_id, sent.event_number)
-        try:
-            waiter.wait(steer.DELIVERY_TIMEOUT)
-        finally:
-            api_state.streams.tailer.unwatch(session_id)
+    with api_state.watch_events(session_id, sent.event_number, is_result) as wait:
+        wait(steer.DELIVERY_TIMEOUT)
 
 
 def _encode_text(text: str) -> bytes:
@@ -109,8 +107,8 @@ def _encode_text(text: str) -> bytes:
         raise InvalidRequest("the text has a lone surrogate", code="not_text") from None
 
 
-@router.get("/{session_id}/messages", **needs_mailbox_access(Scope.READ))
-def listing(
+@router.get("/{session_id}/messages", **returns(documents.AgentMessagePage), **needs_mailbox_access(Scope.READ))
+def list_session_messages(
     session_id: PathId,
     api_state: ApiStateDep,
     caller: Caller,
@@ -136,8 +134,10 @@ def listing(
     return Response(json_bytes(document), media_type="application/json")
 
 
-@router.get("/{session_id}/messages/{message_id}", **needs_mailbox_access(Scope.READ))
-def show(session_id: PathId, message_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.get(
+    "/{session_id}/messages/{message_id}", **returns(documents.AgentMessageDetail), **needs_mailbox_access(Scope.READ)
+)
+def get_session_message(session_id: PathId, message_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Get a session message with its text."""
     session = _get_own_session(api_state, caller, session_id)
     found = api_state.context.store.agent_messages.get_agent_message(MessageId(message_id), None)
@@ -146,8 +146,8 @@ def show(session_id: PathId, message_id: PathId, api_state: ApiStateDep, caller:
     return json_response(message_document(found, whole=True))
 
 
-@router.post("/{session_id}/messages/ack", **needs_mailbox_access(Scope.RUN))
-def ack(session_id: PathId, body: AckBody, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/{session_id}/messages/ack", **returns(documents.MessageCursors), **needs_mailbox_access(Scope.RUN))
+def ack_session_messages(session_id: PathId, body: AckBody, api_state: ApiStateDep, caller: Caller) -> Response:
     """Acknowledge all messages up to a sequence number.
 
     Undelivered messages are not skipped. A run key can acknowledge only for its own session.
@@ -159,8 +159,8 @@ def ack(session_id: PathId, body: AckBody, api_state: ApiStateDep, caller: Calle
     return json_response({"received": cursors.received, "acked": cursors.acked, "last": cursors.last})
 
 
-@router.post("/{session_id}/wake", status_code=202, **needs_scope(Scope.RUN))
-def wake_up(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/{session_id}/wake", **returns(documents.WakeResult, 202), **needs_scope(Scope.RUN))
+def wake_session(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Start the agent to deliver pending messages, even if earlier wakes failed or the wake mode is lazy."""
     context = api_state.context
     woken = wake.wake(

@@ -9,17 +9,20 @@ from fastapi import APIRouter, Header, Query
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope, needs_scope_or_parent, require_scope
+from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
+from oah.api.middleware.warnings import warn_if_unknown
+from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, Limit, PathId, SecretRef, SessionBody, SessionChanges
-from oah.api.schemas.responses import json_response, page_response, run_document, session_document
+from oah.api.schemas.responses import json_response, offset_page, page_response, run_document, session_document
 from oah.api.state import ApiStateDep
+from oah.core import documents
 from oah.core.model.home import Worktree
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.session import EnvValue, Session, SessionState
 from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest
 from oah.services.access import workspaces
-from oah.services.monitoring import snapshots as inspect
 from oah.services.monitoring import wait_reasons as explain
 from oah.services.runs import sessions
 
@@ -28,45 +31,36 @@ router = APIRouter(prefix="/v1/sessions", tags=["sessions"])
 IdempotencyKey = Annotated[str | None, Header(alias="Idempotency-Key")]
 
 
-@router.post("", status_code=201, **needs_scope_or_parent(Scope.RUN))
-def create(body: SessionBody, api_state: ApiStateDep, caller: Caller, key: IdempotencyKey = None) -> Response:
+@router.post("", **returns(documents.Session, 201), **needs_scope_or_parent(Scope.RUN))
+def create_session(body: SessionBody, api_state: ApiStateDep, caller: Caller, key: IdempotencyKey = None) -> Response:
     """Create a session. Its pool and agent determine its lane.
 
-    With a run key, the session is for that run's children, and repeating an idempotency key returns the session that
-    the run created earlier.
+    Repeating an `Idempotency-Key` returns the first session, or 409 if the body differs. With a run key, the session is
+    for that run's children.
     """
-    context = api_state.context
-
-    def agents() -> frozenset[str]:
-        return frozenset(inspect.count_workers_by_agent(context.profiles(), context.broker))
-
+    context, agents = api_state.context, api_state.known_agents
     if caller.fence is not None:
         run_lineage = get_run_lineage(api_state, caller.fence)
         request = _build_session_request(
             body, workspaces.resolve(context.store.access, body.workspace, run_lineage.workspace_id), run_lineage.own
         )
-        session, before = run_lineage.create_session(
+        session, replayed = run_lineage.create_session(
             request, key, clock=context.clock, ids=context.ids, agents=agents, rules=context.rules
         )
-        return _created_response(session, before=before)
+        return _created_response(session, replayed=replayed)
     request = _build_session_request(
         body, workspaces.resolve(context.store.access, body.workspace, caller.workspace_id), None
     )
-    session = sessions.create(
-        context.store.access,
-        context.store.sessions,
-        context.clock,
-        context.ids,
-        request,
-        agents=agents,
-        rules=context.rules,
+    session = sessions.prepare(
+        context.store.access, context.clock, context.ids, request, agents=agents, rules=context.rules
     )
-    return _created_response(session, before=False)
+    stored = sessions.save(context.store.sessions, session, key, body.model_dump(exclude_defaults=True))
+    return _created_response(stored, replayed=stored.id != session.id)
 
 
-def _created_response(session: Session, *, before: bool) -> Response:
+def _created_response(session: Session, *, replayed: bool) -> Response:
     headers = {"location": f"/v1/sessions/{session.id}"}
-    if before:
+    if replayed:
         headers["idempotent-replayed"] = "true"
     return json_response(session_document(session), 201, headers)
 
@@ -79,7 +73,7 @@ def _build_session_request(
     if own is not None:
         agent, pool = agent or own.lane.profile, pool or own.lane.pool
     if agent is None:
-        raise InvalidRequest("a session needs an agent")
+        raise InvalidRequest("'agent' is required", hint="GET /v1/agents lists the available profiles")
     return sessions.SessionRequest(
         agent=agent,
         pool=pool or sessions.DEFAULT_POOL,
@@ -99,10 +93,11 @@ def _convert_env(env: Mapping[str, str | SecretRef]) -> dict[str, EnvValue]:
     return {name: {"secret": value.secret} if isinstance(value, SecretRef) else value for name, value in env.items()}
 
 
-@router.get("", **needs_scope(Scope.READ))
-def listing(
+@router.get("", **returns_page(documents.Session), **needs_scope(Scope.READ))
+def list_sessions(
     api_state: ApiStateDep,
     caller: Caller,
+    matching: ListFilterDep,
     workspace: Filter = None,
     state: SessionState | None = None,
     cursor: Cursor = None,
@@ -113,18 +108,21 @@ def listing(
     workspace_id = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
     )
-    found = store.sessions.list_sessions(workspace_id, state=state, cursor=cursor, limit=limit)
-    return page_response(map(session_document, found.items), found.next_cursor)
+    found = store.sessions.list_sessions(workspace_id, state=state, matching=matching, cursor=cursor, limit=limit)
+    response = page_response(map(session_document, found.items), found.next_cursor)
+    if matching.agent is not None and not found.items:
+        warn_if_unknown(response, "agent", matching.agent, api_state.known_agents())
+    return response
 
 
-@router.get("/{session_id}", **needs_scope_or_parent(Scope.READ))
-def show(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/{session_id}", **returns(documents.Session), **needs_scope_or_parent(Scope.READ))
+def get_session(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Get a session."""
     return json_response(session_document(get_visible_session(api_state, caller, session_id)))
 
 
-@router.patch("/{session_id}", **needs_scope(Scope.RUN))
-def change(session_id: PathId, body: SessionChanges, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.patch("/{session_id}", **returns(documents.Session), **needs_scope(Scope.RUN))
+def update_session(session_id: PathId, body: SessionChanges, api_state: ApiStateDep, caller: Caller) -> Response:
     """Update a session's title, labels, metadata or wake mode."""
     changes = body.model_dump(exclude_unset=True)
     context = api_state.context
@@ -134,9 +132,13 @@ def change(session_id: PathId, body: SessionChanges, api_state: ApiStateDep, cal
     return json_response(session_document(session))
 
 
-@router.delete("/{session_id}", **needs_scope_or_parent(Scope.RUN))
-def close(
-    session_id: PathId, api_state: ApiStateDep, caller: Caller, *, cancel: Annotated[bool, Query()] = False
+@router.delete("/{session_id}", **returns(documents.Session), **needs_scope_or_parent(Scope.RUN))
+def close_session(
+    session_id: PathId,
+    api_state: ApiStateDep,
+    caller: Caller,
+    *,
+    cancel: Annotated[bool, Query(description="Cancel the active and queued runs.")] = False,
 ) -> Response:
     """Close a session to new runs. Returns 409 if a run is active, unless `cancel=true`."""
     context = api_state.context
@@ -154,20 +156,26 @@ def close(
     return json_response(session_document(session))
 
 
-@router.get("/{session_id}/queue", **needs_scope(Scope.READ))
-def queue(session_id: PathId, api_state: ApiStateDep, caller: Caller, limit: Limit = 100) -> Response:
+@router.get("/{session_id}/queue", **returns_page(documents.Run), **needs_scope(Scope.READ))
+def list_session_queue(
+    session_id: PathId, api_state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 100
+) -> Response:
     """List a session's active and queued runs in execution order, with their wait reasons."""
     context = api_state.context
     session = context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)
-    runs = context.store.runs.list_session_queue(session.id, limit=limit)
+    runs, next_cursor = offset_page(
+        lambda count: context.store.runs.list_session_queue(session.id, limit=count), cursor, limit
+    )
     reasons = explain.get_wait_reasons(
         context.store.wait_reasons, context.store.steps, api_state.read_dispatch_state, runs
     )
-    return page_response(run_document(run, wait_reason=reasons.get(run.id), excerpt=True) for run in runs)
+    return page_response(
+        (run_document(run, wait_reason=reasons.get(run.id), excerpt=True) for run in runs), next_cursor
+    )
 
 
-@router.post("/{session_id}/pause", **needs_scope(Scope.RUN))
-def pause(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/{session_id}/pause", **returns(documents.Session), **needs_scope(Scope.RUN))
+def pause_session(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Stop starting runs in a session. An active run continues."""
     context = api_state.context
     session = sessions.pause(
@@ -176,9 +184,13 @@ def pause(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Respons
     return json_response(session_document(session))
 
 
-@router.post("/{session_id}/resume", **needs_scope(Scope.RUN))
-def resume(
-    session_id: PathId, api_state: ApiStateDep, caller: Caller, *, unkillable: Annotated[bool, Query()] = False
+@router.post("/{session_id}/resume", **returns(documents.Session), **needs_scope(Scope.RUN))
+def resume_session(
+    session_id: PathId,
+    api_state: ApiStateDep,
+    caller: Caller,
+    *,
+    unkillable: Annotated[bool, Query(description="Also clear the `unkillable` hold.")] = False,
 ) -> Response:
     """Resume a paused session.
 

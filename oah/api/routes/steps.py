@@ -14,9 +14,11 @@ from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_run_access, needs_scope
+from oah.api.openapi.responses import returns
 from oah.api.schemas.requests import Body, InputBody, Number, PathId
 from oah.api.schemas.responses import Document, json_response, step_document
 from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
 from oah.core.model.ids import RunId
 from oah.core.model.run import Run
 from oah.core.model.step import StepKind
@@ -40,28 +42,28 @@ class StepState(StrEnum):
 class StepBody(Body):
     """A step report. `number` identifies the step to finish; without it, a finished step starts and ends now."""
 
-    state: StepState = StepState.STARTED
-    name: str | None = None
-    kind: StepKind = StepKind.STEP
-    number: int | None = Field(default=None, ge=1, le=2**31 - 1)
-    timeout_seconds: Number | None = None
-    failed: bool = False
-    data: dict[str, Any] = Field(default_factory=dict)
+    state: StepState = Field(default=StepState.STARTED, description="Whether the step starts or ends.")
+    name: str | None = Field(default=None, description="Name of the step.")
+    kind: StepKind = Field(default=StepKind.STEP, description="Kind of step.")
+    number: int | None = Field(default=None, ge=1, le=2**31 - 1, description="Number of the step to finish.")
+    timeout_seconds: Number | None = Field(default=None, description="Maximum duration of the step.")
+    failed: bool = Field(default=False, description="Whether the step failed.")
+    data: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
 
 
 class ProgressBody(Body):
     """A progress report."""
 
-    text: str | None = None
-    percent: Number | None = None
+    text: str | None = Field(default=None, description="Description of the progress.")
+    percent: Number | None = Field(default=None, description="Percentage completed.")
 
 
 class WaitBody(Body):
     """Options for a wait. With `children`, the run lends out its slot until all child runs finish."""
 
-    reason: str | None = None
-    children: bool = False
-    timeout_seconds: Number | None = None
+    reason: str | None = Field(default=None, description="Reason to record.")
+    children: bool = Field(default=False, description="Wait until all child runs finish.")
+    timeout_seconds: Number | None = Field(default=None, description="Maximum duration of the wait.")
 
 
 def _build_step_service(state: ApiState, caller: Principal, run_id: str) -> StepService:
@@ -71,13 +73,13 @@ def _build_step_service(state: ApiState, caller: Principal, run_id: str) -> Step
     return StepService(context.store, context.broker, context.rules, run_access)
 
 
-@router.post("/steps", status_code=201, **needs_run_access())
-def step(run_id: PathId, body: StepBody, state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/steps", **returns(documents.Step, 201), **needs_run_access())
+def report_step(run_id: PathId, body: StepBody, state: ApiStateDep, caller: Caller) -> Response:
     """Record the start or end of a step, such as a tool or model call."""
     service = _build_step_service(state, caller, run_id)
     number = body.number
     if body.state is StepState.STARTED and number is not None:
-        raise InvalidRequest("a step that starts is given its number by the answer")
+        raise InvalidRequest("omit 'number' when starting a step: the server assigns it")
     if number is None:
         if body.name is None:
             raise InvalidRequest("a step needs a name")
@@ -88,15 +90,15 @@ def step(run_id: PathId, body: StepBody, state: ApiStateDep, caller: Caller) -> 
     return json_response(step_document(service.end(number, failed=body.failed, data=body.data)), 201)
 
 
-@router.post("/progress", status_code=202, **needs_run_access())
-def progress(run_id: PathId, body: ProgressBody, state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/progress", **returns(documents.ProgressReceipt, 202), **needs_run_access())
+def report_progress(run_id: PathId, body: ProgressBody, state: ApiStateDep, caller: Caller) -> Response:
     """Report progress and reset the idle timeout. At most four reports per second become events."""
     result = _build_step_service(state, caller, run_id).progress(body.text, body.percent)
     return json_response({**_status_document(result.run), "event": result.event_number or None}, 202)
 
 
-@router.post("/wait", status_code=202, **needs_run_access())
-def wait(run_id: PathId, body: WaitBody, state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/wait", **returns(documents.RunState, 202), **needs_run_access())
+def begin_wait(run_id: PathId, body: WaitBody, state: ApiStateDep, caller: Caller) -> Response:
     """Mark a run as waiting for a person or an external event. The run keeps its slot.
 
     With `children`, the run instead lends out its slot while it waits for its child runs. It returns to `running` when
@@ -111,14 +113,14 @@ def wait(run_id: PathId, body: WaitBody, state: ApiStateDep, caller: Caller) -> 
     return json_response(_status_document(result.run), 202)
 
 
-@router.post("/resume", status_code=202, **needs_run_access())
-def resume(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/resume", **returns(documents.RunState, 202), **needs_run_access())
+def resume_run(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """End a run's wait."""
     return json_response(_status_document(_build_step_service(state, caller, run_id).resume().run), 202)
 
 
-@router.post("/input", status_code=202, **needs_scope(Scope.RUN))
-def give_input(run_id: PathId, body: InputBody, state: ApiStateDep, caller: Caller) -> Response:
+@router.post("/input", **returns(documents.InputReceipt, 202), **needs_scope(Scope.RUN))
+def send_input(run_id: PathId, body: InputBody, state: ApiStateDep, caller: Caller) -> Response:
     """Send input to a waiting run.
 
     Answer a question with a choice's key or label, or with free text if the question allows it. The run resumes when a
@@ -133,7 +135,7 @@ def give_input(run_id: PathId, body: InputBody, state: ApiStateDep, caller: Call
             {**_status_document(run), "delivery": "accepted", "question": body.question or question.number}, 202
         )
     if body.question is not None:
-        raise Conflict(f"the run does not ask question {body.question} (any more)", code="question_over")
+        raise Conflict(f"question {body.question} is not pending", code="question_over")
     request = RunId(state.context.ids.new("run"))
     poll_seconds = INPUT_POLL_INTERVAL.total_seconds()
     with state.reserve_steer():

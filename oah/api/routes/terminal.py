@@ -14,9 +14,11 @@ from starlette.responses import Response
 from oah.api import problems
 from oah.api.attach.viewer import TerminalViewer, ViewerOptions
 from oah.api.auth import Caller, Principal, needs_scope, require_same_origin
+from oah.api.openapi.responses import returns
 from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response
 from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
 from oah.core.dialogue.frames import SUBPROTOCOL
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Run
@@ -31,8 +33,8 @@ log = logging.getLogger(__name__)
 Flag = Annotated[bool, Query()]
 
 
-@router.get("/runs/{run_id}/screen", **needs_scope(Scope.READ))
-async def run_screen(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/runs/{run_id}/screen", **returns(documents.Screen), **needs_scope(Scope.READ))
+async def get_run_screen(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a run's current screen. Returns 404 `no_terminal` if it has no terminal, or 409 if it has finished."""
     run = await run_in_threadpool(get_attachable_run, state.context.store.runs, RunId(run_id), caller.workspace_id)
     screen = await _fetch_screen(state, run.session_id, f"run {run.id}")
@@ -41,8 +43,8 @@ async def run_screen(run_id: PathId, state: ApiStateDep, caller: Caller) -> Resp
     return json_response(screen)
 
 
-@router.get("/sessions/{session_id}/screen", **needs_scope(Scope.READ))
-async def session_screen(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/sessions/{session_id}/screen", **returns(documents.Screen), **needs_scope(Scope.READ))
+async def get_session_screen(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a session's current screen, even between runs. Returns 404 `no_terminal` if it has no terminal."""
     store = state.context.store
     session = await run_in_threadpool(store.sessions.get_session, SessionId(session_id), caller.workspace_id)
@@ -93,7 +95,7 @@ async def _serve_viewer(socket: WebSocket, find: TargetResolver, *, write: bool,
         require_same_origin(socket, state.context.auth)
         for scope in (Scope.READ, Scope.RUN) if write else (Scope.READ,):
             if not caller.has_scope(scope):
-                raise Forbidden(f"the key has no scope '{scope}'", hint="ask an admin for a key that has it")
+                raise Forbidden(f"the API key lacks the scope '{scope}'", hint="ask an admin for a key that has it")
         session_id, run = await run_in_threadpool(find, state, caller)
         workspace_id: WorkspaceId = await run_in_threadpool(state.get_session_workspace, session_id)
         fanout, wakeup = state.fanouts.add_viewer(session_id)
@@ -109,6 +111,6 @@ async def _serve_viewer(socket: WebSocket, find: TargetResolver, *, write: bool,
         await socket.accept(SUBPROTOCOL if SUBPROTOCOL in offered else None)
         await TerminalViewer(socket, state.context, state.fanouts, fanout, wakeup, options).run()
     except Unavailable as error:
-        log.info("a viewer of %s is lost: %s", session_id, error)
+        log.info("terminal viewer of %s disconnected: %s", session_id, error)
     finally:
         state.fanouts.remove_viewer(fanout, wakeup)

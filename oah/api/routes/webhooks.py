@@ -9,9 +9,11 @@ from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
+from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Body, Cursor, Filter, Limit, Number, PathId
 from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response, to_seconds
 from oah.api.state import ApiStateDep
+from oah.core import documents
 from oah.core.model.workspace import Scope
 from oah.ports.store.webhooks import DeliveryState, Webhook, WebhookDelivery
 from oah.services.access import workspaces
@@ -23,26 +25,30 @@ router = APIRouter(prefix="/v1", tags=["webhooks"])
 class WebhookBody(Body):
     """A webhook to create."""
 
-    url: str
-    events: list[str] | None = Field(default=None, max_length=50)
-    workspace: str | None = None
-    description: str | None = None
-    timeout_seconds: Number | None = None
-    secret: str | None = None
+    url: str = Field(description="URL that receives the deliveries.")
+    events: list[str] | None = Field(
+        default=None, max_length=50, description="Event types, or patterns such as `run.*`."
+    )
+    workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
+    description: str | None = Field(default=None, description="Free text that states its purpose.")
+    timeout_seconds: Number | None = Field(default=None, description="Time allowed for the receiver to respond.")
+    secret: str | None = Field(default=None, description="Signing secret.")
 
 
 class WebhookChanges(Body):
     """Changes to a webhook. Omitted fields are unchanged."""
 
-    url: str = ""
-    events: list[str] = Field(default_factory=list, max_length=50)
-    description: str | None = None
-    timeout_seconds: Number = 0
-    secret: str = ""
-    active: bool = True
+    url: str = Field(default="", description="URL that receives the deliveries.")
+    events: list[str] = Field(
+        default_factory=list, max_length=50, description="Event types, or patterns such as `run.*`."
+    )
+    description: str | None = Field(default=None, description="Free text that states its purpose.")
+    timeout_seconds: Number = Field(default=0, description="Time allowed for the receiver to respond.")
+    secret: str = Field(default="", description="Signing secret.")
+    active: bool = Field(default=True, description="Whether events are delivered.")
 
 
-@router.post("/webhooks", status_code=201, **needs_scope(Scope.OPERATE))
+@router.post("/webhooks", **returns(documents.NewWebhook, 201), **needs_scope(Scope.OPERATE))
 def create_webhook(body: WebhookBody, api_state: ApiStateDep, caller: Caller) -> Response:
     """Create a webhook. Its secret is returned only in this response."""
     context = api_state.context
@@ -62,7 +68,7 @@ def create_webhook(body: WebhookBody, api_state: ApiStateDep, caller: Caller) ->
     return json_response({**webhook_document(created.webhook), "secret": created.secret}, 201, headers)
 
 
-@router.get("/webhooks", **needs_scope(Scope.OPERATE))
+@router.get("/webhooks", **returns_page(documents.Webhook), **needs_scope(Scope.OPERATE))
 def list_webhooks(
     api_state: ApiStateDep, caller: Caller, workspace: Filter = None, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
@@ -75,16 +81,16 @@ def list_webhooks(
     return page_response(map(webhook_document, found.items), found.next_cursor)
 
 
-@router.get("/webhooks/{webhook_id}", **needs_scope(Scope.OPERATE))
-def show_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.get("/webhooks/{webhook_id}", **returns(documents.Webhook), **needs_scope(Scope.OPERATE))
+def get_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Get a webhook without its secret."""
     return json_response(
         webhook_document(api_state.context.store.webhooks.get_webhook(webhook_id, caller.workspace_id))
     )
 
 
-@router.patch("/webhooks/{webhook_id}", **needs_scope(Scope.OPERATE))
-def change_webhook(webhook_id: PathId, body: WebhookChanges, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.patch("/webhooks/{webhook_id}", **returns(documents.Webhook), **needs_scope(Scope.OPERATE))
+def update_webhook(webhook_id: PathId, body: WebhookChanges, api_state: ApiStateDep, caller: Caller) -> Response:
     """Update a webhook. Reactivating it makes its pending deliveries due immediately."""
     context = api_state.context
     changes = body.model_dump(exclude_unset=True)
@@ -97,7 +103,7 @@ def change_webhook(webhook_id: PathId, body: WebhookChanges, api_state: ApiState
     )
 
 
-@router.delete("/webhooks/{webhook_id}", **needs_scope(Scope.OPERATE))
+@router.delete("/webhooks/{webhook_id}", **returns(documents.Webhook), **needs_scope(Scope.OPERATE))
 def delete_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Delete a webhook with all its deliveries."""
     return json_response(
@@ -107,7 +113,7 @@ def delete_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -
     )
 
 
-@router.post("/webhooks/{webhook_id}/test", status_code=202, **needs_scope(Scope.OPERATE))
+@router.post("/webhooks/{webhook_id}/test", **returns(documents.WebhookDelivery, 202), **needs_scope(Scope.OPERATE))
 def test_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Send a test event without retries. Poll the returned delivery for the result."""
     context = api_state.context
@@ -117,8 +123,10 @@ def test_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -> 
     return json_response(delivery_document(created), 202)
 
 
-@router.get("/webhooks/{webhook_id}/deliveries", **needs_scope(Scope.OPERATE))
-def list_deliveries(
+@router.get(
+    "/webhooks/{webhook_id}/deliveries", **returns_page(documents.WebhookDelivery), **needs_scope(Scope.OPERATE)
+)
+def list_webhook_deliveries(
     webhook_id: PathId,
     api_state: ApiStateDep,
     caller: Caller,
@@ -133,16 +141,24 @@ def list_deliveries(
     return page_response(map(delivery_document, found.items), found.next_cursor)
 
 
-@router.get("/webhooks/{webhook_id}/deliveries/{delivery_id}", **needs_scope(Scope.OPERATE))
-def show_delivery(webhook_id: PathId, delivery_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.get(
+    "/webhooks/{webhook_id}/deliveries/{delivery_id}",
+    **returns(documents.WebhookDelivery),
+    **needs_scope(Scope.OPERATE),
+)
+def get_webhook_delivery(webhook_id: PathId, delivery_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Get a webhook delivery."""
     return json_response(
         delivery_document(api_state.context.store.deliveries.get_delivery(webhook_id, delivery_id, caller.workspace_id))
     )
 
 
-@router.post("/webhooks/{webhook_id}/deliveries/{delivery_id}/redeliver", status_code=202, **needs_scope(Scope.OPERATE))
-def redeliver(webhook_id: PathId, delivery_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
+@router.post(
+    "/webhooks/{webhook_id}/deliveries/{delivery_id}/redeliver",
+    **returns(documents.WebhookDelivery, 202),
+    **needs_scope(Scope.OPERATE),
+)
+def redeliver_webhook(webhook_id: PathId, delivery_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Send a delivery again under the same ID, regardless of its earlier outcome."""
     context = api_state.context
     delivery = webhooks.redeliver(

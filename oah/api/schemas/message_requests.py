@@ -36,14 +36,14 @@ _HEADER_NAME = re.compile(r"[!-9;-~]{1,256}\Z")
 class MessageBody(Body):
     """A message to send. Set exactly one of `payload` (text) and `payload_base64`."""
 
-    payload: str | None = None
-    payload_base64: str | None = None
-    priority: str | None = None
-    headers: dict[str, str | list[str]] = Field(default_factory=dict)
-    ttl_seconds: Number | None = None
-    delay_seconds: Number | None = None
-    key: str | None = None
-    tags: list[str] = Field(default_factory=list)
+    payload: str | None = Field(default=None, description="The payload as text.")
+    payload_base64: str | None = Field(default=None, description="The payload as base64.")
+    priority: str | None = Field(default=None, description="`normal` (default), `urgent` or `critical`.")
+    headers: dict[str, str | list[str]] = Field(default_factory=dict, description="Message headers.")
+    ttl_seconds: Number | None = Field(default=None, description="Time until it expires.")
+    delay_seconds: Number | None = Field(default=None, description="Time before the message can be delivered.")
+    key: str | None = Field(default=None, description="Replace any older message that has this key.")
+    tags: list[str] = Field(default_factory=list, description="Tags to filter by.")
 
 
 def openapi_request_body() -> dict[str, Any]:
@@ -110,7 +110,7 @@ def encode_header_lines(values: Mapping[str, str | list[str]]) -> bytes:
     lines = []
     for name, each in values.items():
         if not _HEADER_NAME.match(name):
-            raise InvalidRequest(f"{name[:80]!r} is no name of a header: printable ASCII without blanks and colons")
+            raise InvalidRequest(f"{name[:80]!r} is not a valid header name: use ASCII without spaces or colons")
         for value in [each] if isinstance(each, str) else each:
             if any(not c.isprintable() and c != "\t" for c in value):
                 raise InvalidRequest(f"the value of header '{name}' has line breaks or control characters")
@@ -137,7 +137,7 @@ def _decode_payload(body: MessageBody) -> bytes:
     try:
         return base64.b64decode(body.payload_base64 or "", validate=True)
     except (binascii.Error, ValueError):
-        raise InvalidRequest("payload_base64 is no base64") from None
+        raise InvalidRequest("payload_base64 is not valid base64") from None
 
 
 def _decode_header_value(value: str) -> str:
@@ -160,7 +160,7 @@ def _parse_option_headers(headers: Mapping[str, str]) -> MessageBody:
     if unknown:
         raise InvalidRequest(
             f"unknown header: {_format_header_names(unknown)}",
-            hint=f"there are {_format_header_names(known)}, OAH-Header-NAME",
+            hint=f"supported headers: {_format_header_names(known)}, OAH-Header-NAME",
         )
     return MessageBody(
         priority=found.get("priority"),
@@ -183,5 +183,5 @@ def _parse_seconds(name: str, text: str | None) -> float | None:
     except ValueError:
         value = math.nan
     if not math.isfinite(value):
-        raise InvalidRequest(f"{name} is no number of seconds: {text[:40]!r}")
+        raise InvalidRequest(f"{name} is not a valid number of seconds: {text[:40]!r}")
     return value

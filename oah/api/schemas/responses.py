@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from enum import Enum
-from typing import Any
+from typing import Any, TypeVar
 
 from starlette.responses import Response
 
@@ -18,10 +18,12 @@ from oah.core.model.session import Session
 from oah.core.model.worker import WorkerReport
 from oah.core.model.workspace import ApiKey, Workspace
 from oah.core.policy.wait_reasons import WaitReason
+from oah.errors import InvalidRequest
 from oah.ports.store.protocol import INPUT_EXCERPT_CHARS, AcceptedRun
 from oah.services.monitoring.snapshots import RecoveryOverview
 
 Document = dict[str, Any]
+T = TypeVar("T")
 
 
 def json_bytes(document: object) -> bytes:
@@ -45,7 +47,7 @@ def _json_default(value: object) -> object:
         case frozenset() | set() | tuple():
             return sorted(value)
         case _:
-            raise TypeError(f"{type(value).__name__} has no JSON")
+            raise TypeError(f"{type(value).__name__} cannot be encoded as JSON")
 
 
 def json_response(document: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
@@ -56,6 +58,23 @@ def json_response(document: object, status: int = 200, headers: Mapping[str, str
 def page_response(items: Iterable[Document], next_cursor: str | None = None) -> Response:
     """Build a paginated list response."""
     return json_response({"items": list(items), "next_cursor": next_cursor})
+
+
+def offset_page(fetch: Callable[[int], Sequence[T]], cursor: str | None, limit: int) -> tuple[Sequence[T], str | None]:
+    """Return one page of a short list, and the next cursor. `fetch(count)` returns the first `count` items."""
+    start = parse_offset(cursor)
+    end = start + limit
+    items = fetch(end + 1)
+    return items[start:end], str(end) if len(items) > end else None
+
+
+def parse_offset(cursor: str | None) -> int:
+    """Parse a numeric cursor. Raises `InvalidRequest`."""
+    if cursor is not None and not (cursor.isdigit() and len(cursor) < 10):
+        raise InvalidRequest(
+            "invalid pagination cursor", code="invalid_cursor", hint="use next_cursor from the previous page"
+        )
+    return int(cursor or 0)
 
 
 def format_timestamp(value: datetime | None) -> str | None:

@@ -145,9 +145,9 @@ class EventStreams:
             return
         if self._streams_per_run[by] >= MAX_READERS_PER_RUN:
             raise LimitReached(
-                f"{MAX_READERS_PER_RUN} streams of this run's key are open",
+                f"this run key already has {MAX_READERS_PER_RUN} open streams",
                 code="too_many_readers",
-                hint="end some of them",
+                hint="close one of them first",
             )
         self._streams_per_run[by] += 1
         try:

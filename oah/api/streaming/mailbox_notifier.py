@@ -135,12 +135,12 @@ class MailboxNotifier:
             Unavailable: If the process is at its limit or is shutting down.
         """
         if self.closing:
-            raise Unavailable("this process goes away", hint="connect again")
+            raise Unavailable("the API process is shutting down", hint="connect again")
         if sum(self._readers.values()) >= MAX_READERS:
-            raise Unavailable("too many readers wait at this process", code="too_many_readers")
+            raise Unavailable("this API process has too many mailbox readers", code="too_many_readers")
         if self._readers.get(by, 0) >= most:
             raise LimitReached(
-                f"{most} readers of this key wait already", code="too_many_readers", hint="end some of them first"
+                f"this key already has {most} mailbox readers", code="too_many_readers", hint="close one of them first"
             )
 
     def _update_gauge(self) -> None:

@@ -229,6 +229,6 @@ def allow_while_active(still: Callable[[], bool]) -> AccessCheck:
 
     def allowed() -> None:
         if not still():
-            raise Unauthorized("the key of the run is unknown, or its attempt is over")
+            raise Unauthorized("the run key is unknown, or its attempt has ended")
 
     return allowed

@@ -105,7 +105,7 @@ class Enqueuer(ThreadComponent):
         with self._changed:
             self.dropped += count + len(self._pending)
             self._pending.clear()
-        log.warning("the broker did not hear of %d runs, the relay will repeat them: %s", count, error.message)
+        log.warning("could not enqueue %d runs in Redis; the relay will retry: %s", count, error.message)
 
     def _flush(self) -> None:
         run_ids, epoch_id = self._unmarked, self._unmarked_epoch

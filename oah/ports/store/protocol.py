@@ -52,6 +52,7 @@ from oah.ports.store.retention import RetentionStore
 from oah.ports.store.rollouts import RolloutStore
 from oah.ports.store.scaling import ScalingStore
 from oah.ports.store.schedules import FiringStore, ScheduleStore
+from oah.ports.store.short_ids import ShortIdStore
 from oah.ports.store.stats import RunStatsStore
 from oah.ports.store.steps import StepStore, TimeoutStore
 from oah.ports.store.types import (
@@ -62,6 +63,7 @@ from oah.ports.store.types import (
     CancelResult,
     DeferredRun,
     InterruptedRun,
+    ListFilter,
     MarkReply,
     NewRun,
     NothingEligible,
@@ -303,6 +305,14 @@ class SessionStore(Protocol):
     """Create, read, hold and close sessions."""
 
     def create_session(self, session: Session) -> Session: ...
+    def create_session_once(self, session: Session, key: str, request_hash: str) -> Session:
+        """Create a session, or return the one created with this key. Raises `Conflict` if the hashes differ."""
+        ...
+
+    def get_session_agents(self, session_ids: Collection[SessionId]) -> dict[SessionId, str]:
+        """Return the agent profile of each session."""
+        ...
+
     def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
         """Return a session. Raises NotFound if it is missing or in another workspace."""
         ...
@@ -312,6 +322,7 @@ class SessionStore(Protocol):
         workspace_id: WorkspaceId | None,
         *,
         state: SessionState | None = None,
+        matching: ListFilter | None = None,
         cursor: str | None = None,
         limit: int = 100,
     ) -> Page[Session]: ...
@@ -390,6 +401,8 @@ class Store(Protocol):
     def sessions(self) -> SessionStore: ...
     @property
     def events(self) -> EventStore: ...
+    @property
+    def short_ids(self) -> ShortIdStore: ...
     @property
     def steps(self) -> StepStore: ...
     @property

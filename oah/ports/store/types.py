@@ -291,6 +291,16 @@ INPUT_EXCERPT_CHARS = 2_000
 
 
 @dataclass(frozen=True, slots=True)
+class ListFilter:
+    """Filters for both sessions and runs. A label value of None matches any value. `until` is exclusive."""
+
+    agent: str | None = None
+    labels: tuple[tuple[str, str | None], ...] = ()
+    since: datetime | None = None
+    until: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class RunFilter:
     """Filter for runs. A `workspace_id` of None matches all workspaces."""
 
@@ -302,6 +312,7 @@ class RunFilter:
     recovery_state: RecoveryState | None = None
     run_class: RunClass | None = None
     created_after: datetime | None = None
+    matching: ListFilter | None = None
     cursor: str | None = None
     limit: int = 100
 

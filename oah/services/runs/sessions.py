@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
+import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -42,21 +44,16 @@ class SessionRequest:
     wake: WakeMode = WakeMode.LAZY
 
 
-def create(
-    access_store: AccessStore,
-    session_store: SessionStore,
-    clock: Clock,
-    ids: Ids,
-    asked: SessionRequest,
-    *,
-    agents: Callable[[], frozenset[str]],
-    rules: admission.Rules,
-) -> Session:
-    """Create an open session.
+def save(store: SessionStore, session: Session, key: str | None, request: Mapping[str, Any]) -> Session:
+    """Store a prepared session. If the idempotency key was used before, return the earlier session instead.
 
-    Raises `InvalidRequest` (`unknown_agent`), `PayloadTooLarge`, or `NotFound` for an unknown workspace.
+    Raises `Conflict` (`idempotency_conflict`) if that session was created from a different `request`.
     """
-    return session_store.create_session(prepare(access_store, clock, ids, asked, agents=agents, rules=rules))
+    if not key:
+        return store.create_session(session)
+    admission.validate_idempotency_key(key)
+    digest = hashlib.sha256(json.dumps(request, sort_keys=True, default=str).encode()).hexdigest()
+    return store.create_session_once(session, key, digest)
 
 
 def prepare(
@@ -70,7 +67,8 @@ def prepare(
 ) -> Session:
     """Validate a request and build an unsaved session.
 
-    Reads SQL only for the workspace's default worktree. Raises the same errors as `create`.
+    Reads SQL only for the workspace's default worktree. Raises `InvalidRequest` (`unknown_agent`), `PayloadTooLarge`,
+    or `NotFound` for an unknown workspace.
     """
     lane, changes = validate_request(asked, agents=agents, rules=rules)
     worktree = asked.worktree
@@ -91,7 +89,7 @@ def prepare(
 def validate_request(
     asked: SessionRequest, *, agents: Callable[[], frozenset[str]], rules: admission.Rules
 ) -> tuple[Lane, dict[str, Any]]:
-    """Validate a request and return its lane and user-supplied fields. Raises the same errors as `create`."""
+    """Validate a request and return its lane and user-supplied fields. Raises the same errors as `prepare`."""
     lane = Lane(admission.validate_name(asked.pool, what="pool"), admission.validate_name(asked.agent, what="agent"))
     known = agents()
     if lane.profile not in known:

@@ -221,7 +221,7 @@ def test_forbidden_agent_command_prints_one_line_error(system: Fleet, tmp_path: 
     client = system.client
     box = client.create_mailbox()["address"]
     output = run_inside(system, f"{OAH} mailbox purge {box} --yes || echo exit $?", tmp_path)
-    assert "error: the key has no scope 'run'" in output and "exit 4" in output
+    assert "error: the API key lacks the scope 'run'" in output and "exit 4" in output
 
 
 def test_messages_outlive_the_process() -> None:

@@ -22,6 +22,7 @@ from oah.adapters.sql.db.rows import (
 )
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
+from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
@@ -66,6 +67,8 @@ class RunRepository(Repository):
         if where.created_after is not None:
             statement = statement.where(runs.c.created_at > where.created_after)
         with self._database.read() as connection:
+            if where.matching is not None:
+                statement = statement.where(*list_conditions(connection, runs, where.matching))
             return fetch_page(
                 connection,
                 statement,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
@@ -14,11 +14,13 @@ from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
-from oah.adapters.sql.schema.runs import sessions, workspaces
+from oah.adapters.sql.runs.list_filters import list_conditions
+from oah.adapters.sql.schema.runs import idempotency_keys, sessions, workspaces
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.session import HoldReason, Session, SessionState
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import Page
+from oah.ports.store.types import ListFilter
 
 WORKSPACE_INDEX = SESSION_COLUMNS.index("workspace_id")
 UPDATABLE_FIELDS = frozenset({"title", "labels", "metadata", "cwd", "env", "session_ref", "wake"})
@@ -66,6 +68,30 @@ class SessionRepository(Repository):
             insert_session(connection, session)
             return _get_session(connection, session.id, session.workspace_id)
 
+    def create_session_once(self, session: Session, key: str, request_hash: str) -> Session:
+        """Create a session, or return the one created with this key. Raises `Conflict` if the hashes differ."""
+        # Sessions share the table and the retention of run keys, which cannot contain a space.
+        identity = {"workspace_id": session.workspace_id, "key": f"session {key}"}
+        with self._transaction() as transaction:
+            connection = transaction.connection
+            transaction.insert_or_ignore(
+                idempotency_keys, **identity, request_hash=request_hash, run_id=session.id, created_at=now()
+            )
+            first = connection.execute(select(idempotency_keys).filter_by(**identity)).one()
+            if first.request_hash != request_hash:
+                raise Conflict(
+                    "the idempotency key was already used for a different request", code="idempotency_conflict"
+                )
+            if first.run_id == session.id:
+                insert_session(connection, session)
+            return _get_session(connection, first.run_id, session.workspace_id)
+
+    def get_session_agents(self, session_ids: Collection[SessionId]) -> dict[SessionId, str]:
+        """Return the agent profile of each session."""
+        with self._database.read() as connection:
+            rows = connection.execute(select(sessions.c.id, sessions.c.agent).where(sessions.c.id.in_(session_ids)))
+            return {row.id: row.agent for row in rows}
+
     def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
         """Return a session, or raise `NotFound` if it is missing or in another workspace."""
         with self._database.read() as connection:
@@ -76,6 +102,7 @@ class SessionRepository(Repository):
         workspace_id: WorkspaceId | None,
         *,
         state: SessionState | None = None,
+        matching: ListFilter | None = None,
         cursor: str | None = None,
         limit: int = 100,
     ) -> Page[Session]:
@@ -86,6 +113,8 @@ class SessionRepository(Repository):
         if state is not None:
             statement = statement.where(sessions.c.state == state)
         with self._database.read() as connection:
+            if matching is not None:
+                statement = statement.where(*list_conditions(connection, sessions, matching))
             return fetch_page(
                 connection,
                 statement,

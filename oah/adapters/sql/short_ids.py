@@ -1,0 +1,40 @@
+"""Find objects by a prefix or suffix of their ID."""
+
+from __future__ import annotations
+
+from sqlalchemy import select
+
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.schema.fleet import rollouts
+from oah.adapters.sql.schema.maintenance import jobs, webhooks
+from oah.adapters.sql.schema.runs import api_keys, runs, sessions
+from oah.core.model.ids import WorkspaceId
+from oah.ports.store.short_ids import IdKind
+
+_TABLES = {
+    IdKind.RUN: runs,
+    IdKind.SESSION: sessions,
+    IdKind.JOB: jobs,
+    IdKind.WEBHOOK: webhooks,
+    IdKind.ROLLOUT: rollouts,
+    IdKind.KEY: api_keys,
+}
+
+
+class ShortIdRepository(Repository):
+    """SQL implementation of `ShortIdStore`."""
+
+    def find_ids(
+        self, kind: IdKind, workspace_id: WorkspaceId | None, *, prefix: str, suffix: str | None, limit: int
+    ) -> list[str]:
+        """Return IDs that start with `prefix` or end with `suffix`."""
+        table = _TABLES[kind]
+        matches = table.c.id.startswith(prefix, autoescape=True)
+        if suffix is None:
+            matches &= table.c.id.between(prefix, prefix + "z" * 26)  # Unlike LIKE, a range uses the primary key.
+        else:
+            matches |= table.c.id.endswith(suffix, autoescape=True)
+        if workspace_id is not None and "workspace_id" in table.c:
+            matches &= table.c.workspace_id == workspace_id
+        with self._database.read() as connection:
+            return list(connection.scalars(select(table.c.id).where(matches).limit(limit)))

@@ -1,0 +1,53 @@
+"""Query parameters that the session and run lists share."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Annotated
+
+from fastapi import Depends, Query
+
+from oah.api.schemas.requests import Filter
+from oah.api.state import ApiStateDep
+from oah.core.parsing.values import parse_timestamp
+from oah.errors import InvalidRequest
+from oah.ports.store.types import ListFilter
+
+_TIME_FORMS = "An ISO 8601 date or time (UTC by default), or an age such as `2h`."
+
+Labels = Annotated[
+    list[str] | None,
+    Query(max_length=20, description="Session label, as `KEY=VALUE`, or `KEY` for any value. All must match."),
+]
+Since = Annotated[str | None, Query(max_length=64, description=f"Created at or after this time. {_TIME_FORMS}")]
+Until = Annotated[str | None, Query(max_length=64, description=f"Created before this time. {_TIME_FORMS}")]
+
+
+async def parse_list_filter(
+    api_state: ApiStateDep, agent: Filter = None, label: Labels = None, since: Since = None, until: Until = None
+) -> ListFilter:
+    """Parse the shared filters. Raises `InvalidRequest`."""
+    now = api_state.context.clock.now()
+    return ListFilter(
+        agent=agent,
+        labels=tuple(map(_parse_label, label or ())),
+        since=_parse_time("since", since, now),
+        until=_parse_time("until", until, now),
+    )
+
+
+def _parse_label(text: str) -> tuple[str, str | None]:
+    key, equals, value = text.partition("=")
+    if not key.strip() or "\0" in text:
+        raise InvalidRequest(f"invalid label filter {text[:80]!r}", hint="use KEY=VALUE or KEY")
+    return key.strip(), value if equals else None
+
+
+def _parse_time(name: str, text: str | None, now: datetime) -> datetime | None:
+    try:
+        return None if text is None else parse_timestamp(text, now=now, zone=UTC)
+    except ValueError as error:
+        raise InvalidRequest(f"{name}: {error}") from None
+
+
+ListFilterDep = Annotated[ListFilter, Depends(parse_list_filter)]

@@ -1,0 +1,1 @@
+"""The OpenAPI document, and the browser that displays it at `/docs`."""

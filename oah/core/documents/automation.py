@@ -1,0 +1,84 @@
+"""Response documents for schedules and webhooks."""
+
+from typing import Annotated, Any, Literal, TypedDict
+
+from oah.core.documents.scalars import Timestamp
+
+
+class Schedule(TypedDict):
+    """A cron schedule that submits runs."""
+
+    id: Annotated[str, "ID of the schedule."]
+    workspace_id: Annotated[str, "ID of the workspace."]
+    name: Annotated[str, "Name, unique within the workspace."]
+    cron: Annotated[str, "Cron expression."]
+    timezone: Annotated[str, "IANA time zone of the expression."]
+    overlap: Annotated[Literal["skip", "queue", "cancel_previous"], "Action if the previous run is unfinished."]
+    session_id: Annotated[str | None, "Session that receives every run."]
+    session: Annotated[dict[str, Any] | None, "Template for a new session per run."]
+    run: Annotated[dict[str, Any], "Template for each run."]
+    paused: Annotated[bool, "Whether the schedule is paused."]
+    next_at: Annotated[Timestamp | None, "Next fire time."]
+    last_at: Annotated[Timestamp | None, "Latest fire time."]
+    created_by: Annotated[str, "Actor that created it."]
+    created_at: Annotated[Timestamp, "Creation time."]
+    updated_at: Annotated[Timestamp, "Time of the latest change."]
+
+
+class SchedulePreview(TypedDict):
+    """The meaning of a cron expression."""
+
+    cron: Annotated[str, "Cron expression."]
+    timezone: Annotated[str, "IANA time zone of the expression."]
+    told: Annotated[str, "The expression in words."]
+    times: Annotated[list[Timestamp], "Next fire times."]
+
+
+class Firing(TypedDict):
+    """The outcome of one fire time."""
+
+    fire_at: Annotated[Timestamp, "Scheduled time."]
+    outcome: Annotated[Literal["submitted", "skipped", "missed", "refused", "triggered"], "Result of the firing."]
+    run_id: Annotated[str | None, "The submitted run."]
+    detail: Annotated[str | None, "Explanation of the result."]
+    at: Annotated[Timestamp, "When it was processed."]
+
+
+class Webhook(TypedDict):
+    """An endpoint that receives events."""
+
+    id: Annotated[str, "ID of the webhook."]
+    workspace_id: Annotated[str, "ID of the workspace."]
+    url: Annotated[str, "URL that receives the deliveries."]
+    events: Annotated[list[str], "Event types or patterns such as `run.*`."]
+    description: Annotated[str | None, "Purpose of the webhook."]
+    timeout_seconds: Annotated[float, "Time allowed for the receiver to respond."]
+    active: Annotated[bool, "Whether events are delivered."]
+    off_reason: Annotated[str | None, "Why the webhook was disabled."]
+    failures: Annotated[int, "Consecutive failures."]
+    not_before: Annotated[Timestamp | None, "Earliest time of the next attempt."]
+    created_by: Annotated[str, "Actor that created it."]
+    created_at: Annotated[Timestamp, "Creation time."]
+
+
+class NewWebhook(Webhook):
+    """A webhook with its secret."""
+
+    secret: Annotated[str, "Signing secret, which cannot be retrieved later."]
+
+
+class WebhookDelivery(TypedDict):
+    """The delivery of one event to a webhook."""
+
+    id: Annotated[str, "ID of the delivery, the same for every attempt."]
+    webhook_id: Annotated[str, "ID of the webhook."]
+    type: Annotated[str, "Event type."]
+    session_id: Annotated[str | None, "Session of the event."]
+    number: Annotated[int | None, "Event number within the session."]
+    run_id: Annotated[str | None, "Run of the event."]
+    state: Annotated[Literal["pending", "delivered", "failed"], "Current state."]
+    tries: Annotated[int, "Number of attempts."]
+    log: Annotated[list[dict[str, Any]], "Results of recent attempts."]
+    next_at: Annotated[Timestamp | None, "Time of the next attempt."]
+    created_at: Annotated[Timestamp, "Creation time."]
+    ended_at: Annotated[Timestamp | None, "End time; null until then."]

@@ -1,0 +1,114 @@
+"""Response documents for sessions, workspaces and API keys."""
+
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
+
+from oah.core.documents.scalars import Timestamp
+
+
+class Worktree(TypedDict):
+    """A git worktree that serves as a working directory."""
+
+    repo: Annotated[str, "Location of the repository."]
+    ref: NotRequired[Annotated[str | None, "Branch, tag or commit to start from."]]
+
+
+class Hold(TypedDict):
+    """A reason why a session starts no runs."""
+
+    reason: Annotated[str, "`backoff`, `paused` or `unkillable`."]
+    until: Annotated[Timestamp | None, "End of the hold; null if indefinite."]
+
+
+class Home(TypedDict):
+    """The location of the agent's own session files."""
+
+    mode: Annotated[str, "`local`, `archived` or `shared`."]
+    host: Annotated[str | None, "Host that last had the files."]
+
+
+class WakeState(TypedDict):
+    """Whether and when messages start a session's agent."""
+
+    mode: Annotated[Literal["eager", "lazy"], "`eager` starts the agent when a message arrives."]
+    run_id: Annotated[str | None, "The wake run in progress."]
+    failures: Annotated[int, "Consecutive failed wakes."]
+    not_before: Annotated[Timestamp | None, "Earliest time of the next wake."]
+    stopped: Annotated[str | None, "Why automatic wakes are disabled."]
+
+
+class Session(TypedDict):
+    """A conversation with one agent. Its runs execute one at a time."""
+
+    id: Annotated[str, "ID of the session."]
+    workspace_id: Annotated[str, "ID of the workspace."]
+    agent: Annotated[str, "Agent profile."]
+    pool: Annotated[str, "Name of the worker pool."]
+    lane: Annotated[str, "Pool and agent, which select the eligible workers."]
+    state: Annotated[Literal["open", "closing", "closed"], "Only an open session accepts runs."]
+    title: Annotated[str | None, "Display title."]
+    labels: Annotated[dict[str, str], "Labels to filter by."]
+    metadata: Annotated[dict[str, Any], "Data supplied by the creator."]
+    cwd: Annotated[str | None, "Working directory, if one was requested."]
+    worktree: Annotated[Worktree | None, "Git worktree that the agent works in."]
+    env: Annotated[dict[str, None], "Names of environment variables; values are never returned."]
+    queued_count: Annotated[int, "Number of queued runs."]
+    event_seq: Annotated[int, "Number of the latest event."]
+    holds: Annotated[list[Hold], "Reasons why no run starts."]
+    session_ref: Annotated[str | None, "The agent program's own conversation ID."]
+    home: Annotated[Home | None, "Location of the agent's session files."]
+    wake: Annotated[WakeState, "Wake mode and backoff."]
+    unsettled_messages: Annotated[int, "Messages that are not yet acknowledged."]
+    parent_run_id: Annotated[str | None, "Run that created the session."]
+    created_at: Annotated[Timestamp, "Creation time."]
+    closed_at: Annotated[Timestamp | None, "When the session was closed."]
+
+
+class Screen(TypedDict):
+    """The current contents of an agent's terminal."""
+
+    session_id: Annotated[str, "ID of the session."]
+    worker_id: Annotated[str, "ID of the worker."]
+    run_id: Annotated[str | None, "Run that is using the terminal."]
+    attempt: Annotated[int | None, "Attempt of that run."]
+    lines: Annotated[list[str], "Text of each row."]
+    rows: Annotated[int, "Height in lines."]
+    cols: Annotated[int, "Width in characters."]
+    cursor: Annotated[dict[str, int], "The cursor's `row` and `column`."]
+    alternate: Annotated[bool, "Whether the alternate screen is active."]
+    damaged: Annotated[bool, "Whether the screen may be inaccurate."]
+    alive: Annotated[bool, "Whether the agent is running."]
+
+
+class Workspace(TypedDict):
+    """A tenant with its own sessions, keys and limits."""
+
+    id: Annotated[str, "ID of the workspace."]
+    name: Annotated[str, "Unique name."]
+    weight: Annotated[int, "Relative share of capacity under load."]
+    max_active_runs: Annotated[int | None, "Limit on concurrent runs."]
+    max_queued_runs: Annotated[int | None, "Limit on queued runs."]
+    runs_per_minute: Annotated[int | None, "Rate limit for submits."]
+    runs_burst: Annotated[int | None, "Number of submits allowed at once."]
+    recovery_strategy: Annotated[str | None, "Action for runs that lose their worker."]
+    recovery_max_attempts: Annotated[int | None, "Limit on recoveries per run."]
+    answers: Annotated[list[dict[str, Any]], "Rules that answer agents' questions automatically."]
+    worktree: Annotated[Worktree | None, "Default worktree for new sessions."]
+    created_at: Annotated[Timestamp, "Creation time."]
+
+
+class ApiKey(TypedDict):
+    """An API key without its secret."""
+
+    id: Annotated[str, "ID of the key."]
+    name: Annotated[str, "Label of the key."]
+    workspace_id: Annotated[str | None, "Workspace that the key is bound to; null for all."]
+    scopes: Annotated[list[str], "Any of `read`, `run`, `operate` and `admin`."]
+    created_at: Annotated[Timestamp, "Creation time."]
+    expires_at: Annotated[Timestamp | None, "Expiry time; null if never."]
+    revoked_at: Annotated[Timestamp | None, "When the key was revoked."]
+
+
+class NewApiKey(ApiKey):
+    """An API key with its secret."""
+
+    secret: Annotated[str, "Bearer token, which cannot be retrieved later."]

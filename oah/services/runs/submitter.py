@@ -1,0 +1,88 @@
+"""Commit validated runs and carry out their `on_busy` action: interrupt, roll back or steer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from datetime import timedelta
+
+from oah.core.model.event import Event, EventType
+from oah.core.model.ids import EpochId, RunId, SessionId
+from oah.errors import Conflict, RequestError
+from oah.ports.broker.protocol import Broker
+from oah.ports.store.commands import InputDelivery
+from oah.ports.store.protocol import AcceptedRun, NewRun, Store
+from oah.ports.telemetry import Telemetry
+from oah.services.runs import interrupt, steer
+
+WatchEvents = Callable[[SessionId, int, Callable[[Event], bool]], AbstractContextManager[Callable[[timedelta], object]]]
+"""Watches a session's events after a number, and yields a function that waits for a matching event."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunSubmitter:
+    """The submit workflow. `commit` stores runs and returns a result for each, in order."""
+
+    store: Store
+    broker: Broker
+    telemetry: Telemetry
+    epoch: Callable[[], EpochId | None]
+    commit: Callable[[Sequence[NewRun]], Sequence[AcceptedRun | RequestError]]
+    watch_events: WatchEvents
+
+    def submit(self, run: NewRun) -> AcceptedRun:
+        """Submit one run, or raise the `RequestError` that rejected it."""
+        [result] = self.submit_batch([run])
+        if isinstance(result, RequestError):
+            self.telemetry.count("oah_submits_refused_total", code=result.code)
+            raise result
+        return result
+
+    def submit_batch(self, runs: Sequence[NewRun]) -> Sequence[AcceptedRun | RequestError]:
+        """Submit runs, and stop the active runs that they interrupt."""
+        results = self.commit(runs)
+        for run, result in zip(runs, results, strict=True):
+            if run.on_busy.stops_active_run and isinstance(result, AcceptedRun):
+                interrupt.interrupt_current_run(self.store, self.broker, self.epoch(), run, result)
+                if result.stopped is not None and not result.replayed:
+                    self.telemetry.count("oah_runs_stopped_total", on_busy=str(run.on_busy))
+        return results
+
+    def steer(self, run: NewRun) -> tuple[AcceptedRun, InputDelivery | None]:
+        """Send the input to the session's active run. The delivery is None if it became a new run instead.
+
+        Raises `Conflict` if the agent cannot be steered, or `Unavailable` if its worker does not respond.
+        """
+        accepted = self.submit(run)
+        if accepted.steer is None:
+            return accepted, None
+        delivery = self._deliver(accepted, accepted.steer)
+        if not accepted.replayed:
+            self.telemetry.count("oah_steers_total", delivery=str(delivery))
+        if delivery is InputDelivery.UNSUPPORTED:
+            raise steer.unsupported_error(run.session_id)
+        if delivery is InputDelivery.MISSED:
+            return self._submit_missed(run, accepted.steer), None
+        return accepted, delivery
+
+    def _deliver(self, accepted: AcceptedRun, request: RunId) -> InputDelivery:
+        """Notify the worker and return its result, waiting for it unless it is already recorded."""
+
+        def is_result(event: Event) -> bool:
+            return event.type == EventType.RUN_STEERED and event.data.get("request_id") == request
+
+        after = steer.notify_owner(self.store.sessions, self.broker, accepted)
+        with self.watch_events(accepted.run.session_id, after, is_result) as wait:
+            delivery = steer.get_delivery(self.store.commands, request)
+            if delivery is None:
+                wait(steer.DELIVERY_TIMEOUT)
+        return delivery or steer.finalize_delivery(self.store.commands, request)
+
+    def _submit_missed(self, run: NewRun, request: RunId) -> AcceptedRun:
+        """Submit the text as a new run, at most once, because the active run ended before delivery."""
+        try:
+            return self.submit(steer.build_fallback_run(run, request))
+        except Conflict:
+            first = self.store.runs.get_run(request, run.workspace_id)  # A concurrent retry created it.
+            return steer.build_replayed_result(first, self.store.sessions.get_session(first.session_id, None))
