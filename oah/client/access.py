@@ -7,13 +7,14 @@ from datetime import datetime
 from typing import Any
 
 from oah.client.base import ClientBase, format_timestamp, omit_none, quote_id
-from oah.client.transport import Json
+from oah.client.encoding import Ref
+from oah.core import documents
 
 
 class AccessCalls(ClientBase):
     """Client methods for workspaces and API keys."""
 
-    def workspaces(self) -> list[Json]:
+    def workspaces(self) -> list[documents.Workspace]:
         """List workspaces.
 
         Returns:
@@ -21,7 +22,7 @@ class AccessCalls(ClientBase):
         """
         return self._list("/v1/workspaces", {})
 
-    def workspace(self, id_or_name: str) -> Json:
+    def workspace(self, id_or_name: Ref) -> documents.Workspace:
         """Get a workspace.
 
         Args:
@@ -33,7 +34,7 @@ class AccessCalls(ClientBase):
         Raises:
             NotFound: If the workspace does not exist.
         """
-        return self._request("GET", f"/v1/workspaces/{quote_id(id_or_name)}")
+        return self._fetch(documents.Workspace, "GET", f"/v1/workspaces/{quote_id(id_or_name)}")
 
     def create_workspace(
         self,
@@ -46,7 +47,7 @@ class AccessCalls(ClientBase):
         runs_burst: int | None = None,
         recovery_strategy: str | None = None,
         recovery_max_attempts: int | None = None,
-    ) -> Json:
+    ) -> documents.Workspace:
         """Create a workspace.
 
         Args:
@@ -75,9 +76,9 @@ class AccessCalls(ClientBase):
             recovery_strategy=recovery_strategy,
             recovery_max_attempts=recovery_max_attempts,
         )
-        return self._request("POST", "/v1/workspaces", body=body, once=True)
+        return self._fetch(documents.Workspace, "POST", "/v1/workspaces", body=body, once=True)
 
-    def update_workspace(self, id_or_name: str, **changes: Any) -> Json:
+    def update_workspace(self, id_or_name: Ref, **changes: Any) -> documents.Workspace:
         """Update a workspace.
 
         Args:
@@ -87,9 +88,9 @@ class AccessCalls(ClientBase):
         Returns:
             The updated workspace.
         """
-        return self._request("PATCH", f"/v1/workspaces/{quote_id(id_or_name)}", body=changes)
+        return self._fetch(documents.Workspace, "PATCH", f"/v1/workspaces/{quote_id(id_or_name)}", body=changes)
 
-    def keys(self, *, workspace: str | None = None) -> list[Json]:
+    def keys(self, *, workspace: Ref | None = None) -> list[documents.ApiKey]:
         """List API keys.
 
         Args:
@@ -104,10 +105,10 @@ class AccessCalls(ClientBase):
         self,
         name: str,
         *,
-        workspace: str | None = None,
+        workspace: Ref | None = None,
         scopes: Iterable[str] = ("read", "run"),
         expires_at: datetime | None = None,
-    ) -> Json:
+    ) -> documents.NewApiKey:
         """Create an API key.
 
         Args:
@@ -120,9 +121,9 @@ class AccessCalls(ClientBase):
             The key with its `secret`, which cannot be retrieved later.
         """
         body = omit_none(name=name, workspace=workspace, scopes=list(scopes), expires_at=format_timestamp(expires_at))
-        return self._request("POST", "/v1/keys", body=body, once=True)
+        return self._fetch(documents.NewApiKey, "POST", "/v1/keys", body=body, once=True)
 
-    def revoke_key(self, key_id: str) -> Json:
+    def revoke_key(self, key_id: Ref) -> documents.ApiKey:
         """Revoke an API key. All API processes reject it within two seconds.
 
         Args:
@@ -131,4 +132,4 @@ class AccessCalls(ClientBase):
         Returns:
             The revoked key.
         """
-        return self._request("DELETE", f"/v1/keys/{quote_id(key_id)}")
+        return self._fetch(documents.ApiKey, "DELETE", f"/v1/keys/{quote_id(key_id)}")

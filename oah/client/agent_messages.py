@@ -6,7 +6,8 @@ import uuid
 from datetime import timedelta
 
 from oah.client.base import ClientBase, omit_none, quote_id, to_seconds
-from oah.client.transport import Json
+from oah.client.encoding import Ref
+from oah.core import documents
 
 
 class AgentMessageCalls(ClientBase):
@@ -14,16 +15,16 @@ class AgentMessageCalls(ClientBase):
 
     def send_to_session(
         self,
-        session_id: str,
+        session_id: Ref,
         text: str,
         *,
         mode: str | None = None,
         priority: str | None = None,
         ttl: timedelta | float | None = None,
         delay: timedelta | float | None = None,
-        callback: str | None = None,
+        callback: Ref | None = None,
         idempotency_key: str | None = None,
-    ) -> Json:
+    ) -> documents.SentAgentMessage:
         """Send a message to a session's agent.
 
         Args:
@@ -52,9 +53,17 @@ class AgentMessageCalls(ClientBase):
             callback=callback,
         )
         headers = {"idempotency-key": idempotency_key or uuid.uuid4().hex}
-        return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/messages", body=body, headers=headers)
+        return self._fetch(
+            documents.SentAgentMessage,
+            "POST",
+            f"/v1/sessions/{quote_id(session_id)}/messages",
+            body=body,
+            headers=headers,
+        )
 
-    def session_messages(self, session_id: str, *, state: str | None = None, limit: int | None = None) -> list[Json]:
+    def session_messages(
+        self, session_id: Ref, *, state: str | None = None, limit: int | None = None
+    ) -> list[documents.AgentMessage]:
         """List a session's messages.
 
         Args:
@@ -67,7 +76,7 @@ class AgentMessageCalls(ClientBase):
         """
         return self._list(f"/v1/sessions/{quote_id(session_id)}/messages", omit_none(state=state), limit=limit)
 
-    def session_message(self, session_id: str, message_id: str) -> Json:
+    def session_message(self, session_id: Ref, message_id: Ref) -> documents.AgentMessageDetail:
         """Get a session message.
 
         Args:
@@ -80,9 +89,11 @@ class AgentMessageCalls(ClientBase):
         Raises:
             NotFound: If the session or message does not exist.
         """
-        return self._request("GET", f"/v1/sessions/{quote_id(session_id)}/messages/{quote_id(message_id)}")
+        return self._fetch(
+            documents.AgentMessageDetail, "GET", f"/v1/sessions/{quote_id(session_id)}/messages/{quote_id(message_id)}"
+        )
 
-    def message_cursors(self, session_id: str) -> Json:
+    def message_cursors(self, session_id: Ref) -> documents.MessageCursors:
         """Get the delivery progress of a session's messages.
 
         Args:
@@ -92,10 +103,10 @@ class AgentMessageCalls(ClientBase):
             The `received`, `acked` and `last` sequence numbers.
         """
         page = self._request("GET", f"/v1/sessions/{quote_id(session_id)}/messages", params={"limit": 1})
-        cursors: Json = page["cursors"]
+        cursors: documents.MessageCursors = page["cursors"]
         return cursors
 
-    def ack_session_messages(self, session_id: str, up_to: int) -> Json:
+    def ack_session_messages(self, session_id: Ref, up_to: int) -> documents.MessageCursors:
         """Acknowledge delivered messages. The agent calls this with its run key.
 
         Args:
@@ -105,9 +116,11 @@ class AgentMessageCalls(ClientBase):
         Returns:
             The updated `received`, `acked` and `last` sequence numbers.
         """
-        return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/messages/ack", body={"up_to": up_to})
+        return self._fetch(
+            documents.MessageCursors, "POST", f"/v1/sessions/{quote_id(session_id)}/messages/ack", body={"up_to": up_to}
+        )
 
-    def wake_session(self, session_id: str) -> Json:
+    def wake_session(self, session_id: Ref) -> documents.WakeResult:
         """Start a session's agent to deliver pending messages, even if earlier wakes failed.
 
         Args:
@@ -120,4 +133,4 @@ class AgentMessageCalls(ClientBase):
             NotFound: If the session does not exist.
             Conflict: If the session's state does not allow a wake.
         """
-        return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/wake", body={})
+        return self._fetch(documents.WakeResult, "POST", f"/v1/sessions/{quote_id(session_id)}/wake", body={})

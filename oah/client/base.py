@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, TypeVar, cast
 from urllib.parse import quote
 
+from oah.client.encoding import Ref, id_of
 from oah.client.transport import Json, Transport
 from oah.errors import NotFound
+
+T = TypeVar("T")
 
 PAGE_SIZE = 200
 
@@ -22,7 +25,11 @@ class ClientBase:
         document: Json = self._api.json(method, path, **more) or {}
         return document
 
-    def _list(self, path: str, params: Mapping[str, Any], *, limit: int | None = None) -> list[Json]:
+    def _fetch(self, document: type[T], method: str, path: str, **more: Any) -> T:
+        """Send a request whose response has the type `document`. The type is not checked at run time."""
+        return cast(T, self._request(method, path, **more))
+
+    def _list(self, path: str, params: Mapping[str, Any], *, limit: int | None = None) -> list[Any]:
         items: list[Json] = []
         cursor: str | None = None
         while True:
@@ -34,11 +41,12 @@ class ClientBase:
                 return items
 
 
-def quote_id(text: str) -> str:
+def quote_id(ref: Ref, field: str = "id") -> str:
     """Escape an ID as one URL path segment. Raises `NotFound` for values that would address another path."""
+    text = id_of(ref, field)
     if text in ("", ".", ".."):
-        raise NotFound(f"{text!r} is no id")
-    return quote(text, safe="")
+        raise NotFound(f"{text!r} is not a valid ID")
+    return quote(text, safe="", errors="replace")
 
 
 def omit_none(**fields: Any) -> Json:

@@ -1,6 +1,6 @@
 """The synchronous client for the OAH HTTP API.
 
-Methods return the documents described in docs/reference/http.md as dicts. List methods follow pagination to the end
+Methods return the documents of `oah.client.documents` as dicts. List methods follow pagination to the end
 unless `limit` is given.
 
 Any request can raise an error from `oah.errors`: a `RequestError` for a problem that the caller can fix, or
@@ -11,8 +11,11 @@ from __future__ import annotations
 
 import time
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from datetime import datetime, timedelta
+from inspect import signature
+from pathlib import Path
 from types import TracebackType
 from typing import Any, TypedDict
 
@@ -22,6 +25,8 @@ from oah.client.access import AccessCalls
 from oah.client.agent_messages import AgentMessageCalls
 from oah.client.base import format_timestamp, omit_none, quote_id, to_seconds
 from oah.client.dead_letters import DeadLetterCalls
+from oah.client.encoding import Ref, id_of, with_ids
+from oah.client.endpoint import read_text
 from oah.client.jobs import JobCalls
 from oah.client.mailboxes import MailboxCalls
 from oah.client.pauses import PauseCalls
@@ -33,6 +38,8 @@ from oah.client.terminal import TerminalCalls
 from oah.client.transport import Json, Transport
 from oah.client.webhooks import WebhookCalls
 from oah.client.workers import WorkerCalls
+from oah.core import documents
+from oah.errors import AgentError, InvalidRequest, NotFound, OahError
 
 __all__ = ["Client", "Event", "SubmitItem", "TERMINAL"]
 
@@ -45,8 +52,8 @@ class SubmitItem(TypedDict, total=False):
     `session_id` and `input` are required. An idempotency key is generated if omitted.
     """
 
-    session_id: str
-    input: str
+    session_id: Ref
+    input: str | Path
     idempotency_key: str
     run_class: str
     delay_seconds: float
@@ -72,8 +79,9 @@ class Client(
     """A thread-safe client for one OAH API. Use it as a context manager to close its connections.
 
     Args:
-        url: Base URL of the API.
-        key: API key or run key.
+        url: Base URL of the API. Defaults to `OAH_API_URL`, then to `http://127.0.0.1:8787`.
+        key: API key, or the `Path` of a file that contains it. Defaults to `OAH_API_KEY`. Without `url`, it then falls
+            back to `OAH_RUN_KEY` and to the admin key that `oah up` wrote.
         timeout: Timeout of each request, in seconds.
         retries: Maximum number of retries per request.
         transport: Custom httpx transport, for example in tests.
@@ -81,8 +89,8 @@ class Client(
 
     def __init__(
         self,
-        url: str = "http://127.0.0.1:8787",
-        key: str | None = None,
+        url: str | None = None,
+        key: str | Path | None = None,
         *,
         timeout: float = 30.0,
         retries: int = 5,
@@ -109,16 +117,16 @@ class Client(
         agent: str | None = None,
         *,
         pool: str | None = None,
-        workspace: str | None = None,
+        workspace: Ref | None = None,
         title: str | None = None,
-        cwd: str | None = None,
-        worktree: Mapping[str, str] | None = None,
-        env: Mapping[str, str | Mapping[str, str]] | None = None,
+        cwd: str | Path | None = None,
+        worktree: Mapping[str, str | Path] | None = None,
+        env: Mapping[str, str | Path | Mapping[str, str]] | None = None,
         labels: Mapping[str, str] | None = None,
         metadata: Mapping[str, Any] | None = None,
         wake: str | None = None,
         idempotency_key: str | None = None,
-    ) -> Json:
+    ) -> documents.Session:
         """Create a session.
 
         With a run key, the session is for that run's children, and `agent` and `pool` default to those of the run.
@@ -134,7 +142,7 @@ class Client(
             labels: Labels for the session.
             metadata: JSON data to store with the session.
             wake: `eager` to start the agent when a message arrives, or `lazy` (default).
-            idempotency_key: For run keys only. Repeating it returns the session that the run created earlier.
+            idempotency_key: Key that makes repeated requests return the first session.
 
         Returns:
             The session.
@@ -145,24 +153,37 @@ class Client(
         body = omit_none(agent=agent, pool=pool, workspace=workspace, title=title, cwd=cwd, worktree=worktree, env=env)
         body |= omit_none(labels=labels, metadata=metadata, wake=wake)
         headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
-        return self._request("POST", "/v1/sessions", body=body, headers=headers, once=headers is None)
+        return self._fetch(documents.Session, "POST", "/v1/sessions", body=body, headers=headers, once=headers is None)
 
     def sessions(
-        self, *, workspace: str | None = None, state: str | None = None, limit: int | None = None
-    ) -> list[Json]:
+        self,
+        *,
+        workspace: Ref | None = None,
+        state: str | None = None,
+        agent: str | None = None,
+        label: Mapping[str, str] | Sequence[str] | None = None,
+        since: datetime | timedelta | str | None = None,
+        until: datetime | timedelta | str | None = None,
+        limit: int | None = None,
+    ) -> list[documents.Session]:
         """List sessions.
 
         Args:
             workspace: Only include this workspace, by name or ID.
             state: `open`, `closing` or `closed`. Defaults to all.
+            agent: Only include this agent profile.
+            label: Labels that must all match, as a dict or as `KEY=VALUE` strings. A bare `KEY` matches any value.
+            since: Only include sessions created at or after this time. A timedelta is an age.
+            until: Only include sessions created before this time.
             limit: Maximum number of results. Defaults to all.
 
         Returns:
             The sessions, newest first.
         """
-        return self._list("/v1/sessions", {"workspace": workspace, "state": state}, limit=limit)
+        filters = omit_none(workspace=workspace, state=state, agent=agent, label=label, since=since, until=until)
+        return self._list("/v1/sessions", filters, limit=limit)
 
-    def session(self, session_id: str) -> Json:
+    def session(self, session_id: Ref) -> documents.Session:
         """Get a session.
 
         Args:
@@ -174,9 +195,9 @@ class Client(
         Raises:
             NotFound: If the session does not exist.
         """
-        return self._request("GET", f"/v1/sessions/{quote_id(session_id)}")
+        return self._fetch(documents.Session, "GET", f"/v1/sessions/{quote_id(session_id)}")
 
-    def update_session(self, session_id: str, **changes: Any) -> Json:
+    def update_session(self, session_id: Ref, **changes: Any) -> documents.Session:
         """Update a session.
 
         Args:
@@ -186,9 +207,9 @@ class Client(
         Returns:
             The updated session.
         """
-        return self._request("PATCH", f"/v1/sessions/{quote_id(session_id)}", body=changes)
+        return self._fetch(documents.Session, "PATCH", f"/v1/sessions/{quote_id(session_id)}", body=changes)
 
-    def close_session(self, session_id: str, *, cancel: bool = False) -> Json:
+    def close_session(self, session_id: Ref, *, cancel: bool = False) -> documents.Session:
         """Close a session to new runs.
 
         Args:
@@ -202,20 +223,20 @@ class Client(
             Conflict: If a run is active and `cancel` is false.
         """
         params = {"cancel": "true"} if cancel else None
-        return self._request("DELETE", f"/v1/sessions/{quote_id(session_id)}", params=params)
+        return self._fetch(documents.Session, "DELETE", f"/v1/sessions/{quote_id(session_id)}", params=params)
 
-    def session_queue(self, session_id: str) -> list[Json]:
+    def session_queue(self, session_id: Ref) -> list[documents.Run]:
         """List a session's active and queued runs.
 
         Args:
             session_id: ID of the session.
 
         Returns:
-            Up to 200 runs in execution order, with their wait reasons.
+            The runs in execution order, with their wait reasons.
         """
         return self._list(f"/v1/sessions/{quote_id(session_id)}/queue", {})
 
-    def pause_session(self, session_id: str) -> Json:
+    def pause_session(self, session_id: Ref) -> documents.Session:
         """Stop starting runs in a session until `resume_session` is called.
 
         Args:
@@ -224,9 +245,9 @@ class Client(
         Returns:
             The updated session.
         """
-        return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/pause")
+        return self._fetch(documents.Session, "POST", f"/v1/sessions/{quote_id(session_id)}/pause")
 
-    def resume_session(self, session_id: str, *, unkillable: bool = False) -> Json:
+    def resume_session(self, session_id: Ref, *, unkillable: bool = False) -> documents.Session:
         """Resume a paused session.
 
         Args:
@@ -237,14 +258,14 @@ class Client(
             The updated session.
         """
         params = {"unkillable": "true"} if unkillable else None
-        return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/resume", params=params)
+        return self._fetch(documents.Session, "POST", f"/v1/sessions/{quote_id(session_id)}/resume", params=params)
 
     # Runs
 
     def submit(
         self,
-        session_id: str,
-        input: str,  # noqa: A002 - the name of the field in the interface
+        session_id: Ref,
+        input: str | Path,  # noqa: A002 - the name of the field in the interface
         *,
         run_class: str | None = None,
         delay: timedelta | float | None = None,
@@ -260,18 +281,18 @@ class Client(
         priority: int | None = None,
         recovery: Mapping[str, Any] | None = None,
         on_busy: str | None = None,
-        parent_run_id: str | None = None,
+        parent_run_id: Ref | None = None,
         command: bool = False,
         metadata: Mapping[str, Any] | None = None,
         idempotency_key: str | None = None,
-    ) -> Json:
+    ) -> documents.SubmitReceipt:
         """Submit a run to a session.
 
         The run is committed when this method returns. Durations are given as seconds or a timedelta.
 
         Args:
             session_id: ID of the session.
-            input: Text to send to the agent.
+            input: Text to send to the agent, or the `Path` of a file that contains it.
             run_class: `interactive` (default), `subagent` (default for child runs) or `background`.
             delay: Time to wait before the run becomes eligible.
             run_at: Earliest time at which the run may start.
@@ -306,7 +327,7 @@ class Client(
         """
         fields: Json = {"class": run_class, "delay_seconds": to_seconds(delay), "run_at": format_timestamp(run_at)}
         body = omit_none(
-            input=input,
+            input=read_text(input),
             timeout_seconds=to_seconds(timeout),
             deadline=format_timestamp(deadline),
             start_timeout_seconds=to_seconds(start_timeout),
@@ -325,9 +346,64 @@ class Client(
         )
         headers = {"idempotency-key": idempotency_key or new_idempotency_key()}
         response = self._api.call("POST", f"/v1/sessions/{quote_id(session_id)}/runs", body=body, headers=headers)
-        return {**response.json(), "replayed": response.headers.get("idempotent-replayed") == "true"}
+        receipt: documents.SubmitReceipt = response.json()
+        receipt["replayed"] = response.headers.get("idempotent-replayed") == "true"
+        return receipt
 
-    def submit_many(self, items: Sequence[SubmitItem]) -> list[Json]:
+    def execute(
+        self,
+        prompt: str | Path,
+        *,
+        agent: str | None = None,
+        session: Ref | None = None,
+        timeout: timedelta | float | None = None,
+        check: bool = False,
+        **options: Any,
+    ) -> documents.RunResult:
+        """Run a prompt, wait for it and return its result with the full output.
+
+        If the wait times out or is interrupted, the run is cancelled. Use `submit` for work that outlives the caller.
+
+        Args:
+            prompt: Text to send to the agent, or the `Path` of a file that contains it.
+            agent: Agent profile for a new session, which is closed afterwards.
+            session: Existing session to use instead. It stays open.
+            timeout: Maximum total wait, as seconds or a timedelta. Defaults to no limit.
+            check: Raise an error unless the run completes successfully.
+            **options: Options of `submit`, and for a new session also those of `create_session`.
+
+        Returns:
+            The run's `id`, `status`, `output`, `exit_code` and `error`.
+
+        Raises:
+            AgentError: With `check`, if the run did not complete. Its `code` is the run's error code.
+            InvalidRequest: If both or neither of `agent` and `session` are given.
+            TimeoutError: If the timeout expires.
+        """
+        if (agent is None) == (session is None):
+            raise InvalidRequest("exactly one of agent and session is required")
+        with ExitStack() as cleanup:
+            if session is None:
+                settings = {name: options.pop(name) for name in _SESSION_OPTIONS & options.keys()}
+                session = self.create_session(agent, idempotency_key=options.get("idempotency_key"), **settings)
+                cleanup.callback(_try_cleanup, self.close_session, session, cancel=True)
+            run = self.submit(session, prompt, **options)
+            try:
+                self.wait(run, timeout=timeout)
+            except BaseException:
+                _try_cleanup(self.cancel, run)
+                raise
+            result = self.result(run)
+            if not result["output_complete"]:
+                with suppress(NotFound):  # The excerpt is all that was stored.
+                    output = self.output(run)
+                    result["output"], result["output_complete"] = output, output != result["output"]
+        if check and result["status"] != "completed":
+            error = result["error"] or {"code": result["status"], "message": result["status"]}
+            raise AgentError(f"run {result['id']} did not complete: {error['message']}", code=error["code"])
+        return result
+
+    def submit_many(self, items: Sequence[SubmitItem]) -> list[documents.BatchEntry]:
         """Submit a batch of runs, preserving their order within each session.
 
         Args:
@@ -340,10 +416,10 @@ class Client(
             PayloadTooLarge: If the batch is too large.
         """
         body = {"items": [_encode_submit_item(item) for item in items]}
-        results: list[Json] = self._api.json("POST", "/v1/runs:batch", body=body)["items"]
+        results: list[documents.BatchEntry] = self._api.json("POST", "/v1/runs:batch", body=body)["items"]
         return results
 
-    def run(self, run_id: str) -> Json:
+    def run(self, run_id: Ref) -> documents.RunDetail:
         """Get a run.
 
         Args:
@@ -355,15 +431,16 @@ class Client(
         Raises:
             NotFound: If the run does not exist.
         """
-        return self._request("GET", f"/v1/runs/{quote_id(run_id)}")
+        return self._fetch(documents.RunDetail, "GET", f"/v1/runs/{quote_id(run_id)}")
 
-    def runs(self, *, limit: int | None = None, **filters: Any) -> list[Json]:
+    def runs(self, *, limit: int | None = None, **filters: Any) -> list[documents.ListedRun]:
         """List runs.
 
         Args:
             limit: Maximum number of results. Defaults to all.
             **filters: Any of `status`, `workspace`, `session`, `parent`, `error_code`, `recovery_state`, `run_class`
-                and `created_after`.
+                and `created_after`, or `agent`, `label`, `since` and `until` as in `sessions`. An unknown filter is
+                ignored with an `ApiWarning`.
 
         Returns:
             The runs, newest first.
@@ -372,7 +449,7 @@ class Client(
             filters["class"] = filters.pop("run_class")
         return self._list("/v1/runs", filters, limit=limit)
 
-    def wait(self, run_id: str, *, timeout: timedelta | float | None = None) -> Json:
+    def wait(self, run_id: Ref, *, timeout: timedelta | float | None = None) -> documents.RunDetail:
         """Wait for a run to finish.
 
         Args:
@@ -390,15 +467,15 @@ class Client(
         last = None
         while run["status"] not in TERMINAL:
             for event in follow_events(
-                self._api, _run_events_path(run_id), after=last, deadline=deadline, ends=RUN_END_EVENTS
+                self._api, _run_events_path(run), after=last, deadline=deadline, ends=RUN_END_EVENTS
             ):
                 last = event.number
-            run = self.run(run_id)
+            run = self.run(run)
         return run
 
     def stream(
         self,
-        id: str,  # noqa: A002 - a run's or a session's
+        id: Ref,  # noqa: A002 - a run's or a session's
         *,
         after: int | None = None,
         timeout: timedelta | float | None = None,
@@ -421,11 +498,11 @@ class Client(
             TimeoutError: If the timeout expires.
         """
         deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
-        if id.startswith("ses"):
+        if id_of(id).startswith("ses"):
             return follow_events(self._api, f"/v1/sessions/{quote_id(id)}/events", after=after, deadline=deadline)
         return follow_events(self._api, _run_events_path(id), after=after, deadline=deadline, ends=RUN_END_EVENTS)
 
-    def steer(self, session_id: str, text: str, *, idempotency_key: str | None = None) -> Json:
+    def steer(self, session_id: Ref, text: str, *, idempotency_key: str | None = None) -> documents.SubmitReceipt:
         """Send text to a session's active run, or submit it as a new run if none is active.
 
         Args:
@@ -443,7 +520,9 @@ class Client(
         """
         return self.submit(session_id, text, on_busy="steer", idempotency_key=idempotency_key)
 
-    def cancel(self, run_id: str, *, grace: timedelta | float | None = None, force: bool = False) -> Json:
+    def cancel(
+        self, run_id: Ref, *, grace: timedelta | float | None = None, force: bool = False
+    ) -> documents.Cancellation:
         """Cancel a run and its children.
 
         A queued run is cancelled immediately. An active run is stopped by its worker.
@@ -457,9 +536,9 @@ class Client(
             The run's `id` and `status`, and a `result` of `removed`, `signalled` or `too_late`.
         """
         body = omit_none(grace_seconds=to_seconds(grace), force=force or None)
-        return self._request("POST", f"/v1/runs/{quote_id(run_id)}/cancel", body=body or None)
+        return self._fetch(documents.Cancellation, "POST", f"/v1/runs/{quote_id(run_id)}/cancel", body=body or None)
 
-    def note(self, run_id: str, note: str) -> Json:
+    def note(self, run_id: Ref, note: str) -> documents.Run:
         """Set the operator note on a run.
 
         Args:
@@ -469,9 +548,9 @@ class Client(
         Returns:
             The updated run.
         """
-        return self._request("PATCH", f"/v1/runs/{quote_id(run_id)}", body={"note": note})
+        return self._fetch(documents.Run, "PATCH", f"/v1/runs/{quote_id(run_id)}", body={"note": note})
 
-    def result(self, run_id: str) -> Json:
+    def result(self, run_id: Ref) -> documents.RunResult:
         """Get a run's result.
 
         Args:
@@ -480,9 +559,9 @@ class Client(
         Returns:
             The `status`, `output` text, `exit_code` and `error`.
         """
-        return self._request("GET", f"/v1/runs/{quote_id(run_id)}/result")
+        return self._fetch(documents.RunResult, "GET", f"/v1/runs/{quote_id(run_id)}/result")
 
-    def output(self, run_id: str) -> str:
+    def output(self, run_id: Ref) -> str:
         """Get a run's full output, even if `result` returns only part of it.
 
         Args:
@@ -496,7 +575,7 @@ class Client(
         """
         return self._api.call("GET", f"/v1/runs/{quote_id(run_id)}/output").text
 
-    def attempts(self, run_id: str) -> list[Json]:
+    def attempts(self, run_id: Ref) -> list[documents.Attempt]:
         """List a run's attempts.
 
         Args:
@@ -507,7 +586,7 @@ class Client(
         """
         return self._list(f"/v1/runs/{quote_id(run_id)}/attempts", {})
 
-    def recording(self, run_id: str, *, attempt: int | None = None, text: bool = False) -> bytes:
+    def recording(self, run_id: Ref, *, attempt: int | None = None, text: bool = False) -> bytes:
         """Download an attempt's terminal recording.
 
         Args:
@@ -526,15 +605,15 @@ class Client(
 
     # Fleet
 
-    def recovery(self) -> Json:
+    def recovery(self) -> documents.RecoveryOverview:
         """Get recovery statistics.
 
         Returns:
             Counts, quarantined runs, the latest recovery times and the most common reasons.
         """
-        return self._request("GET", "/v1/recovery")
+        return self._fetch(documents.RecoveryOverview, "GET", "/v1/recovery")
 
-    def diagnosis(self, *, waiting_seconds: float | None = None, limit: int | None = None) -> Json:
+    def diagnosis(self, *, waiting_seconds: float | None = None, limit: int | None = None) -> documents.Diagnosis:
         """Find stalled work.
 
         Args:
@@ -544,17 +623,19 @@ class Client(
         Returns:
             Unresponsive owners, overdue cancellations, sessions with unkillable processes and waiting runs.
         """
-        return self._request("GET", "/v1/diagnosis", params=omit_none(waiting_seconds=waiting_seconds, limit=limit))
+        return self._fetch(
+            documents.Diagnosis, "GET", "/v1/diagnosis", params=omit_none(waiting_seconds=waiting_seconds, limit=limit)
+        )
 
-    def controller(self) -> Json:
+    def controller(self) -> documents.Controller:
         """Get the controller's status.
 
         Returns:
             The current `leader` and `epoch`.
         """
-        return self._request("GET", "/v1/controller")
+        return self._fetch(documents.Controller, "GET", "/v1/controller")
 
-    def agents(self) -> list[Json]:
+    def agents(self) -> list[documents.Agent]:
         """List the agent profiles available for new sessions.
 
         Returns:
@@ -564,7 +645,7 @@ class Client(
 
     # Health
 
-    def health(self) -> Json:
+    def health(self) -> documents.Health:
         """Check that the API process is alive.
 
         Returns:
@@ -573,9 +654,9 @@ class Client(
         Raises:
             Unavailable: If the process is unreachable or stuck.
         """
-        return self._request("GET", "/healthz")
+        return self._fetch(documents.Health, "GET", "/healthz")
 
-    def ready(self) -> Json:
+    def ready(self) -> documents.Readiness:
         """Check that the API can serve requests.
 
         Returns:
@@ -584,7 +665,7 @@ class Client(
         Raises:
             Unavailable: If the API is not ready.
         """
-        return self._request("GET", "/readyz")
+        return self._fetch(documents.Readiness, "GET", "/readyz")
 
     def metrics(self) -> str:
         """Get the API process's metrics.
@@ -595,17 +676,28 @@ class Client(
         return self._api.call("GET", "/metrics").text
 
 
+_SESSION_OPTIONS = signature(Client.create_session).parameters.keys() - signature(Client.submit).parameters.keys()
+
+
+def _try_cleanup(action: Callable[..., object], *args: Any, **kwargs: Any) -> None:
+    """Run a cleanup request whose failure must not hide the result or the original error."""
+    with suppress(OahError):
+        action(*args, **kwargs)
+
+
 def new_idempotency_key() -> str:
     """Generate a random idempotency key."""
     return uuid.uuid4().hex
 
 
-def _run_events_path(run_id: str) -> str:
+def _run_events_path(run_id: Ref) -> str:
     return f"/v1/runs/{quote_id(run_id)}/events"
 
 
 def _encode_submit_item(item: SubmitItem) -> Json:
-    fields: Json = dict(item)
+    fields = with_ids(item)
+    if "input" in fields:
+        fields["input"] = read_text(fields["input"])
     if "run_class" in fields:
         fields["class"] = fields.pop("run_class")
     fields.setdefault("idempotency_key", new_idempotency_key())

@@ -7,7 +7,9 @@ from datetime import datetime
 from typing import Any
 
 from oah.client.base import ClientBase, format_timestamp, omit_none, quote_id
+from oah.client.encoding import Ref, id_of, with_ids
 from oah.client.transport import Json
+from oah.core import documents
 
 
 class DeadLetterCalls(ClientBase):
@@ -16,14 +18,14 @@ class DeadLetterCalls(ClientBase):
     def dead_letters(
         self,
         *,
-        workspace: str | None = None,
+        workspace: Ref | None = None,
         kind: str | None = None,
-        session: str | None = None,
+        session: Ref | None = None,
         code: str | None = None,
         since: datetime | None = None,
         state: str | None = None,
         limit: int | None = None,
-    ) -> list[Json]:
+    ) -> list[documents.DeadLetter]:
         """List dead letters.
 
         Args:
@@ -40,7 +42,7 @@ class DeadLetterCalls(ClientBase):
         """
         return self._list("/v1/dead-letters", _build_filter(workspace, kind, session, code, since, state), limit=limit)
 
-    def dead_letter(self, letter_id: str) -> Json:
+    def dead_letter(self, letter_id: Ref) -> documents.DeadLetterDetail:
         """Get a dead letter.
 
         Args:
@@ -52,19 +54,19 @@ class DeadLetterCalls(ClientBase):
         Raises:
             NotFound: If the dead letter does not exist.
         """
-        return self._request("GET", f"/v1/dead-letters/{quote_id(letter_id)}")
+        return self._fetch(documents.DeadLetterDetail, "GET", f"/v1/dead-letters/{quote_id(letter_id)}")
 
     def redrive(
         self,
-        ids: Sequence[str] | None = None,
+        ids: Sequence[Ref] | None = None,
         *,
-        workspace: str | None = None,
+        workspace: Ref | None = None,
         kind: str | None = None,
-        session: str | None = None,
+        session: Ref | None = None,
         code: str | None = None,
         since: datetime | None = None,
         dry_run: bool = False,
-    ) -> Json:
+    ) -> documents.DeadLetterResult:
         """Send dead letters for processing again.
 
         Args:
@@ -81,22 +83,24 @@ class DeadLetterCalls(ClientBase):
                 return a `job`.
         """
         filters = _build_filter(workspace, kind, session, code, since, None)
-        body = {"ids": list(ids)} if ids is not None else {"filter": filters}
-        return self._request("POST", "/v1/dead-letters/redrive", body={**body, "dry_run": dry_run}, once=True)
+        body = {"ids": list(map(id_of, ids))} if ids is not None else {"filter": with_ids(filters, "session")}
+        return self._fetch(
+            documents.DeadLetterResult, "POST", "/v1/dead-letters/redrive", body={**body, "dry_run": dry_run}, once=True
+        )
 
     def purge(
         self,
-        ids: Sequence[str] | None = None,
+        ids: Sequence[Ref] | None = None,
         *,
-        workspace: str | None = None,
+        workspace: Ref | None = None,
         kind: str | None = None,
-        session: str | None = None,
+        session: Ref | None = None,
         code: str | None = None,
         since: datetime | None = None,
         state: str | None = None,
         everything: bool = False,
         dry_run: bool = False,
-    ) -> Json:
+    ) -> documents.DeadLetterResult:
         """Delete dead letters permanently.
 
         Args:
@@ -116,17 +120,19 @@ class DeadLetterCalls(ClientBase):
         Raises:
             InvalidRequest: If there is no selection, or both IDs and filters are given.
         """
+        if ids is not None and not ids:  # A query string cannot express an empty list, so the filters would apply.
+            return {"dry_run": dry_run, "done": 0, "failed": 0, "items": [], "job": None, "more": False}
         filters = _build_filter(workspace, kind, session, code, since, state)
-        params: dict[str, Any] = {**filters, **omit_none(id=None if ids is None else list(ids))}
+        params: dict[str, Any] = {**filters, **omit_none(id=None if ids is None else list(map(id_of, ids)))}
         params |= {"all": "true"} if everything else {}
         params |= {"dry_run": "true"} if dry_run else {}
-        return self._request("DELETE", "/v1/dead-letters", params=params, once=True)
+        return self._fetch(documents.DeadLetterResult, "DELETE", "/v1/dead-letters", params=params, once=True)
 
 
 def _build_filter(
-    workspace: str | None,
+    workspace: Ref | None,
     kind: str | None,
-    session: str | None,
+    session: Ref | None,
     code: str | None,
     since: datetime | None,
     state: str | None,

@@ -8,7 +8,9 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from oah.client.base import ClientBase, format_timestamp, omit_none, quote_id, to_seconds
+from oah.client.encoding import Ref, id_of, with_ids
 from oah.client.transport import Json
+from oah.core import documents
 
 TERMINAL_JOB_STATES = frozenset({"completed", "failed", "cancelled"})
 POLL_SECONDS = 0.3
@@ -17,7 +19,7 @@ POLL_SECONDS = 0.3
 class JobCalls(ClientBase):
     """Client methods for requeues, maintenance jobs and the audit log."""
 
-    def requeue(self, run_id: str, *, reason: str | None = None) -> Json:
+    def requeue(self, run_id: Ref, *, reason: str | None = None) -> documents.RunReceipt:
         """Requeue a finished run.
 
         Args:
@@ -31,16 +33,16 @@ class JobCalls(ClientBase):
             Conflict: `run_requeue_invalid_status` if the run's status does not allow a requeue.
         """
         body = {"reason": reason} if reason is not None else None
-        return self._request("POST", f"/v1/runs/{quote_id(run_id)}/requeue", body=body, once=True)
+        return self._fetch(documents.RunReceipt, "POST", f"/v1/runs/{quote_id(run_id)}/requeue", body=body, once=True)
 
     def requeue_many(
         self,
-        run_ids: Iterable[str] | None = None,
+        run_ids: Iterable[Ref] | None = None,
         *,
         filter: Json | None = None,  # noqa: A002 - the name of the field in the interface
         dry_run: bool = False,
         reason: str | None = None,
-    ) -> Json:
+    ) -> documents.RequeueResult:
         """Requeue finished runs by ID or by filter.
 
         The filter accepts `status` (one or several; by default `failed` and `timed_out`), `error_code`,
@@ -59,17 +61,12 @@ class JobCalls(ClientBase):
         Raises:
             InvalidRequest: If the filter is invalid, or both or neither of `run_ids` and `filter` are given.
         """
-        encoded_filter = None
-        if filter is not None:
-            encoded_filter = {
-                name: format_timestamp(value) if isinstance(value, datetime) else value
-                for name, value in filter.items()
-            }
-        ids = None if run_ids is None else list(run_ids)
+        encoded_filter = None if filter is None else with_ids(filter, "session")
+        ids = None if run_ids is None else list(map(id_of, run_ids))
         body = omit_none(run_ids=ids, filter=encoded_filter, dry_run=dry_run or None, reason=reason)
-        return self._request("POST", "/v1/runs/requeue", body=body, once=True)
+        return self._fetch(documents.RequeueResult, "POST", "/v1/runs/requeue", body=body, once=True)
 
-    def jobs(self, *, limit: int | None = None, **filters: Any) -> list[Json]:
+    def jobs(self, *, limit: int | None = None, **filters: Any) -> list[documents.Job]:
         """List maintenance jobs.
 
         Args:
@@ -81,7 +78,7 @@ class JobCalls(ClientBase):
         """
         return self._list("/v1/jobs", filters, limit=limit)
 
-    def job(self, job_id: str) -> Json:
+    def job(self, job_id: Ref) -> documents.JobDetail:
         """Get a maintenance job.
 
         Args:
@@ -93,9 +90,9 @@ class JobCalls(ClientBase):
         Raises:
             NotFound: If the job does not exist.
         """
-        return self._request("GET", f"/v1/jobs/{quote_id(job_id)}")
+        return self._fetch(documents.JobDetail, "GET", f"/v1/jobs/{quote_id(job_id)}")
 
-    def job_items(self, job_id: str, *, limit: int | None = None) -> list[Json]:
+    def job_items(self, job_id: Ref, *, limit: int | None = None) -> list[documents.JobItem]:
         """List a job's items.
 
         Args:
@@ -107,7 +104,7 @@ class JobCalls(ClientBase):
         """
         return self._list(f"/v1/jobs/{quote_id(job_id)}/items", {}, limit=limit)
 
-    def cancel_job(self, job_id: str) -> Json:
+    def cancel_job(self, job_id: Ref) -> documents.Job:
         """Cancel a job after its current chunk. Completed work is not undone.
 
         Args:
@@ -116,15 +113,15 @@ class JobCalls(ClientBase):
         Returns:
             The updated job.
         """
-        return self._request("POST", f"/v1/jobs/{quote_id(job_id)}/cancel")
+        return self._fetch(documents.Job, "POST", f"/v1/jobs/{quote_id(job_id)}/cancel")
 
     def wait_job(
         self,
-        job_id: str,
+        job_id: Ref,
         *,
         timeout: timedelta | float | None = None,
-        on_progress: Callable[[Json], None] = lambda _: None,
-    ) -> Json:
+        on_progress: Callable[[documents.JobDetail], None] = lambda _: None,
+    ) -> documents.JobDetail:
         """Wait for a job to finish.
 
         Args:
@@ -145,10 +142,12 @@ class JobCalls(ClientBase):
             if found["state"] in TERMINAL_JOB_STATES:
                 return found
             if deadline is not None and time.monotonic() >= deadline:
-                raise TimeoutError(f"job {job_id} is {found['state']}")
-            time.sleep(POLL_SECONDS)
+                raise TimeoutError(f"timed out: job {found['id']} is {found['state']}")
+            self._api.sleep(POLL_SECONDS)
 
-    def audit(self, *, since: datetime | None = None, limit: int | None = None, **filters: Any) -> list[Json]:
+    def audit(
+        self, *, since: datetime | None = None, limit: int | None = None, **filters: Any
+    ) -> list[documents.AuditRecord]:
         """List audit records.
 
         Args:

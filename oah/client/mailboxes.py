@@ -11,17 +11,36 @@ import time
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any
+from pathlib import Path
+from typing import Any, cast
 
 from oah.client.base import ClientBase, format_timestamp, omit_none, quote_id, to_seconds
+from oah.client.encoding import Ref
 from oah.client.sse import follow_frames
 from oah.client.transport import Json
+from oah.core import documents
 from oah.errors import NotFound
 
 GONE_EVENT = "gone"
 """The final event of a subscription, sent when its mailbox expires or is deleted."""
 MAX_POLL_SECONDS = 20.0
 """Maximum duration of one long-poll request. Longer waits use several requests."""
+
+
+class Message(documents.MessageSummary):
+    """A mailbox message with its decoded payload."""
+
+    payload: bytes
+
+
+class LeasedMessage(Message, documents.Lease):
+    """A message leased to a member of a queue group."""
+
+
+class StreamedMessage(Message):
+    """A message from a subscription. Pass its `position` as `after` to resume behind it."""
+
+    position: str
 
 
 class MailboxCalls(ClientBase):
@@ -33,8 +52,8 @@ class MailboxCalls(ClientBase):
         *,
         ttl: timedelta | float | None = None,
         description: str | None = None,
-        workspace: str | None = None,
-    ) -> Json:
+        workspace: Ref | None = None,
+    ) -> documents.CreatedMailbox:
         """Create a mailbox. An existing mailbox is returned unchanged and keeps its TTL.
 
         Args:
@@ -52,11 +71,18 @@ class MailboxCalls(ClientBase):
         """
         body = omit_none(address=address, ttl_seconds=to_seconds(ttl), description=description)
         # Retrying without an address could leave an orphaned private mailbox.
-        return self._request(
-            "POST", "/v1/mailboxes", body=body, params=omit_none(workspace=workspace), once=address is None
+        return self._fetch(
+            documents.CreatedMailbox,
+            "POST",
+            "/v1/mailboxes",
+            body=body,
+            params=omit_none(workspace=workspace),
+            once=address is None,
         )
 
-    def mailboxes(self, *, private: bool = False, workspace: str | None = None, limit: int | None = None) -> list[Json]:
+    def mailboxes(
+        self, *, private: bool = False, workspace: Ref | None = None, limit: int | None = None
+    ) -> list[documents.Mailbox]:
         """List mailboxes.
 
         Args:
@@ -70,7 +96,7 @@ class MailboxCalls(ClientBase):
         params = omit_none(workspace=workspace, private="true" if private else None)
         return self._list("/v1/mailboxes", params, limit=limit)
 
-    def mailbox(self, address: str, *, workspace: str | None = None) -> Json:
+    def mailbox(self, address: Ref, *, workspace: Ref | None = None) -> documents.Mailbox:
         """Get a mailbox.
 
         Args:
@@ -83,9 +109,9 @@ class MailboxCalls(ClientBase):
         Raises:
             NotFound: `mailbox_not_found` or `mailbox_expired`.
         """
-        return self._request("GET", _mailbox_path(address), params=omit_none(workspace=workspace))
+        return self._fetch(documents.Mailbox, "GET", _mailbox_path(address), params=omit_none(workspace=workspace))
 
-    def delete_mailbox(self, address: str, *, workspace: str | None = None) -> bool:
+    def delete_mailbox(self, address: Ref, *, workspace: Ref | None = None) -> bool:
         """Delete a mailbox and its messages.
 
         Args:
@@ -106,8 +132,8 @@ class MailboxCalls(ClientBase):
 
     def send_message(
         self,
-        address: str,
-        payload: bytes | str,
+        address: Ref,
+        payload: bytes | str | Path,
         *,
         priority: str | None = None,
         headers: Mapping[str, str | Sequence[str]] | None = None,
@@ -116,13 +142,13 @@ class MailboxCalls(ClientBase):
         key: str | None = None,
         tags: Sequence[str] | None = None,
         idempotency_key: str | None = None,
-        workspace: str | None = None,
-    ) -> Json:
+        workspace: Ref | None = None,
+    ) -> documents.SendReceipt:
         """Send a message to a mailbox.
 
         Args:
             address: Address of the mailbox.
-            payload: Message body. Text is encoded as UTF-8.
+            payload: Message body. Text is encoded as UTF-8. A `Path` sends the file's bytes.
             priority: `normal` (default), `urgent` or `critical`.
             headers: Message headers, each with one or more values.
             ttl: Time until the message expires, as seconds or a timedelta.
@@ -140,6 +166,8 @@ class MailboxCalls(ClientBase):
             LimitReached: `mailbox_full` if the mailbox is full.
             PayloadTooLarge: If the payload is too large.
         """
+        if isinstance(payload, Path):
+            payload = payload.read_bytes()
         body = omit_none(
             payload=payload if isinstance(payload, str) else None,
             payload_base64=None if isinstance(payload, str) else base64.b64encode(payload).decode(),
@@ -151,7 +179,8 @@ class MailboxCalls(ClientBase):
             tags=None if tags is None else list(tags),
         )
         request_headers = {"idempotency-key": idempotency_key or uuid.uuid4().hex}
-        return self._request(
+        return self._fetch(
+            documents.SendReceipt,
             "POST",
             f"{_mailbox_path(address)}/messages",
             body=body,
@@ -161,14 +190,14 @@ class MailboxCalls(ClientBase):
 
     def messages(
         self,
-        address: str,
+        address: Ref,
         *,
         key: str | None = None,
         tag: str | None = None,
         since: datetime | None = None,
-        workspace: str | None = None,
+        workspace: Ref | None = None,
         limit: int | None = None,
-    ) -> list[Json]:
+    ) -> list[documents.MessageSummary]:
         """List messages without consuming them.
 
         Args:
@@ -185,7 +214,7 @@ class MailboxCalls(ClientBase):
         params = omit_none(key=key, tag=tag, since=format_timestamp(since), workspace=workspace)
         return self._list(f"{_mailbox_path(address)}/messages", params, limit=limit)
 
-    def message(self, address: str, seq: int, *, workspace: str | None = None) -> Json:
+    def message(self, address: Ref, seq: int, *, workspace: Ref | None = None) -> Message:
         """Get a message without consuming it.
 
         Args:
@@ -200,9 +229,9 @@ class MailboxCalls(ClientBase):
             NotFound: If the mailbox or message does not exist.
         """
         path = f"{_mailbox_path(address)}/messages/{int(seq)}"
-        return decode_payload(self._request("GET", path, params=omit_none(workspace=workspace)))
+        return cast(Message, decode_payload(self._request("GET", path, params=omit_none(workspace=workspace))))
 
-    def delete_message(self, address: str, seq: int, *, workspace: str | None = None) -> bool:
+    def delete_message(self, address: Ref, seq: int, *, workspace: Ref | None = None) -> bool:
         """Delete a message for all readers.
 
         Args:
@@ -216,7 +245,7 @@ class MailboxCalls(ClientBase):
         path = f"{_mailbox_path(address)}/messages/{int(seq)}"
         return bool(self._request("DELETE", path, params=omit_none(workspace=workspace))["deleted"])
 
-    def purge_mailbox(self, address: str, *, workspace: str | None = None) -> int:
+    def purge_mailbox(self, address: Ref, *, workspace: Ref | None = None) -> int:
         """Delete all messages but keep the mailbox.
 
         Args:
@@ -233,13 +262,13 @@ class MailboxCalls(ClientBase):
 
     def subscribe(
         self,
-        address: str,
+        address: Ref,
         *,
         priorities: Sequence[str] | None = None,
         after: str | None = None,
         timeout: timedelta | float | None = None,
-        workspace: str | None = None,
-    ) -> Iterator[Json]:
+        workspace: Ref | None = None,
+    ) -> Iterator[StreamedMessage]:
         """Stream existing and new messages until the mailbox expires or is deleted.
 
         Every subscriber gets every message. The stream reconnects automatically, without gaps or duplicates.
@@ -281,14 +310,14 @@ class MailboxCalls(ClientBase):
 
     def receive_messages(
         self,
-        address: str,
+        address: Ref,
         *,
         group: str = "default",
         limit: int = 1,
         wait: timedelta | float = 0,
         holder: str | None = None,
-        workspace: str | None = None,
-    ) -> list[Json]:
+        workspace: Ref | None = None,
+    ) -> list[LeasedMessage]:
         """Lease the next available messages for a queue group.
 
         Acknowledge or delete each message before its lease expires, or it is redelivered.
@@ -319,7 +348,7 @@ class MailboxCalls(ClientBase):
             if response["items"] or remaining <= MAX_POLL_SECONDS:
                 return [decode_payload(item) for item in response["items"]]
 
-    def ack_message(self, lease_id: str) -> Json:
+    def ack_message(self, lease_id: Ref) -> documents.LeaseSettlement:
         """Acknowledge a leased message for its group.
 
         Args:
@@ -332,9 +361,11 @@ class MailboxCalls(ClientBase):
             Conflict: `lease_over` if the lease has ended. Another member may have the message.
             NotFound: `lease_not_found` if the lease no longer exists.
         """
-        return self._request("POST", f"/v1/mailboxes/leases/{quote_id(lease_id)}/ack")
+        return self._fetch(
+            documents.LeaseSettlement, "POST", f"/v1/mailboxes/leases/{quote_id(lease_id, 'lease_id')}/ack"
+        )
 
-    def nack_message(self, lease_id: str, *, delay: timedelta | float | None = None) -> Json:
+    def nack_message(self, lease_id: Ref, *, delay: timedelta | float | None = None) -> documents.LeaseSettlement:
         """Return a leased message to its group for redelivery.
 
         Args:
@@ -349,9 +380,11 @@ class MailboxCalls(ClientBase):
             NotFound: `lease_not_found` if the lease no longer exists.
         """
         body = omit_none(delay_seconds=to_seconds(delay)) or None
-        return self._request("POST", f"/v1/mailboxes/leases/{quote_id(lease_id)}/nack", body=body)
+        return self._fetch(
+            documents.LeaseSettlement, "POST", f"/v1/mailboxes/leases/{quote_id(lease_id, 'lease_id')}/nack", body=body
+        )
 
-    def extend_leases(self, holder: str, *, workspace: str | None = None) -> int:
+    def extend_leases(self, holder: str, *, workspace: Ref | None = None) -> int:
         """Renew all of a holder's leases for another lease period.
 
         Args:
@@ -364,7 +397,7 @@ class MailboxCalls(ClientBase):
         body, params = {"holder": holder}, omit_none(workspace=workspace)
         return int(self._request("POST", "/v1/mailboxes/leases/extend", body=body, params=params)["extended"])
 
-    def trace_message(self, message_id: str) -> Json:
+    def trace_message(self, message_id: Ref) -> documents.MessageTrace:
         """Get a message's delivery history.
 
         Args:
@@ -376,13 +409,13 @@ class MailboxCalls(ClientBase):
         Raises:
             NotFound: If the message does not exist.
         """
-        return self._request("GET", f"/v1/messages/{quote_id(message_id)}/trace")
+        return self._fetch(documents.MessageTrace, "GET", f"/v1/messages/{quote_id(message_id)}/trace")
 
 
 _END_EVENTS = frozenset({GONE_EVENT})
 
 
-def decode_payload(document: Mapping[str, Any]) -> Json:
+def decode_payload(document: Mapping[str, Any]) -> Any:
     """Return a copy of a message with its payload decoded to bytes."""
     found: Json = dict(document)
     encoded = found.pop("payload_base64", None)
@@ -393,5 +426,5 @@ def decode_payload(document: Mapping[str, Any]) -> Json:
     return found
 
 
-def _mailbox_path(address: str) -> str:
-    return f"/v1/mailboxes/{quote_id(address)}"
+def _mailbox_path(address: Ref) -> str:
+    return f"/v1/mailboxes/{quote_id(address, 'address')}"

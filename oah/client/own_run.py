@@ -11,8 +11,9 @@ from types import TracebackType
 from typing import Any
 
 from oah.client.client import Client
+from oah.client.encoding import Ref
 from oah.client.mailboxes import MailboxCalls
-from oah.client.transport import Json
+from oah.core import documents
 from oah.errors import InvalidRequest
 
 POLL_SECONDS = 0.5
@@ -119,8 +120,8 @@ class OwnRun:
         self.client.begin_wait(self.run_id, reason, timeout=timeout)
 
     def submit(
-        self, text: str, *, session_id: str | None = None, idempotency_key: str | None = None, **more: Any
-    ) -> Json:
+        self, text: str, *, session_id: Ref | None = None, idempotency_key: str | None = None, **more: Any
+    ) -> documents.SubmitReceipt:
         """Submit a child run.
 
         Args:
@@ -142,10 +143,10 @@ class OwnRun:
         if session_id is None:
             session_id = self.client.create_session(**session_options, idempotency_key=idempotency_key)["id"]
         elif session_options:
-            raise InvalidRequest(f"the session is there already: {', '.join(session_options)} cannot be given")
+            raise InvalidRequest(f"session_id cannot be combined with {', '.join(session_options)}")
         return self.client.submit(session_id, text, idempotency_key=idempotency_key, **more)
 
-    def children(self) -> list[Json]:
+    def children(self) -> list[documents.ListedRun]:
         """List this run's children.
 
         Returns:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from oah.client.base import ClientBase, omit_none
-from oah.client.transport import Json
+from oah.core import documents
 
 
 class PauseCalls(ClientBase):
     """Client methods for pauses and concurrency caps."""
 
-    def pauses(self) -> list[Json]:
+    def pauses(self) -> list[documents.Pause]:
         """List pauses.
 
         Returns:
@@ -17,7 +17,7 @@ class PauseCalls(ClientBase):
         """
         return self._list("/v1/pauses", {})
 
-    def pause(self, kind: str, name: str | None = None, *, reason: str | None = None) -> Json:
+    def pause(self, kind: str, name: str | None = None, *, reason: str | None = None) -> documents.Pause:
         """Stop starting runs in a group. Active runs continue.
 
         Args:
@@ -32,9 +32,9 @@ class PauseCalls(ClientBase):
             NotFound: If the workspace does not exist.
             Forbidden: If the key may not pause this group.
         """
-        return self._request("POST", "/v1/pauses", body=omit_none(kind=kind, name=name, reason=reason))
+        return self._fetch(documents.Pause, "POST", "/v1/pauses", body=omit_none(kind=kind, name=name, reason=reason))
 
-    def resume(self, kind: str, name: str | None = None) -> Json:
+    def resume(self, kind: str, name: str | None = None) -> documents.Resumption:
         """Resume a paused group.
 
         Args:
@@ -44,9 +44,9 @@ class PauseCalls(ClientBase):
         Returns:
             The group's `kind` and `name`, and whether it `was_paused`.
         """
-        return self._request("POST", "/v1/pauses/resume", body=omit_none(kind=kind, name=name))
+        return self._fetch(documents.Resumption, "POST", "/v1/pauses/resume", body=omit_none(kind=kind, name=name))
 
-    def caps(self) -> list[Json]:
+    def caps(self) -> list[documents.Cap]:
         """List concurrency caps.
 
         Returns:
@@ -54,7 +54,7 @@ class PauseCalls(ClientBase):
         """
         return self._list("/v1/caps", {})
 
-    def set_cap(self, kind: str, name: str | None = None, *, max_active_runs: int | None) -> Json:
+    def set_cap(self, kind: str, name: str | None = None, *, max_active_runs: int | None) -> documents.Cap:
         """Set a profile or global concurrency cap. For a workspace, use `update_workspace`.
 
         Args:
@@ -65,6 +65,9 @@ class PauseCalls(ClientBase):
         Returns:
             The updated cap.
         """
-        return self._request(
-            "PUT", "/v1/caps", body={**omit_none(kind=kind, name=name), "max_active_runs": max_active_runs}
+        return self._fetch(
+            documents.Cap,
+            "PUT",
+            "/v1/caps",
+            body={**omit_none(kind=kind, name=name), "max_active_runs": max_active_runs},
         )

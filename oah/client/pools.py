@@ -5,21 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from oah.client.base import ClientBase, omit_none, quote_id
-from oah.client.transport import Json
+from oah.client.encoding import Ref
+from oah.core import documents
 
 
 class PoolCalls(ClientBase):
     """Client methods for queues and pools."""
 
-    def queue(self) -> Json:
+    def queue(self) -> documents.QueueHealth:
         """Get queue and worker health.
 
         Returns:
             The health snapshot, with camelCase field names.
         """
-        return self._request("GET", "/v1/queue")
+        return self._fetch(documents.QueueHealth, "GET", "/v1/queue")
 
-    def pools(self) -> list[Json]:
+    def pools(self) -> list[documents.Pool]:
         """List pools.
 
         Returns:
@@ -27,7 +28,7 @@ class PoolCalls(ClientBase):
         """
         return self._list("/v1/pools", {})
 
-    def pool(self, name: str) -> Json:
+    def pool(self, name: str) -> documents.PoolDetail:
         """Get a pool.
 
         Args:
@@ -39,9 +40,9 @@ class PoolCalls(ClientBase):
         Raises:
             NotFound: If the pool does not exist.
         """
-        return self._request("GET", f"/v1/pools/{quote_id(name)}")
+        return self._fetch(documents.PoolDetail, "GET", f"/v1/pools/{quote_id(name)}")
 
-    def pool_metric(self, name: str) -> Json:
+    def pool_metric(self, name: str) -> documents.PoolMetric:
         """Get a pool's load for an autoscaler.
 
         Args:
@@ -53,9 +54,9 @@ class PoolCalls(ClientBase):
         Raises:
             Unavailable: If the value might be too low.
         """
-        return self._request("GET", f"/v1/pools/{quote_id(name)}/metric")
+        return self._fetch(documents.PoolMetric, "GET", f"/v1/pools/{quote_id(name)}/metric")
 
-    def scale_decisions(self, *, pool: str | None = None, limit: int | None = None) -> list[Json]:
+    def scale_decisions(self, *, pool: str | None = None, limit: int | None = None) -> list[documents.ScaleDecision]:
         """List scaling decisions.
 
         Args:
@@ -67,7 +68,7 @@ class PoolCalls(ClientBase):
         """
         return self._list("/v1/controller/decisions", {"pool": pool}, limit=limit)
 
-    def queue_session(self, session_id: str) -> Json:
+    def queue_session(self, session_id: Ref) -> documents.SessionDispatch:
         """Get a session's dispatch state.
 
         Args:
@@ -79,9 +80,9 @@ class PoolCalls(ClientBase):
         Raises:
             NotFound: If the session does not exist.
         """
-        return self._request("GET", f"/v1/queue/sessions/{quote_id(session_id)}")
+        return self._fetch(documents.SessionDispatch, "GET", f"/v1/queue/sessions/{quote_id(session_id)}")
 
-    def queue_faults(self) -> Iterator[Json]:
+    def queue_faults(self) -> Iterator[documents.QueueScan]:
         """Scan for inconsistencies between SQL and the broker without repairing them.
 
         Yields:
@@ -89,13 +90,13 @@ class PoolCalls(ClientBase):
         """
         cursor: str | None = None
         while True:
-            page = self._request("GET", "/v1/queue/faults", params={"cursor": cursor})
+            page = self._fetch(documents.QueueScan, "GET", "/v1/queue/faults", params={"cursor": cursor})
             yield page
             cursor = page["next_cursor"]
             if cursor is None:
                 return
 
-    def repair_queue(self, *, reconcile: bool = False) -> Iterator[Json]:
+    def repair_queue(self, *, reconcile: bool = False) -> Iterator[documents.QueueScan]:
         """Repair inconsistencies between SQL and the broker as the result is iterated.
 
         Args:
@@ -109,7 +110,12 @@ class PoolCalls(ClientBase):
         """
         cursor: str | None = None
         while True:
-            page = self._request("POST", "/v1/queue/repair", body=omit_none(cursor=cursor, reconcile=reconcile or None))
+            page = self._fetch(
+                documents.QueueScan,
+                "POST",
+                "/v1/queue/repair",
+                body=omit_none(cursor=cursor, reconcile=reconcile or None),
+            )
             yield page
             cursor = page["next_cursor"]
             if cursor is None:

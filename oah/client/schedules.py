@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from oah.client.base import ClientBase, omit_none, quote_id
-from oah.client.transport import Json
+from oah.client.encoding import Ref
+from oah.core import documents
 
 
 class ScheduleCalls(ClientBase):
@@ -18,13 +19,13 @@ class ScheduleCalls(ClientBase):
         cron: str,
         *,
         run: Mapping[str, Any],
-        session_id: str | None = None,
+        session_id: Ref | None = None,
         session: Mapping[str, Any] | None = None,
         timezone: str | None = None,
         overlap: str | None = None,
-        workspace: str | None = None,
+        workspace: Ref | None = None,
         paused: bool | None = None,
-    ) -> Json:
+    ) -> documents.Schedule:
         """Create a schedule. Pass exactly one of `session_id` and `session`.
 
         Args:
@@ -56,9 +57,9 @@ class ScheduleCalls(ClientBase):
             workspace=workspace,
             paused=paused,
         )
-        return self._request("POST", "/v1/schedules", body=body, once=True)
+        return self._fetch(documents.Schedule, "POST", "/v1/schedules", body=body, once=True)
 
-    def schedules(self, *, workspace: str | None = None, limit: int | None = None) -> list[Json]:
+    def schedules(self, *, workspace: Ref | None = None, limit: int | None = None) -> list[documents.Schedule]:
         """List schedules.
 
         Args:
@@ -70,7 +71,7 @@ class ScheduleCalls(ClientBase):
         """
         return self._list("/v1/schedules", {"workspace": workspace}, limit=limit)
 
-    def schedule(self, schedule: str) -> Json:
+    def schedule(self, schedule: Ref) -> documents.Schedule:
         """Get a schedule.
 
         Args:
@@ -82,9 +83,9 @@ class ScheduleCalls(ClientBase):
         Raises:
             NotFound: If the schedule does not exist.
         """
-        return self._request("GET", _schedule_path(schedule))
+        return self._fetch(documents.Schedule, "GET", _schedule_path(schedule))
 
-    def update_schedule(self, schedule: str, **changes: Any) -> Json:
+    def update_schedule(self, schedule: Ref, **changes: Any) -> documents.Schedule:
         """Update a schedule.
 
         Args:
@@ -94,9 +95,9 @@ class ScheduleCalls(ClientBase):
         Returns:
             The updated schedule.
         """
-        return self._request("PATCH", _schedule_path(schedule), body=changes)
+        return self._fetch(documents.Schedule, "PATCH", _schedule_path(schedule), body=changes)
 
-    def delete_schedule(self, schedule: str) -> Json:
+    def delete_schedule(self, schedule: Ref) -> documents.Schedule:
         """Delete a schedule but keep its runs.
 
         Args:
@@ -105,9 +106,9 @@ class ScheduleCalls(ClientBase):
         Returns:
             The deleted schedule.
         """
-        return self._request("DELETE", _schedule_path(schedule), once=True)
+        return self._fetch(documents.Schedule, "DELETE", _schedule_path(schedule), once=True)
 
-    def trigger_schedule(self, schedule: str) -> Json:
+    def trigger_schedule(self, schedule: Ref) -> documents.Firing:
         """Submit a schedule's run now, in addition to its regular fire times.
 
         Args:
@@ -116,21 +117,23 @@ class ScheduleCalls(ClientBase):
         Returns:
             The firing, with its `outcome` and `run_id`.
         """
-        return self._request("POST", f"{_schedule_path(schedule)}/trigger", once=True)
+        return self._fetch(documents.Firing, "POST", f"{_schedule_path(schedule)}/trigger", once=True)
 
-    def schedule_firings(self, schedule: str, *, limit: int | None = None) -> list[Json]:
+    def schedule_firings(self, schedule: Ref, *, limit: int | None = None) -> list[documents.Firing]:
         """List a schedule's firings.
 
         Args:
             schedule: ID or name of the schedule.
-            limit: Maximum number of results. At most 200 are returned.
+            limit: Maximum number of results. Defaults to all.
 
         Returns:
             The firings with their outcomes, newest first.
         """
         return self._list(f"{_schedule_path(schedule)}/firings", {}, limit=limit)
 
-    def preview_schedule(self, cron: str, *, timezone: str | None = None, count: int | None = None) -> Json:
+    def preview_schedule(
+        self, cron: str, *, timezone: str | None = None, count: int | None = None
+    ) -> documents.SchedulePreview:
         """Preview a cron expression without creating a schedule.
 
         Args:
@@ -141,8 +144,13 @@ class ScheduleCalls(ClientBase):
         Returns:
             The next fire `times`, and a description of the expression in `told`.
         """
-        return self._request("POST", "/v1/schedules:preview", body=omit_none(cron=cron, timezone=timezone, count=count))
+        return self._fetch(
+            documents.SchedulePreview,
+            "POST",
+            "/v1/schedules:preview",
+            body=omit_none(cron=cron, timezone=timezone, count=count),
+        )
 
 
-def _schedule_path(schedule: str) -> str:
+def _schedule_path(schedule: Ref) -> str:
     return f"/v1/schedules/{quote_id(schedule)}"

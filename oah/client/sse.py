@@ -6,6 +6,7 @@ import json
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Any
 
 from oah.client.transport import Transport, compute_retry_delay
@@ -16,6 +17,8 @@ READ_TIMEOUT = 45.0
 
 MAX_RECONNECTS = 20
 """Consecutive connections without an event before the stream gives up, about 90 seconds in total."""
+
+STABLE_SECONDS = 5.0
 
 RUN_END_EVENTS = frozenset({"run.completed", "run.failed", "run.cancelled", "run.timed_out"})
 RESET = "reset"
@@ -71,7 +74,7 @@ def follow_frames(
     last, name = after, ""
     empty_connections = 0
     while True:
-        requested_delay = 0.0
+        requested_delay, opened_at = 0.0, time.monotonic()
         try:
             for frame in _read(api, path, last, deadline, params or {}):
                 empty_connections = 0
@@ -79,6 +82,8 @@ def follow_frames(
                 yield frame
             if name in ends:
                 return
+            _require_stable(opened_at)
+            empty_connections = 0
         except _StreamExhausted:
             return
         except Unavailable as failure:
@@ -88,8 +93,16 @@ def follow_frames(
         _check_deadline(deadline)
         empty_connections += 1
         if empty_connections > 1:
-            time.sleep(_clamp_to_deadline(max(compute_retry_delay(empty_connections), requested_delay), deadline))
+            api.sleep(_clamp_to_deadline(max(compute_retry_delay(empty_connections), requested_delay), deadline))
         _check_deadline(deadline)
+
+
+def _require_stable(opened_at: float) -> None:
+    """Count an immediate close as a failure. A later one is normal, because proxies limit a connection's lifetime."""
+    if time.monotonic() - opened_at < STABLE_SECONDS:
+        raise Unavailable(
+            "the event stream keeps closing", hint="check that proxies allow streaming", retry_after=timedelta(0)
+        )
 
 
 class _StreamExhausted(Exception):
@@ -102,7 +115,7 @@ def _clamp_to_deadline(seconds: float, deadline: float | None) -> float:
 
 def _check_deadline(deadline: float | None) -> None:
     if deadline is not None and time.monotonic() >= deadline:
-        raise TimeoutError("time is up; what was watched goes on")
+        raise TimeoutError("timed out while waiting for events; nothing was cancelled")
 
 
 def _read(

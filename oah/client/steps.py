@@ -7,7 +7,8 @@ from datetime import timedelta
 from typing import Any
 
 from oah.client.base import ClientBase, omit_none, quote_id, to_seconds
-from oah.client.transport import Json
+from oah.client.encoding import Ref
+from oah.core import documents
 
 
 class StepCalls(ClientBase):
@@ -15,13 +16,13 @@ class StepCalls(ClientBase):
 
     def begin_step(
         self,
-        run_id: str,
+        run_id: Ref,
         name: str,
         *,
         kind: str = "step",
         timeout: timedelta | float | None = None,
         data: Mapping[str, Any] | None = None,
-    ) -> Json:
+    ) -> documents.Step:
         """Record the start of a step.
 
         Args:
@@ -39,11 +40,11 @@ class StepCalls(ClientBase):
             Conflict: `run_not_active` if the run is not active.
         """
         body = omit_none(name=name, kind=kind, timeout_seconds=to_seconds(timeout), data=data)
-        return self._request("POST", _steps_path(run_id), body={"state": "started", **body}, once=True)
+        return self._fetch(documents.Step, "POST", _steps_path(run_id), body={"state": "started", **body}, once=True)
 
     def end_step(
-        self, run_id: str, number: int, *, failed: bool = False, data: Mapping[str, Any] | None = None
-    ) -> Json:
+        self, run_id: Ref, number: int, *, failed: bool = False, data: Mapping[str, Any] | None = None
+    ) -> documents.Step:
         """Record the end of a step. Repeated calls keep the first outcome.
 
         Args:
@@ -56,9 +57,11 @@ class StepCalls(ClientBase):
             The finished step.
         """
         body = omit_none(number=number, failed=failed, data=data)
-        return self._request("POST", _steps_path(run_id), body={"state": "finished", **body})
+        return self._fetch(documents.Step, "POST", _steps_path(run_id), body={"state": "finished", **body})
 
-    def report_progress(self, run_id: str, text: str | None = None, *, percent: float | None = None) -> Json:
+    def report_progress(
+        self, run_id: Ref, text: str | None = None, *, percent: float | None = None
+    ) -> documents.ProgressReceipt:
         """Report progress and reset the run's idle timeout.
 
         Args:
@@ -69,18 +72,21 @@ class StepCalls(ClientBase):
         Returns:
             The run's `status` and the `event` number, which is None if the event was rate-limited.
         """
-        return self._request(
-            "POST", f"/v1/runs/{quote_id(run_id)}/progress", body=omit_none(text=text, percent=percent)
+        return self._fetch(
+            documents.ProgressReceipt,
+            "POST",
+            f"/v1/runs/{quote_id(run_id)}/progress",
+            body=omit_none(text=text, percent=percent),
         )
 
     def begin_wait(
         self,
-        run_id: str,
+        run_id: Ref,
         reason: str | None = None,
         *,
         timeout: timedelta | float | None = None,
         children: bool = False,
-    ) -> Json:
+    ) -> documents.RunState:
         """Put a run into `waiting_tool` until it gets input or is resumed.
 
         Args:
@@ -93,9 +99,9 @@ class StepCalls(ClientBase):
             The run's `id`, `session_id`, `status` and `attempt`.
         """
         body = omit_none(reason=reason, timeout_seconds=to_seconds(timeout), children=children or None)
-        return self._request("POST", f"/v1/runs/{quote_id(run_id)}/wait", body=body)
+        return self._fetch(documents.RunState, "POST", f"/v1/runs/{quote_id(run_id)}/wait", body=body)
 
-    def resume_run(self, run_id: str) -> Json:
+    def resume_run(self, run_id: Ref) -> documents.RunState:
         """End a run's wait.
 
         Args:
@@ -104,9 +110,9 @@ class StepCalls(ClientBase):
         Returns:
             The run's `id`, `session_id`, `status` and `attempt`.
         """
-        return self._request("POST", f"/v1/runs/{quote_id(run_id)}/resume")
+        return self._fetch(documents.RunState, "POST", f"/v1/runs/{quote_id(run_id)}/resume")
 
-    def send_input(self, run_id: str, text: str, *, question: int | None = None) -> Json:
+    def send_input(self, run_id: Ref, text: str, *, question: int | None = None) -> documents.InputReceipt:
         """Send input to a waiting run.
 
         An answer to the run's `question` is `accepted`, and the run resumes when a slot is free. Input for a wait that
@@ -126,9 +132,9 @@ class StepCalls(ClientBase):
             Unavailable: `worker_silent` if the worker did not respond. No input was sent.
         """
         body = {"input": text} if question is None else {"input": text, "question": question}
-        return self._request("POST", f"/v1/runs/{quote_id(run_id)}/input", body=body, once=True)
+        return self._fetch(documents.InputReceipt, "POST", f"/v1/runs/{quote_id(run_id)}/input", body=body, once=True)
 
-    def steps(self, run_id: str) -> list[Json]:
+    def steps(self, run_id: Ref) -> list[documents.Step]:
         """List a run's steps.
 
         Args:
@@ -140,5 +146,5 @@ class StepCalls(ClientBase):
         return self._list(_steps_path(run_id), {})
 
 
-def _steps_path(run_id: str) -> str:
+def _steps_path(run_id: Ref) -> str:
     return f"/v1/runs/{quote_id(run_id)}/steps"

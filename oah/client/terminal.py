@@ -10,18 +10,19 @@ Frames are `Snapshot`, `Output` or `Note` objects from `oah.core.dialogue.frames
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
 from types import TracebackType
 
 import httpx
-from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidStatus
-from websockets.sync.client import ClientConnection, connect
+from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidProxy, InvalidStatus
 from websockets.typing import Subprotocol
 
 from oah.client.base import ClientBase, omit_none, quote_id
-from oah.client.transport import Json, Transport, error_from_response
+from oah.client.encoding import Ref
+from oah.client.endpoint import is_loopback
+from oah.client.transport import Transport, error_from_response
+from oah.core import documents
 from oah.core.dialogue.frames import LONGEST_FRAME, SUBPROTOCOL, Frame, Note, decoded, encoded
 from oah.errors import InvalidRequest, Unavailable
 
@@ -32,7 +33,7 @@ ABNORMAL_CLOSURE = 1006
 class TerminalCalls(ClientBase):
     """Client methods for live terminals."""
 
-    def screen(self, *, run_id: str | None = None, session_id: str | None = None) -> Json:
+    def screen(self, *, run_id: Ref | None = None, session_id: Ref | None = None) -> documents.Screen:
         """Get the current screen of a run or session. Pass exactly one of the IDs.
 
         Args:
@@ -46,13 +47,13 @@ class TerminalCalls(ClientBase):
             NotFound: `no_terminal` if the agent has no terminal.
             Conflict: `run_not_active` if the run has finished.
         """
-        return self._request("GET", f"/v1/{_target_path(run_id, session_id)}/screen")
+        return self._fetch(documents.Screen, "GET", f"/v1/{_target_path(run_id, session_id)}/screen")
 
     def attach(
         self,
         *,
-        run_id: str | None = None,
-        session_id: str | None = None,
+        run_id: Ref | None = None,
+        session_id: Ref | None = None,
         write: bool = False,
         takeover: bool = False,
     ) -> Terminal:
@@ -74,9 +75,9 @@ class TerminalCalls(ClientBase):
         return Terminal(self._api, _target_path(run_id, session_id), write=write, takeover=takeover)
 
 
-def _target_path(run_id: str | None, session_id: str | None) -> str:
+def _target_path(run_id: Ref | None, session_id: Ref | None) -> str:
     if (run_id is None) == (session_id is None):
-        raise InvalidRequest("name a run or a session")
+        raise InvalidRequest("exactly one of run_id and session_id is required")
     return f"runs/{quote_id(run_id)}" if run_id is not None else f"sessions/{quote_id(session_id or '')}"
 
 
@@ -86,18 +87,18 @@ class Terminal:
     def __init__(self, api: Transport, subject: str, *, write: bool, takeover: bool) -> None:
         self.code: int | None = None
         self.reason = ""
-        self._send_lock = threading.Lock()
         scheme, rest = api.url.split("://", 1)
         query = httpx.QueryParams(omit_none(write="1" if write else None, takeover="1" if takeover else None))
         url = f"{'wss' if scheme == 'https' else 'ws'}://{rest.rstrip('/')}/v1/{subject}/terminal"
         self._stack = ExitStack()
         try:
-            self._connection: ClientConnection = self._stack.enter_context(
-                connect(
+            self._connection = self._stack.enter_context(
+                api.open_websocket(
                     f"{url}?{query}" if query else url,
                     additional_headers={} if api.key is None else {"Authorization": f"Bearer {api.key}"},
                     subprotocols=[Subprotocol(SUBPROTOCOL)],
                     compression=None,
+                    proxy=None if is_loopback(api.url) else True,
                     open_timeout=OPEN_TIMEOUT_SECONDS,
                     close_timeout=2,
                     max_size=LONGEST_FRAME,
@@ -109,6 +110,10 @@ class Terminal:
                 rejection.status_code, headers=dict(rejection.headers.raw_items()), content=bytes(rejection.body or b"")
             )
             raise error_from_response(response) from error
+        except (ImportError, InvalidProxy):
+            raise InvalidRequest(
+                "cannot attach through the configured proxy", hint="for SOCKS, install python-socks"
+            ) from None
         except (OSError, InvalidHandshake, TimeoutError) as error:
             raise api.connection_error(error) from error
 
@@ -186,7 +191,6 @@ class Terminal:
 
     def _send(self, message: bytes | str) -> None:
         try:
-            with self._send_lock:
-                self._connection.send(message)
+            self._connection.send(message)
         except (ConnectionClosed, OSError) as error:
             raise Unavailable("the terminal is detached", code="detached") from error

@@ -7,15 +7,22 @@ certainly did not process them.
 
 from __future__ import annotations
 
+import inspect
 import random
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+import warnings
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
 from datetime import timedelta
-from typing import Any
+from pathlib import Path
+from typing import Any, Protocol
 
 import httpx
+from websockets.sync.client import connect
 
+from oah.client.encoding import encode_body, encode_query
+from oah.client.endpoint import is_loopback, resolve_endpoint
+from oah.core.parsing.masking import mask_text, mask_url
 from oah.errors import (
     AgentError,
     Backpressure,
@@ -77,7 +84,7 @@ def error_from_response(response: httpx.Response) -> OahError:
         return RequestError(message, code=code, hint=hint)
     if code == "agent_error":
         return AgentError(message, code=code, hint=hint)
-    return Broken(message, code=code or "server_error", hint=hint or "the server's log says more")
+    return Broken(message, code=code or "server_error", hint=hint or "see the API log for details")
 
 
 def _was_not_processed(response: httpx.Response, failure: OahError) -> bool:
@@ -101,33 +108,57 @@ def parse_retry_after(response: httpx.Response) -> float | None:
         return None
 
 
+class ApiWarning(UserWarning):
+    """The API accepted a request that is probably a mistake, such as one with a misspelled filter."""
+
+
+class WebSocket(Protocol):
+    """The operations that a terminal needs from its connection."""
+
+    def recv(self, timeout: float | None = None) -> str | bytes: ...
+    def send(self, message: str | bytes) -> None: ...
+
+
 class Transport:
     """A connection pool for one API. `timeout` is in seconds and `retries` is the maximum per request."""
 
     def __init__(
         self,
-        url: str,
-        key: str | None,
+        url: str | None,
+        key: str | Path | None,
         *,
         timeout: float,
         retries: int,
-        transport: httpx.BaseTransport | None = None,
+        transport: httpx.BaseTransport | httpx.AsyncBaseTransport | None = None,
     ) -> None:
-        headers = {"accept": "application/json", "user-agent": "oah-client"}
-        if key:
-            headers["authorization"] = f"Bearer {key}"
+        self.url, self.key = resolve_endpoint(url, key)
         self._retries = retries
         self._timeout = timeout
-        self._http = httpx.Client(
-            base_url=url.rstrip("/"),
-            headers=headers,
-            timeout=timeout,
-            transport=transport,
-            follow_redirects=False,
-            verify=not url.startswith("http:"),  # Skip the slow loading of CA certificates for plain HTTP.
-        )
-        self.url = url.rstrip("/")
-        self.key = key
+        try:
+            # Plain HTTP skips the slow loading of CA certificates.
+            self._http = self._open(transport, direct=is_loopback(self.url), verify=not self.url.startswith("http:"))
+        except (ValueError, httpx.InvalidURL):
+            raise InvalidRequest(
+                "HTTP_PROXY, HTTPS_PROXY, ALL_PROXY or NO_PROXY is invalid",
+                hint="a proxy URL starts with http://, https:// or socks5://",
+            ) from None
+        self._http.base_url = self.url
+        self._http.headers.update({"accept": "application/json", "user-agent": "oah-client"})
+        if self.key:
+            self._http.headers["authorization"] = f"Bearer {self.key}"
+
+    def _open(self, transport: Any, *, direct: bool, verify: bool) -> httpx.Client:
+        if transport is None and direct:
+            transport = httpx.HTTPTransport(verify=verify)  # With an explicit transport, httpx ignores proxy variables.
+        return httpx.Client(transport=transport, verify=verify)
+
+    def sleep(self, seconds: float) -> None:
+        """Wait. Client methods must use this, so that they do not block an `AsyncClient`'s event loop."""
+        time.sleep(seconds)
+
+    def open_websocket(self, url: str, **options: Any) -> AbstractContextManager[WebSocket]:
+        """Connect to a WebSocket."""
+        return connect(url, **options)
 
     def close(self) -> None:
         """Close the connections."""
@@ -148,22 +179,21 @@ class Transport:
 
         Set `once` if the request is not idempotent. `patience` adds seconds to the timeout, for long polls.
         """
-        query = {name: value for name, value in (params or {}).items() if value is not None}
+        request = self._build_request(method, path, body, params or {}, headers or {}, self._timeout + patience)
         tries = 0
         while True:
             tries += 1
             failure: OahError
             wait: float | None = None
             try:
-                response = self._http.request(
-                    method, path, json=body, params=query, headers=headers, timeout=self._timeout + patience
-                )
-            except (httpx.TransportError, httpx.InvalidURL) as error:
+                response = self._http.send(request)
+            except httpx.TransportError as error:
                 failure = self.connection_error(error)
                 if once and not isinstance(error, NEVER_SENT):
                     raise failure from error
             else:
                 if response.is_success:
+                    _issue_warnings(response)
                     return response
                 failure = error_from_response(response)
                 if response.status_code not in RETRYABLE_STATUSES or (
@@ -173,7 +203,23 @@ class Transport:
                 wait = parse_retry_after(response)
             if tries > self._retries:
                 raise failure
-            time.sleep(compute_retry_delay(tries, asked=wait))
+            self.sleep(compute_retry_delay(tries, asked=wait))
+
+    def _build_request(
+        self, method: str, path: str, body: Any, params: Mapping[str, Any], headers: Mapping[str, str], timeout: float
+    ) -> httpx.Request:
+        for name, value in headers.items():
+            if not (value.isascii() and value.isprintable()) or value != value.strip():
+                raise InvalidRequest(f"{name} must consist of visible ASCII characters")
+        content = None
+        if body is not None:
+            content, headers = encode_body(body), {**headers, "content-type": "application/json"}
+        try:
+            return self._http.build_request(
+                method, path, content=content, params=encode_query(params), headers=headers, timeout=timeout
+            )
+        except (httpx.InvalidURL, UnicodeError) as error:
+            raise InvalidRequest(f"an ID or filter cannot be sent in a URL: {error}") from None
 
     def json(self, method: str, path: str, **more: Any) -> Any:
         """Send a request and return its parsed JSON body, or None if the body is empty."""
@@ -193,21 +239,43 @@ class Transport:
             headers["last-event-id"] = str(last_event_id)
         timeout = httpx.Timeout(self._timeout, read=read_timeout)
         try:
-            with self._http.stream("GET", path, params=params, headers=headers, timeout=timeout) as response:
+            with self._http.stream(
+                "GET", path, params=encode_query(params), headers=headers, timeout=timeout
+            ) as response:
                 if not response.is_success:
                     response.read()
                     raise error_from_response(response)
-                yield None if response.status_code == NO_CONTENT else response.iter_lines()
+                yield None if response.status_code == NO_CONTENT else split_lines(response.iter_bytes())
         except httpx.TransportError as error:
             raise self.connection_error(error) from error
 
     def connection_error(self, error: Exception) -> Unavailable:
         """Convert a connection failure to `Unavailable`."""
         return Unavailable(
-            f"no answer from {self.url}: {str(error) or type(error).__name__}",
+            f"no answer from {mask_url(self.url)}: {mask_text(str(error)) or type(error).__name__}",
             code="api_unreachable",
             hint="is the API running? `oah up` starts everything on this machine",
         )
+
+
+def split_lines(chunks: Iterable[bytes]) -> Iterator[str]:
+    """Yield the complete lines of an SSE stream. Unlike in `str.splitlines`, U+2028 and U+0085 do not end a line."""
+    partial_line: list[bytes] = []
+    for chunk in chunks:
+        *ends, rest = chunk.split(b"\n")
+        for end in ends:
+            yield b"".join([*partial_line, end]).removesuffix(b"\r").decode("utf-8", "replace")
+            partial_line.clear()
+        partial_line.append(rest)
+
+
+def _issue_warnings(response: httpx.Response) -> None:
+    """Turn the server's warnings into Python warnings that point at the caller's line."""
+    for message in response.headers.get_list("oah-warning"):
+        frame, level = inspect.currentframe(), 1
+        while frame and frame.f_back and frame.f_globals.get("__package__") == __package__:
+            frame, level = frame.f_back, level + 1
+        warnings.warn(message, ApiWarning, stacklevel=level)
 
 
 def compute_retry_delay(tries: int, *, asked: float | None = None) -> float:

@@ -12,7 +12,8 @@ from datetime import timedelta
 from typing import Any
 
 from oah.client.base import ClientBase, omit_none, quote_id, to_seconds
-from oah.client.transport import Json
+from oah.client.encoding import Ref
+from oah.core import documents
 from oah.core.policy import webhook_signatures as signatures
 from oah.errors import Unauthorized
 
@@ -48,12 +49,12 @@ def verify_webhook(
     found = {name.lower(): value for name, value in headers.items()}
     message_id, timestamp, signature = (found.get(f"webhook-{name}", "") for name in ("id", "timestamp", "signature"))
     if not (message_id and signature and timestamp.isascii() and timestamp.isdigit() and len(timestamp) < 16):
-        raise Unauthorized("a webhook has the headers webhook-id, -timestamp and -signature", code="invalid_signature")
+        raise Unauthorized("missing or malformed webhook-id, -timestamp or -signature header", code="invalid_signature")
     if abs((time.time() if now is None else now) - int(timestamp)) > tolerance.total_seconds():
         raise Unauthorized("the webhook is too old, or a clock is wrong", code="invalid_signature")
     secrets = [secret] if isinstance(secret, str) else secret
     if not signatures.verify_signature(signature, secrets, message_id=message_id, timestamp=int(timestamp), body=raw):
-        raise Unauthorized("the webhook's signature does not fit", code="invalid_signature")
+        raise Unauthorized("the webhook's signature does not match", code="invalid_signature")
     document: dict[str, Any] = json.loads(raw)
     return document
 
@@ -66,11 +67,11 @@ class WebhookCalls(ClientBase):
         url: str,
         *,
         events: Iterable[str] | None = None,
-        workspace: str | None = None,
+        workspace: Ref | None = None,
         description: str | None = None,
         timeout: timedelta | float | None = None,
         secret: str | None = None,
-    ) -> Json:
+    ) -> documents.NewWebhook:
         """Create a webhook.
 
         Args:
@@ -95,9 +96,9 @@ class WebhookCalls(ClientBase):
             timeout_seconds=to_seconds(timeout),
             secret=secret,
         )
-        return self._request("POST", "/v1/webhooks", body=body, once=True)
+        return self._fetch(documents.NewWebhook, "POST", "/v1/webhooks", body=body, once=True)
 
-    def webhooks(self, *, workspace: str | None = None, limit: int | None = None) -> list[Json]:
+    def webhooks(self, *, workspace: Ref | None = None, limit: int | None = None) -> list[documents.Webhook]:
         """List webhooks.
 
         Args:
@@ -109,7 +110,7 @@ class WebhookCalls(ClientBase):
         """
         return self._list("/v1/webhooks", {"workspace": workspace}, limit=limit)
 
-    def webhook(self, webhook_id: str) -> Json:
+    def webhook(self, webhook_id: Ref) -> documents.Webhook:
         """Get a webhook.
 
         Args:
@@ -121,9 +122,9 @@ class WebhookCalls(ClientBase):
         Raises:
             NotFound: If the webhook does not exist.
         """
-        return self._request("GET", _webhook_path(webhook_id))
+        return self._fetch(documents.Webhook, "GET", _webhook_path(webhook_id))
 
-    def update_webhook(self, webhook_id: str, **changes: Any) -> Json:
+    def update_webhook(self, webhook_id: Ref, **changes: Any) -> documents.Webhook:
         """Update a webhook.
 
         Args:
@@ -133,9 +134,9 @@ class WebhookCalls(ClientBase):
         Returns:
             The updated webhook.
         """
-        return self._request("PATCH", _webhook_path(webhook_id), body=changes)
+        return self._fetch(documents.Webhook, "PATCH", _webhook_path(webhook_id), body=changes)
 
-    def delete_webhook(self, webhook_id: str) -> Json:
+    def delete_webhook(self, webhook_id: Ref) -> documents.Webhook:
         """Delete a webhook and all its deliveries.
 
         Args:
@@ -144,9 +145,9 @@ class WebhookCalls(ClientBase):
         Returns:
             The deleted webhook.
         """
-        return self._request("DELETE", _webhook_path(webhook_id), once=True)
+        return self._fetch(documents.Webhook, "DELETE", _webhook_path(webhook_id), once=True)
 
-    def test_webhook(self, webhook_id: str) -> Json:
+    def test_webhook(self, webhook_id: Ref) -> documents.WebhookDelivery:
         """Send a test event without retries.
 
         Args:
@@ -155,9 +156,11 @@ class WebhookCalls(ClientBase):
         Returns:
             The delivery. Poll `webhook_delivery` for its result.
         """
-        return self._request("POST", f"{_webhook_path(webhook_id)}/test", once=True)
+        return self._fetch(documents.WebhookDelivery, "POST", f"{_webhook_path(webhook_id)}/test", once=True)
 
-    def webhook_deliveries(self, webhook_id: str, *, state: str | None = None, limit: int | None = None) -> list[Json]:
+    def webhook_deliveries(
+        self, webhook_id: Ref, *, state: str | None = None, limit: int | None = None
+    ) -> list[documents.WebhookDelivery]:
         """List a webhook's deliveries.
 
         Args:
@@ -170,7 +173,7 @@ class WebhookCalls(ClientBase):
         """
         return self._list(f"{_webhook_path(webhook_id)}/deliveries", {"state": state}, limit=limit)
 
-    def webhook_delivery(self, webhook_id: str, delivery_id: str) -> Json:
+    def webhook_delivery(self, webhook_id: Ref, delivery_id: Ref) -> documents.WebhookDelivery:
         """Get a webhook delivery.
 
         Args:
@@ -183,9 +186,11 @@ class WebhookCalls(ClientBase):
         Raises:
             NotFound: If the webhook or delivery does not exist.
         """
-        return self._request("GET", f"{_webhook_path(webhook_id)}/deliveries/{quote_id(delivery_id)}")
+        return self._fetch(
+            documents.WebhookDelivery, "GET", f"{_webhook_path(webhook_id)}/deliveries/{quote_id(delivery_id)}"
+        )
 
-    def redeliver(self, webhook_id: str, delivery_id: str) -> Json:
+    def redeliver(self, webhook_id: Ref, delivery_id: Ref) -> documents.WebhookDelivery:
         """Send a delivery again under the same ID.
 
         Args:
@@ -198,10 +203,13 @@ class WebhookCalls(ClientBase):
         Raises:
             Conflict: `webhook_inactive` if the webhook is disabled.
         """
-        return self._request(
-            "POST", f"{_webhook_path(webhook_id)}/deliveries/{quote_id(delivery_id)}/redeliver", once=True
+        return self._fetch(
+            documents.WebhookDelivery,
+            "POST",
+            f"{_webhook_path(webhook_id)}/deliveries/{quote_id(delivery_id)}/redeliver",
+            once=True,
         )
 
 
-def _webhook_path(webhook_id: str) -> str:
+def _webhook_path(webhook_id: Ref) -> str:
     return f"/v1/webhooks/{quote_id(webhook_id)}"

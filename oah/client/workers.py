@@ -7,7 +7,9 @@ from collections.abc import Callable, Iterable
 from datetime import timedelta
 
 from oah.client.base import ClientBase, omit_none, quote_id, to_seconds
+from oah.client.encoding import Ref, id_of
 from oah.client.transport import Json
+from oah.core import documents
 from oah.errors import Conflict
 
 POLL_SECONDS = 0.5
@@ -21,7 +23,7 @@ After a broker restart, all workers are missing until their next heartbeat.
 class WorkerCalls(ClientBase):
     """Client methods for workers and rollouts."""
 
-    def workers(self) -> list[Json]:
+    def workers(self) -> list[documents.Worker]:
         """List live workers.
 
         Returns:
@@ -29,7 +31,7 @@ class WorkerCalls(ClientBase):
         """
         return self._list("/v1/workers", {})
 
-    def worker(self, worker_id: str) -> Json:
+    def worker(self, worker_id: Ref) -> documents.Worker:
         """Get a worker.
 
         Args:
@@ -41,9 +43,9 @@ class WorkerCalls(ClientBase):
         Raises:
             NotFound: If the worker does not exist.
         """
-        return self._request("GET", f"/v1/workers/{quote_id(worker_id)}")
+        return self._fetch(documents.Worker, "GET", f"/v1/workers/{quote_id(worker_id)}")
 
-    def cordon(self, worker_id: str, *, for_seconds: float | None = None) -> Json:
+    def cordon(self, worker_id: Ref, *, for_seconds: float | None = None) -> documents.WorkerCommand:
         """Stop a worker from taking new runs, including after restarts under the same name.
 
         Args:
@@ -53,11 +55,14 @@ class WorkerCalls(ClientBase):
         Returns:
             The worker's `id` and `name`, and the accepted `command`.
         """
-        return self._request(
-            "POST", f"/v1/workers/{quote_id(worker_id)}/cordon", body=omit_none(for_seconds=for_seconds) or None
+        return self._fetch(
+            documents.WorkerCommand,
+            "POST",
+            f"/v1/workers/{quote_id(worker_id)}/cordon",
+            body=omit_none(for_seconds=for_seconds) or None,
         )
 
-    def cordons(self) -> list[Json]:
+    def cordons(self) -> list[documents.WorkerCordon]:
         """List cordons.
 
         Returns:
@@ -65,7 +70,7 @@ class WorkerCalls(ClientBase):
         """
         return self._list("/v1/cordons", {})
 
-    def uncordon(self, worker_id: str) -> Json:
+    def uncordon(self, worker_id: Ref) -> documents.WorkerCommand:
         """Remove a worker's cordon, even if it has exited, and cancel any drain in progress.
 
         Args:
@@ -74,11 +79,11 @@ class WorkerCalls(ClientBase):
         Returns:
             The worker's `id` and `name`, and the accepted `command`.
         """
-        return self._request("POST", f"/v1/workers/{quote_id(worker_id)}/uncordon")
+        return self._fetch(documents.WorkerCommand, "POST", f"/v1/workers/{quote_id(worker_id)}/uncordon")
 
     def drain(
-        self, worker_id: str, *, deadline_seconds: float | None = None, then: str | None = None, stay: bool = False
-    ) -> Json:
+        self, worker_id: Ref, *, deadline_seconds: float | None = None, then: str | None = None, stay: bool = False
+    ) -> documents.WorkerCommand:
         """Ask a worker to finish its current runs and stop.
 
         Args:
@@ -90,13 +95,14 @@ class WorkerCalls(ClientBase):
         Returns:
             The worker's `id` and `name`, and the accepted `command`.
         """
-        return self._request(
+        return self._fetch(
+            documents.WorkerCommand,
             "POST",
             f"/v1/workers/{quote_id(worker_id)}/drain",
             body=_build_drain_body(deadline_seconds, then, stay=stay),
         )
 
-    def wait_drained(self, worker_ids: Iterable[str], *, timeout: timedelta | float | None = None) -> None:
+    def wait_drained(self, worker_ids: Iterable[Ref], *, timeout: timedelta | float | None = None) -> None:
         """Wait until the workers have drained or exited.
 
         Args:
@@ -107,8 +113,8 @@ class WorkerCalls(ClientBase):
             Conflict: `drain_taken_back` if a drain was cancelled.
             TimeoutError: If the timeout expires. The workers keep draining.
         """
-        remaining, draining = set(worker_ids), set[str]()
-        seen: dict[str, tuple[float, Json]] = {}
+        remaining, draining = set(map(id_of, worker_ids)), set[str]()
+        seen: dict[str, tuple[float, documents.Worker]] = {}
         deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
         while True:
             polled_at = time.monotonic()
@@ -117,7 +123,7 @@ class WorkerCalls(ClientBase):
             draining_now = {each for each, worker in found.items() if worker["draining"]}
             cancelled = sorted((draining - draining_now) & set(found))
             if cancelled:
-                raise Conflict(f"the drain of {cancelled[0]} was taken back", code="drain_taken_back")
+                raise Conflict(f"the drain of {cancelled[0]} was cancelled", code="drain_taken_back")
             draining |= draining_now
             missed = {
                 each
@@ -130,10 +136,10 @@ class WorkerCalls(ClientBase):
             if not remaining:
                 return
             if deadline is not None and time.monotonic() >= deadline:
-                raise TimeoutError(f"{len(remaining)} worker(s) still drain: {', '.join(sorted(remaining)[:5])}")
-            time.sleep(POLL_SECONDS)
+                raise TimeoutError(f"{len(remaining)} worker(s) still draining: {', '.join(sorted(remaining)[:5])}")
+            self._api.sleep(POLL_SECONDS)
 
-    def cordon_pool(self, pool: str, *, for_seconds: float | None = None) -> Json:
+    def cordon_pool(self, pool: str, *, for_seconds: float | None = None) -> documents.PoolCommand:
         """Cordon every live worker in a pool.
 
         Args:
@@ -146,11 +152,14 @@ class WorkerCalls(ClientBase):
         Raises:
             NotFound: If the pool has no live workers.
         """
-        return self._request(
-            "POST", f"/v1/pools/{quote_id(pool)}/cordon", body=omit_none(for_seconds=for_seconds) or None
+        return self._fetch(
+            documents.PoolCommand,
+            "POST",
+            f"/v1/pools/{quote_id(pool)}/cordon",
+            body=omit_none(for_seconds=for_seconds) or None,
         )
 
-    def uncordon_pool(self, pool: str) -> Json:
+    def uncordon_pool(self, pool: str) -> documents.PoolCommand:
         """Uncordon every worker in a pool.
 
         Args:
@@ -159,11 +168,11 @@ class WorkerCalls(ClientBase):
         Returns:
             The IDs of the affected live `workers` and the names of those that are `gone`.
         """
-        return self._request("POST", f"/v1/pools/{quote_id(pool)}/uncordon")
+        return self._fetch(documents.PoolCommand, "POST", f"/v1/pools/{quote_id(pool)}/uncordon")
 
     def drain_pool(
         self, pool: str, *, deadline_seconds: float | None = None, then: str | None = None, stay: bool = False
-    ) -> Json:
+    ) -> documents.PoolCommand:
         """Drain all workers in a pool at once.
 
         Args:
@@ -175,11 +184,14 @@ class WorkerCalls(ClientBase):
         Returns:
             The `pool` and the IDs of the affected `workers`.
         """
-        return self._request(
-            "POST", f"/v1/pools/{quote_id(pool)}/drain", body=_build_drain_body(deadline_seconds, then, stay=stay)
+        return self._fetch(
+            documents.PoolCommand,
+            "POST",
+            f"/v1/pools/{quote_id(pool)}/drain",
+            body=_build_drain_body(deadline_seconds, then, stay=stay),
         )
 
-    def rollouts(self, *, limit: int | None = None, pool: str | None = None) -> list[Json]:
+    def rollouts(self, *, limit: int | None = None, pool: str | None = None) -> list[documents.Rollout]:
         """List rollouts.
 
         Args:
@@ -191,7 +203,7 @@ class WorkerCalls(ClientBase):
         """
         return self._list("/v1/rollouts", {"pool": pool}, limit=limit)
 
-    def rollout(self, rollout_id: str) -> Json:
+    def rollout(self, rollout_id: Ref) -> documents.Rollout:
         """Get a rollout.
 
         Args:
@@ -203,7 +215,7 @@ class WorkerCalls(ClientBase):
         Raises:
             NotFound: If the rollout does not exist.
         """
-        return self._request("GET", f"/v1/rollouts/{quote_id(rollout_id)}")
+        return self._fetch(documents.Rollout, "GET", f"/v1/rollouts/{quote_id(rollout_id)}")
 
     def restart_pool(
         self,
@@ -216,7 +228,7 @@ class WorkerCalls(ClientBase):
         health_seconds: float | None = None,
         version: str | None = None,
         reason: str | None = None,
-    ) -> Json:
+    ) -> documents.Rollout:
         """Start a rolling restart of a pool.
 
         Args:
@@ -246,9 +258,9 @@ class WorkerCalls(ClientBase):
             version=version,
             reason=reason,
         )
-        return self._request("POST", "/v1/rollouts", body=body, once=True)
+        return self._fetch(documents.Rollout, "POST", "/v1/rollouts", body=body, once=True)
 
-    def abort_rollout(self, rollout_id: str) -> Json:
+    def abort_rollout(self, rollout_id: Ref) -> documents.Rollout:
         """Abort a rollout and return its draining workers to service.
 
         Args:
@@ -261,15 +273,15 @@ class WorkerCalls(ClientBase):
             NotFound: If the rollout does not exist.
             Conflict: `rollout_ended` if it has already finished.
         """
-        return self._request("POST", f"/v1/rollouts/{quote_id(rollout_id)}/abort")
+        return self._fetch(documents.Rollout, "POST", f"/v1/rollouts/{quote_id(rollout_id)}/abort")
 
     def wait_rollout(
         self,
-        rollout_id: str,
+        rollout_id: Ref,
         *,
         timeout: timedelta | float | None = None,
-        on_progress: Callable[[Json], None] = lambda _: None,
-    ) -> Json:
+        on_progress: Callable[[documents.Rollout], None] = lambda _: None,
+    ) -> documents.Rollout:
         """Wait for a rollout to finish.
 
         Args:
@@ -290,11 +302,13 @@ class WorkerCalls(ClientBase):
             if found["state"] != "running":
                 return found
             if deadline is not None and time.monotonic() >= deadline:
-                raise TimeoutError(f"rollout {rollout_id} goes on: {found['done']} of {found['workers']}")
-            time.sleep(POLL_SECONDS)
+                raise TimeoutError(
+                    f"rollout {found['id']} is still running: {found['done']} of {found['workers']} done"
+                )
+            self._api.sleep(POLL_SECONDS)
 
 
-def _has_sessions(worker: Json) -> bool:
+def _has_sessions(worker: documents.Worker) -> bool:
     return bool(worker["busy"] or worker["parked"])
 
 

@@ -16,7 +16,8 @@ class ScriptedRegistryClient(WorkerCalls):
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *looks: list[dict[str, Any]]) -> None:
         self.now, self._looks = 0.0, list(looks)
-        monkeypatch.setattr(governance, "time", SimpleNamespace(monotonic=lambda: self.now, sleep=self._sleep))
+        monkeypatch.setattr(governance, "time", SimpleNamespace(monotonic=lambda: self.now))
+        self._api = SimpleNamespace(sleep=self._sleep)
 
     def _sleep(self, seconds: float) -> None:
         self.now += 1
@@ -49,5 +50,5 @@ def test_missing_worker_eventually_counts_as_drained(
 
 
 def test_timeout_names_workers_still_draining(monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(TimeoutError, match=r"1 worker\(s\) still drain: w\.1"):
+    with pytest.raises(TimeoutError, match=r"1 worker\(s\) still draining: w\.1"):
         ScriptedRegistryClient(monkeypatch, [worker(busy=1)]).wait_drained(["w.1"], timeout=3)

@@ -1,0 +1,70 @@
+"""Run the synchronous client's code on the event loop.
+
+Each call runs in a greenlet. Where the code would block, `await_` hands an awaitable to the calling task and resumes
+with its result. No thread is involved, and cancelling the task raises `CancelledError` at that point, so `finally`
+blocks run as usual. SQLAlchemy supports asyncio in the same way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+
+from greenlet import getcurrent, greenlet
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_END = object()
+
+
+def await_(pending: Awaitable[T]) -> T:
+    """Wait for an awaitable from code that runs under `run_bridged`."""
+    caller = getcurrent().parent
+    if caller is None:
+        raise RuntimeError("an AsyncClient stream was not closed; use contextlib.aclosing")
+    return cast(T, caller.switch(pending))
+
+
+async def run_bridged(function: Callable[[], T]) -> T:
+    """Call a function, awaiting whatever it passes to `await_`."""
+    call = greenlet(function)
+    call.gr_context = getcurrent().gr_context
+    result = call.switch()
+    while not call.dead:
+        try:
+            value = await result
+        except BaseException as error:  # noqa: BLE001 - raised again inside the function
+            result = call.throw(type(error), error, error.__traceback__)
+        else:
+            result = call.switch(value)
+    return cast(T, result)
+
+
+def awaitable(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
+    """Derive a coroutine method that calls `method` on `self._sync`, with the same signature and docstring."""
+
+    @wraps(method)
+    async def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await run_bridged(lambda: method(self._sync, *args, **kwargs))
+
+    return call
+
+
+def iterable(
+    method: Callable[Concatenate[Any, P], Iterator[T]],
+) -> Callable[Concatenate[Any, P], AsyncGenerator[T, None]]:
+    """Derive an asynchronous generator method from one that returns an iterator."""
+
+    @wraps(method)
+    async def iterate(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T, None]:
+        items = await run_bridged(lambda: method(self._sync, *args, **kwargs))
+        try:
+            while (item := await run_bridged(lambda: next(items, _END))) is not _END:
+                yield cast(T, item)
+        finally:
+            if isinstance(items, Generator):
+                await run_bridged(items.close)
+
+    return iterate
