@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, TypeAlias
 
 from oah.adapters.pty.drivers.base import DriverContext
 from oah.adapters.pty.drivers.command import CommandAgent
@@ -14,13 +15,24 @@ from oah.core.dialogue.config.profile import Kind, Profile
 from oah.errors import NotFound
 from oah.ports.agent import AgentSpec
 
-PtyDriver = MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent
+if TYPE_CHECKING:
+    from oah.adapters.pty.drivers.acp.agent import AcpAgent
 
-_DRIVERS: Mapping[Kind, type[PtyDriver]] = {
+PtyDriver: TypeAlias = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent | AcpAgent"
+
+
+def _create_acp_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> AcpAgent:
+    from oah.adapters.pty.drivers.acp.agent import AcpAgent  # noqa: PLC0415 - the schema takes a second to import
+
+    return AcpAgent(spec, profile, context)
+
+
+_DRIVERS: Mapping[Kind, Callable[[AgentSpec, Profile, DriverContext], PtyDriver]] = {
     Kind.MARKER: MarkerAgent,
     Kind.COMMAND: CommandAgent,
     Kind.SCREEN: ScreenAgent,
     Kind.HEADLESS: HeadlessAgent,
+    Kind.ACP: _create_acp_agent,
 }
 
 

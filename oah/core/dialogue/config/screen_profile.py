@@ -216,6 +216,11 @@ def _parse_reply(table: TableReader, patterns: _PatternCompiler) -> ReplyRules:
     return rules
 
 
+def parse_start_files(table: Mapping[str, Any], *, source: str) -> tuple[StartFile, ...]:
+    """Parse the `[[files]]` tables of a profile that has no screen. Raises InvalidRequest `invalid_profile`."""
+    return tuple(_parse_start_file(each) for each in TableReader(table, "profile", source).pop_tables("files"))
+
+
 def _parse_start_file(table: TableReader) -> StartFile:
     path = table.pop("path", str, "")
     if not path or path.startswith("/") or ".." in path.split("/"):

@@ -1,0 +1,1 @@
+"""Driver for programs that speak the Agent Client Protocol (ACP)."""

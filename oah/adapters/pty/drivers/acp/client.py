@@ -1,0 +1,200 @@
+"""Synchronous ACP client on the `agent-client-protocol` package.
+
+Each client has a private event loop that runs only inside `poll`, in the calling thread. An idle or waiting agent
+therefore needs no thread, and a program that writes faster than the worker reads is blocked by its pipe.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from acp import RequestError, schema
+from acp.connection import Connection
+
+import oah
+from oah.adapters.pty.drivers.acp.pipes import MAX_MESSAGE_BYTES, open_pipes
+from oah.core.dialogue.acp.fields import Json, get_object, get_text
+from oah.core.dialogue.acp.permissions import PermissionOption
+from oah.core.dialogue.acp.turn import RpcError
+from oah.errors import AgentError
+
+PROTOCOL_VERSION = 1
+
+
+@dataclass(slots=True)
+class Call:
+    """A request to the program. `response` is None until `AcpClient.poll` has received it."""
+
+    response: Json | RpcError | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class PermissionRequest:
+    """A request from the program, to be answered with `AcpClient.answer`."""
+
+    tool_call: Json
+    options: tuple[PermissionOption, ...]
+    decision: asyncio.Future[PermissionOption | None]
+
+
+class AcpClient:
+    """Connection to one program. Any thread may call `close`; the other methods are for the thread that drives it."""
+
+    def __init__(self, directory: Path, *, uid: int | None) -> None:
+        """Create the pipes in `directory`. Raises OSError."""
+        self.session_id = ""
+        self._lock = threading.Lock()
+        self._loop = asyncio.new_event_loop()
+        self._cleanup = ExitStack()
+        self._arrived = asyncio.Event()
+        self._received: list[Json | PermissionRequest] = []
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._disconnected = False
+        try:
+            self._connection = self._loop.run_until_complete(self._connect(directory, uid))
+        except BaseException:
+            self._cleanup.close()
+            self._loop.close()
+            raise
+
+    async def _connect(self, directory: Path, uid: int | None) -> Connection:
+        reader, writer = await open_pipes(directory, self._cleanup, uid=uid)
+        return Connection(self._handle, writer, reader)
+
+    # Messages to the program, which are sent by the next `poll`
+
+    def initialize(self) -> Call:
+        """Negotiate the protocol. No file or terminal access is offered, so tools run with the agent's privileges."""
+        session = schema.ClientSessionCapabilities(notices=schema.NoticeCapabilities())
+        request = schema.InitializeRequest(
+            protocol_version=PROTOCOL_VERSION,
+            client_capabilities=schema.ClientCapabilities(session=session),
+            client_info=schema.Implementation(name="oah", version=oah.__version__),
+        )
+        return self._call("initialize", request)
+
+    def authenticate(self, method: str) -> Call:
+        """Select an authentication method."""
+        return self._call("authenticate", schema.AuthenticateRequest(method_id=method))
+
+    def new_session(self, cwd: str) -> Call:
+        """Start a conversation."""
+        return self._call("session/new", schema.NewSessionRequest(cwd=cwd, mcp_servers=[]))
+
+    def load_session(self, session_id: str, cwd: str) -> Call:
+        """Resume a conversation. The program replays it as updates."""
+        return self._call("session/load", schema.LoadSessionRequest(session_id=session_id, cwd=cwd, mcp_servers=[]))
+
+    def set_mode(self, mode: str) -> Call:
+        """Select the session's mode."""
+        return self._call("session/set_mode", schema.SetSessionModeRequest(session_id=self.session_id, mode_id=mode))
+
+    def prompt(self, text: str) -> Call:
+        """Start a turn. The response arrives when it ends."""
+        return self._call("session/prompt", self._build_prompt(text))
+
+    def steer(self, text: str) -> Call:
+        """Add text to the running turn through the steering extension, without ever starting another turn."""
+        meta = {"steering": {"idleBehavior": "promptRequired"}}
+        return self._call("_session/steering", self._build_prompt(text, meta))
+
+    def cancel(self) -> None:
+        """Ask the program to end the running turn."""
+        self._start(lambda: self._connection.send_notification("session/cancel", {"sessionId": self.session_id}))
+
+    def answer(self, request: PermissionRequest, option: PermissionOption | None) -> None:
+        """Select an option, or dismiss the request with None. Does nothing if the program has withdrawn it."""
+        with self._lock:
+            if not request.decision.done():
+                request.decision.set_result(option)
+
+    def _build_prompt(self, text: str, meta: dict[str, Any] | None = None) -> schema.PromptRequest:
+        block = schema.TextContentBlock(type="text", text=text)
+        return schema.PromptRequest(session_id=self.session_id, prompt=[block], field_meta=meta)
+
+    def _call(self, method: str, request: Any) -> Call:
+        call, params = Call(), request.model_dump(mode="json", by_alias=True, exclude_none=True)
+
+        async def send() -> None:
+            try:
+                call.response = get_object(await self._connection.send_request(method, params))
+            except RequestError as error:
+                call.response = RpcError(error.code if isinstance(error.code, int) else 0, str(error), error.data)
+
+        self._start(send)
+        return call
+
+    def _start(self, send: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        with self._lock:
+            if not self._loop.is_closed():
+                task = self._loop.create_task(send())
+                self._tasks.add(task)
+                task.add_done_callback(self._finish_task)
+
+    def _finish_task(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        self._disconnected |= task.cancelled() or task.exception() is not None
+        self._arrived.set()
+
+    # Messages from the program
+
+    def poll(self, seconds: float) -> list[Json | PermissionRequest]:
+        """Exchange messages for up to `seconds`, and return new session updates and permission requests in order.
+
+        Raises AgentError `agent_protocol_error` if the connection is unusable.
+        """
+        with self._lock:
+            if self._disconnected:
+                raise AgentError(
+                    f"the ACP connection was closed, or a message was invalid or exceeded {MAX_MESSAGE_BYTES} bytes",
+                    code="agent_protocol_error",
+                )
+            self._loop.run_until_complete(self._wait(seconds))
+            self._arrived.clear()
+            received, self._received = self._received, []
+            return received
+
+    async def _wait(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._arrived.wait(), seconds)
+
+    async def _handle(self, method: str, params: Any, is_notification: bool) -> Json | None:  # noqa: FBT001
+        if method == "session/request_permission":
+            return await self._ask(params)
+        if not is_notification:
+            raise RequestError.method_not_found(method)
+        if method == "session/update" and self.session_id in ("", get_text(params, "sessionId")):
+            self._received.append(get_object(params, "update"))
+            self._arrived.set()
+        return None
+
+    async def _ask(self, params: Any) -> Json:
+        offered = schema.RequestPermissionRequest.model_validate(params).options
+        options = tuple(PermissionOption(each.option_id, each.kind, each.name) for each in offered)
+        request = PermissionRequest(get_object(params, "toolCall"), options, self._loop.create_future())
+        self._received.append(request)
+        self._arrived.set()
+        option = await request.decision
+        outcome = {"outcome": "cancelled"} if option is None else {"outcome": "selected", "optionId": option.option_id}
+        return {"outcome": outcome}
+
+    def close(self) -> None:
+        """Close the pipes, which tells the program to exit. Idempotent."""
+        self._disconnected = True
+        with self._lock:
+            if not self._loop.is_closed():
+                self._loop.run_until_complete(self._shut_down())
+                self._loop.close()
+
+    async def _shut_down(self) -> None:
+        await self._connection.close()
+        self._cleanup.close()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)

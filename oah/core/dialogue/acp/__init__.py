@@ -1,0 +1,1 @@
+"""Interpret Agent Client Protocol (ACP) messages as replies, steps, questions, usage and errors."""

@@ -1,0 +1,74 @@
+"""Present an ACP permission request as a question.
+
+Programs order and label their options differently. Choices are sorted by kind, and the one-time options are always
+`Yes` and `No`, so the same answer or rule works for every program and never grants a lasting permission by accident.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from oah.core.dialogue.acp.fields import Json, get_list, get_text
+from oah.core.model.question import Choice, DialogKind, Question
+from oah.errors import InvalidRequest
+
+MAX_QUESTION_CHARACTERS = 8_000
+_LABELS = {"allow_once": "Yes", "allow_always": "Always", "reject_once": "No", "reject_always": "Never"}
+
+
+@dataclass(frozen=True, slots=True)
+class PermissionOption:
+    """An option that the program offers. `kind` is one of the four that the protocol defines."""
+
+    option_id: str
+    kind: str
+    name: str
+
+    @property
+    def denies(self) -> bool:
+        """Whether the option refuses the tool call."""
+        return self.kind.startswith("reject")
+
+
+class PermissionPrompt:
+    """The question for a tool call, and the option behind each of its choices."""
+
+    def __init__(self, call: Json, options: Sequence[PermissionOption]) -> None:
+        self._options: dict[Choice, PermissionOption] = {}
+        for kind, label in _LABELS.items():
+            for index, option in enumerate(each for each in options if each.kind == kind):
+                words = label if index == 0 and kind.endswith("once") else f"{label}: {option.name}"
+                self._options[Choice(str(len(self._options) + 1), words)] = option
+        text = _describe(call)
+        whole = len(text) <= MAX_QUESTION_CHARACTERS
+        self.question = Question(
+            name="permission",
+            kind=DialogKind.PERMISSION,
+            text=text if whole else text[:MAX_QUESTION_CHARACTERS] + "\n[... truncated ...]",
+            choices=tuple(self._options),
+            whole=whole,
+        )
+
+    def select(self, answer: str) -> PermissionOption:
+        """Return the option for a choice's key or label. Raises InvalidRequest `answer_unfit`."""
+        choice = self.question.match_choice(answer)
+        if choice is None:
+            hint = ", ".join(f"{each.key} ({each.words})" for each in self._options)
+            raise InvalidRequest(f"{answer!r} does not identify a choice", code="answer_unfit", hint=hint)
+        return self._options[choice]
+
+
+def _describe(call: Json) -> str:
+    """Describe the call. A command is preferred to the title, which may be the model's own description of it."""
+    kind, command = get_text(call, "kind") or "other", get_text(call, "rawInput", "command")
+    lines = [f"Allow this tool call ({kind})?"]
+    if kind == "execute" and command:
+        lines.append(command)
+    else:
+        paths = [get_text(each, "path") for key in ("locations", "content") for each in get_list(call, key)]
+        lines += [get_text(call, "title"), *paths]
+        if call.get("rawInput") and not (kind == "edit" and any(paths)):
+            lines.append(json.dumps(call["rawInput"], ensure_ascii=False))
+    return "\n".join(dict.fromkeys(filter(None, lines)))

@@ -1,0 +1,84 @@
+"""Derive a turn's steps from ACP tool call updates.
+
+The protocol does not report model calls. A model step covers each period in which no tool call is open.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from oah.core.dialogue.acp.fields import Json, get_list, get_text
+from oah.core.model.step import StepKind, StepOutcome, StepReport
+
+_OUTCOMES = {"completed": StepOutcome.COMPLETED, "failed": StepOutcome.FAILED}
+
+
+class StepLog:
+    """Tracks the open calls of one turn and queues step reports."""
+
+    def __init__(self) -> None:
+        self._reports: list[StepReport] = []
+        self._open_tools: dict[str, dict[str, Any]] = {}
+        self._ended_tools: set[str] = set()
+        self._model_call: str | None = None
+        self.denied = False
+        """Whether permission for a tool call was refused."""
+        self._start_model_call()
+
+    @property
+    def tool_count(self) -> int:
+        """The number of tool calls so far."""
+        return len(self._open_tools) + len(self._ended_tools)
+
+    def update_tool(self, update: Json) -> Json:
+        """Apply a partial update to a tool call and return all of its known fields."""
+        call_id = get_text(update, "toolCallId")
+        if call_id in self._ended_tools:
+            return update
+        if call_id not in self._open_tools:
+            self.end_model_call(StepOutcome.COMPLETED)
+            name = get_text(update, "name") or get_text(update, "_meta", "toolName") or get_text(update, "kind")
+            self._reports.append(StepReport(call_id, StepKind.TOOL, name or "tool", data=_describe_input(update)))
+        call = self._open_tools.setdefault(call_id, {})
+        call.update((key, value) for key, value in update.items() if value is not None)
+        if outcome := _OUTCOMES.get(get_text(update, "status")):
+            self._end_tool(call_id, outcome, _describe_output(call))
+        return call
+
+    def deny_tool(self, call_id: str) -> None:
+        """End a tool call whose permission was refused."""
+        self.denied = True
+        if call_id in self._open_tools:
+            self._end_tool(call_id, StepOutcome.DENIED, {})
+
+    def end_model_call(self, outcome: StepOutcome) -> None:
+        """End the model step if one is open."""
+        if self._model_call is not None:
+            self._reports.append(StepReport(self._model_call, StepKind.MODEL, "model", outcome))
+            self._model_call = None
+
+    def take_reports(self) -> list[StepReport]:
+        """Return the reports since the previous call."""
+        reports, self._reports = self._reports, []
+        return reports
+
+    def _end_tool(self, call_id: str, outcome: StepOutcome, output: Json) -> None:
+        data = {**_describe_input(self._open_tools.pop(call_id)), **output}
+        self._ended_tools.add(call_id)
+        self._reports.append(StepReport(call_id, StepKind.TOOL, outcome=outcome, data=data))
+        if not self._open_tools:
+            self._start_model_call()
+
+    def _start_model_call(self) -> None:
+        self._model_call = f"oah-model-{self.tool_count}"
+        self._reports.append(StepReport(self._model_call, StepKind.MODEL, "model"))
+
+
+def _describe_input(call: Json) -> Json:
+    return {"input": call.get("rawInput") or get_text(call, "title")}
+
+
+def _describe_output(call: Json) -> Json:
+    texts = (get_text(each, "content", "text") for each in get_list(call, "content"))
+    output = call.get("rawOutput") or "\n".join(filter(None, texts))
+    return {"output": output} if output else {}

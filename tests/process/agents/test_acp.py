@@ -1,0 +1,198 @@
+"""Test the ACP driver against a scripted program. The conformance suite covers the real ones."""
+
+import json
+import os
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from oah.adapters.pty.drivers.acp import pipes
+from oah.adapters.pty.host.connection import boottime
+from oah.errors import AgentError, InvalidRequest, LeaseError
+from oah.ports.agent import TurnRequest
+from oah.ports.store.commands import InputDelivery
+from oah.testing import processes
+from oah.testing.turns import HeldTurn
+from tests.support import acp_agent, eventually
+from tests.support.terminals import Bench, bench, sleep_argument, sleeping_pids
+
+PROGRAM = json.dumps([sys.executable, "-I", "-S", acp_agent.__file__])
+PROFILES = {
+    "minimal": f"argv = {PROGRAM}",
+    "full": f'argv = {PROGRAM}\nsteer = true\n[acp]\ntranscript = "{{ref}}.jsonl"\nmode = "ask"\nauth_method = "key"',
+    "missing": 'argv = ["no-such-program"]',
+    "crashing": 'argv = ["sh", "-c", "echo unknown flag >&2; exit 2"]',
+    "silent": 'argv = ["sleep", "60"]\nready_seconds = 0.3',
+}
+REQUEST = TurnRequest(run_id="run_1", attempt=1, input="", timeout=timedelta(seconds=30))
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
+    directory = tmp_path_factory.mktemp("acp")
+    for name, text in PROFILES.items():
+        (directory / f"{name}.toml").write_text(f'name = "{name}"\nkind = "acp"\n{text}')
+    with bench(directory, profiles=directory) as made:
+        yield made
+
+
+@pytest.fixture
+def desk(shared: Bench) -> Iterator[Bench]:
+    yield shared.fresh()
+    shared.close_agents()
+
+
+def script(*actions: list) -> str:
+    return json.dumps(actions)
+
+
+def test_reply_is_exact_streamed_and_recorded(desk: Bench) -> None:
+    agent, control, delivered = desk.open("minimal"), HeldTurn(), []
+    text = "# Title\r\n\n\t**é☃** \x1b[0m " + "x" * 500_000 + "\n"
+    result = desk.turn(agent, text, control=control, delivered=delivered.append)
+    assert (result.status, result.source, result.keep_warm, delivered) == ("completed", "acp", True, ["confirmed"])
+    assert result.output == control.text == text
+    assert not result.usage
+    result = desk.turn(agent, script(["say", "ab", 2]))
+    assert b"abab" in desk.blobs.get(result.recording)
+    assert "abab" in agent.live_view.screen().text
+
+
+def test_stray_output_and_unknown_messages_are_tolerated(desk: Bench) -> None:
+    actions = ["request", "fs/read_text_file"], ["shell", "echo banner"], ["update", {"sessionUpdate": ["new"]}]
+    result = desk.turn(desk.open("minimal"), script(*actions))
+    assert (result.status, result.output) == ("completed", "Method not found")
+
+
+def test_parallel_permission_requests_become_consecutive_questions(desk: Bench) -> None:
+    agent, control = desk.open("minimal"), HeldTurn()
+    control.answers = ["always"]
+    result = desk.turn(agent, script(["ask", "ls", "make", "git push"]), control=control)
+    assert (result.status, result.question.text.splitlines()[1], agent.warm) == ("waiting", "make", False)
+    with pytest.raises(InvalidRequest, match="does not identify a choice"):
+        agent.resume(REQUEST, "maybe", control)
+    with ThreadPoolExecutor(1) as other_slot:
+        assert other_slot.submit(agent.resume, REQUEST, "yes", control).result().question.text.endswith("git push")
+    assert agent.resume(REQUEST, "no", control).output == "allow_always,allow_once,reject_once"
+    ended = {step.call_id: step.outcome for step in control.steps if step.kind == "tool"}
+    assert ended == {"ls": "completed", "make": "completed", "git push": "denied"}
+
+
+def test_cancel_keeps_the_process(desk: Bench) -> None:
+    agent, control = desk.open("minimal"), HeldTurn(cancel_when="partial")
+    request = TurnRequest(run_id="run_0", attempt=1, input=script(["say", "partial"], ["wait"]))
+    result = agent.run_turn(request, control)
+    assert (result.status, result.output, result.keep_warm) == ("cancelled", "partial", True)
+    assert desk.turn(agent, script(["ask", "ls"])).status == "waiting"
+    result = agent.resume(REQUEST, None, control)
+    assert (result.status, result.output, result.keep_warm) == ("cancelled", "dismissed", True)
+    assert desk.turn(agent, "next").output == "next"
+
+
+def test_program_that_ignores_a_cancel_is_killed(desk: Bench) -> None:
+    text = script(["say", "go"], ["shell", f"setsid sleep {sleep_argument(7401)}"])
+    result = desk.turn(desk.open("minimal"), text, control=HeldTurn(cancel_when="go"))
+    assert (result.status, result.keep_warm, sleeping_pids(7401)) == ("cancelled", False, [])
+
+
+def test_idle_timeout_kills_a_silent_program(desk: Bench) -> None:
+    result = desk.turn(desk.open("minimal"), script(["wait"]), idle=timedelta(seconds=0.3))
+    assert (result.status, result.error_code, result.tree_empty) == ("timed_out", "idle_timeout", True)
+
+
+def test_lease_expiry_kills_the_program(desk: Bench) -> None:
+    with pytest.raises(LeaseError):
+        desk.turn(desk.open("minimal", deadline_boottime=boottime() + 3), script(["wait"]))
+    eventually(lambda: not desk.host.live_agent_ids())
+
+
+def test_steering_reaches_the_running_turn(desk: Bench) -> None:
+    agent, patience = desk.open("full"), timedelta(seconds=30)
+    with ThreadPoolExecutor(1) as pool:
+        delivery = pool.submit(agent.steer, "use tabs", patience)
+        assert desk.turn(agent, script(["wait"])).output == "use tabs"
+    assert delivery.result() is InputDelivery.DELIVERED
+    assert desk.open("minimal").steer("use tabs", patience) is InputDelivery.UNSUPPORTED
+
+
+def test_close_from_another_thread_ends_the_turn(desk: Bench) -> None:
+    agent, control = desk.open("minimal"), HeldTurn()
+    with ThreadPoolExecutor(1) as pool:
+        turn = pool.submit(desk.turn, agent, script(["say", "go"], ["wait"]), control=control)
+        eventually(lambda: control.text)
+        assert agent.close(timedelta(0))
+    assert (turn.result().status, turn.result().keep_warm) == ("failed", False)
+
+
+def test_provider_error_fails_the_run_and_keeps_the_process(desk: Bench) -> None:
+    result = desk.turn(desk.open("minimal"), script(["respond", {"error": {"code": 429, "message": "Slow down"}}]))
+    assert (result.error_code, result.error_message, result.keep_warm) == ("provider_rate_limit", "Slow down", True)
+
+
+@pytest.mark.parametrize("code", [0, 3])
+def test_exit_during_a_turn_is_a_failure(desk: Bench, code: int) -> None:
+    result = desk.turn(desk.open("minimal"), script(["say", "half"], ["shell", "echo oops >&2"], ["exit", code]))
+    assert (result.status, result.error_code, result.output) == ("failed", "agent_exited", "half")
+    assert result.error_message.endswith(f"status {code} during the turn: oops")
+
+
+def test_oversized_message_fails_the_run(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pipes, "MAX_MESSAGE_BYTES", 10_000)
+    result = desk.turn(desk.open("minimal"), script(["say", "x", 100_000]))
+    assert (result.error_code, result.tree_empty) == ("agent_protocol_error", True)
+
+
+def test_slash_command_needs_consent(desk: Bench) -> None:
+    agent = desk.open("minimal")
+    assert desk.turn(agent, " /logout").error_code == "command_refused"
+    assert desk.turn(agent, "/compact", command=True).output == "/compact"
+    assert desk.turn(agent, "/src/a.py fails").output == "/src/a.py fails"
+
+
+@pytest.mark.parametrize(
+    ("profile", "voided", "kind", "history"),
+    [
+        ("minimal", "", "resumed", "one,two"),
+        ("full", "run_2", "resumed", "one"),
+        ("minimal", "run_2", "fresh", "empty"),
+    ],
+)
+def test_new_process_resumes_without_a_rolled_back_turn(
+    desk: Bench, tmp_path: Path, profile: str, voided: str, kind: str, history: str
+) -> None:
+    first = desk.open(profile, home=str(tmp_path))
+    desk.turn(first, "one")
+    ref = desk.turn(first, "two").session_ref
+    first.close(timedelta(0))
+    second = desk.open(profile, home=str(tmp_path), session_ref=ref, is_voided=lambda run: run == voided)
+    assert (second.resume_info.kind, desk.turn(second, script(["history"])).output) == (kind, history)
+
+
+@pytest.mark.parametrize(
+    ("profile", "responses", "code", "message"),
+    [
+        ("missing", {}, "program_not_found", "no-such-program"),
+        ("crashing", {}, "agent_not_ready", "status 2 during startup: unknown flag"),
+        ("silent", {}, "agent_not_ready", "no ACP response after 0.3 s"),
+        ("minimal", {}, "resume_refused", "Resource not found"),
+        ("minimal", {"initialize": {"result": {"protocolVersion": 9}}}, "agent_not_ready", "ACP version 9"),
+        ("full", {"authenticate": {"error": {"code": -32000}}}, "provider_authentication", "with 'key'"),
+        ("full", {"session/load": {"result": {}}, "session/set_mode": {"error": {}}}, "agent_not_ready", "mode 'ask'"),
+    ],
+)
+def test_failed_start_names_its_cause(desk: Bench, profile: str, responses: dict, code: str, message: str) -> None:
+    with pytest.raises(AgentError, match=message) as caught:
+        desk.open(profile, session_ref="unknown", env={"RESPONSES": json.dumps(responses)})
+    assert caught.value.code == code
+
+
+def test_close_lets_the_program_exit_and_leaks_no_descriptor(desk: Bench) -> None:
+    before = processes.descriptors(os.getpid())
+    agent = desk.open("minimal")
+    assert agent.close(timedelta(seconds=30))
+    assert agent.started_process.poll().exit_code == 0
+    assert processes.descriptors(os.getpid()) <= before

@@ -1,0 +1,100 @@
+"""A scripted ACP program. Each prompt is a JSON list of `[action, argument]` pairs; other text is echoed.
+
+Conversations are stored in HOME as `ID.jsonl`, one prompt per line.
+"""
+
+import json
+import os
+import subprocess
+import sys
+import uuid
+from pathlib import Path
+from typing import Any
+
+OPTIONS = [{"optionId": kind, "name": kind, "kind": kind} for kind in ("allow_always", "reject_once", "allow_once")]
+
+
+def send(**message: Any) -> None:
+    sys.stdout.write(json.dumps({"jsonrpc": "2.0", **message}) + "\n")
+    sys.stdout.flush()
+
+
+def receive() -> dict[str, Any]:
+    return json.loads(sys.stdin.readline() or sys.exit(0))
+
+
+class Session:
+    def __init__(self, session_id: str) -> None:
+        self.id = session_id
+        self.file = Path.home() / f"{session_id}.jsonl"
+
+    def prompt(self, text: str) -> dict[str, Any]:
+        with self.file.open("a") as file:
+            file.write(json.dumps(text) + "\n")
+        for action, *arguments in json.loads(text) if text.startswith("[[") else [["say", text]]:
+            if response := getattr(self, action)(*arguments):
+                return response
+        return {"result": {"stopReason": "end_turn"}}
+
+    def update(self, update: dict[str, Any]) -> None:
+        send(method="session/update", params={"sessionId": self.id, "update": update})
+
+    def say(self, text: str, times: int = 1) -> None:
+        self.update({"sessionUpdate": "agent_message_chunk", "content": {"type": "text", "text": text * times}})
+
+    def history(self) -> None:
+        self.say(",".join(json.loads(line) for line in self.file.read_text().splitlines()[:-1]) or "empty")
+
+    def ask(self, *commands: str) -> None:
+        for command in commands:
+            call = {"toolCallId": command, "kind": "execute", "rawInput": {"command": command}}
+            params = {"sessionId": self.id, "toolCall": call, "options": OPTIONS}
+            send(id=command, method="session/request_permission", params=params)
+        answers = {}
+        while len(answers) < len(commands):
+            if "result" in (message := receive()):
+                answers[message["id"]] = message["result"]["outcome"].get("optionId", "dismissed")
+                self.update({"sessionUpdate": "tool_call_update", "toolCallId": message["id"], "status": "completed"})
+        self.say(",".join(answers[command] for command in commands))
+
+    def wait(self) -> dict[str, Any] | None:
+        message = receive()
+        if message["method"] == "session/cancel":
+            return {"result": {"stopReason": "cancelled"}}
+        send(id=message["id"], result={"outcome": "injected"})
+        return self.say(message["params"]["prompt"][0]["text"])
+
+    def request(self, method: str) -> None:
+        send(id="request", method=method, params={})
+        self.say(receive()["error"]["message"])
+
+    def shell(self, command: str) -> None:
+        subprocess.run(["sh", "-c", command], check=False)
+
+    def respond(self, response: dict[str, Any]) -> dict[str, Any]:
+        return response
+
+    def exit(self, code: int) -> None:
+        os._exit(code)
+
+
+def handle(method: str, params: dict[str, Any]) -> dict[str, Any]:
+    if method in (overrides := json.loads(os.environ.get("RESPONSES", "{}"))):
+        return overrides[method]
+    session = Session(params.get("sessionId") or str(uuid.uuid4()))
+    if method == "initialize":
+        return {"result": {"protocolVersion": 1, "agentCapabilities": {"loadSession": True}}}
+    if method == "session/prompt":
+        return session.prompt(params["prompt"][0]["text"])
+    if method == "session/load":
+        if not session.file.exists():
+            return {"error": {"code": -32002, "message": "Resource not found"}}
+        session.say("replayed")
+    return {"result": {"sessionId": session.id}}
+
+
+if __name__ == "__main__":
+    while True:
+        request = receive()
+        if "id" in request and "method" in request:
+            send(id=request["id"], **handle(request["method"], request["params"]))
