@@ -10,7 +10,9 @@ from typing import Any
 from oah.adapters.pty.terminal.live_view import LiveViewRegistry
 from oah.adapters.websocket.server import open_server
 from oah.bootstrap.resources import ProcessResources
+from oah.bootstrap.workdir import build_host_directories
 from oah.runtime.probe import ProbeRoutes
+from oah.worker.attach.files import FileServer
 from oah.worker.attach.server import AttachServer
 
 _WILDCARD_HOSTS = ("0.0.0.0", "::", "")
@@ -38,6 +40,7 @@ class PrivateEndpoint:
             token=self.token,
             pages=ProbeRoutes(reasons=reasons, metrics=resources.telemetry.exposition, pages=pages, stuck=stuck),
             terminals=self.terminals,
+            serve_files=FileServer(resources.store.sessions, build_host_directories(resources.settings)),
             open_server=open_server,
             clock=resources.clock,
             telemetry=resources.telemetry,

@@ -37,6 +37,7 @@ from oah.bootstrap.resources import (
 )
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.bootstrap.webhooks import create_http_sender
+from oah.bootstrap.workdir import build_change_tracker, build_host_directories
 from oah.core.dialogue.config.home_and_limits import parse_home_rules
 from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.profile import Kind, Profile
@@ -138,6 +139,8 @@ def build_worker(
         slot_weight=resources.slot_weights(),
         data_dir=settings.data_dir,
         homes=homes,
+        directories=build_host_directories(settings),
+        changes=build_change_tracker(resources),
         place=homes.mark(),
         tidy=build_local_home_cleanup(resources),
         home_rules=_build_home_rules(settings, catalogue),

@@ -18,6 +18,10 @@ class LimitSettings(Section):
     """Amount kept from the start of a terminal recording."""
     recording_tail_bytes: int = 16 * 1024 * 1024
     """Amount kept from the end of a terminal recording."""
+    diff_bytes: int = Field(default=32 * 1024 * 1024, ge=0)
+    """Maximum size of a run's patch. Use 0 to take no diffs."""
+    download_bytes: int = Field(default=256 * 1024 * 1024, ge=0)
+    """Maximum size of a session file to download. Uploads are limited by `body_bytes`."""
     home_bytes: int = Field(default=64 * 1024 * 1024, ge=0)
     """Maximum size of a home archive. A larger home stays on its host."""
     work_bytes: int = Field(default=2 * 1024**3, ge=0)

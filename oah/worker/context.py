@@ -27,6 +27,7 @@ from oah.ports.secrets import NullSecrets, Secrets
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
+from oah.ports.workdir import ChangeTracker, LocalDirectories
 from oah.services.recovery.recover import RecoverOwners
 from oah.worker.preflight import Preflight
 
@@ -128,6 +129,8 @@ class WorkerContext:
     pid: int
     data_dir: Path
     homes: Homes
+    directories: LocalDirectories
+    changes: ChangeTracker
     tidy: Callable[[], object] = lambda: None
     """Deletes one batch of closed sessions' directories on this host."""
     home_rules: Callable[[str], HomeRules | None]

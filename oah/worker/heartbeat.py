@@ -51,6 +51,7 @@ def send_heartbeat(
         started_at=started_at,
         address=context.address(),
         token=context.token,
+        storage_id=context.place,
         cpu_percent=process_stats.cpu_percent,
         rss_bytes=process_stats.rss_bytes,
         sessions={a.fence.session_id: a.fence.run_id for a in working},

@@ -129,6 +129,8 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         "figures": lambda: SimpleNamespace(cpu_percent=0.0, rss_bytes=0),
         "data_dir": Path("/nowhere"),
         "homes": None,
+        "directories": None,
+        "changes": Scripted(begin=[None]),
         "home_rules": lambda profile: None,
         "one_engine": False,
     }

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
 
+from oah.adapters.homes.workdir.diffs import baseline_directory
 from oah.adapters.homes.worktree import DELETION_PREFIX, GitWorktrees, mark_for_deletion, read_worktree_metadata
 from oah.core.model.ids import SessionId
 from oah.ports.homes import SessionDirectory
@@ -68,7 +69,7 @@ class DirectoryCleanup:
         if not _is_session(session_id):
             return False
         work, home = self.work / session_id, self._homes.get(session_id)
-        done = False
+        done = _try_mark_for_deletion(baseline_directory(self.work, session_id))
         if read_worktree_metadata(work) is not None:
             reason = self.worktrees.remove(work)
             if reason is not None:

@@ -12,14 +12,13 @@ import logging
 import os
 import secrets
 import shutil
-import signal
 import stat
-import subprocess
-from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.adapters.homes.workdir.git import GIT, git_environment
 from oah.core.model.home import Worktree
 from oah.errors import AgentError
 
@@ -28,7 +27,6 @@ BRANCH = "oah/{session}"
 DELETION_PREFIX = ".gone-"
 """Name prefix of directories awaiting deletion."""
 _MAX_ERROR_CHARACTERS = 600
-_OPTIONS = ("-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false", "-c", "safe.directory=*")
 
 
 class _GitFailed(Exception):
@@ -219,49 +217,17 @@ class GitWorktrees:
 
     def _git(self, at: Path, *words: str) -> str:
         """Run git and return its stdout. Raises _GitFailed on failure or timeout."""
-        env = {
-            "PATH": self.path,
-            "HOME": "/nonexistent",
-            "LC_ALL": "C",
-            "GIT_CONFIG_NOSYSTEM": "1",
-            "GIT_CONFIG_GLOBAL": os.devnull,
-            "GIT_TERMINAL_PROMPT": "0",
-            "GIT_OPTIONAL_LOCKS": "0",
-            "GIT_CEILING_DIRECTORIES": str(at.parent),
-        }
+        env = git_environment(at, self.path)
         try:
-            return _run_command(("git", *_OPTIONS, *words), at, env, self.timeout, uid=self.uid, gid=self.gid)
+            result = AgentUser(self.uid, self.gid).run((*GIT, *words), cwd=at, env=env, timeout=self.timeout)
+        except TimeoutError as error:
+            raise _GitFailed(str(error)) from None
         except OSError as error:
             raise _GitFailed(f"git cannot be run in {at}: {error.strerror}") from error
-
-
-def _run_command(
-    argv: Sequence[str], at: Path, env: dict[str, str], timeout: timedelta, *, uid: int | None, gid: int | None
-) -> str:
-    groups: tuple[int, ...] | None = () if uid is not None and os.getuid() == 0 else None
-    with subprocess.Popen(
-        argv,
-        cwd=at,
-        env=env,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        start_new_session=True,
-        user=uid,
-        group=gid,
-        extra_groups=groups,
-        umask=0o022,
-    ) as process:
-        try:
-            out, err = process.communicate(timeout=timeout.total_seconds())
-        except subprocess.TimeoutExpired:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            raise _GitFailed(f"{argv[0]} took more than {timeout.total_seconds():g} s") from None
-    if process.returncode:
-        output = err.decode("utf-8", "replace").strip()
-        raise _GitFailed(output[-_MAX_ERROR_CHARACTERS:] or f"exit status {process.returncode}")
-    return out.decode("utf-8", "surrogateescape").strip()
+        if result.returncode:
+            output = result.stderr.decode("utf-8", "replace").strip()
+            raise _GitFailed(output[-_MAX_ERROR_CHARACTERS:] or f"exit status {result.returncode}")
+        return result.stdout.decode("utf-8", "surrogateescape").strip()
 
 
 def mark_for_deletion(path: Path) -> Path | None:

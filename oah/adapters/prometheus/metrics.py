@@ -142,6 +142,19 @@ _RUNS = (
         class_=_READY_CLASS,
         reason=of("first", "recovered", "released", "retried", "requeued", "resumed"),
     ),
+    counter(
+        "oah_tokens_total",
+        "Tokens reported by agents; cached tokens are also counted as input",
+        agent=None,
+        kind=of("input", "output", "cached"),
+    ),
+    counter("oah_cost_usd_total", "Cost in US dollars reported by agents", agent=None),
+    counter(
+        "oah_agent_steps_total",
+        "Finished tool and model calls of agents",
+        kind=of("tool", "model", "step"),
+        outcome=of("completed", "failed", "denied", "timed_out", "abandoned"),
+    ),
     counter("oah_runs_settled_total", "Runs that reached a terminal status", status=_STATUS, class_=_READY_CLASS),
     counter(
         "oah_retries_total",

@@ -72,6 +72,7 @@ class SessionHome:
         work: Blob keys of the working directory's last successful archive. It may be outdated if `archive` is None.
         generation: Sequence number of that archive.
         bound: Whether runs wait for this location. Cleared when it has been unavailable for too long.
+        branch: The git branch that was checked out in `cwd` when the run ended.
     """
 
     mode: HomeMode
@@ -82,6 +83,7 @@ class SessionHome:
     work: tuple[str, ...] = ()
     generation: int = 0
     bound: bool = True
+    branch: str | None = None
 
     @property
     def pinned_location(self) -> str | None:
@@ -94,6 +96,8 @@ class SessionHome:
         document = {**asdict(self), "mode": str(self.mode), "work": list(self.work)}
         if not self.work:
             del document["work"]
+        if self.branch is None:
+            del document["branch"]
         return document
 
 

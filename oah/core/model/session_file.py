@@ -7,6 +7,7 @@ from typing import Literal
 
 from oah.errors import InvalidRequest
 
+TRANSFER_CHUNK_BYTES = 256 * 1024
 MAX_PATH_BYTES = 1024
 MAX_NAME_BYTES = 255
 MAX_PENDING_FILES = 1_000

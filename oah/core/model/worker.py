@@ -74,6 +74,8 @@ class WorkerReport:
 
     Other cordons, set by a drain, the autoscaler, a rollout or the worker itself, end when the worker restarts.
     """
+    storage_id: str | None = None
+    """Identifies the disk with the worker's session directories. None if the worker cannot serve files."""
 
     @property
     def capacity(self) -> int:

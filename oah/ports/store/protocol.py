@@ -47,6 +47,7 @@ from oah.ports.store.pauses import PauseStore
 from oah.ports.store.questions import QuestionStore
 from oah.ports.store.recovery import OwnerRow, QueuedSession, RecoveryAction, RecoveryWrite
 from oah.ports.store.requeue import RequeueStore
+from oah.ports.store.results import AgentStepStore, UploadStore, UsageStore
 from oah.ports.store.resume_state import ConversationStore
 from oah.ports.store.retention import RetentionStore
 from oah.ports.store.rollouts import RolloutStore
@@ -405,6 +406,12 @@ class Store(Protocol):
     def short_ids(self) -> ShortIdStore: ...
     @property
     def steps(self) -> StepStore: ...
+    @property
+    def agent_steps(self) -> AgentStepStore: ...
+    @property
+    def usage(self) -> UsageStore: ...
+    @property
+    def uploads(self) -> UploadStore: ...
     @property
     def questions(self) -> QuestionStore: ...
     @property

@@ -1,7 +1,8 @@
 """Serve a worker's health and metrics without authentication, and its terminals with a token.
 
 Each worker generates a token and publishes it only to the registry, where API processes read it. The terminal routes
-are `GET /sessions/{id}/screen` and the WebSockets `/sessions/{id}/terminal` and `/sessions/{id}/keyboard`.
+are `GET /sessions/{id}/screen` and the WebSockets `/sessions/{id}/terminal` and `/sessions/{id}/keyboard`. The
+WebSocket `/sessions/{id}/files` needs the token too.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import hmac
 import json
 import logging
 import threading
+from collections.abc import Callable
 from typing import Any
 
 from oah.core.dialogue.frames import Note, encoded
@@ -48,6 +50,7 @@ class AttachServer(ThreadComponent):
         token: str,
         pages: ProbeRoutes,
         terminals: LiveTerminals,
+        serve_files: Callable[[EndpointConnection, SessionId], None],
         open_server: EndpointServerFactory,
         clock: Clock,
         telemetry: Telemetry,
@@ -56,6 +59,7 @@ class AttachServer(ThreadComponent):
         self._host, self._port = host, port
         self._token = token.encode()
         self._pages = pages
+        self._serve_files = serve_files
         self._terminals = terminals
         self._open = open_server
         self._clock = clock
@@ -115,9 +119,9 @@ class AttachServer(ThreadComponent):
                 if live is None
                 else EndpointResponse(200, _json(_serialize_screen(live)), "application/json")
             )
-        if resource not in ("screen", "terminal", "keyboard") or not asked.upgrades:
+        if resource not in ("screen", "terminal", "keyboard", "files") or not asked.upgrades:
             return _problem(404, "not_found", f"no page {asked.path}")
-        return self._check_upgrade(session_id, resource, asked)
+        return None if resource == "files" else self._check_upgrade(session_id, resource, asked)
 
     def _check_upgrade(self, session_id: SessionId, what: str, asked: EndpointRequest) -> EndpointResponse | None:
         if self._viewers >= MAX_VIEWERS:
@@ -134,6 +138,9 @@ class AttachServer(ThreadComponent):
     def _handle_websocket(self, connection: EndpointConnection) -> None:
         _, session, resource = connection.request.path.strip("/").split("/")
         session_id = SessionId(session)
+        if resource == "files":
+            self._serve_files(connection, session_id)
+            return
         self._adjust_viewers(1)
         try:
             if resource == "keyboard":

@@ -16,14 +16,17 @@ from datetime import timedelta
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.run import RunStatus
 from oah.core.model.session import HoldReason
+from oah.core.model.step import StepReport
 from oah.core.policy import retry
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.agent import Agent
 from oah.ports.store.protocol import OutputChunk, OwnerRow, RunFence, RunTransitionResult
+from oah.ports.store.results import AgentStep
 from oah.runtime.loop import STORE_BACKOFF
 from oah.services.dispatch.settle import SettledSession, SettleRuns
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.question_recorder import QuestionRecorder
+from oah.worker.dispatch.step_recorder import StepRecorder
 from oah.worker.state.assignments import (
     AutoAnswer,
     EvictedAgent,
@@ -73,6 +76,7 @@ class Settler:
         self._wake = wake
         self._service = SettleRuns(context.store, context.broker, context.epochs, context.telemetry)
         self._questions = QuestionRecorder(context, table, waiting, self._service)
+        self._steps = StepRecorder(context.store.agent_steps, context.telemetry)
         self._lock = threading.Lock()
         self._results: deque[ExecutionResult] = deque()
         self._chunks: deque[OutputChunk] = deque()
@@ -113,6 +117,12 @@ class Settler:
             self._chunks.append(chunk)
         self._wake()
 
+    def queue_steps(self, fence: RunFence, reports: Sequence[StepReport]) -> None:
+        """Queue the starts and ends of an active attempt's steps."""
+        for report in reports:
+            self._steps.queue(AgentStep(fence, report))
+            self._wake()
+
     def queue_answer(self, answered: AutoAnswer) -> None:
         """Queue an automatic answer."""
         self._questions.queue_answer(answered)
@@ -146,7 +156,7 @@ class Settler:
     def pending(self) -> float | None:
         """Return the seconds until `step` is due, or None if there is no work."""
         with self._lock:
-            if not (self._results or self._chunks or self._unplaced or self._questions.pending):
+            if not (self._results or self._chunks or self._unplaced or self._questions.pending or self._steps.pending):
                 return None
         return max(self._retry_at - self._context.clock.monotonic(), 0.0)
 
@@ -191,6 +201,7 @@ class Settler:
         """Write output before results, because settling closes the fence. Unwritten items stay queued."""
         try:
             self._write_output(chunks)
+            self._steps.flush(self.on_events)
             self._questions.flush_answers(self.on_events)
         except Unavailable:
             self._requeue_batch(batch)

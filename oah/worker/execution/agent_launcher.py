@@ -17,6 +17,7 @@ from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnRes
 from oah.ports.homes import PreparedHome
 from oah.ports.store.resume_state import OpenedAgent
 from oah.worker.context import WorkerContext
+from oah.worker.execution.reporter import AttemptReporter
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseEntry, LeaseTable
 from oah.worker.state.warm_agents import CLOSE_GRACE, WarmAgents
@@ -27,7 +28,10 @@ log = logging.getLogger(__name__)
 class AgentLauncher:
     """Provides agents to slot threads."""
 
-    def __init__(self, context: WorkerContext, table: LeaseTable, parked: WarmAgents) -> None:
+    def __init__(
+        self, context: WorkerContext, table: LeaseTable, parked: WarmAgents, reporter: AttemptReporter
+    ) -> None:
+        self._reporter = reporter
         self._context = context
         self._table = table
         self._warm_agents = parked
@@ -36,12 +40,14 @@ class AgentLauncher:
     def __call__(self, assignment: Assignment, entry: LeaseEntry) -> tuple[Agent, str]:
         """Return an agent and its kind, such as `warm` or `resumed`.
 
-        Raises any agent factory error, or `AgentError` (`home_unavailable`, `secret_missing`).
+        Raises any agent factory error, or `AgentError` (`home_unavailable`, `secret_missing`, `upload_failed`).
         """
         run, session = assignment.started.run, assignment.started.session
         agent = self._warm_agents.take(session.id)
         if agent is not None:
             try:
+                if (place := self._homes.get(agent)) is not None:
+                    self._reporter.begin(assignment, place)
                 agent.bind(run_id=run.id, attempt=run.attempt)
             except Exception as error:
                 if not agent.close(CLOSE_GRACE):
@@ -82,6 +88,8 @@ class AgentLauncher:
         rules = self._context.home_rules(session.lane.profile)
         place = None if rules is None else self._context.homes.prepare(session, rules)
         env = self._resolve_env(session)
+        if place is not None:
+            self._reporter.begin(assignment, place)
         lost = None if place is None else place.lost
         try:
             agent = self._open(assignment, entry, place, env, fresh_because=lost)

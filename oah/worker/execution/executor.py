@@ -26,6 +26,7 @@ from oah.worker.execution.agent_launcher import AgentLauncher
 from oah.worker.execution.failures import CLOSE_GRACE, NOT_STARTED, FailureHandler
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.message_delivery import MessageDeliverer, NextAction
+from oah.worker.execution.reporter import AttemptReporter
 from oah.worker.execution.retries import RetryPlanner
 from oah.worker.execution.turn_control import WorkerTurnControl
 from oah.worker.state.assignments import (
@@ -63,7 +64,13 @@ class AttemptExecutor:
         self._context = context
         self._table = table
         self._warm_agents = parked
-        self._launcher = AgentLauncher(context, table, parked)
+        self._reporter = AttemptReporter(
+            uploads=context.store.uploads,
+            directories=context.directories,
+            changes=context.changes,
+            telemetry=context.telemetry,
+        )
+        self._launcher = AgentLauncher(context, table, parked, self._reporter)
         self._settler = settler
         self._failures = FailureHandler(context, parked, cordon)
         self._draining = draining
@@ -85,7 +92,7 @@ class AttemptExecutor:
             self._table.drop(fence.session_id, fence.token)
             return
         if isinstance(ending, FinishedAttempt):
-            settlement = self._with_retry(assignment, ending.settlement)
+            settlement = self._with_retry(assignment, self._reporter.finish(assignment, ending.settlement))
             ending = replace(ending, settlement=settlement, assignment=assignment)
         kept = isinstance(ending, SuspendedAttempt) or (
             isinstance(ending, FinishedAttempt) and ending.agent is not None
@@ -247,6 +254,9 @@ class AttemptExecutor:
             result = TurnResult(status=TurnStatus.FAILED, error_code="agent_error", error_message=repr(error))
         assignment.spent += timedelta(seconds=self._failures.elapsed_since(turn_started_at))
         self._count_truncations(result)
+        if result.status is not TurnStatus.WAITING:
+            self._settler.queue_steps(fence, assignment.steps.end_turn())
+            self._reporter.add_turn(assignment, result)
         return result
 
     def _finish_attempt(
@@ -271,6 +281,7 @@ class AttemptExecutor:
         assignment.waited = assignment.answer = None
         if suspended is None:
             return agent.run_turn(request, control)
+        assignment.steps.restart_timers(self._context.clock.boottime())
         try:
             result = agent.resume(request, answer, control)
         except InvalidRequest as error:

@@ -39,8 +39,10 @@ class WorkerTurnControl:
         return self.entry.kill_after
 
     def overdue(self) -> TimeoutReason | None:
-        """Return the timeout detected by the leader, if any."""
-        return TimeoutReason.from_stop_reason(self.entry.stop_reason)
+        """Return the timeout that the leader detected or that an open step of the agent has reached, if any."""
+        reason = TimeoutReason.from_stop_reason(self.entry.stop_reason)
+        limit = None if self.entry.cancel_requested else self.assignment.started.run.step_timeout
+        return reason or self.assignment.steps.overdue(limit, self.boottime())
 
     def idle_for(self, seen: timedelta) -> timedelta | None:
         """Return the idle time, or None until a new liveness mark has completed.
@@ -54,8 +56,8 @@ class WorkerTurnControl:
         if self.entry.sql_at < self.asked_at:
             return None
         self.asked_at = None
-        last_activity_at = self.entry.heard_at
-        return seen if last_activity_at is None else min(seen, timedelta(seconds=max(now - last_activity_at, 0.0)))
+        activity = (self.entry.heard_at, self.assignment.steps.last_report_at)
+        return min([seen, *(timedelta(seconds=max(now - at, 0.0)) for at in activity if at is not None)])
 
     def answer(self, question: Question) -> str | None:
         """Return an automatic answer and queue its event, or return None if a person must answer."""
@@ -67,8 +69,8 @@ class WorkerTurnControl:
         return decision.choice
 
     def on_step(self, report: StepReport) -> None:
-        """Count a tool or model call as activity."""
-        self.entry.heard_at = self.boottime()
+        """Queue the start or end of a tool or model call for recording."""
+        self.settler.queue_steps(self.assignment.fence, self.assignment.steps.report(report, self.boottime()))
 
     def on_output(self, text: str) -> None:
         """Queue output for recording, up to the per-attempt byte limit, where a notice ends it."""

@@ -9,9 +9,13 @@ from oah.core.model.drain import AtDeadline
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.message import AgentMessage
 from oah.core.model.question import Question
+from oah.core.model.result_source import ResultSource
 from oah.core.model.run import ReadyClass, RunKind
+from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.policy.step_tracker import StepTracker
 from oah.ports.agent import Agent
 from oah.ports.store.protocol import RunFence, Settlement, StartedRun
+from oah.ports.workdir import Baseline
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +68,12 @@ class Assignment:
     """Whether the current message was typed, with or without confirmation."""
     replies: list[str] = field(default_factory=list)
     """The agent's replies to messages."""
+    steps: StepTracker = field(default_factory=StepTracker)
+    usage: Usage = UNKNOWN_USAGE
+    """Total usage of the finished turns."""
+    source: ResultSource | None = None
+    baseline: Baseline | None = None
+    """The state of the git working tree before the run."""
 
     @property
     def is_wake(self) -> bool:

@@ -24,6 +24,7 @@ def _endpoint(host: str, port: int) -> AttachServer:
         token="t",
         pages=ProbeRoutes(reasons=list, metrics=lambda: (b"", "text/plain")),
         terminals=LiveViewRegistry(),
+        serve_files=lambda connection, session_id: None,
         open_server=open_server,
         clock=SystemClock(),
         telemetry=NullTelemetry(),

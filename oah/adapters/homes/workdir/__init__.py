@@ -1,0 +1,1 @@
+"""Access to the working directories of sessions: git diffs and file transfer."""

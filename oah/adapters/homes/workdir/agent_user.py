@@ -1,0 +1,65 @@
+"""Run helper programs with the agents' privileges, because agents control the files that these programs read."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import IO
+
+
+@dataclass(frozen=True, slots=True)
+class AgentUser:
+    """The user and group that agents run as. None keeps the worker's own."""
+
+    uid: int | None = None
+    gid: int | None = None
+
+    def run(
+        self,
+        argv: Sequence[str],
+        *,
+        cwd: Path,
+        env: Mapping[str, str],
+        timeout: timedelta,
+        stdin: bytes = b"",
+        stdout: IO[bytes] | None = None,
+    ) -> subprocess.CompletedProcess[bytes]:
+        """Run a program to its end. Raises OSError, or TimeoutError after killing its process group."""
+        with subprocess.Popen(
+            argv,
+            cwd=cwd,
+            env=env,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE if stdout is None else stdout,
+            stderr=subprocess.PIPE,
+            start_new_session=True,
+            user=self.uid,
+            group=self.gid,
+            extra_groups=() if self.uid is not None and os.getuid() == 0 else None,
+            umask=0o022,
+        ) as process:
+            try:
+                output, errors = process.communicate(stdin, timeout=timeout.total_seconds())
+            except subprocess.TimeoutExpired:
+                with contextlib.suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
+                raise TimeoutError(f"{argv[0]} took more than {timeout.total_seconds():g} s") from None
+        return subprocess.CompletedProcess(argv, process.returncode, output or b"", errors)
+
+    def make_directory(self, path: Path) -> None:
+        """Create a directory for this user inside one that belongs to the worker. Raises OSError."""
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if self.uid is not None:
+            path.parent.chmod(0o711)
+        self.give(path)
+
+    def give(self, target: Path | int) -> None:
+        """Make this user the owner of a path or an open file. Raises OSError."""
+        if self.uid is not None:
+            os.chown(target, self.uid, -1 if self.gid is None else self.gid)

@@ -1,0 +1,63 @@
+"""Reach a session's files through a worker's private endpoint. `oah.worker.attach.files` describes the protocol."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import IO
+from urllib.parse import quote, urlencode
+
+from websockets.exceptions import WebSocketException
+from websockets.sync.client import connect
+
+from oah.core.model.ids import SessionId
+from oah.core.model.session_file import TRANSFER_CHUNK_BYTES, FileEntry, Upload
+from oah.core.model.worker import WorkerReport
+from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound, PayloadTooLarge, Unavailable
+from oah.runtime.spool import spooled
+
+_ERRORS = {kind.__name__: kind for kind in (Conflict, Forbidden, InvalidRequest, NotFound, PayloadTooLarge)}
+_RECEIVE_SECONDS = 70
+
+
+@dataclass(frozen=True, slots=True)
+class RemoteDirectory:
+    """Implements `WritableDirectory` for API processes."""
+
+    worker: WorkerReport
+    session_id: SessionId
+
+    def read(self, path: str) -> IO[bytes]:
+        """Return a temporary copy of a file."""
+        return self._call("read", Upload(path, b""))
+
+    def entries(self, path: str) -> Sequence[FileEntry]:
+        """List a directory."""
+        with self._call("entries", Upload(path, b"")) as content:
+            return [FileEntry(*row) for row in json.load(content)]
+
+    def write(self, upload: Upload) -> None:
+        """Create or replace a file atomically."""
+        self._call("write", upload).close()
+
+    def _call(self, operation: str, request: Upload) -> IO[bytes]:
+        query = urlencode({"operation": operation, "path": request.path})
+        url = f"ws://{self.worker.address}/sessions/{quote(self.session_id, safe='')}/files?{query}"
+        headers = {"Authorization": f"Bearer {self.worker.token}"}
+        try:
+            with (
+                spooled() as content,
+                connect(url, additional_headers=headers, compression=None, proxy=None, open_timeout=5) as connection,
+            ):
+                for start in range(0, len(request.content), TRANSFER_CHUNK_BYTES):
+                    connection.send(request.content[start : start + TRANSFER_CHUNK_BYTES])
+                connection.send(json.dumps({"executable": request.executable}))
+                while isinstance(frame := connection.recv(_RECEIVE_SECONDS), bytes):
+                    content.write(frame)
+                if failure := json.loads(frame):
+                    raise _ERRORS.get(failure["error"], Unavailable)(failure["message"], code=failure["code"])
+        except (OSError, WebSocketException) as error:
+            message = f"the file transfer with worker {self.worker.name} failed: {error}"
+            raise Unavailable(message, code="worker_unreachable") from error
+        return content

@@ -1,0 +1,62 @@
+"""Assemble diff capture and file transfer for workers and the API."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from pathlib import Path
+
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.adapters.homes.workdir.archived import ArchivedDirectory
+from oah.adapters.homes.workdir.diffs import GitChanges
+from oah.adapters.homes.workdir.local import HostDirectories
+from oah.adapters.websocket.files import RemoteDirectory
+from oah.bootstrap.agent_path import agent_path
+from oah.bootstrap.homes import build_home_directories
+from oah.bootstrap.resources import ProcessResources
+from oah.ports.blobs import Blobs
+from oah.ports.broker.protocol import WorkerRegistry
+from oah.ports.store.protocol import Store
+from oah.services.runs.files import SessionFiles
+from oah.settings import Settings
+
+
+def build_host_directories(settings: Settings) -> HostDirectories:
+    """Build access to the working directories on this host."""
+    roots = build_home_directories(settings)
+    return HostDirectories(
+        work=tuple(filter(None, (roots.work, roots.shared_work))),
+        private=_private_directories(settings),
+        limit=settings.limits.download_bytes,
+        user=AgentUser(roots.uid, roots.gid),
+    )
+
+
+def build_change_tracker(resources: ProcessResources) -> GitChanges:
+    """Build the tracker that captures the diffs of runs."""
+    settings = resources.settings
+    roots = build_home_directories(settings)
+    return GitChanges(
+        blobs=resources.blobs,
+        work=roots.work,
+        private=_private_directories(settings),
+        limit=settings.limits.diff_bytes,
+        user=AgentUser(roots.uid, roots.gid),
+        search_path=agent_path(settings),
+        timeout=timedelta(seconds=settings.worker.git_seconds),
+    )
+
+
+def build_session_files(store: Store, registry: WorkerRegistry, blobs: Blobs, *, limit: int) -> SessionFiles:
+    """Build the API's access to session files. `limit` bounds a download from an archive."""
+    return SessionFiles(
+        uploads=store.uploads,
+        owners=store.owners,
+        registry=registry,
+        open_remote=RemoteDirectory,
+        open_archive=lambda keys: ArchivedDirectory(blobs, keys, limit),
+    )
+
+
+def _private_directories(settings: Settings) -> tuple[Path, ...]:
+    configured = (settings.data_dir, settings.blobs_dir, settings.work_dir, settings.homes_dir, settings.secrets_dir)
+    return tuple(filter(None, configured))

@@ -1,0 +1,91 @@
+"""Pair the step reports of one attempt, bound their size and detect step timeouts."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from itertools import islice
+from typing import Any
+
+from oah.core.model.step import StepKind, StepOutcome, StepReport
+from oah.core.model.timeout import TimeoutReason
+
+MAX_NAME_CHARACTERS = 200
+MAX_VALUE_CHARACTERS = 2_000
+MAX_VALUES = 8
+MAX_TRACKED_STEPS = 10_000
+_MAX_CONTAINERS = 100
+"""Bounds the nesting of a stored value, which later code walks recursively."""
+
+
+@dataclass(slots=True)
+class StepTracker:
+    """The steps of one attempt. Times are seconds on one monotonic clock.
+
+    Returned reports are ready to store: each step has one start, at most one end, and an ID that is unique within the
+    attempt even if the program reuses its own IDs in the next turn.
+    """
+
+    last_report_at: float | None = None
+    _open: dict[str, tuple[StepReport, float]] = field(default_factory=dict)
+    _seen: set[str] = field(default_factory=set)
+    _count: int = 0
+    _overdue: StepReport | None = None
+
+    def report(self, report: StepReport, now: float) -> list[StepReport]:
+        """Accept a driver's report and return the reports to store."""
+        self.last_report_at = now
+        key, stored = report.call_id, []
+        report = replace(report, name=report.name[:MAX_NAME_CHARACTERS], data=_shorten(report.data))
+        if key not in self._seen and self._count < MAX_TRACKED_STEPS:
+            self._seen.add(key)
+            self._count += 1
+            start = replace(report, call_id=str(self._count), name=report.name or report.kind.value, outcome=None)
+            self._open[key] = (start, now)
+            stored.append(start)
+        if report.outcome is not None and key in self._open:
+            start, _ = self._open.pop(key)
+            outcome = StepOutcome.TIMED_OUT if start is self._overdue else report.outcome
+            stored.append(replace(report, call_id=start.call_id, kind=start.kind, outcome=outcome))
+        return stored
+
+    def overdue(self, timeout: timedelta | None, now: float) -> TimeoutReason | None:
+        """Return the timeout that the oldest open step has caused, if any."""
+        if self._overdue is None and timeout is not None and self._open:
+            oldest, started_at = next(iter(self._open.values()))
+            if now - started_at >= timeout.total_seconds():
+                self._overdue = oldest
+        if self._overdue is None:
+            return None
+        return TimeoutReason.MODEL if self._overdue.kind is StepKind.MODEL else TimeoutReason.STEP
+
+    def restart_timers(self, now: float) -> None:
+        """Give open steps their full timeout again, because a tool does not run until its permission is granted."""
+        self._open = {key: (start, now) for key, (start, _) in self._open.items()}
+
+    def end_turn(self) -> list[StepReport]:
+        """Close the steps that are still open and return their end reports."""
+        ends = [
+            replace(start, outcome=StepOutcome.TIMED_OUT if start is self._overdue else StepOutcome.ABANDONED, data={})
+            for start, _ in self._open.values()
+        ]
+        self._open.clear()
+        self._seen.clear()
+        self._overdue = None
+        return ends
+
+
+def _shorten(data: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert to plain JSON. A long value becomes the start of its text, and sets `truncated`."""
+    result: dict[str, Any] = {"truncated": True} if len(data) > MAX_VALUES else {}
+    for name, value in islice(data.items(), MAX_VALUES):
+        text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
+        if len(text) > MAX_VALUE_CHARACTERS or (
+            text is not value and text.count("[") + text.count("{") > _MAX_CONTAINERS
+        ):
+            result |= {name: text[:MAX_VALUE_CHARACTERS], "truncated": True}
+        else:
+            result[name] = value if text is value else json.loads(text)
+    return result

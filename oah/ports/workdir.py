@@ -1,0 +1,75 @@
+"""Interfaces to a session's working directory: its files and the changes that a run makes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import IO, Protocol
+
+from oah.core.model.report import DiffSummary
+from oah.core.model.run import Run
+from oah.core.model.session import Session
+from oah.core.model.session_file import FileEntry, Upload
+from oah.ports.homes import PreparedHome
+
+
+class ReadableDirectory(Protocol):
+    """Reads one session's files. Paths are normalized and relative, and symbolic links are never followed.
+
+    Raises:
+        NotFound: `file_not_found`.
+        Conflict: `not_a_file`, `not_a_directory` or `file_error`.
+        Forbidden: `file_forbidden`.
+        PayloadTooLarge: `file_too_large`.
+        Unavailable: If the worker or the blob store cannot be reached.
+    """
+
+    def read(self, path: str) -> IO[bytes]:
+        """Return a temporary copy of a file, which the caller closes."""
+        ...
+
+    def entries(self, path: str) -> Sequence[FileEntry]:
+        """List a directory."""
+        ...
+
+
+class WritableDirectory(ReadableDirectory, Protocol):
+    """Reads and writes one session's files."""
+
+    def write(self, upload: Upload) -> None:
+        """Create or replace a file atomically, creating its parent directories."""
+        ...
+
+
+class Baseline(Protocol):
+    """The state of a git working tree before a run. No method raises."""
+
+    def diff(self) -> DiffSummary:
+        """Store a patch from the baseline to the current files."""
+        ...
+
+    def branch(self) -> str | None:
+        """Return the branch that is checked out now, or None for a detached HEAD."""
+        ...
+
+    def discard(self) -> None:
+        """Free the baseline's disk space when no further attempt needs it."""
+        ...
+
+
+class ChangeTracker(Protocol):
+    """Records what runs change in git working trees."""
+
+    def begin(self, session: Session, run: Run, place: PreparedHome, *, continues: bool) -> Baseline | None:
+        """Record a baseline, or return None outside a git repository. Never raises.
+
+        With `continues`, the baseline of the run's earlier attempt is reused if this host has it.
+        """
+        ...
+
+
+class LocalDirectories(Protocol):
+    """Opens the working directories on a worker's host."""
+
+    def open(self, session: Session, place: PreparedHome | None = None) -> WritableDirectory:
+        """Open the session's directory. With `place`, create it first if it belongs to the session."""
+        ...

@@ -1,0 +1,110 @@
+"""Upload, download and list the files of a session. The API process needs no access to the worker's disk.
+
+An upload goes straight to the worker if that worker has the only copy of the directory. Otherwise it waits in SQL, and
+the next run writes it under the session's lease. Reads see pending uploads on top of the directory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import IO, TypeVar
+
+from oah.core.model.home import HomeMode
+from oah.core.model.ids import SessionId
+from oah.core.model.session import Session, SessionState
+from oah.core.model.session_file import FileEntry, Upload, normalize_path
+from oah.core.model.worker import WorkerReport
+from oah.errors import Conflict, NotFound, Unavailable
+from oah.ports.broker.protocol import WorkerRegistry
+from oah.ports.store.protocol import OwnerStore
+from oah.ports.store.results import UploadStore
+from oah.ports.workdir import ReadableDirectory, WritableDirectory
+
+_T = TypeVar("_T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SessionFiles:
+    """File operations for the API. Raises the errors of `ReadableDirectory`, and Conflict `files_unavailable`."""
+
+    uploads: UploadStore
+    owners: OwnerStore
+    registry: WorkerRegistry
+    open_remote: Callable[[WorkerReport, SessionId], WritableDirectory]
+    open_archive: Callable[[Sequence[str]], ReadableDirectory]
+
+    def upload(self, session: Session, upload: Upload) -> FileEntry:
+        """Write a file, or store it for the next run. Raises Conflict `session_closed`."""
+        upload = replace(upload, path=normalize_path(upload.path))
+        if session.state is not SessionState.OPEN:
+            raise Conflict(f"session {session.id} is {session.state} and accepts no uploads", code="session_closed")
+        entry = FileEntry(upload.path, "file", len(upload.content))
+        home = session.home
+        only_copy = home is not None and (home.pinned_location is not None or home.mode is HomeMode.SHARED)
+        if only_copy and upload.path not in self.uploads.pending_sizes(session.id):
+            with contextlib.suppress(Unavailable):
+                if (worker := self._find_worker(session)) is not None:
+                    self.open_remote(worker, session.id).write(upload)
+                    return entry
+        self.uploads.add(session.id, upload)
+        return replace(entry, pending=True)
+
+    def download(self, session: Session, path: str) -> IO[bytes]:
+        """Return a file's content, which the caller closes."""
+        path = normalize_path(path)
+        pending = self.uploads.read_pending(session.id, path)
+        return self._read(session, lambda directory: directory.read(path)) if pending is None else io.BytesIO(pending)
+
+    def entries(self, session: Session, path: str) -> list[FileEntry]:
+        """List a directory by name."""
+        path = normalize_path(path, allow_root=True)
+        prefix = f"{path}/" if path else ""
+        pending = {}
+        for full_path, size in self.uploads.pending_sizes(session.id).items():
+            if full_path.startswith(prefix):
+                name, nested, _ = full_path.removeprefix(prefix).partition("/")
+                entry = FileEntry(name, "directory") if nested else FileEntry(name, "file", size)
+                pending[name] = replace(entry, pending=True)
+        try:
+            existing = self._read(session, lambda directory: directory.entries(path))
+        except NotFound:
+            if not pending and (path or session.home is not None):
+                raise
+            existing = ()
+        merged = {entry.name: entry for entry in existing} | pending
+        return [merged[name] for name in sorted(merged)]
+
+    def _read(self, session: Session, read: Callable[[ReadableDirectory], _T]) -> _T:
+        """Read from the worker that has the directory, or else from an up-to-date archive."""
+        home = session.home
+        archive = home.work if home is not None and home.archive is not None else ()
+        try:
+            if (worker := self._find_worker(session)) is not None:
+                return read(self.open_remote(worker, session.id))
+        except Unavailable:
+            if not archive:
+                raise
+        if archive:
+            return read(self.open_archive(archive))
+        if home is None:
+            raise NotFound("the session has no directory before its first run", code="file_not_found")
+        raise Conflict(
+            f"the session's directory is on {home.host}, where no worker is running",
+            code="files_unavailable",
+            hint="start a worker there; OAH_HOMES_MODE=archived keeps files available without one",
+        )
+
+    def _find_worker(self, session: Session) -> WorkerReport | None:
+        """Return the session's owner, or else a worker that sees the directory of its last run."""
+        workers = [each for each in self.registry.list_workers() if each.address and each.storage_id]
+        owners = {row.worker_id for row in self.owners.get_owners([session.id])}
+        found, home = [each for each in workers if each.id in owners], session.home
+        if not found and home is not None:
+            shared = home.mode is HomeMode.SHARED
+            found = [
+                each for each in workers if (session.lane in each.lanes if shared else each.storage_id == home.place)
+            ]
+        return max(found, key=lambda each: each.last_seen_at or each.started_at, default=None)

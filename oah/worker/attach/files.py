@@ -1,0 +1,64 @@
+"""Serve one file operation per WebSocket connection at `/sessions/{id}/files`.
+
+The query has `operation` (`read`, `entries` or `write`) and `path`. Content travels in binary frames, and a JSON text
+frame ends it in both directions, so a broken connection is never mistaken for a short file. The request's text frame
+has `executable`. The response's is empty, or has the `error` class, `code` and `message`.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+from dataclasses import astuple, dataclass
+from datetime import timedelta
+from typing import IO
+
+from oah.core.model.ids import SessionId
+from oah.core.model.session_file import TRANSFER_CHUNK_BYTES, Upload
+from oah.errors import InvalidRequest, OahError
+from oah.ports.store.protocol import SessionStore
+from oah.ports.workdir import LocalDirectories
+from oah.ports.worker_server import EndpointConnection, PeerDisconnected
+
+_RECEIVE_TIMEOUT = timedelta(seconds=30)
+
+
+@dataclass(frozen=True, slots=True)
+class FileServer:
+    """Handles the file requests of API processes."""
+
+    sessions: SessionStore
+    directories: LocalDirectories
+
+    def __call__(self, connection: EndpointConnection, session_id: SessionId) -> None:
+        """Answer the connection's request. Raises PeerDisconnected."""
+        request = _receive(connection)
+        try:
+            with self._perform(session_id, connection.request.query.get("operation", ""), request) as content:
+                while chunk := content.read(TRANSFER_CHUNK_BYTES):
+                    connection.send(chunk)
+        except OahError as error:
+            connection.send(json.dumps({"error": type(error).__name__, "code": error.code, "message": error.message}))
+        else:
+            connection.send("{}")
+        connection.receive(_RECEIVE_TIMEOUT)  # Let a slow reader finish and close first.
+
+    def _perform(self, session_id: SessionId, operation: str, request: Upload) -> IO[bytes]:
+        directory = self.directories.open(self.sessions.get_session(session_id, None))
+        if operation == "read":
+            return directory.read(request.path)
+        if operation == "entries":
+            return io.BytesIO(json.dumps([astuple(entry) for entry in directory.entries(request.path)]).encode())
+        if operation != "write":
+            raise InvalidRequest(f"unknown file operation {operation!r}")
+        directory.write(request)
+        return io.BytesIO()
+
+
+def _receive(connection: EndpointConnection) -> Upload:
+    chunks = []
+    while isinstance(frame := connection.receive(_RECEIVE_TIMEOUT), bytes):
+        chunks.append(frame)
+    if frame is None:
+        raise PeerDisconnected("the request did not arrive in time")
+    return Upload(connection.request.query.get("path", ""), b"".join(chunks), json.loads(frame)["executable"])

@@ -1,0 +1,127 @@
+"""Test diff capture with real git repositories."""
+
+import os
+import shutil
+import subprocess
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.homes.cleanup import DirectoryCleanup
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.adapters.homes.workdir.diffs import MAX_UNTRACKED_BYTES, GitChanges
+from tests.support.git_repos import create_repository, git
+
+FILES = {"a.txt": b"one\n", "crlf": b"x\r\ny\r\n", "gone": b"bye\n", ".gitignore": b"*.log\n"}
+
+
+def tracker(root: Path, **options) -> GitChanges:
+    options = {"private": (root,), "limit": 1 << 20, "search_path": os.environ["PATH"], **options}
+    return GitChanges(blobs=DirectoryBlobs(root / "blobs"), work=root / "work", **options)
+
+
+def begin(changes: GitChanges, cwd: Path, *, attempt: int = 1, continues: bool = False, own: bool = False):
+    run = SimpleNamespace(id="run_1", session_id="ses_1", attempt=attempt)
+    place = SimpleNamespace(cwd=str(cwd), home=str(changes.work.with_name("home")))
+    return changes.begin(SimpleNamespace(cwd=None if own else str(cwd)), run, place, continues=continues)
+
+
+def contents(root: Path) -> dict:
+    files = (path for path in root.rglob("*") if path.is_file() and ".git" not in path.relative_to(root).parts)
+    return {path.relative_to(root): (path.read_bytes(), path.lstat().st_mode & 0o170100) for path in files}
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "echo two > a.txt; rm gone; mkdir d; printf 'no newline' > 'd/ü x'; : > empty",
+        r"printf '\0\377' > binary; printf 'caf\351\n' > latin1; printf 'z\r\n' >> crlf",
+        "mv gone renamed; chmod +x a.txt; ln -s a.txt link; rm untracked",
+        "echo two >> a.txt; git commit -qam change; git gc -q --prune=now; echo three >> untracked",
+    ],
+)
+def test_patch_reproduces_the_run_on_a_copy_of_a_dirty_repository(tmp_path, script):
+    repo, changes = create_repository(tmp_path / "my: repö", FILES), tracker(tmp_path / "data")
+    (repo / "a.txt").write_text("own\n")
+    (repo / "untracked").write_text("mine\n")
+    copy = shutil.copytree(repo, tmp_path / "copy")
+    baseline = begin(changes, repo)
+    env = {"PATH": os.environ["PATH"], "HOME": str(tmp_path / "data/home")}
+    subprocess.run(["sh", "-ec", script], cwd=repo, env=env, check=True)
+
+    git(copy, "apply", stdin=changes.blobs.get(baseline.diff().blob))
+    assert contents(copy) == contents(repo)
+
+
+@pytest.mark.parametrize("index_option", ["--no-split-index", "--split-index"])
+def test_capture_leaves_the_git_directory_unchanged(tmp_path, index_option):
+    repo = create_repository(tmp_path / "repo", FILES)
+    (repo / "staged").write_text("staged\n")
+    git(repo, "update-index", index_option, "--add", "staged")
+    before = contents(repo / ".git")
+    baseline = begin(tracker(tmp_path / "data"), repo)
+    (repo / "a.txt").write_text("1\n2\n")
+    (repo / "ignored.log").write_text("noise\n")
+    summary = baseline.diff()
+    assert (summary.files, summary.insertions, summary.deletions, baseline.branch()) == (1, 2, 1, "main")
+    assert contents(repo / ".git") == before
+
+
+def test_data_directory_is_left_out_of_a_repository_without_commits(tmp_path):
+    repo = create_repository(tmp_path / "repo", {})
+    changes = tracker(repo / ".oah")
+    (repo / "sub").mkdir()
+    baseline = begin(changes, repo / "sub")
+    (repo / ".oah/admin.key").write_text("secret")
+    assert (baseline.diff().files, baseline.diff().blob) == (0, None)
+    (repo / "sub/new").write_text("x\n")
+    assert b"+++ b/sub/new" in changes.blobs.get(baseline.diff().blob)
+    assert begin(changes, changes.work / "ses_1", own=True) is None
+
+
+@pytest.mark.parametrize(("continues", "files", "since"), [(True, 2, 1), (False, 1, 2)])
+def test_retry_includes_earlier_changes_but_a_requeue_does_not(tmp_path, continues, files, since):
+    repo, changes = create_repository(tmp_path / "repo", FILES), tracker(tmp_path / "data")
+    begin(changes, repo)
+    (repo / "first").write_text("1")
+    baseline = begin(changes, repo, attempt=2, continues=continues)
+    (repo / "second").write_text("2")
+    summary = baseline.diff()
+    assert (summary.files, summary.since_attempt) == (files, since)
+
+    cleanup = DirectoryCleanup(tmp_path / "homes", changes.work)
+    cleanup.remove("ses_1")
+    cleanup.empty_trash()
+    assert list(changes.work.iterdir()) == []
+
+
+def test_failures_are_reported_instead_of_an_empty_patch(tmp_path):
+    repo, changes = create_repository(tmp_path / "repo", FILES), tracker(tmp_path / "data", limit=10)
+    assert "git" in begin(replace(changes, search_path="/nonexistent"), repo).diff().error
+    assert "disabled" in begin(replace(changes, limit=0), repo).diff().error
+    baseline = begin(changes, repo)
+    create_repository(repo / "nested", {})
+    assert "nested" in baseline.diff().warning
+    (repo / "new").write_text("x")
+    assert "OAH_LIMITS__DIFF_BYTES" in baseline.diff().error
+    (repo / "huge").touch()
+    os.truncate(repo / "huge", MAX_UNTRACKED_BYTES + 1)
+    assert ".gitignore" in baseline.diff().error
+
+
+@pytest.mark.system
+def test_capture_reads_only_what_the_agent_can_read(short_tmp):
+    short_tmp.chmod(0o755)
+    repo = create_repository(short_tmp / "repo", FILES)
+    subprocess.run(["chown", "-R", "65534:65534", repo], check=True)
+    changes = tracker(short_tmp / "data", user=AgentUser(65534, 65534))
+    baseline = begin(changes, repo)
+    (repo / "a.txt").write_text("changed\n")
+    (repo / "of-root").touch(mode=0o600)
+    (repo / "of-root").write_text("secret\n")
+    summary = baseline.diff()
+    assert summary.files == 1 and "of-root" in summary.warning
+    assert b"secret" not in changes.blobs.get(summary.blob)
