@@ -14,7 +14,7 @@ from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
 from oah.adapters.pty.drivers.base import DriverContext
 from oah.adapters.pty.drivers.factory import PtyAgentFactory
 from oah.adapters.pty.host.client import PtyHostClient
-from oah.adapters.pty.profiles import load_profiles
+from oah.adapters.pty.profiles import ProfileCatalogue, read_catalogue
 from oah.adapters.pty.terminal.live_view import LiveViewRegistry
 from oah.adapters.pty.terminal.recording import RecordingWriter
 from oah.adapters.pty.version_probe import VersionProbe
@@ -44,6 +44,7 @@ from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.model.home import HomeMode, HomeRules
 from oah.core.model.hook import Hook
 from oah.core.model.lane import Lane
+from oah.core.parsing.names import did_you_mean
 from oah.core.policy import claim_order, pressure, retry
 from oah.runtime.group import ComponentGroup
 from oah.settings import PressureSettings, Settings
@@ -81,12 +82,14 @@ def build_worker(
         margin=settings.margin,
         deadman_enabled=os.environ.get("OAH_TESTING_DEADMAN_OFF") != "1",
     )
-    catalogue = load_profiles(settings.data_dir / PROFILES_DIR)
+    loaded = read_catalogue(settings.data_dir / PROFILES_DIR)
+    catalogue = loaded.profiles
     agents = _build_agent_factory(
         resources, identity, host, catalogue, endpoint.terminals if endpoint is not None else LiveViewRegistry()
     )
     profiles = section.profiles or agents.profiles()
     withdrawn = find_unusable_profiles(settings, catalogue, profiles)
+    withdrawn = {**withdrawn, **_find_unloaded_profiles(loaded, profiles)}
     gauge = ProcessStatsSampler()
     homes = DirectoryHomes(build_home_directories(settings), resources.blobs)
     slots = section.slots
@@ -163,6 +166,18 @@ def build_worker(
         embedded=on_drain is None,
     )
     return Worker(context)
+
+
+def _find_unloaded_profiles(catalogue: ProfileCatalogue, wanted: Sequence[str]) -> dict[str, str]:
+    """Log and return the profiles that are invalid, or wanted but undefined, with the reason for each."""
+    unknown = {
+        name: f"unknown profile '{name}' in OAH_WORKER__PROFILES{did_you_mean(name, catalogue.profiles)}"
+        for name in wanted
+        if name not in catalogue.profiles and name not in catalogue.invalid
+    }
+    for warning in (*catalogue.warnings, *unknown.values()):
+        _log.warning("%s", warning)
+    return {**catalogue.invalid, **unknown}
 
 
 def find_unusable_profiles(

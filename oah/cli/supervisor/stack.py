@@ -149,7 +149,7 @@ def free_port(host: str = "127.0.0.1") -> int:
         return port
 
 
-def require_port(host: str, port: int, *, hint: str = "another oah up? else choose one with --port") -> None:
+def require_port(host: str, port: int, *, hint: str = "choose another port with --port") -> None:
     """Raise `Conflict` if the port cannot be bound."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family) as probe:
@@ -286,9 +286,7 @@ class LocalStack:
                     + " / ".join(list(self[dead[0]].last_lines)[-5:])
                 )
             if self._clock() > deadline:
-                raise Unavailable(
-                    f"{self.plan.url} not ready within {within:g} s", hint="see the lines of the children"
-                )
+                raise Unavailable(f"{self.plan.url} not ready within {within:g} s", hint="see the process logs")
             time.sleep(every)
 
     def kill(self, name: str, number: signal.Signals = signal.SIGKILL) -> int:
