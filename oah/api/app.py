@@ -20,6 +20,7 @@ from oah.api.routes import (
     access,
     dead_letters,
     events,
+    files,
     fleet,
     health,
     jobs,
@@ -38,6 +39,7 @@ from oah.api.routes import (
     steps,
     submit,
     terminal,
+    usage,
     webhooks,
 )
 from oah.api.state import ApiState
@@ -49,6 +51,8 @@ ROUTERS = (
     requeue.router,
     runs.router,
     steps.router,
+    files.router,
+    usage.router,
     events.router,
     terminal.router,
     fleet.router,

@@ -20,6 +20,7 @@ from oah.ports.telemetry import Telemetry
 from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.messaging.mailboxes import MailboxService
 from oah.services.runs.children import ChildRunRules as Kin
+from oah.services.runs.files import SessionFiles
 from oah.services.webhooks import endpoints as webhooks
 from oah.settings import AuthMode
 
@@ -47,6 +48,7 @@ class ApiContext:
     ids: Ids
     telemetry: Telemetry
     blobs: Blobs
+    files: SessionFiles
     epoch: Callable[[], EpochId | None]
     profiles: Callable[[], tuple[str, ...]]
     exposition: Callable[[], tuple[bytes, str]]

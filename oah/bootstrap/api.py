@@ -29,6 +29,7 @@ from oah.bootstrap.resources import (
 )
 from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.webhooks import build_webhook_limits
+from oah.bootstrap.workdir import build_session_files
 from oah.bootstrap.worker import build_worker
 from oah.core.model.ids import WorkerId
 from oah.core.policy import admission
@@ -99,6 +100,7 @@ def _build_api_context(
         ids=resources.ids,
         telemetry=resources.telemetry,
         blobs=resources.blobs,
+        files=build_session_files(resources.store, resources.broker, resources.blobs, limit=limits.download_bytes),
         epoch=resources.epoch_or_none,
         profiles=lambda: profiles,
         exposition=resources.telemetry.exposition,

@@ -14,6 +14,7 @@ from oah.cli.commands.completion import completion
 from oah.cli.commands.controllers import controller as controller_group
 from oah.cli.commands.database import db
 from oah.cli.commands.dead_letters import dead_letter, quarantine
+from oah.cli.commands.execute import execute
 from oah.cli.commands.gateways import gateway as gateway_group
 from oah.cli.commands.jobs import job
 from oah.cli.commands.keys import key
@@ -31,6 +32,7 @@ from oah.cli.commands.serve import api_run, controller_run, gateway_run, worker_
 from oah.cli.commands.sessions import session
 from oah.cli.commands.top import top
 from oah.cli.commands.up import up
+from oah.cli.commands.usage import usage
 from oah.cli.commands.webhooks import webhook
 from oah.cli.commands.workers import worker as worker_group
 from oah.cli.commands.workspaces import workspace
@@ -94,6 +96,8 @@ def version() -> None:
 
 for command in (
     up,
+    execute,
+    usage,
     session,
     run,
     requeue,

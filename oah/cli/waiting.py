@@ -21,19 +21,26 @@ _MAX_POLL_SECONDS = 5.0
 
 
 @contextmanager
-def report_waiting(client: Client, run_id: str) -> Iterator[None]:
+def report_waiting(client: Client, run_id: str, *, queued_only: bool = False) -> Iterator[None]:
     """Print the run's ID and each change of its wait reason while the block waits for the run.
 
     Wait reasons are computed on request and produce no events, so a thread polls for them. Nothing is printed inside a
-    run, where stderr is part of the parent's result.
+    run, where stderr is part of the parent's result. With `queued_only`, only the waits of a queued run are reported.
 
     Raises:
         OahError: If the block raises TimeoutError.
     """
     done = threading.Event()
     if not is_inside_run():
-        click.echo(f"waiting for {run_id}", err=True)
-        threading.Thread(target=_report_changes, args=(client, run_id, done), name="wait-reason", daemon=True).start()
+        if not queued_only:
+            click.echo(f"waiting for {run_id}", err=True)
+        threading.Thread(
+            target=_report_changes,
+            args=(client, run_id, done),
+            kwargs={"queued_only": queued_only},
+            name="wait-reason",
+            daemon=True,
+        ).start()
     try:
         yield
     except KeyboardInterrupt:
@@ -45,7 +52,7 @@ def report_waiting(client: Client, run_id: str) -> Iterator[None]:
         done.set()
 
 
-def _report_changes(client: Client, run_id: str, done: threading.Event) -> None:
+def _report_changes(client: Client, run_id: str, done: threading.Event, *, queued_only: bool) -> None:
     reported: tuple[object, ...] = ("running", None)
     delay = _FIRST_POLL_SECONDS
     while not done.wait(delay):
@@ -54,6 +61,8 @@ def _report_changes(client: Client, run_id: str, done: threading.Event) -> None:
             run: Document = client.run(run_id)
         except (OahError, RuntimeError):
             continue  # The main thread reports API failures. RuntimeError means that it has closed the client.
+        if queued_only and run["status"] != "queued":
+            continue
         state = (run["status"], (run.get("wait_reason") or {}).get("code"))
         if state != reported and not run.get("ended_at") and not done.is_set():
             reported = state

@@ -31,6 +31,7 @@ from oah.client.jobs import JobCalls
 from oah.client.mailboxes import MailboxCalls
 from oah.client.pauses import PauseCalls
 from oah.client.pools import PoolCalls
+from oah.client.results import ResultCalls
 from oah.client.schedules import ScheduleCalls
 from oah.client.sse import RUN_END_EVENTS, Event, follow_events
 from oah.client.steps import StepCalls
@@ -68,6 +69,7 @@ class Client(
     DeadLetterCalls,
     JobCalls,
     StepCalls,
+    ResultCalls,
     TerminalCalls,
     MailboxCalls,
     AgentMessageCalls,

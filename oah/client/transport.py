@@ -212,7 +212,9 @@ class Transport:
             if not (value.isascii() and value.isprintable()) or value != value.strip():
                 raise InvalidRequest(f"{name} must consist of visible ASCII characters")
         content = None
-        if body is not None:
+        if isinstance(body, bytes):
+            content, headers = body, {**headers, "content-type": "application/octet-stream"}
+        elif body is not None:
             content, headers = encode_body(body), {**headers, "content-type": "application/json"}
         try:
             return self._http.build_request(

@@ -26,6 +26,7 @@ from oah.adapters.system.ids import SystemIds
 from oah.api.app import create_app
 from oah.api.context import ApiContext
 from oah.api.server import Server
+from oah.bootstrap.workdir import build_session_files
 from oah.client import Client
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.run import Outcome, RunError, RunStatus
@@ -208,6 +209,7 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
         "ready": {"store": store.check, "broker": switched.now},
         "version": "1",
     }
+    fields["files"] = build_session_files(fields["store"], fields["broker"], fields["blobs"], limit=1 << 20)
     context = ApiContext(**{**fields, **more})
     server = Server(create_app(context))
     server.start()

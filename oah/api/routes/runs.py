@@ -31,6 +31,7 @@ from oah.api.schemas.responses import (
     run_document,
     step_document,
 )
+from oah.api.schemas.results import report_fields
 from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
@@ -125,6 +126,7 @@ def get_run_result(run_id: PathId, state: ApiStateDep, caller: Caller) -> Respon
             "output_complete": run.result_blob is None and not (run.result or "").startswith(TRUNCATION_NOTICE),
             "exit_code": run.exit_code,
             "error": error_document(run),
+            **report_fields(run.report),
         }
     )
 

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from starlette.responses import Response
 
 from oah import __version__
+from oah.api.schemas.results import report_fields, usage_document
 from oah.core.model.cordon import Cordon
 from oah.core.model.event import Event
 from oah.core.model.run import COMMAND_METADATA_KEY, Attempt, Run, RunStatus, Step
@@ -100,6 +101,9 @@ def session_document(session: Session) -> Document:
         "labels": dict(session.labels),
         "metadata": dict(session.metadata),
         "cwd": session.cwd,
+        "directory": session.cwd if session.home is None else session.home.cwd,
+        "branch": None if session.home is None else session.home.branch,
+        "usage": usage_document(session.usage),
         "worktree": None if session.worktree is None else session.worktree.to_dict(),
         "env": dict.fromkeys(session.env),
         "queued_count": session.queued_count,
@@ -198,6 +202,7 @@ def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bo
         "voided": run.voided,
         "exit_code": run.exit_code,
         "error": error_document(run),
+        **report_fields(run.report),
         "recovery": recovery_document(run),
         "note": run.note,
         "created_at": format_timestamp(run.created_at),

@@ -19,6 +19,7 @@ from oah.cli.arguments import (
     workspace_option,
 )
 from oah.cli.commands.attach import attach_run
+from oah.cli.commands.files import diff
 from oah.cli.commands.run_batch import batch
 from oah.cli.commands.run_control import cancel, steer
 from oah.cli.commands.run_steps import format_question, give_input, steps, wait_children
@@ -74,6 +75,7 @@ run.add_command(cancel)
 run.add_command(steer)
 run.add_command(give_input)
 run.add_command(steps)
+run.add_command(diff)
 run.add_command(wait_children)
 run.add_command(attach_run)
 

@@ -17,6 +17,7 @@ from oah.cli.arguments import (
     workspace_option,
 )
 from oah.cli.commands.attach import attach_session
+from oah.cli.commands.files import discard_uploads, download, files, upload
 from oah.cli.commands.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import Document, emit_json, field, format_age, json_option, print_item, print_list
@@ -39,7 +40,7 @@ def session() -> None:
 
 
 session.add_command(attach_session)
-for command in (send, messages, wake):
+for command in (send, messages, wake, files, upload, download, discard_uploads):
     session.add_command(command)
 
 

@@ -79,6 +79,15 @@ from oah.core.documents.monitoring import (
     StalledWork,
     UnservedLane,
 )
+from oah.core.documents.results import (
+    Budget,
+    DiffSummary,
+    DiscardedUploads,
+    FileEntry,
+    Usage,
+    WorkspaceBudget,
+    WorkspaceUsage,
+)
 from oah.core.documents.runs import (
     Attempt,
     BatchEntry,
@@ -106,6 +115,13 @@ from oah.core.documents.sessions import ApiKey, Hold, Home, NewApiKey, Screen, S
 from oah.core.documents.system import FieldError, Health, Problem, Readiness
 
 __all__ = [
+    "Budget",
+    "DiffSummary",
+    "DiscardedUploads",
+    "FileEntry",
+    "Usage",
+    "WorkspaceBudget",
+    "WorkspaceUsage",
     "Agent",
     "AgentMessage",
     "AgentMessageDetail",

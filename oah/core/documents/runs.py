@@ -2,6 +2,7 @@
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
+from oah.core.documents.results import RunReport
 from oah.core.documents.scalars import RunStatus, Timestamp
 from oah.core.documents.system import Problem
 
@@ -102,7 +103,7 @@ _RunClass = TypedDict(
 )
 
 
-class Run(RunReceipt, _RunClass):
+class Run(RunReceipt, _RunClass, RunReport):
     """One input to an agent, and the state of its execution."""
 
     workspace_id: Annotated[str, "ID of the workspace."]
@@ -156,7 +157,7 @@ class RunDetail(Run):
     question: Annotated[Question | None, "The question that the agent is waiting on."]
 
 
-class RunResult(TypedDict):
+class RunResult(RunReport):
     """The outcome of a run."""
 
     id: Annotated[str, "ID of the run."]

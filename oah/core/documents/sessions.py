@@ -2,6 +2,7 @@
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
+from oah.core.documents.results import Usage
 from oah.core.documents.scalars import Timestamp
 
 
@@ -48,6 +49,9 @@ class Session(TypedDict):
     title: Annotated[str | None, "Display title."]
     labels: Annotated[dict[str, str], "Labels to filter by."]
     metadata: Annotated[dict[str, Any], "Data supplied by the creator."]
+    directory: Annotated[str | None, "The working directory on the worker, once it is known."]
+    branch: Annotated[str | None, "The git branch that was checked out when the last run ended."]
+    usage: Annotated[Usage, "Total usage of the session's runs."]
     cwd: Annotated[str | None, "Working directory, if one was requested."]
     worktree: Annotated[Worktree | None, "Git worktree that the agent works in."]
     env: Annotated[dict[str, None], "Names of environment variables; values are never returned."]

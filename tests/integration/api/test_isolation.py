@@ -34,6 +34,8 @@ BODIES = {
     ("POST", "/v1/runs:batch"): {"items": [{"session_id": "{session_id}", "input": "echo stolen"}]},
     ("POST", "/v1/pauses"): {"kind": "workspace", "name": "default"},
     ("POST", "/v1/pauses/resume"): {"kind": "workspace", "name": "default"},
+    ("PUT", "/v1/workspaces/{workspace}/budget"): {"max_tokens": 1},
+    ("PUT", "/v1/sessions/{session_id}/files/{path}"): {"content": "planted"},
     ("PUT", "/v1/caps"): {"kind": "all", "max_active_runs": 1},
     ("POST", "/v1/workspaces"): {"name": "another"},
     ("PATCH", "/v1/workspaces/{workspace}"): {"weight": 1000},
@@ -122,10 +124,12 @@ def ids(shared_api):
         run = http.post(f"/v1/sessions/{session}/runs", json={"input": "secret words"}).json()["id"]
         webhook = http.post("/v1/webhooks", json={"url": "https://example.org/ours"}).json()["id"]
         delivery = http.post(f"/v1/webhooks/{webhook}/test").json()["id"]
+        http.put(f"/v1/sessions/{session}/files/notes.txt", content=b"secret words")
         [key] = [one["id"] for one in http.get("/v1/keys").json()["items"] if one["name"] == "reader"]
         schedule = {"name": "ours", "cron": "@yearly", "session_id": session, "run": {"input": "secret words"}}
         schedule_id = http.post("/v1/schedules", json=schedule).json()["id"]
     return {
+        "path": "notes.txt",
         "schedule_id": schedule_id,
         "session_id": session,
         "run_id": run,
@@ -177,6 +181,7 @@ def snapshot(api: Deployment, ids):
         api.store.runs.get_run(ids["run_id"], None),
         api.store.runs.list_session_queue(ids["session_id"], limit=100),
         api.store.dead_letters.get_dead_letter(ids["dead_letter"], None),
+        (api.store.uploads.pending_sizes(ids["session_id"]), api.store.usage.get_budget(DEFAULT_WORKSPACE)),
         api.store.jobs.list_jobs(None).items,
         len(api.store.audit_log.list_audit_entries(AuditFilter(subject=ids["run_id"])).items),
         api.store.webhooks.list_webhooks(None).items,

@@ -1,0 +1,107 @@
+"""Routes for the diff of a run and the files of a session."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from dataclasses import asdict
+from typing import IO, Annotated, Any
+
+from fastapi import APIRouter, Depends, Path, Query, Request
+from starlette.responses import Response, StreamingResponse
+
+from oah.api.auth import Caller, needs_scope, needs_scope_or_parent
+from oah.api.dependencies.run_scope import get_visible_run, get_visible_session
+from oah.api.openapi.responses import returns, returns_media, returns_page
+from oah.api.schemas.requests import PathId
+from oah.api.schemas.responses import json_response, page_response
+from oah.api.state import ApiStateDep
+from oah.core import documents
+from oah.core.model.session_file import TRANSFER_CHUNK_BYTES, Upload
+from oah.core.model.workspace import Scope
+from oah.services.runs.diffs import read_diff
+
+router = APIRouter(prefix="/v1")
+
+BYTES = "application/octet-stream"
+PATCH = "text/x-diff"
+FilePath = Annotated[str, Path(description="Path relative to the session's directory.")]
+
+
+async def _raw_body(request: Request) -> bytes:
+    """Read the body as it is, whatever its content type."""
+    return await request.body()
+
+
+def _with_raw_body(options: dict[str, Any]) -> dict[str, Any]:
+    body = {
+        "description": "The file's content.",
+        "content": {BYTES: {"schema": {"type": "string", "format": "binary"}}},
+    }
+    return {**options, "openapi_extra": {**options["openapi_extra"], "requestBody": body}}
+
+
+@router.get("/runs/{run_id}/diff", tags=["runs"], **returns_media(PATCH), **needs_scope_or_parent(Scope.READ))
+def get_run_diff(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+    """Get a finished run's changes as a patch for `git apply`. The patch is empty if nothing changed."""
+    return Response(read_diff(get_visible_run(state, caller, run_id), state.context.blobs), media_type=PATCH)
+
+
+@router.get(
+    "/sessions/{session_id}/files", tags=["sessions"], **returns_page(documents.FileEntry), **needs_scope(Scope.RUN)
+)
+def list_session_files(
+    session_id: PathId,
+    state: ApiStateDep,
+    caller: Caller,
+    path: Annotated[str, Query(description="A subdirectory to list.")] = "",
+) -> Response:
+    """List a session's directory."""
+    return page_response(map(asdict, state.context.files.entries(get_visible_session(state, caller, session_id), path)))
+
+
+@router.get(
+    "/sessions/{session_id}/files/{path:path}", tags=["sessions"], **returns_media(BYTES), **needs_scope(Scope.RUN)
+)
+def download_session_file(session_id: PathId, path: FilePath, state: ApiStateDep, caller: Caller) -> Response:
+    """Download a file from a session's directory."""
+    content = state.context.files.download(get_visible_session(state, caller, session_id), path)
+    size = content.seek(0, os.SEEK_END)
+    headers = {"content-length": str(size), "content-disposition": "attachment", "x-content-type-options": "nosniff"}
+    return StreamingResponse(_chunks(content), media_type=BYTES, headers=headers)
+
+
+@router.put(
+    "/sessions/{session_id}/files/{path:path}",
+    tags=["sessions"],
+    **returns(documents.FileEntry),
+    **_with_raw_body(needs_scope(Scope.RUN)),
+)
+def upload_session_file(
+    session_id: PathId,
+    path: FilePath,
+    content: Annotated[bytes, Depends(_raw_body)],
+    state: ApiStateDep,
+    caller: Caller,
+    *,
+    executable: Annotated[bool, Query(description="Make the file executable.")] = False,
+) -> Response:
+    """Upload a file to a session's directory. It is in place before the session's next run starts."""
+    session = get_visible_session(state, caller, session_id)
+    return json_response(asdict(state.context.files.upload(session, Upload(path, content, executable))))
+
+
+@router.delete(
+    "/sessions/{session_id}/uploads", tags=["sessions"], **returns(documents.DiscardedUploads), **needs_scope(Scope.RUN)
+)
+def discard_session_uploads(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+    """Discard a session's pending uploads. Files that were already written stay."""
+    session = get_visible_session(state, caller, session_id)
+    return json_response({"discarded": state.context.store.uploads.discard(session.id)})
+
+
+def _chunks(content: IO[bytes]) -> Iterator[bytes]:
+    with content:
+        content.seek(0)
+        while chunk := content.read(TRANSFER_CHUNK_BYTES):
+            yield chunk

@@ -1,0 +1,84 @@
+"""Routes for workspace usage and budgets."""
+
+from __future__ import annotations
+
+from datetime import date
+from typing import Annotated
+
+from fastapi import APIRouter, Query
+from pydantic import Field
+from starlette.responses import Response
+
+from oah.api.auth import Caller, Principal, needs_scope
+from oah.api.openapi.responses import returns
+from oah.api.schemas.requests import Body, PathId
+from oah.api.schemas.responses import json_response
+from oah.api.schemas.results import budget_document, usage_document
+from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
+from oah.core.model.budget import Budget, BudgetPeriod
+from oah.core.model.usage import UNKNOWN_USAGE
+from oah.core.model.workspace import Scope
+from oah.errors import InvalidRequest
+from oah.services.access import workspaces
+from oah.services.dispatch.caps import try_sync_limits
+
+router = APIRouter(prefix="/v1/workspaces/{workspace}", tags=["tenancy"])
+
+
+class BudgetBody(Body):
+    """A budget with at least one limit."""
+
+    period: BudgetPeriod = Field(
+        default=BudgetPeriod.MONTH, description="Calendar period in UTC. Weeks start on Monday."
+    )
+    max_tokens: int | None = Field(default=None, ge=1, le=10**15, description="Limit on input plus output tokens.")
+    max_cost_usd: float | None = Field(
+        default=None, gt=0, le=10**9, description="Limit on the cost that agent programs report, in US dollars."
+    )
+
+
+@router.get("/usage", **returns(documents.WorkspaceUsage), **needs_scope(Scope.READ))
+def get_workspace_usage(
+    workspace: PathId,
+    state: ApiStateDep,
+    caller: Caller,
+    since: Annotated[date | None, Query(description="First UTC day to include.")] = None,
+    until: Annotated[date | None, Query(description="Last UTC day to include.")] = None,
+) -> Response:
+    """Get a workspace's token usage, cost and budget."""
+    if since is not None and until is not None and since > until:
+        raise InvalidRequest(f"since ({since}) is after until ({until})")
+    store = state.context.store
+    workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
+    by_agent = store.usage.usage_by_agent(workspace_id, since=since, until=until)
+    return json_response(
+        {
+            "workspace_id": workspace_id,
+            "usage": usage_document(sum(by_agent.values(), UNKNOWN_USAGE)),
+            "agents": {agent: usage_document(usage) for agent, usage in by_agent.items()},
+            "budget": budget_document(store.usage.get_budget(workspace_id)),
+        }
+    )
+
+
+@router.put("/budget", **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
+def set_workspace_budget(workspace: PathId, body: BudgetBody, state: ApiStateDep, caller: Caller) -> Response:
+    """Set a workspace's budget. Once it is used up, new runs wait for the next period and active runs continue."""
+    if body.max_tokens is None and body.max_cost_usd is None:
+        raise InvalidRequest("a budget needs max_tokens, max_cost_usd or both")
+    return _replace_budget(state, caller, workspace, Budget(body.period, body.max_tokens, body.max_cost_usd))
+
+
+@router.delete("/budget", **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
+def remove_workspace_budget(workspace: PathId, state: ApiStateDep, caller: Caller) -> Response:
+    """Remove a workspace's budget. The runs that it held can start."""
+    return _replace_budget(state, caller, workspace, None)
+
+
+def _replace_budget(state: ApiState, caller: Principal, workspace: str, budget: Budget | None) -> Response:
+    store = state.context.store
+    workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
+    status = store.usage.set_budget(workspace_id, budget, by=caller.actor)
+    try_sync_limits(store.pauses, store.access, state.context.broker, state.epoch())
+    return json_response({"workspace_id": workspace_id, "budget": budget_document(status)})

@@ -1,0 +1,34 @@
+"""Serialize usage, diff summaries and budgets."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any
+
+from oah.core.model.budget import BudgetStatus
+from oah.core.model.report import RunReport
+from oah.core.model.usage import Usage
+
+
+def usage_document(usage: Usage) -> dict[str, Any]:
+    """Serialize usage. The cost is rounded to hide the error of floating-point sums."""
+    return {
+        "input_tokens": usage.input_tokens,
+        "output_tokens": usage.output_tokens,
+        "cached_tokens": usage.cached_tokens,
+        "cost_usd": None if usage.cost_usd is None else round(usage.cost_usd, 9),
+    }
+
+
+def report_fields(report: RunReport) -> dict[str, Any]:
+    """Return the fields that a report adds to a run and to its result."""
+    diff = report.diff and {name: value for name, value in asdict(report.diff).items() if name != "blob"}
+    return {"usage": usage_document(report.usage), "result_source": report.source, "diff": diff}
+
+
+def budget_document(status: BudgetStatus | None) -> dict[str, Any] | None:
+    """Serialize a budget and its current usage."""
+    if status is None:
+        return None
+    state = {"used": usage_document(status.used), "exhausted": status.exhausted, "resets_at": status.resets_at}
+    return asdict(status.budget) | state

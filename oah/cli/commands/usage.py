@@ -1,0 +1,113 @@
+"""`oah usage` and `oah workspace budget`."""
+
+from __future__ import annotations
+
+import math
+from datetime import UTC, date, datetime
+
+import click
+
+from oah.cli.arguments import Parsed, omit_unset, workspace_option
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.output import Document, emit_json, field, json_option, print_list
+from oah.core.parsing.values import parse_timestamp
+
+_DAY = Parsed("day", lambda text: parse_timestamp(text, now=datetime.now(UTC), zone=UTC).astimezone(UTC).date())
+_COLUMNS = (
+    ("WORKSPACE", field("workspace")),
+    ("AGENT", field("agent")),
+    ("INPUT", field("input_tokens")),
+    ("CACHED", field("cached_tokens")),
+    ("OUTPUT", field("output_tokens")),
+    ("COST", lambda row: None if row["cost_usd"] is None else f"${row['cost_usd']:,.4f}"),
+)
+
+
+@click.command()
+@workspace_option
+@click.option("--since", type=_DAY, help="First UTC day to include, such as 2026-01-31 or 7d.")
+@click.option("--until", type=_DAY, help="Last UTC day to include.")
+@json_option
+@pass_connection
+def usage(
+    connection: Connection, /, *, workspace: str | None, since: date | None, until: date | None, as_json: bool
+) -> None:
+    """Show tokens and cost per workspace and agent.
+
+    A dash means that no run reported the value. `oah run show` and `oah session show` have the usage of a single run or
+    session.
+    """
+    client = connection.client
+    names = [workspace] if workspace else [each["name"] for each in client.workspaces()]
+    reports = {name: client.usage(name, since=since, until=until) for name in names}
+    if as_json:
+        emit_json({"items": list(reports.values()), "more": False})
+        return
+    rows = [
+        {"workspace": name, "agent": agent, **totals}
+        for name, report in reports.items()
+        for agent, totals in (*report["agents"].items(), ("(total)", report["usage"]))
+    ]
+    print_list(rows, _COLUMNS, as_json=False)
+    for name, report in reports.items():
+        if report["budget"]:
+            click.echo(f"{name}: {_describe_budget(report['budget'])}")
+
+
+@click.command()
+@click.argument("workspace")
+@click.option("--max-tokens", type=click.IntRange(1), help="Limit on input plus output tokens per period.")
+@click.option("--max-cost", type=click.FloatRange(0, 10**9, min_open=True), help="Limit in US dollars per period.")
+@click.option("--period", type=click.Choice(["day", "week", "month"]), help="Calendar period in UTC. Default: month.")
+@click.option("--remove", is_flag=True, help="Remove the budget.")
+@json_option
+@pass_connection
+def budget(
+    connection: Connection,
+    /,
+    workspace: str,
+    *,
+    max_tokens: int | None,
+    max_cost: float | None,
+    period: str | None,
+    remove: bool,
+    as_json: bool,
+) -> None:
+    """Show, change or remove a workspace's budget.
+
+    Once it is used up, new runs wait for the next period. Options that are left out keep their value.
+    """
+    changes = omit_unset(period=period, max_tokens=max_tokens, max_cost_usd=max_cost)
+    if remove and changes:
+        raise click.UsageError("--remove cannot be combined with a limit or a period")
+    if max_cost is not None and math.isnan(max_cost):
+        raise click.UsageError("--max-cost must be a number")
+    client = connection.client
+    result: Document = client.remove_budget(workspace) if remove else client.usage(workspace)
+    if changes:
+        kept = {name: (result["budget"] or {}).get(name) for name in ("period", "max_tokens", "max_cost_usd")}
+        result = client.set_budget(workspace, **omit_unset(**kept) | changes)
+    if as_json:
+        emit_json({"workspace_id": result["workspace_id"], "budget": result["budget"]})
+    else:
+        click.echo(_describe_budget(result["budget"]) if result["budget"] else "no budget")
+
+
+def describe_usage(totals: Document) -> str:
+    """Describe the known usage values in one line, which is empty if there are none."""
+    counts = ((totals[f"{kind}_tokens"], kind) for kind in ("input", "output", "cached"))
+    tokens = ", ".join(f"{count:,} {kind}" for count, kind in counts if count is not None)
+    cost = "" if totals["cost_usd"] is None else f"cost: ${totals['cost_usd']:,.4f}"
+    return "; ".join(filter(None, (tokens and f"tokens: {tokens}", cost)))
+
+
+def _describe_budget(status: Document) -> str:
+    used, parts = status["used"], []
+    if status["max_tokens"] is not None:
+        parts.append(
+            f"{(used['input_tokens'] or 0) + (used['output_tokens'] or 0):,} of {status['max_tokens']:,} tokens"
+        )
+    if status["max_cost_usd"] is not None:
+        parts.append(f"${used['cost_usd'] or 0:,.2f} of ${status['max_cost_usd']:,.2f}")
+    state = "new runs wait until" if status["exhausted"] else "resets at"
+    return f"used {' and '.join(parts)} per {status['period']}; {state} {status['resets_at'][:10]} 00:00 UTC"

@@ -1,0 +1,153 @@
+"""Get diffs and usage, transfer session files and manage budgets."""
+
+from __future__ import annotations
+
+from datetime import date
+from urllib.parse import quote
+
+from oah.client.base import ClientBase, Ref, omit_none, quote_id
+from oah.core import documents
+from oah.core.model.session_file import normalize_path
+
+_TRANSFER_SECONDS = 90.0
+
+
+class ResultCalls(ClientBase):
+    """Client methods for diffs, files, usage and budgets."""
+
+    def diff(self, run_id: Ref) -> bytes:
+        """Get a finished run's changes.
+
+        Args:
+            run_id: ID of the run.
+
+        Returns:
+            A patch for `git apply`, empty if nothing changed. It is bytes because files may have any encoding.
+
+        Raises:
+            Conflict: If the run has not finished.
+            NotFound: With code `no_diff` if the run was not in a git repository or the capture failed.
+        """
+        return self._api.call("GET", f"/v1/runs/{quote_id(run_id)}/diff").content
+
+    def files(self, session_id: Ref, path: str = "") -> list[documents.FileEntry]:
+        """List a session's directory.
+
+        Args:
+            session_id: ID of the session.
+            path: A subdirectory.
+
+        Returns:
+            The entries by name, including pending uploads.
+
+        Raises:
+            NotFound: If the session or the directory does not exist.
+        """
+        url = f"/v1/sessions/{quote_id(session_id)}/files"
+        return list(self._request("GET", url, params={"path": path}, patience=_TRANSFER_SECONDS)["items"])
+
+    def download_file(self, session_id: Ref, path: str) -> bytes:
+        """Download a file from a session's directory.
+
+        Args:
+            session_id: ID of the session.
+            path: Path relative to the session's directory.
+
+        Returns:
+            The file's content.
+
+        Raises:
+            NotFound: If the session or the file does not exist.
+            Conflict: If the path is not a regular file, or no running worker has the directory.
+        """
+        return self._api.call("GET", _file_url(session_id, path), patience=_TRANSFER_SECONDS).content
+
+    def upload_file(
+        self, session_id: Ref, path: str, content: bytes | str, *, executable: bool = False
+    ) -> documents.FileEntry:
+        """Create or replace a file in a session's directory.
+
+        Args:
+            session_id: ID of the session.
+            path: Path relative to the session's directory. Parent directories are created.
+            content: The content. Text is encoded as UTF-8.
+            executable: Whether to make the file executable.
+
+        Returns:
+            The file. If `pending` is set, it is written before the session's next run starts.
+
+        Raises:
+            InvalidRequest: If the path is absolute or contains `..`.
+            PayloadTooLarge: If the file exceeds the API's request size limit.
+        """
+        return self._fetch(
+            documents.FileEntry,
+            "PUT",
+            _file_url(session_id, path),
+            body=content.encode() if isinstance(content, str) else bytes(content),
+            params={"executable": executable},
+            patience=_TRANSFER_SECONDS,
+        )
+
+    def discard_uploads(self, session_id: Ref) -> documents.DiscardedUploads:
+        """Discard a session's pending uploads.
+
+        Args:
+            session_id: ID of the session.
+
+        Returns:
+            The number of uploads that were `discarded`.
+        """
+        return self._fetch(documents.DiscardedUploads, "DELETE", f"/v1/sessions/{quote_id(session_id)}/uploads")
+
+    def usage(
+        self, workspace: Ref = "default", *, since: date | None = None, until: date | None = None
+    ) -> documents.WorkspaceUsage:
+        """Get a workspace's token usage, cost and budget.
+
+        Args:
+            workspace: Name or ID of the workspace.
+            since: First UTC day to include.
+            until: Last UTC day to include.
+
+        Returns:
+            The total, the totals per agent profile and the budget.
+        """
+        url = f"/v1/workspaces/{quote_id(workspace)}/usage"
+        return self._fetch(documents.WorkspaceUsage, "GET", url, params={"since": since, "until": until})
+
+    def set_budget(
+        self, workspace: Ref, *, period: str = "month", max_tokens: int | None = None, max_cost_usd: float | None = None
+    ) -> documents.WorkspaceBudget:
+        """Replace a workspace's budget. Once it is used up, new runs wait for the next period.
+
+        Args:
+            workspace: Name or ID of the workspace.
+            period: `day`, `week` or `month`, in UTC.
+            max_tokens: Limit on input plus output tokens.
+            max_cost_usd: Limit on the cost that agent programs report.
+
+        Returns:
+            The budget and the usage in its current period.
+
+        Raises:
+            InvalidRequest: If neither limit is given.
+        """
+        body = omit_none(period=period, max_tokens=max_tokens, max_cost_usd=max_cost_usd)
+        return self._fetch(documents.WorkspaceBudget, "PUT", f"/v1/workspaces/{quote_id(workspace)}/budget", body=body)
+
+    def remove_budget(self, workspace: Ref) -> documents.WorkspaceBudget:
+        """Remove a workspace's budget, if it has one.
+
+        Args:
+            workspace: Name or ID of the workspace.
+
+        Returns:
+            The workspace's ID, with `budget` set to None.
+        """
+        return self._fetch(documents.WorkspaceBudget, "DELETE", f"/v1/workspaces/{quote_id(workspace)}/budget")
+
+
+def _file_url(session_id: Ref, path: str) -> str:
+    """Validate the path first, because `..` in a URL would address another route."""
+    return f"/v1/sessions/{quote_id(session_id)}/files/{quote(normalize_path(path))}"

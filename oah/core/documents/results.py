@@ -1,0 +1,73 @@
+"""Documents for usage, budgets, diffs and session files."""
+
+from typing import Annotated, Literal, TypedDict
+
+from oah.core.documents.scalars import Timestamp
+
+
+class Usage(TypedDict):
+    """Model usage as reported by the agent program. A value that it does not report is null."""
+
+    input_tokens: Annotated[int | None, "Tokens sent to the model, including cached ones."]
+    output_tokens: Annotated[int | None, "Tokens that the model generated."]
+    cached_tokens: Annotated[int | None, "The part of the input tokens that was read from a prompt cache."]
+    cost_usd: Annotated[float | None, "The program's own cost estimate in US dollars."]
+
+
+class DiffSummary(TypedDict):
+    """The size of a run's changes in a git repository."""
+
+    files: Annotated[int | None, "Changed files; null if the capture failed."]
+    insertions: Annotated[int | None, "Added lines."]
+    deletions: Annotated[int | None, "Removed lines."]
+    since_attempt: Annotated[int, "The first attempt whose changes are included."]
+    error: Annotated[str | None, "Why there is no patch."]
+    warning: Annotated[str | None, "Git's message about files that the patch omits."]
+
+
+class RunReport(TypedDict):
+    """What a run produced besides its reply."""
+
+    usage: Annotated[Usage, "Total usage of the finished attempts."]
+    result_source: Annotated[str | None, "Where the reply was read: hook, transcript, acp, stdout or screen."]
+    diff: Annotated[DiffSummary | None, "The run's file changes; null outside a git repository."]
+
+
+class Budget(TypedDict):
+    """A workspace's limits and its usage in the current period."""
+
+    period: Annotated[Literal["day", "week", "month"], "Calendar period in UTC."]
+    max_tokens: Annotated[int | None, "Limit on input plus output tokens."]
+    max_cost_usd: Annotated[float | None, "Limit on the reported cost."]
+    used: Annotated[Usage, "Usage in the current period."]
+    exhausted: Annotated[bool, "Whether new runs are held."]
+    resets_at: Annotated[Timestamp, "End of the current period."]
+
+
+class WorkspaceBudget(TypedDict):
+    """A workspace's budget."""
+
+    workspace_id: Annotated[str, "ID of the workspace."]
+    budget: Annotated[Budget | None, "The budget; null if there is none."]
+
+
+class WorkspaceUsage(WorkspaceBudget):
+    """A workspace's usage in a range of days, and its budget."""
+
+    usage: Annotated[Usage, "The total."]
+    agents: Annotated[dict[str, Usage], "Totals per agent profile."]
+
+
+class FileEntry(TypedDict):
+    """A file or directory of a session."""
+
+    name: Annotated[str, "The name within the listed directory, or the path of an upload."]
+    type: Annotated[Literal["file", "directory", "symlink", "other"], "The kind of entry."]
+    size: Annotated[int | None, "Size of a file in bytes."]
+    pending: Annotated[bool, "Whether this is an upload that will be written before the session's next run."]
+
+
+class DiscardedUploads(TypedDict):
+    """The result of discarding pending uploads."""
+
+    discarded: Annotated[int, "Number of uploads that were dropped."]
