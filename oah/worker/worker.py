@@ -130,6 +130,7 @@ class Worker(ThreadComponent):
             waiting=self._waiting,
             shares=self.slot_scaler.shares,
             on_full=self._scaler_loop.wake,
+            on_due=self._on_due,
             may_open=lambda: self.slot_scaler.may_open,
             unsettled=lambda: self._settler.unsettled,
             report_progress=claim_loop.report_progress,
@@ -312,6 +313,9 @@ class Worker(ThreadComponent):
             self.report()
 
     # --- component callbacks ---
+
+    def _on_due(self, due_in: timedelta) -> None:
+        self._listener.wake_within(due_in)
 
     def _on_control(self) -> None:
         """Poll SQL for stop requests, answers and commands after a control notification."""

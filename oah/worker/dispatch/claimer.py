@@ -30,6 +30,8 @@ log = logging.getLogger(__name__)
 
 PROMOTION_STALE_AFTER = timedelta(seconds=2)
 """The listener promotes due runs itself if no process has done so for this long."""
+DUE_PROMOTION_STALE_AFTER = timedelta(milliseconds=250)
+"""The same limit while a run is due, so that it starts on time without a leader."""
 
 
 @dataclass(slots=True)
@@ -53,6 +55,7 @@ class Claimer:
         waiting: WaitingRuns,
         shares: LaneShares,
         on_full: Callable[[], None],
+        on_due: Callable[[timedelta], None],
         may_open: Callable[[], bool],
         unsettled: Callable[[], int],
         report_progress: Callable[[], None],
@@ -93,8 +96,15 @@ class Claimer:
         self.may_open = may_open
         """Returns whether more slots can be opened."""
         self.tick_stale = False
-        self.next_due: timedelta | None = None
+        self._due_at: float | None = None
+        self._on_due = on_due
         self.unsettled = unsettled
+
+    @property
+    def next_due(self) -> timedelta | None:
+        """Time left until the next delayed run or retry is due, as far as the last claim revealed."""
+        due_at = self._due_at
+        return None if due_at is None else timedelta(seconds=max(due_at - self._context.clock.monotonic(), 0))
 
     def max_idle_slots(self) -> int:
         """Return the most slots that could be idle at once."""
@@ -249,10 +259,14 @@ class Claimer:
         flight, self._in_flight = self._in_flight, None
         if flight.request.order:
             self._more = reply.more_left
-        self.next_due = reply.next_due_in
-        self.tick_stale = reply.ticked_ago is None or reply.ticked_ago > PROMOTION_STALE_AFTER
+        due_in = reply.next_due_in
+        self._due_at = None if due_in is None else self._context.clock.monotonic() + due_in.total_seconds()
+        stale_after = DUE_PROMOTION_STALE_AFTER if due_in == timedelta(0) else PROMOTION_STALE_AFTER
+        self.tick_stale = reply.ticked_ago is None or reply.ticked_ago > stale_after
         if ours:
             self.starter(ours, flight.first_sent)
+        if due_in is not None:
+            self._on_due(due_in)
         self._schedule_next_claim(reply, self.claim_capacity())
 
     def _schedule_next_claim(self, reply: ClaimReply, capacity: int) -> None:

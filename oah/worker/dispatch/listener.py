@@ -6,6 +6,7 @@ Notifications only prompt a claim or a SQL poll. A lost notification delays work
 from __future__ import annotations
 
 import logging
+import math
 import threading
 from collections.abc import Callable
 from datetime import timedelta
@@ -37,12 +38,18 @@ class DispatchListener(ThreadComponent):
         self._on_control = look
         self._restart_requested = threading.Event()
         self._polled_at = 0.0
+        self._wait_ends_at = 0.0
         self.skipping_lanes = False
         """Whether the current wait omits lanes for which the worker has no capacity."""
 
     def resume_lanes(self) -> None:
         """Restart the wait after a slot is freed, if it omits any lanes."""
         if self.skipping_lanes:
+            self.restart_wait()
+
+    def wake_within(self, delay: timedelta) -> None:
+        """Restart the current wait if it would outlast a due time that a claim has revealed since it began."""
+        if self._context.clock.monotonic() + (delay + 2 * MIN_WAIT).total_seconds() < self._wait_ends_at:
             self.restart_wait()
 
     def restart_wait(self) -> None:
@@ -79,7 +86,11 @@ class DispatchListener(ThreadComponent):
         self.skipping_lanes = True
         lanes = self._claimer.lanes()
         self.skipping_lanes = len(lanes) < len(self._context.all_lanes)
-        kind = self._context.broker.wait(self._context.worker_id, lanes, timeout=self._timeout())
+        self._wait_ends_at = math.inf  # likewise for a due time that is revealed in between
+        due = self._claimer.next_due if lanes else None  # without capacity, no claim keeps it up to date
+        timeout = self._timeout(due)
+        self._wait_ends_at = self._context.clock.monotonic() + timeout.total_seconds() if lanes else 0.0
+        kind = self._context.broker.wait(self._context.worker_id, lanes, timeout=timeout)
         if kind is WakeKind.WORK and not self._claimer.accepting:
             # The worker stopped accepting runs during the wait. Pass the token on, so that other workers need not wait
             # for their timeout.
@@ -88,7 +99,7 @@ class DispatchListener(ThreadComponent):
             return
         if kind is WakeKind.LOOK:
             self._handle_control()
-        if kind is None and self._claimer.tick_stale:
+        if (kind is None or due == timedelta(0)) and self._claimer.tick_stale:
             self._context.promote()
         self._claimer.notify_work()
 
@@ -100,8 +111,7 @@ class DispatchListener(ThreadComponent):
         self._polled_at = now
         self._on_control()
 
-    def _timeout(self) -> timedelta:
-        due = self._claimer.next_due
+    def _timeout(self, due: timedelta | None) -> timedelta:
         # A token sent to a dead connection delays work by one wait, so limit the wait to one renewal period.
         longest = min(MAX_WAIT, self._context.rules.period)
         if self._claimer.tick_stale:

@@ -66,3 +66,19 @@ def test_repeated_nudges_interrupt_wait_once() -> None:
     ear._listen()
     ear.restart_wait()
     assert broker.called("notify_workers") == 2
+
+
+@pytest.mark.parametrize(("due_in", "restarts"), [(timedelta(0), 1), (timedelta(hours=1), 0)])
+def test_wait_restarts_only_for_a_due_time_that_it_would_miss(due_in: timedelta, restarts: int) -> None:
+    broker = Scripted(wait=[None], notify_workers=[None])
+    listen_once(broker, accepting=True).wake_within(due_in)
+    assert broker.called("notify_workers") == restarts
+
+
+def test_due_run_is_promoted_although_wake_tokens_keep_arriving() -> None:
+    broker = Scripted(wait=[WakeKind.WORK], promote=[None])
+    claimer = SimpleNamespace(
+        lanes=lambda: (LANE,), accepting=True, tick_stale=True, next_due=timedelta(0), notify_work=lambda: None
+    )
+    DispatchListener(context(None, broker, promote=broker.promote), claimer, look=lambda: None)._listen()
+    assert broker.called("promote") == 1
