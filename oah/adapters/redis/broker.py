@@ -12,7 +12,6 @@ from oah.adapters.redis.epochs import RedisEpochs
 from oah.adapters.redis.notifications import RedisNotifications
 from oah.adapters.redis.ready import RedisReady
 from oah.adapters.redis.registry import RedisRegistry
-from oah.adapters.redis.scripts import list_script_commands
 from oah.core.model.group import Group
 from oah.core.model.ids import SessionId
 from oah.core.model.lane import Lane
@@ -89,11 +88,10 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
         return _parse_time(self._execute_reads([["TIME"]])[0])
 
     def check(self) -> None:
-        """Raise `Unavailable` unless the server is a primary that allows every command needed for dispatch."""
+        """Raise `Unavailable` unless the server is a primary on which scripts can use every data type."""
         if self._connection.endpoint.in_process:
             return
-        call = ScriptCall("permissions", groups={"command": [(name,) for name in (*list_script_commands(), "BLPOP")]})
-        if forbidden := self._connection.run_scripts(None, [call])[0][1:]:
+        if forbidden := self._connection.run_scripts(None, [ScriptCall("permissions")])[0][1:]:
             raise Unavailable(
                 f"Redis at {self._connection.endpoint.address} does not allow this user to run {', '.join(forbidden)}",
                 code="redis_refused",

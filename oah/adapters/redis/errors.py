@@ -91,7 +91,9 @@ def translate(error: Exception, *, address: str) -> OahError:
     if isinstance(error, foreign.TimeoutError):
         return Unavailable(f"Redis at {address} did not answer in time", code="redis_timeout")
     if isinstance(error, foreign.ResponseError):
-        if get_error_code(error) in _UNAVAILABLE_CODES:
-            return Unavailable(f"Redis at {address}: {error}", code="redis_unwell")
+        if (code := get_error_code(error)) in _UNAVAILABLE_CODES:
+            return Unavailable(
+                f"Redis at {address}: {code} {str(error).removeprefix(code).strip()}", code="redis_unwell"
+            )
         return Broken(f"Redis at {address} answered: {error}")
     return Unavailable(f"Redis at {address} cannot be reached: {error}", code="redis_unreachable")

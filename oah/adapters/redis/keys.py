@@ -92,6 +92,7 @@ CAPPED = Key("capped", "capped", "set", "workspaces out of their rings because o
 CAPPED_RINGS = Key("capped_rings", "capped:{ws}", "set", "the rings that a capped workspace is out of", "tick")
 LANES = Key("lanes", "lanes", "set", "lanes that have ready sessions", "ensure; tick drops empty ones")
 WAKE = Key("wake", "wake:{lane}", "list", "wake tokens, at most 64", "tick arms it again")
+PROBE = Key("probe", "probe", "any", "scratch key of the readiness check", "deleted by the same script")
 POISON = Key(
     "poison", "poison", "hash", "place → key whose value could not be read", "bounded, for operators", anywhere=True
 )

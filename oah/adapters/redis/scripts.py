@@ -147,13 +147,6 @@ def list_script_names() -> list[str]:
     return sorted(entry.name.removesuffix(".lua") for entry in folder.iterdir() if entry.name.endswith(".lua"))
 
 
-@cache
-def list_script_commands() -> tuple[str, ...]:
-    """Return the Redis commands that the scripts call."""
-    source = "".join(load(name).plain for name in list_script_names())
-    return tuple(sorted(set(re.findall(r"call\('([A-Z]+)'", source))))
-
-
 @dataclass(frozen=True, slots=True)
 class _Source:
     args: tuple[Argument, ...]

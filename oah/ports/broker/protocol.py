@@ -312,7 +312,7 @@ class Broker(BrokerDispatch, BrokerEpochs, BrokerNotifications, WorkerRegistry, 
         ...
 
     def check(self) -> None:
-        """Raise `Unavailable` unless the server is a primary that allows every command needed for dispatch."""
+        """Raise `Unavailable` unless the server is a primary on which scripts can use every data type."""
         ...
 
     def reserve(self, deployment: str, *, held: timedelta, ttl: timedelta) -> str:

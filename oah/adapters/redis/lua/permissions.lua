@@ -1,20 +1,26 @@
--- purpose: List the commands that the user's ACL forbids. Like every script, it is refused by a replica.
--- each command: command
+-- purpose: Write and read each data type on a scratch key, to reveal a replica or an ACL that prevents dispatch.
 -- epoch: none
--- repeatable: yes, it only reads
+-- repeatable: yes, it deletes the key again
 -- over maxmemory: yes
--- returns: OK, then the forbidden commands
+-- returns: OK, then the commands that were refused
 
+-- redis.acl_check_cmd is avoided on purpose: it can crash the server for a user with key patterns.
 local answer = {'OK'}
-for command in each_command() do
-  local words = {command}
-  for _ = 0, 5 do -- the check raises an error until the number of arguments fits
-    local checked, allowed = pcall(function() return redis.acl_check_cmd(unpack(words)) end)
-    if checked then
-      if not allowed then answer[#answer + 1] = command end
-      break
-    end
-    words[#words + 1] = key_epoch()
-  end
+
+local function try(command, ...)
+  local reply = redis.pcall(command, key_probe(), ...)
+  if type(reply) == 'table' and reply.err then answer[#answer + 1] = command end
+end
+
+now()
+for _, commands in ipairs({
+  {{'SET', 1}, {'GET'}, {'PEXPIRE', 1000}},
+  {{'HSET', 1, 1}, {'HMGET', 1}},
+  {{'ZADD', 1, 1}, {'ZRANGE', 0, 0}},
+  {{'SADD', 1}, {'SMEMBERS'}},
+  {{'RPUSH', 1}, {'LLEN'}},
+}) do
+  for _, words in ipairs(commands) do try(unpack(words)) end
+  call('DEL', key_probe())
 end
 return answer
