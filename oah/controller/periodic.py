@@ -2,7 +2,7 @@
 
 Clock and epoch checks come first because all other decisions depend on them. Expired leases come next, then less urgent
 work. A failing task ends the pass and waits for its next interval, which lets later tasks run. A task with a zero
-interval runs in every pass, so it blocks later tasks while it fails.
+interval runs in every pass, so its failure does not end the pass unless the task is a prerequisite.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from datetime import timedelta
 
 from oah.core.model.ids import EpochId
 from oah.core.policy.epochs import Suspect, Trusted, Unfinished
-from oah.errors import EpochMismatch
+from oah.errors import EpochMismatch, OahError
 from oah.ports.clock import Clock
 from oah.ports.telemetry import Telemetry
 from oah.runtime.leadership import Leadership
@@ -30,6 +30,7 @@ class PeriodicTask:
     name: str
     every: timedelta
     do: Callable[[], object]
+    prerequisite: bool = False
 
 
 class PeriodicRunner:
@@ -50,6 +51,7 @@ class PeriodicRunner:
 
     def __call__(self) -> timedelta | None:
         """Run the due tasks. Errors propagate; `EpochMismatch` first refreshes the cached epoch."""
+        failure: OahError | None = None
         for index, task in enumerate(self._tasks):
             now = self._clock.monotonic()
             if now < self._next_run_at[index]:
@@ -62,6 +64,12 @@ class PeriodicRunner:
             except EpochMismatch:
                 self._epochs.refresh()
                 raise
+            except OahError as error:
+                if task.prerequisite or task.every or not error.retryable:
+                    raise
+                failure = failure or error
+        if failure is not None:
+            raise failure
         return None
 
 

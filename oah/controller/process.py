@@ -130,8 +130,8 @@ class LeaderServices:
         rules = context.rules
         tasks = (
             # Check clocks first, SQL before Redis, so that a Redis outage is not mistaken for a database outage.
-            PeriodicTask("clocks", timedelta(0), self.clocks.poll),
-            PeriodicTask("epoch", timedelta(0), self.keep_epoch),
+            PeriodicTask("clocks", timedelta(0), self.clocks.poll, prerequisite=True),
+            PeriodicTask("epoch", timedelta(0), self.keep_epoch, prerequisite=True),
             PeriodicTask("sweep", timedelta(0), lambda: self.sweep(epoch())),
             PeriodicTask("expire", timedelta(0), lambda: self.expire(epoch())),
             PeriodicTask("look_again", rules.look_again_every, lambda: self.reconcile.recheck(epoch())),

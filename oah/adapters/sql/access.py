@@ -10,6 +10,7 @@ from sqlalchemy import Connection, delete, insert, or_, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import KEY_COLUMNS, WORKSPACE_COLUMNS, api_key_from_row, workspace_from_row
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, pick_columns
@@ -89,7 +90,7 @@ class AccessRepository(Repository):
         """List all workspaces, ordered by name."""
         with self._database.read() as connection:
             rows = connection.execute(select(*pick_columns(workspaces, WORKSPACE_COLUMNS)).order_by(workspaces.c.name))
-            return [workspace_from_row(row) for row in rows]
+            return decode_readable(workspace_from_row, rows)
 
     def get_workspace(self, id_or_name: str) -> Workspace:
         """Return a workspace by ID or name, or raise `NotFound`."""
@@ -176,7 +177,7 @@ class AccessRepository(Repository):
         statement = select(api_keys.c.digest, *pick_columns(api_keys, KEY_COLUMNS))
         with self._database.read() as connection:
             rows = connection.execute(statement.where(api_keys.c.digest.in_(digests)))
-            return {row[0]: api_key_from_row(row[1:]) for row in rows}
+            return dict(decode_readable(lambda row: (row[0], api_key_from_row(row[1:])), rows))
 
     def list_keys(self, workspace_id: WorkspaceId | None) -> list[ApiKey]:
         """List the keys of one workspace or of all, oldest first."""
@@ -184,7 +185,7 @@ class AccessRepository(Repository):
         if workspace_id is not None:
             statement = statement.where(api_keys.c.workspace_id == workspace_id)
         with self._database.read() as connection:
-            return [api_key_from_row(row) for row in connection.execute(statement)]
+            return decode_readable(api_key_from_row, connection.execute(statement))
 
     def revoke_key(self, key_id: KeyId, *, by: str = "system") -> ApiKey:
         """Revoke a key, or raise `NotFound`. Revoked keys stay listed, and revoking one again has no effect."""

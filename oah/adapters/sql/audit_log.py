@@ -8,6 +8,7 @@ from typing import Any
 from sqlalchemy import Connection, insert, select
 
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import MAX_PAGE_SIZE
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.maintenance import audit
@@ -73,6 +74,7 @@ class AuditRepository(Repository):
             write_audit_entries(connection, [build_audit_entry(by, action, subject, data)])
 
 
+@row_decoder
 def _entry_from_row(row: Any) -> AuditRow:
     return AuditRow(
         id=row.id,

@@ -7,10 +7,12 @@ connection registers a `now_us()` function.
 
 from __future__ import annotations
 
+import json
+from collections.abc import Collection
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from sqlalchemy import JSON, BigInteger, Dialect
+from sqlalchemy import ARRAY, JSON, BigInteger, ColumnElement, Connection, Dialect, any_, func, literal, select
 from sqlalchemy.dialects.postgresql import JSONB, TIMESTAMP
 from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.sql.compiler import SQLCompiler
@@ -113,6 +115,15 @@ def _now_plus_postgresql(element: now_plus_us, compiler: SQLCompiler, **kw: Any)
 @compiles(now_plus_us, "sqlite")
 def _now_plus_sqlite(element: now_plus_us, compiler: SQLCompiler, **kw: Any) -> str:
     return f"(now_us() + {compiler.process(element.clauses, **kw)})"
+
+
+def in_values(connection: Connection, column: ColumnElement[Any], values: Collection[Any]) -> ColumnElement[bool]:
+    """Build an IN condition that uses one bind parameter for any number of values."""
+    wanted = sorted(values)
+    if connection.dialect.name == "postgresql":
+        return column == any_(literal(wanted, ARRAY(column.type)))
+    each = func.json_each(json.dumps(wanted)).table_valued("value")
+    return column.in_(select(each.c.value))
 
 
 def duration_from_us(us: int | None) -> timedelta | None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -22,6 +23,7 @@ from oah.core.model.lane import Lane
 from oah.core.policy import wait_reasons as waiting
 from oah.errors import InvalidRequest, NotFound
 
+WRITE_LOCK = 0x0A4_9A05
 NO_WORKSPACE = WorkspaceId("")
 CAPPABLE_KINDS = (GroupKind.ALL, GroupKind.PROFILE)
 """Group kinds whose caps are stored in the `caps` table."""
@@ -45,7 +47,7 @@ class PauseRepository(Repository):
     def pause_group(self, group: Group, *, by: str, reason: str | None = None) -> Pause:
         """Pause a group, or return its existing pause unchanged."""
         require_storable(name=group.name, by=by, reason=reason)
-        with self._database.write() as connection:
+        with self._exclusive_write() as connection:
             if group.kind is GroupKind.WORKSPACE:
                 _require_workspace(connection, group.name)
             if (found := connection.execute(_select_group(pauses, group)).first()) is not None:
@@ -70,7 +72,7 @@ class PauseRepository(Repository):
         require_storable(name=group.name, by=by)
         if group.kind not in CAPPABLE_KINDS:
             raise InvalidRequest(f"a {group.kind} has no cap here", hint="profiles, and all together")
-        with self._database.write() as connection:
+        with self._exclusive_write() as connection:
             found = connection.execute(_select_group(caps, group)).first()
             if found is None or found.max_active_runs != max_active_runs:
                 connection.execute(delete(caps).where(_match_group(caps, group)))
@@ -83,9 +85,17 @@ class PauseRepository(Repository):
         """Remove a group's cap and return whether it had one."""
         return self._drop(caps, group, by, "cap_dropped")
 
+    @contextmanager
+    def _exclusive_write(self) -> Iterator[Connection]:
+        """Serialize the writers of both tables, which read before they insert. Readers are not blocked."""
+        with self._database.write() as connection:
+            if self._database.dialect == "postgresql":
+                connection.execute(select(func.pg_advisory_xact_lock(WRITE_LOCK)))
+            yield connection
+
     def _drop(self, table: Table, group: Group, by: str, action: str) -> bool:
         require_storable(name=group.name, by=by)
-        with self._database.write() as connection:
+        with self._exclusive_write() as connection:
             deleted = bool(connection.execute(delete(table).where(_match_group(table, group))).rowcount)
             if deleted:
                 _audit(connection, by, action, group, {})

@@ -267,10 +267,10 @@ def test_an_unreachable_server_is_unavailable() -> None:
 def test_store_reconnects_after_connections_are_terminated(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.behind.query(
-        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
+        "SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity"
         " WHERE datname = current_database() AND pid <> pg_backend_pid()"
     )
-    assert clerk.start().run.id == "a", "one failure told the pool about all its connections"
+    assert clerk.start().run.id == "a"
 
 
 def test_invalid_database_url_is_rejected() -> None:

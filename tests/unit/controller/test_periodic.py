@@ -32,7 +32,7 @@ class Calls(list[str]):
             if name in self.fail:
                 raise self.fail[name]
 
-        return PeriodicTask(name, timedelta(seconds=every), do)
+        return PeriodicTask(name, timedelta(seconds=every), do, prerequisite=name == "epoch")
 
     def taken(self) -> list[str]:
         names = list(self)
@@ -146,3 +146,12 @@ def test_expired_lease_skips_work_and_allows_reelection() -> None:
     assert calls == []
     leadership.campaign()
     assert leadership.is_leader()
+
+
+@pytest.mark.parametrize(("failing", "ran"), [("epoch", ["epoch"]), ("sweep", ["epoch", "sweep", "audit", "measure"])])
+def test_task_of_every_pass_blocks_later_ones_only_as_a_prerequisite(failing: str, ran: list[str]) -> None:
+    calls = Calls()
+    calls.fail[failing] = Unavailable("timeout")
+    with pytest.raises(Unavailable):
+        _make_scheduler(calls, ManualClock(), FakeEpochTracker(), [True])()
+    assert calls.taken() == ran

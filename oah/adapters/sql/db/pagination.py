@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from datetime import datetime
 from typing import Any, TypeVar
 
 from sqlalchemy import ColumnElement, Connection, Select, Table, and_, or_
 
 from oah.adapters.sql.columns import from_us, to_us
+from oah.adapters.sql.db.decoding import decode_readable
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import Page
 
@@ -58,5 +59,7 @@ def fetch_page(
     if cursor is not None:
         statement = statement.where(after_cursor(table, cursor, by=by))
     rows = connection.execute(statement.order_by(table.c[by].desc(), table.c.id.desc()).limit(limit + 1)).all()
-    items: Sequence[T] = [from_row(row) for row in rows[:limit]]
+    items = decode_readable(from_row, rows[:limit])
+    if len(rows) > limit and not items:  # continue after a page of unreadable rows
+        return Page((), encode_cursor(getattr(rows[limit - 1], by), rows[limit - 1].id))
     return Page(tuple(items), encode_cursor(*sort_key(items[-1])) if len(rows) > limit else None)

@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from oah.adapters.sql.columns import from_us
+from oah.adapters.sql.db.decoding import row_decoder
 from oah.core.model.event import Event
 from oah.core.model.home import session_home_from_dict, worktree_from_dict
 from oah.core.model.ids import ClaimToken, KeyId, RunId, SessionId, WorkerId, WorkspaceId
@@ -104,6 +105,7 @@ def decode_holds(value: Any) -> dict[HoldReason, datetime | None]:
     return {HoldReason(reason): to_optional_datetime(end) for reason, end in decode_json(value).items()}
 
 
+@row_decoder
 def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
     """Build a run from a row in `RUN_COLUMNS` order. `heartbeat` is the owner row's `seen_at`."""
     (
@@ -162,6 +164,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
     )
 
 
+@row_decoder
 def session_from_row(row: Sequence[Any]) -> Session:
     """Build a session from a row in `SESSION_COLUMNS` order."""
     (
@@ -199,6 +202,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
     )
 
 
+@row_decoder
 def workspace_from_row(row: Sequence[Any]) -> Workspace:
     """Build a workspace from a row in `WORKSPACE_COLUMNS` order."""
     (
@@ -232,6 +236,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
     )
 
 
+@row_decoder
 def api_key_from_row(row: Sequence[Any]) -> ApiKey:
     """Build an API key from a row in `KEY_COLUMNS` order."""
     key_id, name, workspace_id, scopes, created, expires, revoked = row
@@ -246,6 +251,7 @@ def api_key_from_row(row: Sequence[Any]) -> ApiKey:
     )
 
 
+@row_decoder
 def event_from_row(row: Sequence[Any]) -> Event:
     """Build an event from a row in `EVENT_COLUMNS` order."""
     session_id, number, run_id, attempt, kind, data, at = row
@@ -254,6 +260,7 @@ def event_from_row(row: Sequence[Any]) -> Event:
     return Event(SessionId(session_id), number, run, attempt, kind, found, to_datetime(at))
 
 
+@row_decoder
 def step_from_row(row: Sequence[Any]) -> Step:
     """Build a step from a row in `STEP_COLUMNS` order."""
     run_id, number, attempt, kind, name, data, at, deadline, ended, outcome = row
@@ -261,6 +268,7 @@ def step_from_row(row: Sequence[Any]) -> Step:
     return Step(RunId(run_id), number, attempt, kind, name, decode_json(data) or {}, *when, outcome)
 
 
+@row_decoder
 def attempt_from_row(row: Sequence[Any]) -> Attempt:
     """Build an attempt from a row in `ATTEMPT_COLUMNS` order."""
     run_id, attempt, reason, worker, agent, home, recording, started, ended, outcome, agent_reason = row

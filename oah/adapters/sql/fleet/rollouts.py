@@ -14,6 +14,7 @@ from sqlalchemy import Connection, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.text import require_storable, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository
@@ -86,7 +87,7 @@ class RolloutRepository(Repository):
         """List the rollouts in progress, oldest first."""
         statement = select(table).where(table.c.ended_at.is_(None)).order_by(table.c.created_at, table.c.id)
         with self._database.read() as connection:
-            return [_rollout_from_row(row) for row in connection.execute(statement)]
+            return decode_readable(_rollout_from_row, connection.execute(statement))
 
     def save_rollout(self, rollout: Rollout, orders: Sequence[NewWorkerCommand], *, by: str) -> bool:
         """Save a rollout and queue its commands, or return False if it has changed or ended since it was read."""
@@ -167,6 +168,7 @@ def _deserialize_member(worker_id: str, said: Mapping[str, Any]) -> Member:
     )
 
 
+@row_decoder
 def _rollout_from_row(row: Any) -> Rollout:
     document, members = row.arguments, row.members
     rules = RolloutRules(

@@ -28,6 +28,7 @@ from sqlalchemy import (
 )
 
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
+from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import RUN_COLUMNS, decode_json, run_from_row, to_datetime
 from oah.adapters.sql.db.rows import to_optional_datetime as moment_of
@@ -375,6 +376,7 @@ def _get_dead_letter(connection: Connection, letter_id: str, workspace_id: Works
     return _dead_letter_from_row(row)
 
 
+@row_decoder
 def _dead_letter_from_row(row: Sequence[Any]) -> DeadLetter:
     (
         letter_id, workspace_id, kind, subject, session_id, state, code, reason, payload, payload_bytes, attempts,

@@ -14,6 +14,7 @@ from sqlalchemy import Connection, case, func, insert, or_, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
+from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.text import encode_json, require_storable, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository
@@ -248,6 +249,7 @@ def _get_job(connection: Connection, job_id: str, workspace_id: WorkspaceId | No
     return _job_from_row(row)
 
 
+@row_decoder
 def _job_from_row(row: Any) -> Job:
     values = dict(row._mapping)
     return Job(**{**values, "state": JobState(row.state), "arguments": row.arguments or {}})

@@ -14,6 +14,7 @@ from typing import Any
 
 from sqlalchemy import Table, and_, delete, select, tuple_, update
 
+from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.messaging.agent_delivery import find_sender_sessions
 from oah.adapters.sql.messaging.agent_enqueue import activate_delayed_message
@@ -22,7 +23,6 @@ from oah.adapters.sql.messaging.quota import adjust_mailbox_count, delete_mailbo
 from oah.adapters.sql.messaging.rows import (
     delete_message_rows,
     delete_superseded_messages,
-    in_values,
     is_unexpired,
     lock_mailboxes,
     mark_mailboxes_changed,
@@ -137,11 +137,18 @@ class MessageExpiryRepository(Repository):
             connection = transaction.connection
             self._database.prefer_index_scans(connection)
             mailbox_ids = lock_mailboxes(connection, {row.mailbox_id for row in rows})
+            # A redrive may have extended a message's life since the unlocked read.
+            recheck = select(messages.c.id).where(
+                in_values(connection, messages.c.id, [row.id for row in rows]),
+                messages.c.expires_at <= read_database_time(connection),
+            )
+            expired = set(connection.execute(recheck).scalars())
             for mailbox_id in sorted(mailbox_ids):
-                in_mailbox = [row for row in rows if row.mailbox_id == mailbox_id]
-                done.messages += delete_message_rows(
-                    connection, mailbox_id, [row.id for row in in_mailbox], [row.seq for row in in_mailbox]
-                )
+                in_mailbox = [row for row in rows if row.mailbox_id == mailbox_id and row.id in expired]
+                if in_mailbox:
+                    done.messages += delete_message_rows(
+                        connection, mailbox_id, [row.id for row in in_mailbox], [row.seq for row in in_mailbox]
+                    )
 
     def _expire_leases(self, done: _SweepTotals, limit: int) -> None:
         with self._database.read() as connection:

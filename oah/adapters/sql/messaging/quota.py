@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from sqlalchemy import Connection, delete, select, text, update
 
+from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.transaction import Transaction
-from oah.adapters.sql.messaging.rows import in_values, read_database_time
+from oah.adapters.sql.messaging.rows import read_database_time
 from oah.adapters.sql.schema.messaging import COUNTED, mailbox_counters, mailboxes
 from oah.errors import LimitReached
 

@@ -6,7 +6,6 @@ by ID, then the workspace's mailbox counter (see `quota.py`).
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Any
@@ -14,18 +13,15 @@ from typing import Any
 from sqlalchemy import (
     ColumnElement,
     Connection,
-    any_,
     delete,
     func,
-    literal,
     or_,
     select,
     text,
     update,
 )
-from sqlalchemy.dialects.postgresql import ARRAY
 
-from oah.adapters.sql.columns import now
+from oah.adapters.sql.columns import in_values, now
 from oah.adapters.sql.db.rows import decode_json, to_datetime
 from oah.adapters.sql.db.transaction import pick_columns
 from oah.adapters.sql.schema.messaging import LIVE, group_leases, mailboxes, messages
@@ -99,15 +95,6 @@ def read_database_time(connection: Connection) -> datetime:
     """Read the database time as a value, which can bound an index scan and be shared by several writes."""
     value: datetime = connection.execute(select(now())).scalar_one()
     return value
-
-
-def in_values(connection: Connection, column: ColumnElement[Any], values: Collection[Any]) -> ColumnElement[bool]:
-    """Build an IN condition that uses one bind parameter for any number of values."""
-    wanted = sorted(values)
-    if connection.dialect.name == "postgresql":
-        return column == any_(literal(wanted, ARRAY(column.type)))
-    each = func.json_each(json.dumps(wanted)).table_valued("value")
-    return column.in_(select(each.c.value))
 
 
 def mailbox_not_found_error(address: str) -> NotFound:

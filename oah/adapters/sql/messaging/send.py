@@ -13,7 +13,7 @@ from typing import Any
 
 from sqlalchemy import Connection, insert, select, text, update
 
-from oah.adapters.sql.columns import now
+from oah.adapters.sql.columns import in_values, now
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.text import is_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction
@@ -22,7 +22,6 @@ from oah.adapters.sql.messaging.rows import (
     TOMBSTONE_SEPARATOR,
     delete_message_rows,
     delete_superseded_messages,
-    in_values,
     is_unexpired,
     lock_mailboxes,
     mailbox_expired_error,

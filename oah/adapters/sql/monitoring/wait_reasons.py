@@ -9,6 +9,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, select, text, union_all
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, now
+from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.rows import decode_holds, to_optional_datetime
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.agent_recovery import select_overdue_sessions
@@ -40,7 +41,7 @@ class WaitReasonRepository(Repository):
             rows = connection.execute(_select_wait_state(runs)).all()
             active = _count_running(connection, {row.workspace_id for row in rows if row.max_active_runs is not None})
             restrictions = read_pauses_and_caps(connection)
-        return {RunId(row.id): _wait_state_from_row(row, active, restrictions) for row in rows}
+        return dict(decode_readable(lambda row: (RunId(row.id), _wait_state_from_row(row, active, restrictions)), rows))
 
     def find_stuck(
         self,
@@ -67,7 +68,7 @@ class WaitReasonRepository(Repository):
             self._database.prefer_index_scans(connection)
             results = {name: connection.execute(statement).all() for name, statement in queries.items()}
         return Diagnosis(
-            **{name: tuple(_stuck_from_row(row) for row in rows[:limit]) for name, rows in results.items()},
+            **{name: tuple(decode_readable(_stuck_from_row, rows[:limit])) for name, rows in results.items()},
             truncated=frozenset(name for name, rows in results.items() if len(rows) > limit),
         )
 
@@ -139,6 +140,7 @@ def _count_running(connection: Connection, names: set[str]) -> dict[str, int]:
     return {row[0]: int(row[1]) for row in connection.execute(statement)}
 
 
+@row_decoder
 def _wait_state_from_row(row: Any, active: dict[str, int], governed: PausesAndCaps) -> WaitDetails:
     before: BlockingRun | None = None
     if row.ahead is not None:
@@ -244,6 +246,7 @@ def _select_oldest_queued(dialect: str, epoch: Any, min_age: timedelta) -> Any:
     )
 
 
+@row_decoder
 def _stuck_from_row(row: Any) -> StuckItem:
     return StuckItem(
         SessionId(row.session_id),

@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import Connection, Select, and_, select
 
-from oah.adapters.sql.columns import MICROSECOND, age_us
+from oah.adapters.sql.columns import MICROSECOND, age_us, in_values
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.transaction import Repository
@@ -61,7 +61,7 @@ class OwnerRepository(Repository):
 
 def read_session_owners(database: Database, connection: Connection, ids: Iterable[str]) -> list[OwnerRow]:
     """Read the owner rows of the given sessions on an existing connection."""
-    statement = _select_owners().where(session_owners.c.session_id.in_(list(ids)))
+    statement = _select_owners().where(in_values(connection, session_owners.c.session_id, list(ids)))
     return read_owners(database, connection, statement)
 
 

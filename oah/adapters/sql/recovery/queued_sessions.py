@@ -13,6 +13,7 @@ from typing import Any
 from sqlalchemy import Connection, select, text, update
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, now
+from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.rows import RUN_COLUMNS, run_from_row
 from oah.adapters.sql.db.statements import SessionQueueState
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
@@ -101,7 +102,7 @@ class QueueRepository(Repository):
             .limit(limit)
         )
         with self._indexed_read() as connection:
-            return [_deferred_run_from_row(row) for row in connection.execute(statement)]
+            return decode_readable(_deferred_run_from_row, connection.execute(statement))
 
     def pending_enqueue(self, epoch: EpochId, *, older_than: timedelta, limit: int) -> list[AcceptedRun]:
         """Return queued runs not yet enqueued in this epoch, ordered by their last epoch and then oldest first."""
@@ -151,11 +152,10 @@ class QueueRepository(Repository):
         queue_states = self._database.statements(connection).read_queue_states(ids)
         owners = {owner.session_id: owner for owner in read_session_owners(self._database, connection, ids)}
         rows = connection.execute(_select_queue_heads(ids)).all()
-        return [
-            _queued_session_from_row(row, queue_states[row.id], owners.get(SessionId(row.id)), epoch)
-            for row in rows
-            if row.id in queue_states
-        ]
+        return decode_readable(
+            lambda row: _queued_session_from_row(row, queue_states[row.id], owners.get(SessionId(row.id)), epoch),
+            (row for row in rows if row.id in queue_states),
+        )
 
     def _load_pending_runs(self, connection: Connection, ids: Sequence[str]) -> list[AcceptedRun]:
         statement = (
@@ -169,11 +169,10 @@ class QueueRepository(Repository):
         queue_states = self._database.statements(connection).read_queue_states(
             sorted({row.session_id for row in rows.values()})
         )
-        return [
-            _pending_run_from_row(rows[run_id], queue_states[rows[run_id].session_id])
-            for run_id in ids
-            if run_id in rows
-        ]
+        return decode_readable(
+            lambda row: _pending_run_from_row(row, queue_states[row.session_id]),
+            (rows[run_id] for run_id in ids if run_id in rows),
+        )
 
 
 def _scan_session_ids(connection: Connection, after: str | None, limit: int) -> list[str]:
@@ -220,6 +219,7 @@ def _select_queue_heads(ids: Sequence[str]) -> Any:
     )
 
 
+@row_decoder
 def _queued_session_from_row(
     row: Any, look: SessionQueueState, owner: OwnerRow | None, epoch: EpochId
 ) -> QueuedSession:
@@ -239,6 +239,7 @@ def _queued_session_from_row(
     )
 
 
+@row_decoder
 def _deferred_run_from_row(row: Any) -> DeferredRun:
     return DeferredRun(
         hear_session=SessionId(row.session_id),
@@ -250,6 +251,7 @@ def _deferred_run_from_row(row: Any) -> DeferredRun:
     )
 
 
+@row_decoder
 def _pending_run_from_row(row: Any, look: SessionQueueState) -> AcceptedRun:
     run = run_from_row(row[: len(RUN_COLUMNS)])
     due_in = timedelta(microseconds=max(0, -(row.age or 0))) if run.deferred else None

@@ -12,6 +12,7 @@ from typing import Any
 from sqlalchemy import select
 
 from oah.adapters.sql.db.database import RunSignal
+from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, decode_json, run_from_row, session_from_row
 from oah.adapters.sql.db.statements import (
     ClaimRow,
@@ -99,16 +100,17 @@ class AttemptRepository(Repository):
             found = {row.session_id: row for row in (sql.start(worker_id, epoch, rows) if rows else ())}
             held = [row.session_id for row in rows if locked[row.session_id][HOLDS_INDEX] not in ({}, "{}")]
             queue_states = sql.read_queue_states(held) if held else {}
-        replies: dict[str, StartReply] = {
-            session: _build_start_reply(
-                locked[session],
-                claims_by_session[SessionId(session)],
-                row,
-                queue_states.get(session),
-                elsewhere.get(session),
-            )
-            for session, row in found.items()
-        }
+            # Decode before COMMIT, so that an unreadable row rolls its start back.
+            replies: dict[str, StartReply] = {
+                session: _build_start_reply(
+                    locked[session],
+                    claims_by_session[SessionId(session)],
+                    row,
+                    queue_states.get(session),
+                    elsewhere.get(session),
+                )
+                for session, row in found.items()
+            }
         replies |= {
             session: SessionPaused(SessionId(session))
             for session in paused
@@ -275,6 +277,7 @@ class AttemptRepository(Repository):
         )
 
 
+@row_decoder
 def _find_remote_home_lane(session: Sequence[Any], claim: StartClaim) -> Lane | None:
     """Return the host-specific lane if the session's home is bound to another host."""
     if claim.place is None or not session[HOME_INDEX]:
@@ -285,6 +288,7 @@ def _find_remote_home_lane(session: Sequence[Any], claim: StartClaim) -> Lane | 
     return session_from_row(session).lane.with_host(home.place)
 
 
+@row_decoder
 def _build_start_reply(
     session: Sequence[Any], claim: StartClaim, row: StartRow, look: SessionQueueState | None, elsewhere: Lane | None
 ) -> StartReply:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from sqlalchemy import Connection, and_, exists, or_, select
 
+from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, pick_columns
@@ -33,7 +34,7 @@ def find_runs_with_live_children(connection: Connection, of: Sequence[RunId]) ->
         select(child.c.parent_run_id)
         .select_from(child.join(parent, parent.c.id == child.c.parent_run_id))
         .where(
-            child.c.parent_run_id.in_(list(of)),
+            in_values(connection, child.c.parent_run_id, list(of)),
             child.c.parent_run_id.is_not(None),
             child.c.status.in_(LIVE),
             child.c.session_id != parent.c.session_id,

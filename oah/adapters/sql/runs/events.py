@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 from sqlalchemy import BigInteger, String, and_, case, column, func, select, values
 
+from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import EVENT_COLUMNS, event_from_row
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.schema.runs import run_events
@@ -30,7 +31,7 @@ class EventRepository(Repository):
         if run_id is not None:
             statement = statement.where(run_events.c.run_id == run_id)
         with self._database.read() as connection:
-            return [event_from_row(row) for row in connection.execute(statement)]
+            return decode_readable(event_from_row, connection.execute(statement))
 
     def list_events_since(self, cursors: Mapping[SessionId, int], *, limit: int) -> list[Event]:
         """Return each session's events after its cursor, in one query.
@@ -67,4 +68,4 @@ class EventRepository(Repository):
             .limit(limit)
         )
         with self._database.read() as connection:
-            return [event_from_row(row) for row in connection.execute(statement)]
+            return decode_readable(event_from_row, connection.execute(statement))

@@ -11,6 +11,7 @@ from typing import Any
 from sqlalchemy import select, text, update
 
 from oah.adapters.sql.columns import age_us, now
+from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import run_from_row
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result
 from oah.adapters.sql.runs.runs import clear_backoff_for_run, request_run_stop
@@ -72,7 +73,7 @@ class TimeoutRepository(Repository):
 
 def _find_run(transaction: Transaction, run_id: RunId) -> Run | None:
     found = transaction.hot.read_runs([run_id]).get(run_id)
-    return None if found is None else run_from_row(found)
+    return None if found is None else next(iter(decode_readable(run_from_row, [found])), None)
 
 
 def _to_optional_int(value: Any) -> int | None:

@@ -11,6 +11,7 @@ from sqlalchemy.exc import IntegrityError
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import decode_json, to_datetime, to_optional_datetime
 from oah.adapters.sql.db.text import require_storable
@@ -167,6 +168,7 @@ def _name_conflict(name: str) -> Conflict:
     return Conflict(f"there is a schedule '{name}' already", code="name_taken", hint="change that one, or name it else")
 
 
+@row_decoder
 def schedule_from_row(row: RowMapping) -> Schedule:
     """Build a schedule from a row."""
     return Schedule(

@@ -8,6 +8,7 @@ from datetime import datetime
 from sqlalchemy import Connection, RowMapping, delete, select, text, update
 
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.errors import translate_sql_error
 from oah.adapters.sql.db.rows import to_datetime, to_optional_datetime
 from oah.adapters.sql.db.text import sanitize_optional_text
@@ -37,7 +38,7 @@ class FiringRepository(Repository):
             .limit(limit)
         )
         with self._database.read() as connection:
-            return [_firing_from_row(row) for row in connection.execute(statement).mappings()]
+            return decode_readable(_firing_from_row, connection.execute(statement).mappings())
 
     def list_due_schedules(self, *, limit: int) -> tuple[datetime, list[DueSchedule]]:
         """Return the database time and the schedules that are due, earliest first."""
@@ -48,7 +49,7 @@ class FiringRepository(Repository):
             .limit(limit)
         )
         with self._database.read() as connection:
-            found = [schedule_from_row(row) for row in connection.execute(statement).mappings()]
+            found = decode_readable(schedule_from_row, connection.execute(statement).mappings())
             at = to_datetime(to_optional_datetime(connection.execute(select(now())).scalar_one()))
             return at, [DueSchedule(each, _find_last_run(connection, each.id)) for each in found]
 
@@ -178,6 +179,7 @@ def _build_firing(
     return Firing(schedule_id=schedule.id, fire_at=fire_at, outcome=outcome, run_id=accepted.run.id, detail=detail)
 
 
+@row_decoder
 def _firing_from_row(row: RowMapping) -> Firing:
     return Firing(
         schedule_id=row["schedule_id"],

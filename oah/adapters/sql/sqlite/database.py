@@ -15,6 +15,7 @@ from sqlalchemy import Connection, create_engine, event
 from sqlalchemy.pool import QueuePool
 
 from oah.adapters.sql.db.database import Database, MarkedOwners, RunSignal, commit_or_raise
+from oah.adapters.sql.db.decoding import load_json_or_text
 from oah.adapters.sql.db.errors import translate_sql_error, translate_sql_errors
 from oah.adapters.sql.sqlite.connections import (
     BUSY_SECONDS,
@@ -64,6 +65,7 @@ class SqliteDatabase(Database):
         self._writer = create_engine(
             "sqlite+pysqlite://",
             creator=lambda: open_connection(self.path),
+            json_deserializer=load_json_or_text,
             poolclass=QueuePool,
             pool_size=1,
             max_overflow=0,
@@ -73,6 +75,7 @@ class SqliteDatabase(Database):
         self._readers = create_engine(
             "sqlite+pysqlite://",
             creator=lambda: open_connection(self.path, read_only=True),
+            json_deserializer=load_json_or_text,
             poolclass=QueuePool,
             pool_size=pool,
             max_overflow=0,

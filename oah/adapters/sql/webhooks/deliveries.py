@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from sqlalchemy import Connection, case, exists, func, insert, or_, select, text, update
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us, to_us
+from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import decode_json, to_datetime, to_optional_datetime
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
@@ -404,6 +405,7 @@ def _get_delivery(connection: Connection, webhook_id: str, delivery_id: str) -> 
     return delivery_from_row(row)
 
 
+@row_decoder
 def delivery_from_row(row: Sequence[Any]) -> WebhookDelivery:
     """Build a delivery from a row in `COLUMNS` order."""
     (

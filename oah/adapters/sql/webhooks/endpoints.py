@@ -10,6 +10,7 @@ from sqlalchemy import Connection, Select, delete, insert, select, text, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import decode_json, duration_from_ms, to_datetime, to_optional_datetime
 from oah.adapters.sql.db.text import require_storable
@@ -116,6 +117,7 @@ class WebhookRepository(Repository):
             return found
 
 
+@row_decoder
 def webhook_from_row(row: Sequence[Any]) -> Webhook:
     """Build a webhook from a row in `COLUMNS` order."""
     (

@@ -1,0 +1,66 @@
+"""Confine the effect of a row that cannot be decoded, for example after a manual edit, to that row."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache, wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from oah.errors import Conflict, InvalidRequest
+
+log = logging.getLogger(__name__)
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_DECODING_ERRORS = (ValueError, TypeError, KeyError, AttributeError, OverflowError, InvalidRequest)
+
+
+class UnreadableRow(Conflict):
+    """A stored row cannot be decoded. Batches isolate it like any request error, and background loops survive it."""
+
+    retryable = True
+
+
+def row_decoder(decode: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    """Make a function raise `UnreadableRow` for invalid values. The row's first column must identify it."""
+
+    @wraps(decode)
+    def checked(row: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            return decode(row, *args, **kwargs)
+        except _DECODING_ERRORS as error:
+            name = row.get("id") if isinstance(row, Mapping) else row[0]
+            raise UnreadableRow(
+                f"the database row of '{name}' cannot be decoded: {error}",
+                code="unreadable_row",
+                hint="correct or delete the row with SQL",
+            ) from error
+
+    return checked
+
+
+def decode_readable(decode: Callable[[Any], T], rows: Iterable[Any]) -> list[T]:
+    """Decode rows, logging and omitting those that raise `UnreadableRow`."""
+    decoded = []
+    for row in rows:
+        try:
+            decoded.append(decode(row))
+        except UnreadableRow as error:
+            _log_once(error.message)
+    return decoded
+
+
+def load_json_or_text(text: str) -> Any:
+    """Parse a JSON column. Invalid text is passed on, so that it fails in its own row and not during the fetch."""
+    try:
+        return json.loads(text)
+    except ValueError:
+        return text
+
+
+@lru_cache(maxsize=1_024)
+def _log_once(message: str) -> None:
+    log.error("skipping a row: %s", message)
