@@ -11,6 +11,7 @@ import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -125,6 +126,22 @@ def redis7_server() -> Iterator[RealServer]:
 
 
 @pytest.fixture(scope="session")
+def sentinel_server() -> Iterator[RealServer]:
+    from tests.support.replicated import SentinelGroup
+
+    with ExitStack() as stack:
+        yield SentinelGroup(stack, down_after_ms=600_000)
+
+
+@pytest.fixture(scope="session")
+def cluster_server() -> Iterator[RealServer]:
+    from tests.support.replicated import Cluster
+
+    with ExitStack() as stack:
+        yield Cluster(stack)
+
+
+@pytest.fixture(scope="session")
 def fake_server() -> FakeServer:
     return FakeServer()
 
@@ -132,7 +149,7 @@ def fake_server() -> FakeServer:
 @pytest.fixture(params=["fakeredis", "valkey", pytest.param("redis7", marks=pytest.mark.system)])
 def redis_server(request: pytest.FixtureRequest) -> Any:
     """An empty server of each backend."""
-    fixture = {"fakeredis": "fake_server", "valkey": "valkey_server", "redis7": "redis7_server"}[request.param]
+    fixture = "fake_server" if request.param == "fakeredis" else f"{request.param}_server"
     server = request.getfixturevalue(fixture)
     server.reset()
     return server

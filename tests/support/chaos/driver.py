@@ -16,6 +16,7 @@ from oah.errors import Unavailable
 from oah.testing.ledger import Violation
 from oah.testing.verdict import find_violations
 from tests.support.chaos.facts import StateInspector, sample_steady_state
+from tests.support.chaos.failover import open_failover_environment
 from tests.support.chaos.plan import FaultKind, Plan, make_plan
 from tests.support.chaos.stage import ChaosEnvironment, open_chaos_environment
 from tests.support.chaos.users import ClientResults, Users
@@ -56,7 +57,8 @@ def run_plan(plan: Plan, *, keep: Path | None = None, **settings: str) -> ChaosR
     """Run a plan with `settings` applied to every process. On violations, save logs under `keep`."""
     story = ChaosResult(plan)
     began = time.monotonic()
-    with open_chaos_environment(**settings) as stage:
+    open_environment = open_failover_environment if plan.replicated else open_chaos_environment
+    with open_environment(**settings) as stage:
         try:
             _run_and_check(stage, plan, story)
         except BaseException:

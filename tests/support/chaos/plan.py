@@ -2,6 +2,9 @@
 
 Each resource gets time to recover between faults. A worker and its PTY host count as one resource, because losing both
 at once is a documented limitation.
+
+All seeds inject process faults. Odd seeds add faults of single stores, clocks and networks. Even seeds run on
+replicated stores and add PostgreSQL switchovers and Sentinel failovers.
 """
 
 from __future__ import annotations
@@ -45,6 +48,12 @@ class FaultKind(StrEnum):
     REDIS_FLUSH = "redis_flush"
     REDIS_CLOCK = "redis_clock"
     """Offset the Redis clock by `amount` seconds."""
+    REDIS_FAILOVER = "redis_failover"
+    """Kill the primary, so that Sentinel promotes the replica."""
+    REDIS_HANDOVER = "redis_handover"
+    """SENTINEL FAILOVER, after which both servers accept writes for a while."""
+    SQL_SWITCHOVER = "sql_switchover"
+    """Restart the primary as a standby and promote the former standby."""
     SQL_FAST = "sql_fast"
     """Stop PostgreSQL with SIGINT and restart it after `seconds`."""
     SQL_CRASH = "sql_crash"
@@ -118,6 +127,7 @@ class Plan:
     actions: tuple[Action, ...]
     conversations: tuple[PlannedSession, ...]
     wishes: tuple[PlannedSubmit, ...]
+    replicated: bool = False
 
     def __str__(self) -> str:
         head = f"seed {self.seed}, {self.seconds:g} s, {len(self.conversations)} sessions, {len(self.wishes)} runs"
@@ -128,12 +138,14 @@ def make_plan(seed: int, seconds: float) -> Plan:
     """Generate the plan for a seed."""
     chance = random.Random(f"{seed}/{seconds:g}")
     conversations = tuple(_conversations(chance, seconds))
+    replicated = seed % 2 == 0
     return Plan(
         seed,
         seconds,
-        tuple(_actions(chance, seconds)),
+        tuple((_failover_actions if replicated else _actions)(chance, seconds)),
         conversations,
         tuple(_plan_submits(chance, seconds, conversations)),
+        replicated,
     )
 
 
@@ -181,6 +193,17 @@ def _actions(chance: random.Random, seconds: float) -> list[Action]:
             found.append(action)
         at += chance.expovariate(1 / 1.2)
     return found
+
+
+def _failover_actions(chance: random.Random, seconds: float) -> list[Action]:
+    """Generate process faults, and a change of each store's primary about every 25 seconds."""
+    found = [action for action in _actions(chance, seconds) if action.target in _PROCESSES]
+    for kinds in ([FaultKind.SQL_SWITCHOVER], [FaultKind.REDIS_FAILOVER, FaultKind.REDIS_HANDOVER]):
+        at = chance.uniform(0.1, 0.6) * min(seconds, 25)
+        while at < seconds:
+            found.append(Action(at, chance.choice(kinds), "primary"))
+            at += chance.uniform(20, 30)
+    return sorted(found, key=lambda action: action.at)
 
 
 def _length(chance: random.Random, left: float) -> float:

@@ -240,22 +240,29 @@ def open_chaos_environment(**settings: str) -> Iterator[ChaosEnvironment]:
         ways = {name: create_store_proxies(directory / name, redis, postgres.url(database), stack) for name in names}
         for ends in ways.values():
             ends.heal()
-        install_testing_agents(directory / "d")
-        own: dict[str, dict[str, str]] = {name: {"OAH_WORKER__POOL": pool} for name, pool in POOLS.items()}
-        own["worker-1"] |= ways[NEAR].env
-        own |= {name: {"OAH_CONTROLLER__PORT": str(free_port())} for name in CONTROLLERS}
-        fleet = Fleet(
-            directory / "d",
-            workers=len(POOLS),
-            slots=4,
-            controllers=len(CONTROLLERS),
-            database_url=ways["far"].database_url,
-            redis_url=ways["far"].redis.url,
-            lease_seconds=LEASE,
-            recovery="requeue_all",
-            own=own,
-            env={**SETTINGS, **settings},
-            starter=warm(),
-        )
-        with fleet:
+        far = ways["far"]
+        with create_fleet(directory, far.database_url, far.redis.url, settings, near=ways[NEAR].env) as fleet:
             yield ChaosEnvironment(directory, fleet, redis, postgres, database, ways)
+
+
+def create_fleet(
+    directory: Path, database_url: str, redis_url: str, settings: dict[str, str], *, near: dict[str, str]
+) -> Fleet:
+    """Build the fleet under test. `near` holds additional settings for `worker-1`."""
+    install_testing_agents(directory / "d")
+    own: dict[str, dict[str, str]] = {name: {"OAH_WORKER__POOL": pool} for name, pool in POOLS.items()}
+    own["worker-1"] |= near
+    own |= {name: {"OAH_CONTROLLER__PORT": str(free_port())} for name in CONTROLLERS}
+    return Fleet(
+        directory / "d",
+        workers=len(POOLS),
+        slots=4,
+        controllers=len(CONTROLLERS),
+        database_url=database_url,
+        redis_url=redis_url,
+        lease_seconds=LEASE,
+        recovery="requeue_all",
+        own=own,
+        env={**SETTINGS, **settings},
+        starter=warm(),
+    )

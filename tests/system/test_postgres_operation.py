@@ -1,0 +1,97 @@
+"""Run OAH behind PgBouncer and across switchovers of a replicated PostgreSQL."""
+
+from contextlib import closing
+from datetime import timedelta
+
+import httpx
+import psycopg
+import pytest
+
+from oah.adapters.sql.store import open_store
+from oah.errors import Unavailable
+from oah.testing.fleet import Fleet
+from tests.support.replicated import pgbouncer, postgres_pair
+from tests.support.store_driver import StoreDriver, fence_of
+from tests.support.traffic import run_doctor, under_load
+from tests.support.waiting import eventually
+from tests.support.warm import warm
+
+pytestmark = pytest.mark.timeout(400)
+
+
+@pytest.fixture(scope="module")
+def pair():
+    with postgres_pair() as servers:
+        yield servers
+
+
+def set_read_only(server, value):
+    with server.connect("postgres") as connection:
+        connection.execute(f"ALTER SYSTEM SET default_transaction_read_only = {value}")
+        connection.execute("SELECT pg_reload_conf()")
+        eventually(lambda: connection.execute("SHOW transaction_read_only").fetchone() == (value,))
+
+
+def complete_run(driver):
+    run = driver.submit()
+    started = driver.start()
+    assert started.run.id == run.id
+    mark = driver.store.attempts.mark("w.1", [("s1", fence_of(started).token)], timeout=timedelta(seconds=20))
+    assert mark.confirmed == {"s1"}
+    assert driver.settle(started).applied
+    assert driver.run(run.id).status == "completed"
+
+
+def test_fleet_migrates_and_completes_runs_behind_pgbouncer(pair, tmp_path):
+    empty = pair.primary.url(pair.primary.create(template="template0"))
+    with (
+        pgbouncer(empty) as url,
+        Fleet(tmp_path / "d", database_url=url, lease_seconds=30, starter=warm()) as fleet,
+        under_load(fleet, sessions=8),
+    ):
+        assert "pooler" in run_doctor(fleet)["connection"]["message"]
+
+
+def test_timeouts_apply_behind_pgbouncer_and_do_not_leak_to_other_clients(pair):
+    direct = pair.primary.url(pair.primary.create())
+    limits = "SELECT current_setting('statement_timeout'), current_setting('idle_in_transaction_session_timeout')"
+    with (
+        pgbouncer(direct, server_connections=1) as url,
+        closing(open_store(f"{url}?options=-clock_timeout%3D100ms")) as store,
+    ):
+        driver = StoreDriver(store, direct)
+        driver.session()
+        complete_run(driver)
+        with store._database.read() as connection:
+            assert connection.exec_driver_sql(limits).one() == ("10s", "5s")
+        with psycopg.connect(direct) as holder:
+            holder.execute("SELECT 1 FROM sessions FOR UPDATE")
+            with pytest.raises(Unavailable, match="lock timeout"):
+                driver.submit()
+        with psycopg.connect(url) as other:
+            assert other.execute(limits).fetchone() == ("0", "0")
+            assert other.execute("SELECT name FROM pg_prepared_statements").fetchall() == []
+
+
+def test_read_only_server_is_reported_and_a_switchover_loses_no_run(pair, tmp_path):
+    with (
+        Fleet(tmp_path / "d", workers=1, database_url=pair.url, lease_seconds=30, starter=warm()) as fleet,
+        under_load(fleet),
+    ):
+        set_read_only(pair.primary, "on")
+        eventually(lambda: httpx.get(f"{fleet.url}/readyz", timeout=30).status_code == 503)
+        finding = run_doctor(fleet)["database"]
+        assert finding["level"] == "error" and "read-only" in finding["message"]
+        pair.switch_over()
+
+
+def test_first_calls_after_a_demotion_succeed_although_the_old_connections_are_open():
+    with postgres_pair() as pair, closing(open_store(pair.url)) as store:
+        driver = StoreDriver(store, pair.url)
+        driver.session()
+        complete_run(driver)
+        set_read_only(pair.primary, "on")
+        with pair.standby.connect(pair.database) as connection:
+            eventually(lambda: connection.execute("SELECT 1 FROM runs WHERE status = 'completed'").fetchone())
+            connection.execute("SELECT pg_promote()")
+        complete_run(driver)
