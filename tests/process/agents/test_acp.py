@@ -190,6 +190,18 @@ def test_failed_start_names_its_cause(desk: Bench, profile: str, responses: dict
     assert caught.value.code == code
 
 
+@pytest.mark.parametrize(("actions", "kept"), [([], False), ([["say", "half"]], True)])
+def test_repeated_run_keeps_its_earlier_prompt_only_if_it_was_answered(
+    desk: Bench, tmp_path: Path, actions: list, kept: bool
+) -> None:
+    first = desk.open("full", home=str(tmp_path))
+    desk.turn(first, "one")
+    ref = desk.turn(first, script(*actions, ["exit", 1])).session_ref
+    second = desk.open("full", home=str(tmp_path), session_ref=ref, run_id="run_2")
+    history = desk.turn(second, script(["history"])).output
+    assert (history.startswith("one"), "exit" in history) == (True, kept)
+
+
 def test_close_lets_the_program_exit_and_leaks_no_descriptor(desk: Bench) -> None:
     before = processes.descriptors(os.getpid())
     agent = desk.open("minimal")

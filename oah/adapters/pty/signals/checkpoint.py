@@ -41,6 +41,7 @@ class Checkpoint:
     def __init__(self, spec: AgentSpec, resume: ResumeRules, signals: SignalRules | None) -> None:
         self._spec, self._signals = spec, signals
         self._file = ConfinedFile(Path(spec.home), _FILE, spec.uid, spec.gid)
+        self._saved: dict[str, Any] = {}
         self._logs = LogFiles(spec, Path(spec.home), signals.root if signals else "=".join(resume.root))
         patterns = (*signals.files, *signals.extra_files) if signals else (resume.record,)
         self._patterns = [each for each in patterns if each and not each.startswith(("{scratch}", "{stdout}"))]
@@ -48,10 +49,19 @@ class Checkpoint:
     def save(self, run_id: str, ref: str | None, *, first: bool) -> None:
         """Record the transcript's size before a turn. `first` means that the conversation is still empty."""
         files = {file.name: [size, _digest(file, size)] for file, size in self._transcripts(ref).items()}
+        self._write({"run": run_id, "first": first, "files": files})
+
+    def set_answered(self, *, answered: bool) -> None:
+        """Record whether the model has responded in the saved turn, for drivers that do not read the transcript."""
+        if self._saved.get("answered") is not answered:
+            self._write({**self._saved, "answered": answered})
+
+    def _write(self, saved: dict[str, Any]) -> None:
+        self._saved = saved
         try:
-            self._file.replace(json.dumps({"run": run_id, "first": first, "files": files}).encode())
+            self._file.replace(json.dumps(saved).encode())
         except OSError as error:
-            _log.warning("run %s: cannot save the checkpoint for a rollback: %s", run_id, error)
+            _log.warning("run %s: cannot save the checkpoint for a rollback: %s", saved["run"], error)
 
     def restore(self) -> Rewind:
         """Remove the latest turn if its run was voided, or if that run is repeated and the model never responded."""
@@ -64,7 +74,8 @@ class Checkpoint:
             return Rewind.UNCHANGED
         files = {file: marks.get(file.name, (0, "")) for file in self._transcripts(self._spec.session_ref)}
         repeated = run_id == self._spec.run_id
-        if not (self._is_unanswered(files) if repeated else self._spec.is_voided(run_id)):
+        unanswered = repeated and (saved.get("answered") is False or self._is_unanswered(files))
+        if not (unanswered if repeated else self._spec.is_voided(run_id)):
             return Rewind.UNCHANGED
         if not _truncate(files):
             return Rewind.UNCHANGED if repeated else Rewind.START_OVER

@@ -62,6 +62,11 @@ class TurnState:
         """The last message so far."""
         return "".join(self._chunks) + (format_gap(self._omitted_bytes) if self._omitted_bytes else "")
 
+    @property
+    def answered(self) -> bool:
+        """Whether the agent has sent text or called a tool."""
+        return bool(self._chunks or self.steps.tool_count)
+
     def apply(self, update: Json) -> str:
         """Apply a session update and return the text that it adds to the live output."""
         if self._rules.failure_update is not None and self._rules.failure_update.extract([update]):
@@ -99,7 +104,7 @@ class TurnState:
         # Some programs cancel the turn when a permission is refused.
         if reason != "end_turn" and not (reason == "cancelled" and self.steps.denied):
             return TurnEnding(self.reply, "agent_stopped", f"the agent stopped early: {reason or 'no reason given'}")
-        if not (self._chunks or self.steps.tool_count or self._command):
+        if not (self.answered or self._command):
             return TurnEnding("", "no_reply", "the agent ended its turn without a reply or a tool call")
         return TurnEnding(self.reply)
 

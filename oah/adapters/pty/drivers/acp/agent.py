@@ -11,7 +11,7 @@ from oah.adapters.pty.drivers.acp.client import AcpClient, Call, PermissionReque
 from oah.adapters.pty.drivers.acp.handshake import Handshake
 from oah.adapters.pty.drivers.acp.pipes import redirect_command
 from oah.adapters.pty.drivers.acp.turn import DRAIN_SECONDS, MAX_DRAIN_POLLS, AcpTurn
-from oah.adapters.pty.drivers.agent_files import write_start_files
+from oah.adapters.pty.drivers.agent_files import session_arguments, write_start_files
 from oah.adapters.pty.drivers.base import DriverContext, PtyAgent
 from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
 from oah.adapters.pty.signals.checkpoint import Checkpoint, Rewind
@@ -85,7 +85,7 @@ class AcpAgent(PtyAgent):
             self._opened_client = AcpClient(self.scratch, uid=self.spec.uid)
         except OSError as error:
             raise AgentError(f"cannot create the ACP pipes: {error}", code="spawn_failed") from error
-        self.spawn(redirect_command(self.profile.argv, self.scratch))
+        self.spawn(redirect_command((*self.profile.argv, *session_arguments(spec)), self.scratch))
         deadline = time.monotonic() + self.profile.ready.total_seconds()
         handshake = Handshake(self._client, self._rules, lambda call: self._await_startup(call, deadline))
         self.conversation.opening = handshake.run(spec)
@@ -150,6 +150,7 @@ class AcpAgent(PtyAgent):
         process = self.started_process
         first = not (self._prompted or self.conversation.is_resuming)
         self._checkpoint.save(request.run_id, self.resume_info.session_ref, first=first)
+        self._checkpoint.set_answered(answered=False)
         self._prompted = True
         self.record_input(request.input)
         process.terminal.display(f"\n> {request.input}\n\n")
@@ -159,6 +160,7 @@ class AcpAgent(PtyAgent):
             self._client.prompt(request.input),
             TurnState(self._rules, command=request.command),
             meter=self._meter,
+            checkpoint=self._checkpoint,
             collector=self.create_collector(request, control, monitor),
             terminal=process.terminal,
             steering=self.steering,

@@ -8,6 +8,7 @@ from oah.adapters.pty.drivers.acp.client import AcpClient, Call, PermissionReque
 from oah.adapters.pty.drivers.output_collector import OutputCollector
 from oah.adapters.pty.drivers.steering_queue import SteeringMessage, SteeringQueue
 from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
+from oah.adapters.pty.signals.checkpoint import Checkpoint
 from oah.adapters.pty.terminal.io import PtyTerminal
 from oah.adapters.pty.terminal.matching import SLICE_SECONDS
 from oah.core.dialogue.acp.fields import Json, get_text
@@ -34,6 +35,7 @@ class AcpTurn:
         state: TurnState,
         *,
         meter: UsageMeter,
+        checkpoint: Checkpoint,
         collector: OutputCollector,
         terminal: PtyTerminal,
         steering: SteeringQueue,
@@ -43,6 +45,7 @@ class AcpTurn:
         self.collector = collector
         self._client = client
         self._meter = meter
+        self._checkpoint = checkpoint
         self._terminal = terminal
         self._steering = steering
         self._permissions: deque[tuple[PermissionRequest, PermissionPrompt]] = deque()
@@ -93,6 +96,8 @@ class AcpTurn:
                 self._terminal.display(f"\n[permission] {prompt.question.text}\n")
             else:
                 self._apply(message, monitor)
+        if self.state.answered:
+            self._checkpoint.set_answered(answered=True)
         self._settle_steering()
         self.collector.tick()
         return bool(messages)
