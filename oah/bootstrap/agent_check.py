@@ -1,6 +1,6 @@
 """Smoke-test an agent program by driving it as a worker would.
 
-The check locates the program, checks its version, starts it, optionally sends prompts and closes it. This catches
+The check locates the program, checks its version, starts it, sends prompts and closes it. This catches
 program updates that break a profile before they affect real runs.
 """
 
@@ -9,22 +9,25 @@ from __future__ import annotations
 import contextlib
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.mock_model import MockModel, mock_model
 from oah.adapters.pty.drivers.base import DriverContext
 from oah.adapters.pty.drivers.factory import PtyAgentFactory, PtyDriver
 from oah.adapters.pty.drivers.screen import ScreenAgent
 from oah.adapters.pty.host.client import PtyHostClient
+from oah.adapters.pty.mock_provider import configure_mock_provider
 from oah.adapters.pty.terminal.recording import RecordingWriter
-from oah.adapters.pty.version_probe import VersionProbe
+from oah.adapters.pty.version_probe import ProgramInfo, VersionProbe
 from oah.adapters.system.clock import SystemClock
 from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.dialogue.screens.classify import ScreenState
+from oah.core.model.provider_error import ProviderError
 from oah.core.model.question import Question
 from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
@@ -40,6 +43,9 @@ CHECK_PROMPTS = (
 )
 """Cheap, harmless prompts. The reply to the second shows whether the agent kept its context."""
 
+_MOCK_REPLY = "\n".join(["# **Exact** `reply`", "wide " * 60 + "line", *(f"- row {row}" for row in range(60))])
+"""A reply that a screen would render, wrap and scroll."""
+
 _MISMATCH_CODES = frozenset({"agent_not_ready", "delivery_failed", "delivery_unconfirmed", "no_reply"})
 _CLOSE_GRACE = timedelta(seconds=5)
 _BASE_LIFETIME = timedelta(minutes=5)
@@ -49,7 +55,8 @@ _BASE_LIFETIME = timedelta(minutes=5)
 class AgentCheckReport:
     """Result of an agent check.
 
-    `fault` is a stable error code, or None on success; `reason` and `screen` give details.
+    `fault` is a stable error code, or None on success; `reason` and `screen` give details. `wrong_result` means
+    that a turn against the mock model ended with the wrong status or reply.
     """
 
     profile: str
@@ -63,6 +70,7 @@ class AgentCheckReport:
     fault: str | None = None
     reason: str | None = None
     screen: str | None = None
+    wrong_result: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,10 +91,19 @@ class AgentCheckOptions:
     patience: timedelta = timedelta(seconds=90)
 
 
-def run_agent_check(profile: Profile, options: AgentCheckOptions) -> AgentCheckReport:
-    """Check an agent against its profile. Only files written to a caller-supplied home remain afterwards."""
+_Turn = tuple[str, Callable[[TurnResult, AgentCheckReport], None]]
+"""A prompt, and the function that verifies its result."""
+
+
+def run_agent_check(
+    profile: Profile, options: AgentCheckOptions, program: ProgramInfo | None = None
+) -> AgentCheckReport:
+    """Check an agent against its profile. Only files written to a caller-supplied home remain afterwards.
+
+    A profile with a `[check]` table is tested against a mock model, unless the options bring their own configuration.
+    """
     path = options.env.get("PATH", options.path)
-    program_info = VersionProbe(path).probe(profile)
+    program_info = program or VersionProbe(path).probe(profile)
     report = AgentCheckReport(
         profile=profile.name,
         kind=str(profile.kind),
@@ -134,16 +151,26 @@ class _AgentChecker:
 
     def run(self, report: AgentCheckReport) -> None:
         """Start the agent, send the prompts if requested and close it, recording the results in `report`."""
+        options = self._options
+        if "check" not in self._profile.tables or options.converse or options.env or options.home:
+            self._run(report, [(text, _check_turn_result) for text in CHECK_PROMPTS if options.converse])
+            return
+        with mock_model() as model:
+            env = configure_mock_provider(self._profile, model.url, self._directory / "config")
+            self._options = replace(options, env=env)
+            self._run(report, _mock_turns(model))
+
+    def _run(self, report: AgentCheckReport, turns: Sequence[_Turn]) -> None:
         agent: PtyDriver | None = None
         try:
             started_at = time.monotonic()
             agent = self._open_agent()
             report.ready_seconds = round(time.monotonic() - started_at, 2)
             self._check_startup_screen(agent, report)
-            for number, text in enumerate(CHECK_PROMPTS if self._options.converse and report.fault is None else ()):
+            for number, turn in enumerate(turns if report.fault is None else ()):
                 if agent is None:
                     agent = self._open_agent()
-                self._run_turn(agent, number, text, report)
+                self._run_turn(agent, number, turn, report)
                 if report.fault is not None:
                     break
                 if not agent.is_alive():
@@ -191,7 +218,8 @@ class _AgentChecker:
         if report.fault is not None:
             report.screen = agent.snapshot().text
 
-    def _run_turn(self, agent: PtyDriver, number: int, text: str, report: AgentCheckReport) -> None:
+    def _run_turn(self, agent: PtyDriver, number: int, turn: _Turn, report: AgentCheckReport) -> None:
+        text, verify = turn
         agent.bind(run_id=f"canary-{number}", attempt=1)
         request = TurnRequest(run_id=f"canary-{number}", attempt=1, input=text, timeout=self._options.patience)
         started_at = time.monotonic()
@@ -199,13 +227,32 @@ class _AgentChecker:
         self._session_ref = result.session_ref or self._session_ref
         seconds = round(time.monotonic() - started_at, 2)
         report.turns.append({"status": str(result.status), "seconds": seconds, "reply": result.output[:500]})
-        _check_turn_result(result, report)
+        verify(result, report)
         if report.fault is not None and isinstance(agent, ScreenAgent):
             report.screen = agent.snapshot().text
 
     def _close_agent(self, agent: PtyDriver, report: AgentCheckReport) -> None:
         if not agent.close(_CLOSE_GRACE) and report.fault is None:
-            report.fault, report.reason = "agent_unkillable", "processes of it are left"
+            report.fault, report.reason = "agent_unkillable", "some of the agent's processes are still running"
+
+
+def _mock_turns(model: MockModel) -> list[_Turn]:
+    # Programs do not retry status 400, so the second turn is quick.
+    return [(f"check {model.script(_MOCK_REPLY)}", _check_exact_reply), ("check [[fail:400]]", _check_provider_error)]
+
+
+def _check_exact_reply(result: TurnResult, report: AgentCheckReport) -> None:
+    if result.error_code == "no_reply" or (result.status is TurnStatus.COMPLETED and result.output != _MOCK_REPLY):
+        report.fault, report.reason, report.wrong_result = ADAPTER_MISMATCH, "the reply was not read exactly", True
+    else:
+        _check_turn_result(result, report)
+
+
+def _check_provider_error(result: TurnResult, report: AgentCheckReport) -> None:
+    if result.status is TurnStatus.COMPLETED:
+        report.fault, report.reason, report.wrong_result = ADAPTER_MISMATCH, "a provider error counted as success", True
+    elif result.error_code not in set(ProviderError):
+        _check_turn_result(result, report)
 
 
 def _check_turn_result(result: TurnResult, report: AgentCheckReport) -> None:

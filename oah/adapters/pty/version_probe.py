@@ -13,10 +13,9 @@ import shutil
 import subprocess
 import tempfile
 import threading
-import time
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -89,20 +88,10 @@ class VersionProbe:
             known=found.known,
         )
 
-    def probe_all(self, profiles: Iterable[Profile], *, within: timedelta) -> dict[str, ProgramInfo]:
-        """Probe all profiles concurrently. Programs that do not respond in time are reported without a version."""
-        chosen = {profile.name: profile for profile in profiles}
-        end = time.monotonic() + within.total_seconds()
-        pool = ThreadPoolExecutor(_CONCURRENCY, thread_name_prefix="programs")
-        futures: dict[str, Future[ProgramInfo]] = {}
-        for name, profile in chosen.items():
-            futures[name] = pool.submit(self.probe, profile, timeout=within)
-        wait(futures.values(), timeout=max(end - time.monotonic(), 0))
-        pool.shutdown(wait=False, cancel_futures=True)
-        found = {
-            name: future.result() if future.done() and not future.cancelled() else self._find(chosen[name])
-            for name, future in futures.items()
-        }
+    def probe_all(self, profiles: Iterable[Profile], *, within: timedelta = VERSION_TIMEOUT) -> dict[str, ProgramInfo]:
+        """Probe all profiles concurrently. Each program has `within` to report its version."""
+        with ThreadPoolExecutor(_CONCURRENCY, thread_name_prefix="programs") as pool:
+            found = {info.profile: info for info in pool.map(lambda each: self.probe(each, timeout=within), profiles)}
         self._save_cache()
         return found
 
@@ -173,7 +162,7 @@ def _query_version(argv: tuple[str, ...], path: str, env: Mapping[str, str], tim
                 except subprocess.TimeoutExpired:
                     with contextlib.suppress(ProcessLookupError):
                         os.killpg(process.pid, 9)
-                    _log.info("%s did not say its version in %g s", path, timeout.total_seconds())
+                    _log.info("%s did not report its version in %g s", path, timeout.total_seconds())
                     return ""
         except OSError as error:
             _log.info("%s cannot be asked for its version: %s", path, error)

@@ -1,12 +1,10 @@
 """Test resuming real agents on another worker after a mid-turn kill, for each home mode.
 
-`make test` covers one program, and `make test-agents` covers all. A mock model blocks the turns until the worker is
-dead.
+A mock model blocks the turns until the worker is dead.
 """
 
 from __future__ import annotations
 
-import json
 import secrets
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,24 +14,22 @@ import pytest
 from oah.bootstrap.resources import PROFILES_DIR
 from tests.support.arena import FleetHarness, Own, open_fleet_harness
 from tests.support.mock_llm import MockModel, ModelRequest, mock_model
-from tests.support.real_agents import few, home_environment, path
+from tests.support.real_agents import environment, path
 from tests.support.servers_redis import RealServer
 from tests.support.servers_sql import PostgresServer
 
 pytestmark = [pytest.mark.process, pytest.mark.system, pytest.mark.timeout(900)]
 
-NAMES = few()
+NAMES = ("codex",)
 FIRST, SECOND = "worker-1", "worker-2"
 MODES = ("local", "archived", "shared")
 PROFILES = Path(__file__).parents[3] / "oah" / "core" / "dialogue" / "profiles"
 
 
-def _profile(name: str, mode: str, files: dict[str, str]) -> str:
-    """Return the shipped profile with test settings and the given home mode."""
+def _profile(name: str, mode: str) -> str:
+    """Return the shipped profile with the given home mode."""
     text = (PROFILES / f"{name}.toml").read_text().replace(f'name = "{name}"', f'name = "{name}-{mode}"', 1)
-    parts = [text, f'[home]\nmode = "{mode}"']
-    parts += [f"[[files]]\npath = {json.dumps(where)}\ntext = {json.dumps(what)}" for where, what in files.items()]
-    return "\n".join(parts) + "\n"
+    return f'{text}\n[home]\nmode = "{mode}"\n'
 
 
 @pytest.fixture(scope="module")
@@ -53,7 +49,7 @@ def opened(postgres_server: PostgresServer, model: MockModel) -> Iterator[FleetH
             (directory / data / PROFILES_DIR).mkdir(parents=True, exist_ok=True)
             for name in NAMES:
                 for mode in MODES:
-                    text = _profile(name, mode, home_environment(name, model.url)[1])
+                    text = _profile(name, mode)
                     (directory / data / PROFILES_DIR / f"{name}-{mode}.toml").write_text(text)
         everybody = {
             "OAH_BLOBS_DIR": f"{directory}/b",
@@ -84,7 +80,7 @@ def _asked(model: MockModel, mark: str) -> list[ModelRequest]:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_killed_agent_resumes_elsewhere_or_reports_reason(arena: FleetHarness, model: MockModel, name: str) -> None:
-    env, _ = home_environment(name, model.url)
+    env = environment(name, model.url, arena.fleet.data_dir)
     sessions = {mode: arena.session(f"{name}-{mode}", env=env) for mode in MODES}
     words, marks = ({mode: secrets.token_hex(6) for mode in MODES} for _ in range(2))
     begun = [arena.submit(session, f"remember {words[mode]}") for mode, session in sessions.items()]

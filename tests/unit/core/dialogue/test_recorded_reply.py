@@ -4,19 +4,13 @@ from __future__ import annotations
 
 import json
 import os
-import tomllib
-from collections.abc import Mapping
-from importlib.resources import files
 from pathlib import Path
-from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from oah.adapters.pty.drivers.resume import Conversation
-from oah.adapters.pty.terminal.matching import compile_re2
-from oah.core.dialogue.config.screen_profile import parse_screen_profile
 from oah.core.dialogue.terminal.screen import fold_text
 from oah.core.dialogue.transcripts.json_paths import parse_selector
 from oah.core.dialogue.transcripts.reply import (
@@ -86,41 +80,6 @@ def test_recovered_reply_always_matches_screen_tail(said: str, shown: str) -> No
 
 
 # --- profiles ---
-
-WRITTEN: Mapping[str, tuple[Mapping[str, Any], Mapping[str, Any]]] = {
-    "claude-code": (
-        {"type": "user", "isSidechain": False, "message": {"role": "user", "content": "say more"}},
-        {
-            "type": "assistant",
-            "isSidechain": False,
-            "message": {
-                "role": "assistant",
-                "content": [{"type": "thinking", "thinking": "x"}, {"type": "text", "text": LONG}],
-            },
-        },
-    ),
-    "codex": (
-        {"type": "response_item", "payload": {"type": "message", "role": "user", "content": [{"text": "say more"}]}},
-        {"type": "response_item", "payload": {"type": "message", "role": "assistant", "content": [{"text": LONG}]}},
-    ),
-    "copilot": (
-        {"type": "user.message", "data": {"content": "say more", "transformedContent": "<now/> say more"}},
-        {"type": "assistant.message", "data": {"content": LONG, "toolRequests": []}},
-    ),
-    "pi": (
-        {"type": "message", "message": {"role": "user", "content": [{"type": "text", "text": "say more"}]}},
-        {"type": "message", "message": {"role": "assistant", "content": [{"type": "text", "text": LONG}]}},
-    ),
-}
-
-
-@pytest.mark.parametrize("name", WRITTEN)
-def test_builtin_profiles_locate_recorded_reply(name: str) -> None:
-    table = tomllib.loads((files("oah.core.dialogue.profiles") / f"{name}.toml").read_text(encoding="utf-8"))
-    rules = parse_screen_profile(table, compile_re2, source=name).recorded
-    assert rules is not None and "{ref}" in rules.file
-    data = b"".join(json.dumps(each).encode() + b"\n" for each in WRITTEN[name])
-    assert extract_transcript_reply(data, "say more", SHOWN, rules) == LONG
 
 
 def test_incomplete_rules_or_unsafe_paths_are_rejected() -> None:

@@ -1,0 +1,197 @@
+"""The conformance matrix of real agents, and a session helper for its tests.
+
+`python -m tests.support.conformance` writes the matrix to docs/reference/conformance.md.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import subprocess
+from fnmatch import fnmatch
+from pathlib import Path
+from typing import Any
+
+from oah.adapters.pty.profiles import load_profiles
+from oah.client import Client
+from tests.support.mock_llm import MockModel, ModelRequest
+from tests.support.real_agents import PROGRAMS, chosen, environment, program_of
+from tests.support.waiting import eventually
+
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "conformance.md"
+SECONDS = 100
+DRIVERS = {"Screen": "", "Headless": "-headless"}
+
+BEHAVIOURS = {
+    "exact_reply": "Starts in a git repository; markdown, a long JSON line and 300 lines arrive exactly",
+    "usage": "Token counts and a model step",
+    "repeated_reply": "Each prompt is sent once in one conversation; the same reply twice",
+    "long_prompt": "A 17 KB prompt with quotes arrives intact",
+    "attach": "The terminal can be viewed and typed into",
+    "approval": "A permission request becomes a question",
+    "tool_and_diff": "A tool call is a step, and its edit is in the diff",
+    "denial": "A denied tool call is a `denied` step",
+    "cancel": "Cancel stops a busy turn, and the session continues",
+    "rollback": "Rollback removes the voided prompt",
+    "context_too_long": "An oversized prompt fails as `provider_context_too_long`",
+    "idle_timeout": "The idle timeout ends a hung model call",
+    "model_timeout": "The step timeout ends a hung model call",
+    "step_timeout": "The step timeout ends a hung tool",
+    "forced_cancel": "A forced cancel kills a detached child",
+    "recovery": "After `kill -9` of the worker, the agent dies and the conversation resumes",
+    "message": "A message is answered in the conversation",
+    "wrong_key": "401 fails as `provider_authentication`",
+    "rate_limit": "429 fails as `provider_rate_limit`",
+    "unavailable": "500 fails as `provider_unavailable`",
+    "check": "`oah agent check` passes",
+}
+
+# Profiles, behaviours and the reason why they do not apply.
+LIMITS = [
+    ("*-headless", "attach approval", "Headless mode has no screen and asks no questions."),
+    ("aider* llm*", "approval tool_and_diff denial step_timeout forced_cancel", "The program makes no tool calls."),
+    ("pi*", "approval denial", "The program never asks for permission."),
+    ("llm", "long_prompt", "The program reads one line at a time, so OAH rejects the prompt."),
+]
+
+NO_REWIND = "opencode* llm*"
+"""Profiles whose conversation is in a database, from which OAH cannot remove a turn."""
+
+# What runs without OAH_TEST_FULL. Starting a program is the main cost.
+DEFAULT_CELLS = [
+    ("*", "exact_reply usage denial"),
+    ("claude-code codex gemini", "repeated_reply long_prompt approval tool_and_diff cancel rollback idle_timeout"),
+    ("gemini *-headless", "wrong_key"),
+    ("codex", "attach step_timeout recovery message rate_limit check"),
+]
+
+# The settings below are those that docs/how-to/drive-real-agents.md gives.
+ALLOW_TOOLS = {
+    "claude-code-headless": "--allowedTools=Bash,Edit,Write",
+    "codex-headless": "--dangerously-bypass-approvals-and-sandbox",
+    "gemini-headless": "--approval-mode=yolo",
+    "qwen-headless": "--approval-mode=yolo",
+    "copilot-headless": "--allow-all-tools",
+    "opencode-headless": "--auto",
+}
+ASK_FOR_TOOLS = {"qwen": "--approval-mode=default", "qwen-headless": "--approval-mode=default"}
+
+
+def matches(agent: str, patterns: str) -> bool:
+    return any(fnmatch(agent, pattern) for pattern in patterns.split())
+
+
+def limit_of(agent: str, behaviour: str) -> int | None:
+    """Return the number of the limit that excludes a cell, if any."""
+    found = (
+        n for n, (agents, names, _) in enumerate(LIMITS, 1) if matches(agent, agents) and behaviour in names.split()
+    )
+    return next(found, None)
+
+
+def selected_cells() -> list[tuple[str, str]]:
+    """Return the (agent, behaviour) pairs to test, grouped by agent."""
+    profiles = load_profiles()
+    agents = [name + suffix for name in chosen() for suffix in DRIVERS.values() if name + suffix in profiles]
+    cells = [(agent, name) for agent in agents for name in BEHAVIOURS if limit_of(agent, name) is None]
+    if os.environ.get("OAH_TEST_FULL"):
+        return cells
+    return [
+        (agent, name)
+        for agent, name in cells
+        if any(matches(agent, agents) and name in names.split() for agents, names in DEFAULT_CELLS)
+    ]
+
+
+def render_page() -> str:
+    lines = [
+        "# Agent conformance",
+        "",
+        "Each ✓ is a test that drives the real program through the API, against a mock model, never a real provider.",
+        "A number refers to a [limit](#limits). `python -m tests.support.conformance` generates this page.",
+        "See [Run coding agents](../how-to/drive-real-agents.md) for the configuration and for running the suite.",
+    ]
+    profiles = load_profiles()
+    for driver, suffix in DRIVERS.items():
+        names = [name for name in PROGRAMS if name + suffix in profiles]
+        rows = [["", *names], ["---"] * (len(names) + 1)]
+        rows.append(["Version", *(PROGRAMS[name].package.replace("==", "@").rpartition("@")[2] for name in names)])
+        rows += [[text, *(_cell(name + suffix, key) for name in names)] for key, text in BEHAVIOURS.items()]
+        lines += ["", f"## {driver} (`NAME{suffix}`)", "", *(f"| {' | '.join(row)} |" for row in rows)]
+    lines += ["", "## Limits", "", *(f"{number}. {limit[2]}" for number, limit in enumerate(LIMITS, 1))]
+    lines += [
+        "",
+        "† Rollback starts a new conversation. After a recovery, the model may see the interrupted prompt twice.",
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def _cell(agent: str, behaviour: str) -> str:
+    if limit := limit_of(agent, behaviour):
+        return f"({limit})"
+    return "✓†" if behaviour in ("rollback", "recovery") and matches(agent, NO_REWIND) else "✓"
+
+
+def unique() -> str:
+    return f"w{secrets.token_hex(5)}"
+
+
+class AgentSession:
+    """A session of a real agent in a new git repository."""
+
+    def __init__(self, client: Client, model: MockModel, agent: str, root: Path, *, key: str = "dummy", **env: str):
+        self.client, self.model, self.agent = client, model, agent
+        self.program = PROGRAMS[program_of(agent)]
+        self.repository = root / "repo"
+        subprocess.run(["git", "init", "-q", self.repository], check=True)
+        provider = environment(agent, model.url, root / "config", key=key)
+        del provider["PATH"]  # The worker has to find the program.
+        env = {**provider, "OAH_AGENT_ARGS": ASK_FOR_TOOLS.get(agent, ""), **env}
+        self.id = client.create_session(agent, cwd=str(self.repository), env=env)["id"]
+        self.allows_tools = env["OAH_AGENT_ARGS"] == ALLOW_TOOLS.get(agent)
+        self.questions: list[dict[str, Any]] = []
+
+    def submit(self, prompt: str, **options: Any) -> str:
+        return self.client.submit(self.id, prompt, **options)["id"]
+
+    def poll(self, run_id: str, *, allow: bool = True) -> dict[str, Any] | None:
+        """Answer a pending permission question, and return the run if it has ended."""
+        run = self.client.run(run_id)
+        question = run.get("question")
+        if run["status"] == "waiting_tool" and question and not question["answered"]:
+            if question["kind"] != "permission":
+                raise RuntimeError(f"unexpected question: {question}")
+            self.questions.append(question)
+            labels = ("yes", "allow") if allow else ("no", "reject")
+            choice = next(each for each in question["choices"] if each["words"].lower().startswith(labels))
+            self.client.send_input(run_id, choice["key"])
+        return None if run["status"] in ("queued", "running", "waiting_tool") else run
+
+    def wait(self, run_id: str, *, allow: bool = True) -> dict[str, Any]:
+        return eventually(lambda: self.poll(run_id, allow=allow), within=SECONDS, every=0.3, what="the run ends")
+
+    def complete(self, prompt: str, **options: Any) -> dict[str, Any]:
+        run = self.wait(self.submit(prompt, **options))
+        assert run["status"] == "completed", run["error"]
+        return run
+
+    def start_blocked(self, word: str, **options: Any) -> str:
+        """Submit a run whose model call hangs until `model.let_go`, and wait for that call."""
+        self.model.hold(word)
+        run_id = self.submit(f"think about {word}", **options)
+        eventually(lambda: self.model.heard(word) or self.poll(run_id), within=SECONDS, every=0.3, what="a model call")
+        return run_id
+
+    def history(self, word: str) -> str:
+        """Return the user messages that were sent with a prompt, ignoring side requests such as for a title."""
+        requests: list[ModelRequest] = self.model.heard(word)
+        return "\n".join(
+            max(reversed(requests), key=lambda each: (bool(each.body.get("tools")), len(each.texts))).texts
+        )
+
+    def outcomes(self, run: dict[str, Any], kind: str) -> list[str]:
+        return [step["outcome"] for step in self.client.steps(run["id"]) if step["kind"] == kind]
+
+
+if __name__ == "__main__":
+    PAGE.write_text(render_page(), encoding="utf-8")

@@ -1,0 +1,312 @@
+"""Conformance of real agent programs: program by driver by behaviour, through the API and against the mock model.
+
+tests/support/conformance.py lists the cells. The cells of one agent share a session, because starts are expensive.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import psutil
+import pytest
+
+from oah.errors import OahError
+from oah.testing.fleet import Fleet
+from tests.support.conformance import ALLOW_TOOLS, NO_REWIND, SECONDS, AgentSession, matches, selected_cells, unique
+from tests.support.mock_llm import TOKENS, WRONG_KEY, MockModel, mock_model
+from tests.support.real_agents import chosen, path
+from tests.support.waiting import eventually
+from tests.support.warm import warm
+
+pytestmark = pytest.mark.timeout(900)
+
+REPLY = "\n".join(
+    [
+        "# Plan\n\n**Bold**, `code`, _naïve_ 日本語\n\n| a | b |\n|---|---|\n| 1 | 2 |\n",
+        "```python\nif x:\n\treturn 1\n```\n",
+        json.dumps({f"key {number}": 'a "quoted" value' for number in range(30)}),
+        *(f"line {number}" for number in range(300)),
+    ]
+)
+
+
+@dataclass
+class Stack:
+    fleet: Fleet
+    model: MockModel
+    root: Path
+    shared: AgentSession | None = None
+    temporary: list[AgentSession] = field(default_factory=list)
+
+    def session(self, agent: str) -> AgentSession:
+        """Return the agent's shared session."""
+        if self.shared is None or self.shared.agent != agent:
+            self.discard_shared()
+            self.shared = AgentSession(self.fleet.client, self.model, agent, self.root / unique())
+        return self.shared
+
+    def new_session(self, agent: str, **options: str) -> AgentSession:
+        self.temporary.append(AgentSession(self.fleet.client, self.model, agent, self.root / unique(), **options))
+        return self.temporary[-1]
+
+    def tool_session(self, agent: str) -> AgentSession:
+        """Return a session that may run shell commands, after a question if the driver can ask one."""
+        return (
+            self.new_session(agent, OAH_AGENT_ARGS=ALLOW_TOOLS[agent]) if agent in ALLOW_TOOLS else self.session(agent)
+        )
+
+    def discard_shared(self) -> None:
+        self.temporary += filter(None, [self.shared])
+        self.shared = None
+
+
+@pytest.fixture(scope="module")
+def stack() -> Iterator[Stack]:
+    with tempfile.TemporaryDirectory(prefix="oah-r-", ignore_cleanup_errors=True) as name, mock_model() as model:
+        env = {"OAH_WORKER__PATH": path(*chosen())}
+        with Fleet(
+            Path(name, "d"), workers=1, lease_seconds=30, env=env, ready_within=SECONDS, starter=warm()
+        ) as fleet:
+            yield Stack(fleet, model, Path(name))
+
+
+@pytest.mark.parametrize(("agent", "behaviour"), [pytest.param(*cell, id=":".join(cell)) for cell in selected_cells()])
+def test_conformance(stack: Stack, agent: str, behaviour: str) -> None:
+    assert any(each["name"] == agent and each["workers"] for each in stack.fleet.client.agents())
+    try:
+        globals()[f"verify_{behaviour}"](stack, agent)
+    except BaseException:
+        stack.discard_shared()
+        for session in stack.temporary:
+            with suppress(OahError):
+                print("\n".join(filter(None, session.client.screen(session_id=session.id)["lines"])))
+        raise
+    finally:
+        stack.model.let_go()
+        while stack.temporary:
+            stack.fleet.client.close_session(stack.temporary.pop().id, cancel=True)
+
+
+def verify_exact_reply(stack: Stack, agent: str) -> None:
+    session = stack.session(agent)
+    run = session.complete(f"write a plan {stack.model.script(REPLY)}")
+    assert run["result_source"] in ("transcript", "acp")
+    assert session.client.output(run["id"]) == REPLY
+    assert not session.questions
+
+
+def verify_usage(stack: Stack, agent: str) -> None:
+    session = stack.session(agent)
+    run = session.complete("count this")
+    assert (run["usage"]["input_tokens"], run["usage"]["output_tokens"]) == (TOKENS, TOKENS)
+    assert session.outcomes(run, "model") == ["completed"]
+    if agent == "claude-code-headless":
+        assert 0 < run["usage"]["cost_usd"] == pytest.approx(session.complete("and this")["usage"]["cost_usd"])
+
+
+def verify_repeated_reply(stack: Stack, agent: str) -> None:
+    session, words = stack.session(agent), [unique(), unique()]
+    assert [session.complete(f"task {word} [[say:Done.]]")["output"] for word in words] == ["Done.", "Done."]
+    assert [session.history(words[1]).count(word) for word in words] == [1, 1]
+
+
+def verify_long_prompt(stack: Stack, agent: str) -> None:
+    session, word = stack.session(agent), unique()
+    prompt = "\n".join(f'{row:03d} "quoted" {"lorem ipsum " * 4}{word}' for row in range(240))
+    session.complete(prompt)
+    assert session.history(word).count(prompt) == 1
+
+
+def verify_attach(stack: Stack, agent: str) -> None:
+    session, word, typed = stack.session(agent), unique(), unique()
+    session.complete(f"show {word}")
+
+    def screen() -> str:
+        return "\n".join(session.client.screen(session_id=session.id)["lines"])
+
+    eventually(lambda: word in screen(), within=SECONDS, what="the turn is on screen")
+    with session.client.attach(session_id=session.id, write=True) as terminal:
+        terminal.type(typed.encode())
+        eventually(lambda: typed in screen(), within=SECONDS, what="the keys are on screen")
+        terminal.type(b"\x15")
+        eventually(lambda: typed not in screen(), within=SECONDS, what="the draft is cleared")
+
+
+def _script(session: AgentSession, body: str) -> str:
+    """Return a prompt that runs a script. No program considers an unknown script safe."""
+    name = f"{unique()}.sh"
+    (session.repository / name).write_text(body + "\n")
+    directive = session.program.run_command(f"sh {name}")
+    if session.agent == "codex-headless" and session.allows_tools:
+        directive = directive.replace("require_escalated", "use_default")
+    return f"run it {directive}[[say:Ran it.]]"
+
+
+def verify_approval(stack: Stack, agent: str) -> None:
+    session = stack.session(agent)
+    run_id = session.submit(_script(session, "touch approved"))
+    question = eventually(
+        lambda: session.client.run(run_id).get("question"), within=SECONDS, every=0.3, what="a question"
+    )
+    assert ".sh" in question["text"]
+    assert not (session.repository / "approved").exists()
+    assert session.wait(run_id)["output"] == "Ran it."
+    assert (session.repository / "approved").exists()
+
+
+def verify_tool_and_diff(stack: Stack, agent: str) -> None:
+    session = stack.tool_session(agent)
+    run = session.complete(_script(session, "echo hello > greeting.txt"))
+    assert run["output"] == "Ran it."
+    assert session.outcomes(run, "tool") == ["completed"]
+    assert run["usage"]["output_tokens"] == 2 * TOKENS
+    patch = session.client.diff(run["id"])
+    assert patch.count(b"diff --git") == 1
+    subprocess.run(["git", "apply", "--reverse"], input=patch, cwd=session.repository, check=True)
+    assert not (session.repository / "greeting.txt").exists()
+
+
+def verify_denial(stack: Stack, agent: str) -> None:
+    session = stack.session(agent)
+    run = session.wait(session.submit(_script(session, "touch denied")), allow=False)
+    assert session.outcomes(run, "tool") == ["denied"], session.client.steps(run["id"])
+    assert not (session.repository / "denied").exists()
+
+
+def verify_cancel(stack: Stack, agent: str) -> None:
+    session = stack.session(agent)
+    run_id = session.start_blocked(unique())
+    assert session.client.run(run_id)["status"] == "running"
+    session.client.cancel(run_id)
+    run = session.wait(run_id)
+    assert (run["status"], run["output"] or "") == ("cancelled", "")
+    stack.model.let_go()
+    assert session.complete("continue [[say:Back.]]")["output"] == "Back."
+
+
+def verify_rollback(stack: Stack, agent: str) -> None:
+    session, kept, voided, last = stack.session(agent), unique(), unique(), unique()
+    session.complete(f"remember {kept}")
+    run_id = session.start_blocked(voided)
+    replacement = session.submit(f"instead {last}", on_busy="rollback")
+    assert session.wait(run_id)["voided"]
+    stack.model.let_go()
+    run = session.wait(replacement)
+    assert run["status"] == "completed", run["error"]
+    assert voided not in session.history(last)
+    assert (kept in session.history(last)) != matches(agent, NO_REWIND), session.client.attempts(replacement)
+
+
+def _assert_ends(session: AgentSession, run_id: str, status: str, code: str) -> None:
+    run = session.wait(run_id)
+    assert (run["status"], (run["error"] or {}).get("code")) == (status, code), (run["error"], run["output"])
+    assert not run["output"]
+
+
+def verify_context_too_long(stack: Stack, agent: str) -> None:
+    session = stack.new_session(agent)
+    _assert_ends(session, session.submit("too much [[fail:400]]"), "failed", "provider_context_too_long")
+    assert session.complete("less [[say:Better.]]")["output"] == "Better."
+
+
+def verify_idle_timeout(stack: Stack, agent: str) -> None:
+    session = stack.session(agent)
+    _assert_ends(session, session.start_blocked(unique(), idle_timeout=8), "timed_out", "idle_timeout")
+
+
+def verify_model_timeout(stack: Stack, agent: str) -> None:
+    session = stack.session(agent)
+    _assert_ends(session, session.start_blocked(unique(), step_timeout=2), "timed_out", "model_timeout")
+
+
+def verify_step_timeout(stack: Stack, agent: str) -> None:
+    session = stack.tool_session(agent)
+    prompt = _script(session, "sleep 600").replace('{"cmd"', '{"yield_time_ms": 30000, "cmd"')
+    _assert_ends(session, session.submit(prompt, step_timeout=20), "timed_out", "step_timeout")
+
+
+def _processes_in(directory: Path) -> list[str]:
+    return [each.info["name"] for each in psutil.process_iter(["cwd", "name"]) if each.info["cwd"] == str(directory)]
+
+
+def verify_forced_cancel(stack: Stack, agent: str) -> None:
+    session = stack.tool_session(agent)
+    run_id = session.submit(_script(session, "setsid sleep 600 & sleep 600"))
+    eventually(
+        lambda: session.poll(run_id) or _processes_in(session.repository).count("sleep") == 2,
+        within=SECONDS,
+        every=0.5,
+        what="both children run",
+    )
+    session.client.cancel(run_id, force=True)
+    assert session.wait(run_id)["status"] == "cancelled"
+    assert "sleep" not in _processes_in(session.repository)
+
+
+def verify_recovery(stack: Stack, agent: str) -> None:
+    session, kept, interrupted = stack.session(agent), unique(), unique()
+    session.complete(f"remember {kept}")
+    run_id = session.start_blocked(interrupted)
+    stack.fleet.kill("worker-1")
+    try:
+        eventually(lambda: not _processes_in(session.repository), within=SECONDS, every=0.3, what="the agent is gone")
+    finally:
+        stack.model.asked.clear()
+        stack.model.let_go()
+        stack.fleet.restart("worker-1")
+    run = session.wait(run_id)
+    assert run["status"] == "completed", run["error"]
+    assert kept in session.history(interrupted)
+    assert session.history(interrupted).count(interrupted) == 1 or matches(agent, NO_REWIND)
+
+
+def verify_message(stack: Stack, agent: str) -> None:
+    session, word = stack.session(agent), unique()
+    client = session.client
+    client.update_session(session.id, wake="eager")
+    sent = client.send_to_session(session.id, f"what about {word}")["id"]
+    eventually(
+        lambda: client.session_message(session.id, sent)["state"] == "acked", within=SECONDS, every=0.3, what="an ack"
+    )
+    assert word in session.wait(client.session_message(session.id, sent)["run_id"])["output"]
+    assert session.history(word).count(f"Message {sent} from ") == 1
+
+
+def verify_wrong_key(stack: Stack, agent: str) -> None:
+    session = stack.new_session(agent, key=WRONG_KEY)
+    _assert_ends(session, session.submit("hello"), "failed", "provider_authentication")
+
+
+def _impatient_session(stack: Stack, agent: str) -> AgentSession:
+    """Return a session whose program gives up on a failing provider within seconds, where it can be told to."""
+    session = stack.new_session(agent, CLAUDE_CODE_MAX_RETRIES="1")
+    (session.repository / ".gemini").mkdir()
+    (session.repository / ".gemini" / "settings.json").write_text('{"general": {"maxAttempts": 2}}')
+    return session
+
+
+def verify_rate_limit(stack: Stack, agent: str) -> None:
+    session = _impatient_session(stack, agent)
+    _assert_ends(session, session.submit("hello [[fail:429]]"), "failed", "provider_rate_limit")
+
+
+def verify_unavailable(stack: Stack, agent: str) -> None:
+    session = _impatient_session(stack, agent)
+    _assert_ends(session, session.submit("hello [[fail:500]]"), "failed", "provider_unavailable")
+
+
+def verify_check(stack: Stack, agent: str) -> None:
+    env = {**os.environ, "OAH_WORKER__PATH": path(*chosen()), "OAH_DATA_DIR": str(stack.root / "check")}
+    done = subprocess.run(
+        [Path(sys.executable).with_name("oah"), "agent", "check", agent, "--json"], env=env, capture_output=True
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert [turn["status"] for turn in json.loads(done.stdout)["items"][0]["turns"]] == ["completed", "failed"]
