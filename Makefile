@@ -62,11 +62,11 @@ test-system: system-packages ## Install servers and agent programs, then run the
 test-full: system-packages ## The same with the large counts: thousands of runs, starts and requeues, 200 MB floods (about twice as long)
 	@OAH_TEST_FULL=1 $(PYTEST) $(ARGS)
 
-agents: $(DEV_OK) ## Install the real agent programs that tests can drive (AGENTS="qwen pi" for some, quick for those of make test), below OAH_AGENTS_DIR
+agents: $(DEV_OK) ## Install the real agent programs below OAH_AGENTS_DIR (AGENTS="qwen pi" for some)
 	@$(VENV)/bin/python -m tests.support.real_agents $(AGENTS)
 
-test-agents: $(DEV_OK) ## Drive all of them through the queue, and terminals with all that is dear (AGENTS="qwen pi" for some)
-	@OAH_TEST_AGENTS="$(or $(AGENTS),all)" OAH_TEST_FULL=1 $(VENV)/bin/python -m pytest tests/process/agents/test_real_agents.py \
+test-agents: $(DEV_OK) ## Run the whole agent conformance suite (AGENTS="qwen pi" for some; VERSIONS=oldest or newest)
+	@OAH_TEST_AGENTS="$(or $(AGENTS),all)" OAH_TEST_VERSIONS="$(VERSIONS)" OAH_TEST_FULL=1 $(VENV)/bin/python -m pytest tests/system/agents \
 	  tests/process/agents/test_real_homes.py tests/process/terminals/test_terminal_leaks.py tests/process/terminals/test_terminal_scenarios.py tests/golden $(ARGS)
 
 chaos: system-packages ## Stores and processes fail by seed, a judge looks for what is lost or doubled (SEEDS=10 SECONDS=60, or SEED=7)
@@ -85,6 +85,7 @@ format: $(DEV_OK) ## Let ruff fix and format
 reference: $(DEV_OK) ## Write the tables of docs/reference that come from the code
 	@$(VENV)/bin/python -m tests.support.commands_page
 	@$(VENV)/bin/python -m tests.support.reference_pages
+	@$(VENV)/bin/python -m tests.support.conformance
 
 bench: $(DEV_OK) ## Benchmarks; JSON on standard output
 	@$(BENCH)

@@ -17,7 +17,6 @@ from oah.adapters.pty.host.client import PtyHostClient
 from oah.adapters.pty.profiles import ProfileCatalogue, read_catalogue
 from oah.adapters.pty.terminal.live_view import LiveViewRegistry
 from oah.adapters.pty.terminal.recording import RecordingWriter
-from oah.adapters.pty.version_probe import VersionProbe
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
 from oah.adapters.system.host_stats import HostStatsSampler
 from oah.adapters.system.process_stats import ProcessStatsSampler
@@ -27,6 +26,7 @@ from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.hardening import harden_worker
 from oah.bootstrap.homes import build_home_directories, build_local_home_cleanup
 from oah.bootstrap.preflight import build_preflight
+from oah.bootstrap.program_gate import find_unusable_programs
 from oah.bootstrap.resources import (
     PROFILES_DIR,
     ProcessResources,
@@ -52,9 +52,6 @@ from oah.worker.context import WorkerContext, WorkerRules
 from oah.worker.control.drain import resolve_shutdown_grace
 from oah.worker.identity import Identity, reserve_name
 from oah.worker.worker import Worker
-
-PROFILE_CHECK_TIMEOUT = timedelta(seconds=5)
-"""Maximum time that checking agent programs may delay worker startup."""
 
 _log = logging.getLogger(__name__)
 
@@ -185,21 +182,16 @@ def find_unusable_profiles(
 ) -> Mapping[str, str]:
     """Log and return the profiles that this worker cannot serve, with the reason for each.
 
-    Checking at startup takes a few seconds at most, and keeps these problems from failing users' runs.
+    Checking at startup keeps these problems from failing users' runs.
     """
     check_mode = settings.worker.check_profiles
     if check_mode == "off":
         return {}
-    programs = VersionProbe(agent_path(settings), memory=settings.data_dir / "programs.json")
     chosen = [catalogue[name] for name in profiles if name in catalogue]
     withdrawn = _find_profiles_missing_shared_home(settings, chosen)
-    for name, program_info in programs.probe_all(chosen, within=PROFILE_CHECK_TIMEOUT).items():
-        if program_info.fault is not None:
-            withdrawn[name] = program_info.fault
-        elif program_info.mismatch is not None:
-            _log.warning("agent %s: %s", name, program_info.mismatch)
-            if check_mode == "version":
-                withdrawn[name] = program_info.mismatch
+    withdrawn |= find_unusable_programs(
+        chosen, path=agent_path(settings), data_dir=settings.data_dir, check_new_versions=check_mode == "version"
+    )
     if withdrawn:
         _log.info("not served: %s", "; ".join(f"{name} ({reason})" for name, reason in sorted(withdrawn.items())))
     return withdrawn

@@ -94,8 +94,8 @@ class WorkerSettings(Section):
     check_profiles: Literal["version", "program", "off"] = "version"
     """Startup check for profiles.
 
-    `program` disables those whose program is not on PATH. `version` also disables those whose program has an
-    unsupported version.
+    `program` disables those whose program is not on PATH. `version` also disables those whose program has a
+    new version that fails `oah agent check`, or that cannot be checked because the profile has no `[check]` table.
     """
     path: str | None = None
     """PATH for agents. Defaults to the worker's own PATH plus the system directories. A session can override it."""

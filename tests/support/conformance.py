@@ -107,7 +107,7 @@ def render_page() -> str:
     lines = [
         "# Agent conformance",
         "",
-        "Each ✓ is a test that drives the real program through the API, against a mock model, never a real provider.",
+        "Each ✓ is a test that drives the real program through the API, against a mock model.",
         "A number refers to a [limit](#limits). `python -m tests.support.conformance` generates this page.",
         "See [Run coding agents](../how-to/drive-real-agents.md) for the configuration and for running the suite.",
     ]

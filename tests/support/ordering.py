@@ -15,7 +15,7 @@ import pytest
 SECONDS: dict[str, int] = {
     "process/terminals/test_screen_turns.py": 140,
     "chaos/test_stores_stopped.py": 129,
-    "process/agents/test_real_agents.py": 88,
+    "system/agents/test_conformance.py": 400,
     "process/fleet/test_waiting.py": 78,
     "chaos/test_scenarios.py": 71,
     "chaos/test_seeds.py": 70,

@@ -4,9 +4,8 @@
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from oah.adapters.prometheus.metrics import METRICS
 from oah.adapters.pty.profiles import load_profiles
@@ -14,7 +13,6 @@ from oah.adapters.redis.keys import KEYS
 from oah.adapters.redis.scripts import load
 from oah.api.app import ROUTERS
 from oah.api.openapi.document import build_openapi
-from oah.core.dialogue.config.profile import Kind
 from tests.support.settings_page import settings
 from tests.support.source import PACKAGE, ROOT
 
@@ -71,23 +69,15 @@ def scripts() -> str:
     return _table("script | over maxmemory | arguments | does | repeated | answers", rows)
 
 
-def _named(resume: Mapping[str, Any]) -> str:
-    if not resume:
-        return "-"
-    return "at the start" if resume.get("new") else "when it says so"
-
-
 def agents() -> str:
     """Every profile that ships."""
     rows = []
     for name, profile in sorted(load_profiles().items()):
         version = profile.tables.get("version", {})
-        resume = profile.tables.get("resume", {})
-        named = "with its reply" if profile.kind is Kind.HEADLESS else _named(resume)
-        known = ", ".join(f"{each}…" for each in version.get("known", ())) or "-"
+        known = ", ".join(each.rstrip(".") for each in version.get("known", ())) or "-"
         program = profile.argv[0] if profile.argv and not profile.argv[0].startswith("{") else "-"
-        rows.append([f"`{name}`", str(profile.kind), f"`{program}`" if program != "-" else "-", known, named])
-    return _table("agent | kind | program | known | conversation gets its name", rows)
+        rows.append([f"`{name}`", str(profile.kind), f"`{program}`" if program != "-" else "-", known])
+    return _table("agent | kind | program | tested versions", rows)
 
 
 TABLES: dict[str, tuple[Path, Callable[[], str]]] = {

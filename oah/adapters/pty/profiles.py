@@ -10,6 +10,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any
 
+from oah.adapters.pty.signals.expressions import compile_signal_rules
 from oah.adapters.pty.terminal.matching import compile_re2
 from oah.core.dialogue import profiles as builtin
 from oah.core.dialogue.config.profile import Profile, derive_headless_profile, parse_profile, profile_from_table
@@ -77,6 +78,7 @@ def read_profile(path: Path) -> Profile:
         profile = profile_from_table({"name": path.stem.lower(), **table}, source=source)
         # A worker compiles the rules of all profiles when it starts, and an error at that point would stop it.
         parse_answer_rules(profile.answers, compile_re2, source=profile.name)
+        compile_signal_rules(profile)
     except (InvalidRequest, OSError, ValueError, TypeError, OverflowError) as error:
         prefix = f"profile {source}: "
         raise InvalidRequest(prefix + str(error).removeprefix(prefix), code="invalid_profile") from None

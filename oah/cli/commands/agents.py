@@ -77,7 +77,8 @@ def check(
     """Check that agents can run on this machine.
 
     A FILE is validated as a profile but not started. For a NAME, the program is located, asked for its version, started
-    in a new home and stopped once it is ready. With --converse, it also runs two turns.
+    in a new home and tested against a built-in mock model. With --env or --home, it is only started. With --converse,
+    it runs two turns against its real model.
 
     Without arguments, all built-in profiles and those in agents.d are validated and their programs located. A missing
     program is then not a failure for a built-in profile.

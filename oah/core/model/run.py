@@ -228,8 +228,8 @@ class Attempt:
     ended_at: datetime | None
     outcome: str | None
     agent_reason: str | None = None
-    """Why the agent started fresh (`first`, `home_lost`, `cwd_changed`, `no_record`, `transcript_broken`, `refused`),
-    or how it resumed (`record_cut`, `forked`).
+    """Why the agent started fresh (`first`, `home_lost`, `cwd_changed`, `no_record`, `transcript_broken`, `refused`,
+    `rolled_back`), or how it resumed (`record_cut`, `forked`).
     """
 
 

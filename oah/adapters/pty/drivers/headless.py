@@ -26,7 +26,7 @@ from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.terminal.text import BoundedOutput, strip_escapes
 from oah.core.dialogue.transcripts.json_paths import parse_documents
-from oah.core.dialogue.transcripts.turn_log import TurnLog, find_provider_error
+from oah.core.dialogue.turn_log import TurnLog, find_provider_error
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.result_source import ResultSource
 from oah.errors import AgentError, Broken, Unavailable

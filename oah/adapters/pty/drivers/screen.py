@@ -29,7 +29,7 @@ from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.screens.classify import ScreenState
 from oah.core.dialogue.terminal.screen import Screen
-from oah.core.dialogue.transcripts.turn_log import find_provider_error
+from oah.core.dialogue.turn_log import find_provider_error
 from oah.core.policy.input_backoff import InputBackoff
 from oah.errors import AgentError, Conflict, LeaseError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus

@@ -17,8 +17,8 @@ from oah.adapters.pty.confined_files import ConfinedFile
 from oah.adapters.pty.signals.files import MAX_READ_BYTES, FileTail, LogFiles
 from oah.core.dialogue.config.signals import SignalRules
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
-from oah.core.dialogue.transcripts.turn_log import TurnLog
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
+from oah.core.dialogue.turn_log import TurnLog
 from oah.ports.agent import AgentSpec
 
 _FILE = ".oah-checkpoint.json"

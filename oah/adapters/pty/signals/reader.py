@@ -9,7 +9,7 @@ from oah.adapters.pty.signals.database import DatabaseSource
 from oah.adapters.pty.signals.files import LogFiles
 from oah.adapters.pty.signals.transcript import TranscriptSource
 from oah.core.dialogue.config.signals import SignalRules
-from oah.core.dialogue.transcripts.turn_log import TurnLog
+from oah.core.dialogue.turn_log import TurnLog
 from oah.ports.agent import AgentSpec, TurnControl
 
 _POLL_SECONDS = 0.2
