@@ -45,7 +45,7 @@ for command in (send, messages, wake, files, upload, download, discard_uploads):
 
 
 @session.command()
-@click.option("--agent", required=True, help="Agent profile, such as shell or claude-code. See `oah agent list`.")
+@click.option("--agent", required=True, help="Agent profile, such as shell or python. See `oah agent list`.")
 @click.option("--pool", help="Worker pool that serves the session.")
 @click.option("--title", help="Title to show in listings.")
 @click.option(

@@ -28,3 +28,10 @@ def test_the_page_names_the_shared_options() -> None:
     text = PAGE.read_text(encoding="utf-8")
     assert "--json" in text
     assert all(name in text for name in EVERYWHERE - {"--help"})
+
+
+def test_help_shows_every_summary_in_full() -> None:
+    for group in (oah, *(each for each in oah.commands.values() if isinstance(each, click.Group))):
+        text = "".join(group.get_help(click.Context(group, terminal_width=78)).split())
+        for name, command in group.commands.items():
+            assert command.hidden or name + "".join(command.help.split("\n\n")[0].split()) in text
