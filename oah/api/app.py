@@ -18,6 +18,7 @@ from oah.api.middleware.warnings import UnknownParameterWarnings
 from oah.api.openapi.browser import install_docs
 from oah.api.routes import (
     access,
+    bus,
     dead_letters,
     events,
     files,
@@ -63,6 +64,7 @@ ROUTERS = (
     access.router,
     jobs.router,
     schedules.router,
+    bus.router,
     webhooks.router,
     dead_letters.router,
     mailboxes.router,

@@ -46,7 +46,15 @@ def build_controller(
         scaling=build_autoscalers(resources, trust=rules.lease),
         schedules=build_scheduler(resources),
     )
-    return [*build_job_runners(resources, jobs), *create_controller(context)]
+    return [*build_job_runners(resources, jobs), *_build_embedded_relay(resources), *create_controller(context)]
+
+
+def _build_embedded_relay(resources: ProcessResources) -> Sequence[Component]:
+    if not resources.settings.bus.in_controller:
+        return []
+    from oah.bootstrap.relay import build_relay
+
+    return build_relay(resources)
 
 
 def run_controller(settings: Settings) -> int:

@@ -28,7 +28,7 @@ def secure_data_dir(settings: Settings) -> None:
         settings.data_dir.chmod(mode)
 
 
-SECRET_ENV_VARS = ("OAH_DATABASE_URL", "OAH_REDIS_URL", "OAH_JOBS_REDIS_URL", "OAH_API_KEY")
+SECRET_ENV_VARS = ("OAH_DATABASE_URL", "OAH_REDIS_URL", "OAH_JOBS_REDIS_URL", "OAH_BUS__URL", "OAH_API_KEY")
 """Variables that hold credentials. They are removed once read so that child processes do not inherit them."""
 
 

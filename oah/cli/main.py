@@ -1,4 +1,4 @@
-"""The command tree and the entry points of the five console scripts.
+"""The command tree and the entry points of the console scripts.
 
 Commands import the client, settings and adapters only when they run, to keep `oah --help` and completion fast.
 """
@@ -10,6 +10,7 @@ import click
 from oah import __version__
 from oah.cli.commands.agents import agent
 from oah.cli.commands.audit import audit
+from oah.cli.commands.bus import bus, relay_run
 from oah.cli.commands.completion import completion
 from oah.cli.commands.controllers import controller as controller_group
 from oah.cli.commands.database import db
@@ -116,6 +117,7 @@ for command in (
     recovery,
     controller_group,
     gateway_group,
+    bus,
     workspace,
     key,
     webhook,
@@ -158,3 +160,8 @@ def controller() -> None:
 def gateway() -> None:
     """Run the `oah-gateway` console script."""
     gateway_run.main(prog_name="oah-gateway")
+
+
+def relay() -> None:
+    """Run the `oah-relay` console script."""
+    relay_run.main(prog_name="oah-relay")

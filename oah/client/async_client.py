@@ -139,6 +139,10 @@ class AsyncClient:
     usage = awaitable(Client.usage)
     set_budget = awaitable(Client.set_budget)
     remove_budget = awaitable(Client.remove_budget)
+    bus_status = awaitable(Client.bus_status)
+    bus_trace = awaitable(Client.bus_trace)
+    bus_redrive = awaitable(Client.bus_redrive)
+
     pauses = awaitable(Client.pauses)
     pause = awaitable(Client.pause)
     resume = awaitable(Client.resume)

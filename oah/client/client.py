@@ -24,6 +24,7 @@ import httpx
 from oah.client.access import AccessCalls
 from oah.client.agent_messages import AgentMessageCalls
 from oah.client.base import format_timestamp, omit_none, quote_id, to_seconds
+from oah.client.bus import BusCalls
 from oah.client.dead_letters import DeadLetterCalls
 from oah.client.encoding import Ref, id_of, with_ids
 from oah.client.endpoint import read_text
@@ -76,6 +77,7 @@ class Client(
     ScheduleCalls,
     WorkerCalls,
     PauseCalls,
+    BusCalls,
     PoolCalls,
 ):
     """A thread-safe client for one OAH API. Use it as a context manager to close its connections.

@@ -16,6 +16,7 @@ from pydantic_settings import (
 )
 
 from oah.settings.blobs import BlobsUrl
+from oah.settings.bus import BusSettings
 from oah.settings.fleet import KubernetesSettings, ScaleSettings
 from oah.settings.policies import (
     ChildSettings,
@@ -139,6 +140,7 @@ class Settings(BaseSettings, Section):
     webhooks: WebhookSettings = WebhookSettings()
     mail: MailSettings = MailSettings()
     schedules: ScheduleSettings = ScheduleSettings()
+    bus: BusSettings = BusSettings()
     gateway: GatewaySettings = GatewaySettings()
     gateway_port: int | None = Field(default=None, ge=0, le=65_535)
     """Overrides `gateway.port`. Named for consistency with `api_port`."""

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from oah.core.model.question import DialogKind
+from oah.core.policy.retention import RetentionKind
 from oah.core.policy.retry import ERROR_CODE_LABELS
 from oah.core.policy.wait_reasons import WaitCode
 
@@ -222,10 +223,7 @@ _MAINTENANCE = (
     counter(
         "oah_pruned_total",
         "Rows (and recordings) that aged out",
-        what=of(
-            "dead_letters", "idempotency_keys", "events", "recordings", "runs", "sessions", "audit", "jobs",
-            "webhook_deliveries", "commands", "workers", "messages", "homes", "directories",
-        ),
+        what=of(*(kind.value for kind in RetentionKind), "directories"),
     ),
 )  # fmt: skip
 
@@ -424,12 +422,30 @@ _GATEWAY = (
     ),
 )
 
+_BUS = (
+    counter(
+        "oah_bus_sent_total",
+        "Bus messages that entered an outbox state",
+        state=of("acked", "retry_scheduled", "dlq", "expired"),
+    ),
+    counter(
+        "oah_bus_received_total",
+        "Bus deliveries, by inbox state. Entries that another relay stored first count as duplicates",
+        state=of("received", "consumed", "duplicate_suppressed", "rejected"),
+    ),
+    counter("oah_bus_resent_total", "Bus messages sent again because the broker may have lost them"),
+    gauge("oah_bus_open_requests", "Accepted bus requests that have no response yet (every relay)"),
+    gauge("oah_bus_undelivered_messages", "Bus messages that their receiver has not read (every relay)"),
+    gauge("oah_bus_oldest_undelivered_seconds", "Age of the oldest undelivered bus message (every relay)"),
+    gauge("oah_bus_dlq_messages", "Bus messages that wait for a redrive (every relay)"),
+)
+
 _PROCESS = (
     gauge(
         "oah_build_info",
         "Always 1",
         version=None,
-        process=of("api", "worker", "controller", "jobs", "gateway", "demo", "test"),
+        process=of("api", "worker", "controller", "jobs", "gateway", "relay", "demo", "test"),
     ),
     counter("oah_loop_passes_total", "Passes of long-lived loops", loop=None),
     counter("oah_loop_failures_total", "Passes that a dependency's absence ended", loop=None),
@@ -446,6 +462,7 @@ METRICS: tuple[Metric, ...] = (
     *_EXTERNAL_IO,
     *_MESSAGING,
     *_GATEWAY,
+    *_BUS,
     *_PROCESS,
 )
 

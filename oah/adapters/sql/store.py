@@ -7,6 +7,7 @@ from sqlalchemy import select
 from oah.adapters.sql.access import AccessRepository
 from oah.adapters.sql.audit_log import AuditRepository
 from oah.adapters.sql.blobs import SqlBlobs
+from oah.adapters.sql.bus.repository import BusRepository
 from oah.adapters.sql.columns import now, to_us
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.instrumented import InstrumentedDatabase
@@ -101,6 +102,7 @@ class SqlStore:
         self.firings = FiringRepository(database, telemetry)
         self.webhooks = WebhookRepository(database, telemetry)
         self.deliveries = DeliveryRepository(database, telemetry)
+        self.bus = BusRepository(database, telemetry)
         self.mailboxes = MailboxRepository(database, telemetry)
         self.message_sends = MessageSendRepository(database, telemetry)
         self.messages = MessageReadRepository(database, telemetry)

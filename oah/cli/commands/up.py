@@ -30,6 +30,7 @@ from oah.cli.supervisor.stack import (
     shell_hint,
 )
 from oah.cli.supervisor.worker_pool import LocalWorkerPool, WorkerRange, WorkerRangeParam, build_scaling_env
+from oah.core.parsing.masking import mask_url
 
 if TYPE_CHECKING:
     from oah.settings import Settings
@@ -60,7 +61,7 @@ _MAX_STARTUP_FAILURES = 3
 def up(ctx: click.Context, /, *, workers: WorkerRange, slots: int | None, gateway: bool, **options: Any) -> None:
     """Run a complete OAH stack on this machine.
 
-    Starts the broker, API, controller, gateway and workers. Ctrl-C stops them all.
+    Starts the broker, API, controller, event bus relay, gateway and workers. Ctrl-C stops them all.
     """
     settings = load_settings(**options)
     with instance_lock(settings.data_dir):
@@ -69,10 +70,14 @@ def up(ctx: click.Context, /, *, workers: WorkerRange, slots: int | None, gatewa
 
 def _run(settings: Settings, *, workers: WorkerRange, slots: int | None, gateway: bool) -> Exit:
     """Run the stack until it stops and return the exit code."""
+    from oah.bootstrap.bus_url import resolve_bus_url
+
     require_port(settings.api_host, settings.api_port)
     if gateway:
         require_port(settings.gateway.host, settings.gateway_listens_at, hint=_GATEWAY_HINT)
     plan = plan_from_settings(settings, workers=workers.least, slots=slots, gateway=gateway)
+    plan = replace(plan, env={**plan.env, "OAH_BUS__IN_CONTROLLER": str(_runs_relay(settings))})
+    bus_url = mask_url(resolve_bus_url(settings, redis_url=plan.redis_url)) if _runs_relay(settings) else "off"
     worker_pool = None
     if workers.elastic:
         plan = replace(plan, env={**plan.env, **build_scaling_env(workers, settings)})
@@ -90,14 +95,21 @@ def _run(settings: Settings, *, workers: WorkerRange, slots: int | None, gateway
             plan.data_dir, {"api_url": plan.url, "gateway_port": plan.gateway_port, "redis_url": broker}
         ):
             stack.start()
-            code = _supervise(stack, output, interrupts, worker_pool)
+            code = _supervise(stack, output, interrupts, worker_pool, bus_url)
     finally:
         stop_stack(stack, output, interrupts, grace=settings.worker.drain_grace_seconds + 5)
     return code
 
 
+def _runs_relay(settings: Settings) -> bool:
+    """Return true unless the user has turned the relay off. Inside the controller it needs no extra process."""
+    if settings.bus.url is None and "+cluster://" in settings.broker:
+        return False  # The bus cannot use Redis Cluster.
+    return settings.bus.in_controller or "in_controller" not in settings.bus.model_fields_set
+
+
 def _supervise(
-    stack: LocalStack, lines: LogOutput, interrupts: InterruptCounter, worker_pool: LocalWorkerPool | None
+    stack: LocalStack, lines: LogOutput, interrupts: InterruptCounter, worker_pool: LocalWorkerPool | None, bus_url: str
 ) -> Exit:
     """Supervise the children until interrupted or until startup fails."""
     ready = False
@@ -110,7 +122,7 @@ def _supervise(
             worker_pool()
         if not ready and stack.can_run() and stack.ready():
             ready = True
-            _print_ready_banner(stack, lines)
+            _print_ready_banner(stack, lines, bus_url)
         interrupts.wait(0.1 if not ready else 0.25)
     return Exit.DONE
 
@@ -126,7 +138,7 @@ def check_startup_failure(child_exit: ChildExit) -> Exit | None:
     return None
 
 
-def _print_ready_banner(stack: LocalStack, lines: LogOutput) -> None:
+def _print_ready_banner(stack: LocalStack, lines: LogOutput, bus_url: str) -> None:
     plan = stack.plan
     lines.log(f"ready: {plan.url}", bold=True)
     key = key_path(plan.data_dir)
@@ -134,6 +146,7 @@ def _print_ready_banner(stack: LocalStack, lines: LogOutput) -> None:
         f"key:   {key}" if key.exists() else "key:   use an existing key of this database (oah key list --direct)"
     )
     lines.log(f"in another terminal: {shell_hint(plan)} ; oah session create --agent shell")
+    lines.log(f"bus:   {bus_url}")
     if plan.gateway_port is not None:
         lines.log(f"NATS:  nats://{plan.host}:{plan.gateway_port}")
     lines.log("press Ctrl-C to stop, or twice to stop without waiting for runs")

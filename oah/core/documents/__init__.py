@@ -7,6 +7,7 @@ The string in each field's `Annotated` is its description.
 """
 
 from oah.core.documents.automation import Firing, NewWebhook, Schedule, SchedulePreview, Webhook, WebhookDelivery
+from oah.core.documents.bus import BusRedrive, BusStatus, BusTraceStep
 from oah.core.documents.fleet import (
     Agent,
     Cap,
@@ -132,6 +133,9 @@ __all__ = [
     "BatchEntry",
     "BatchResult",
     "Cancellation",
+    "BusRedrive",
+    "BusStatus",
+    "BusTraceStep",
     "Cap",
     "Choice",
     "Controller",

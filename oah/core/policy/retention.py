@@ -37,6 +37,7 @@ class RetentionKind(StrEnum):
     COMMANDS = "commands"
     WORKERS = "workers"
     SCALE_DECISIONS = "scale_decisions"
+    BUS_MESSAGES = "bus_messages"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +80,7 @@ def plan_pruning(rules: Rules) -> tuple[PruneStep, ...]:
         RetentionKind.RUNS: runs,
         RetentionKind.MESSAGES: _shorter(rules.events, runs),
         RetentionKind.SESSIONS: runs,
+        RetentionKind.BUS_MESSAGES: runs,
         RetentionKind.AUDIT: rules.audit,
         RetentionKind.JOBS: rules.jobs,
         RetentionKind.ROLLOUTS: rules.jobs,

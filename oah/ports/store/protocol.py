@@ -30,6 +30,7 @@ from oah.ports.attach import TerminalAuditStore
 from oah.ports.blobs import Blobs
 from oah.ports.store.agent_messages import AgentMessageStore, MessageRecoveryStore
 from oah.ports.store.audit import AuditStore
+from oah.ports.store.bus import BusStore
 from oah.ports.store.children import ChildRunStore
 from oah.ports.store.commands import CommandKind, CommandStore, WorkerCommand
 from oah.ports.store.cordons import CordonStore
@@ -464,6 +465,8 @@ class Store(Protocol):
     def webhooks(self) -> WebhookStore: ...
     @property
     def deliveries(self) -> DeliveryStore: ...
+    @property
+    def bus(self) -> BusStore: ...
     @property
     def mailboxes(self) -> MailboxStore: ...
     @property

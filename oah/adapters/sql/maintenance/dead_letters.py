@@ -27,6 +27,8 @@ from sqlalchemy import (
     update,
 )
 
+from oah.adapters.sql.bus.outbox import DEAD_LETTER_PREFIX
+from oah.adapters.sql.bus.repository import redrive_bus_message
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
@@ -262,7 +264,7 @@ def _make_redrive_action(by: str) -> DeadLetterAction:
         if letter.state is DeadLetterState.REDRIVEN:
             raise Conflict(f"{letter.id} was redriven by {letter.redriven_by}", code="already_redriven")
         if letter.kind is DeadLetterKind.OUTBOX:
-            requeue_delivery(transaction, letter.subject, by=by)
+            _redrive_outbox(transaction, letter.subject, by=by)
             _mark_redriven(transaction, letter, by=by)
             return None
         if letter.kind is DeadLetterKind.MESSAGE and letter.session_id is None:
@@ -286,6 +288,13 @@ def _make_redrive_action(by: str) -> DeadLetterAction:
         return requeue_locked_run(transaction, run_from_row(row), by=by)
 
     return redrive
+
+
+def _redrive_outbox(transaction: Transaction, subject: str, *, by: str) -> None:
+    if subject.startswith(DEAD_LETTER_PREFIX):
+        redrive_bus_message(transaction.connection, subject)
+    else:
+        requeue_delivery(transaction, subject, by=by)
 
 
 def _mark_redriven(transaction: Transaction, letter: DeadLetter, *, by: str) -> None:

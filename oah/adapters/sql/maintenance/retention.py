@@ -15,6 +15,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, Connection, Table, and_, delete, exists, func, or_, select, text, tuple_, update
 from sqlalchemy.sql.elements import TextClause
 
+from oah.adapters.sql.bus.repository import BusRepository
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.fleet import OPEN_DECISION, rollouts, scale_decisions
@@ -133,6 +134,9 @@ class RetentionRepository(Repository):
         """Prune one window of rows in one transaction."""
         if what in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES):
             raise Broken(f"{what} go with their blobs: aged_…")
+        if what is RetentionKind.BUS_MESSAGES:
+            count = BusRepository(self._database, self._telemetry).prune(age, limit=limit, dry_run=dry_run)
+            return PruneResult(count, RetentionCursor(()) if count >= limit and not dry_run else None)
         with self._database.read() if dry_run else self._database.write() as connection:
             self._database.prefer_index_scans(connection)
             cutoff = _read_cutoff(connection, age)

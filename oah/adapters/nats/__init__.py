@@ -1,0 +1,1 @@
+"""Connect to NATS JetStream. Requires the `nats` extra."""

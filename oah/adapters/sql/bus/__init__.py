@@ -1,0 +1,1 @@
+"""Store the outboxes and inboxes of the event bus."""

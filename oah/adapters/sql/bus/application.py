@@ -1,0 +1,115 @@
+"""Keep the bus tables in an application's database, through its own SQLAlchemy engine."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, TypeAlias
+
+from sqlalchemy import Connection, Engine, MetaData, NullPool, create_engine, exc, false, make_url, update
+from sqlalchemy.schema import CreateTable
+
+from oah.adapters.sql.bus.database import BusDatabase
+from oah.adapters.sql.schema.bus_messages import define_bus_tables
+from oah.errors import InvalidRequest, Unavailable
+from oah.ports.store.dead_letters import NewDeadLetter
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session
+
+log = logging.getLogger(__name__)
+
+ApplicationEngine: TypeAlias = Engine
+ApplicationTransaction: TypeAlias = "Connection | Session"
+
+metadata = MetaData()
+_TABLES = define_bus_tables(metadata, "oah_bus")
+
+
+class ApplicationDatabase(BusDatabase):
+    """The database of a caller or a custom runtime."""
+
+    def __init__(self, engine: Engine) -> None:
+        if not isinstance(engine, Engine):
+            raise InvalidRequest(f"engine must be a synchronous SQLAlchemy Engine, got {type(engine).__name__}")
+        if engine.dialect.name not in ("postgresql", "sqlite"):
+            raise InvalidRequest(f"unsupported database '{engine.dialect.name}': expected postgresql or sqlite")
+        super().__init__(_TABLES, engine.dialect.name)
+        self._engine = engine.execution_options(isolation_level="READ COMMITTED") if self.is_postgres else engine
+        self._identity: str | None = None
+
+    @classmethod
+    def from_url(cls, url: str) -> ApplicationDatabase:
+        """Open an application's database for an operator. Raises InvalidRequest."""
+        try:
+            parsed = make_url(url)
+            if parsed.get_backend_name() in ("postgres", "postgresql"):
+                parsed = parsed.set(drivername="postgresql+psycopg")
+            return cls(create_engine(parsed, poolclass=NullPool))
+        except (exc.ArgumentError, ImportError, ValueError) as error:
+            raise InvalidRequest("invalid database URL: expected sqlite:///PATH or postgresql://HOST/NAME") from error
+
+    def create_tables(self) -> None:
+        """Create the missing tables. Several processes may do this at once."""
+        if not self.is_postgres:
+            with _translate_errors(), self._engine.begin() as connection:  # `write` locks through this table.
+                connection.execute(CreateTable(self.tables.identity, if_not_exists=True))
+        with self.locked("schema") as (connection, _):
+            metadata.create_all(connection)
+        self.identity()
+
+    def require_durable(self) -> None:
+        """Refuse in-memory SQLite, which background threads cannot share safely."""
+        if not self.is_postgres and self._engine.url.database in (None, "", ":memory:"):
+            raise InvalidRequest("the event bus cannot run on in-memory SQLite", hint="use sqlite:///PATH")
+
+    def identity(self, connection: Connection | None = None) -> str:
+        """Return the database's identity. A value read through `connection` may be rolled back, so it is not cached."""
+        if self._identity is None:
+            if connection is not None:
+                return self.load_identity(connection)
+            with self.write() as own:
+                value = self.load_identity(own)
+            self._identity = value
+        return self._identity
+
+    def join(self, transaction: ApplicationTransaction) -> Connection:
+        """Return the connection of the application's current transaction."""
+        if isinstance(transaction, Connection):
+            return transaction
+        if not hasattr(transaction, "get_bind") or hasattr(transaction, "run_sync"):
+            raise InvalidRequest(f"expected a SQLAlchemy Connection or Session, got {type(transaction).__name__}")
+        return transaction.connection()
+
+    @contextmanager
+    def read(self) -> Iterator[Connection]:
+        """Open a read-only transaction."""
+        with _translate_errors(), self._engine.connect() as connection:
+            yield connection
+
+    @contextmanager
+    def write(self) -> Iterator[Connection]:
+        """Open a write transaction."""
+        with _translate_errors(), self._engine.begin() as connection:
+            if not self.is_postgres:
+                # The application controls how BEGIN is sent. An empty update takes the write lock in any mode.
+                connection.execute(update(self.tables.identity).where(false()).values(id=1))
+            yield connection
+
+    def report_dead(self, connection: Connection, letters: Sequence[NewDeadLetter]) -> None:
+        """Log the failure. The outbox or inbox row is the lasting record."""
+        if letters:
+            log.error("%d bus message(s) failed permanently: %s", len(letters), letters[0].reason)
+
+
+@contextmanager
+def _translate_errors() -> Iterator[None]:
+    try:
+        yield
+    except (exc.DBAPIError, exc.TimeoutError) as error:
+        reason = str(getattr(error, "orig", error)).partition("\n")[0]
+        if "oah_bus_" in reason and ("no such table" in reason or "does not exist" in reason):
+            hint = "call create_tables(), or add oah.bus.metadata to your migrations"
+            raise Unavailable(f"the bus tables are missing: {hint}", code="not_migrated") from error
+        raise Unavailable(f"the application's database is unavailable: {reason}") from error

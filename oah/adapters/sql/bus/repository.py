@@ -1,0 +1,245 @@
+"""Connect the event bus to the sessions, runs, keys and dead letters in OAH's own database."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
+from datetime import timedelta
+from functools import cached_property
+
+from sqlalchemy import Connection, bindparam, func, null, select, text, update
+
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.bus.database import BusDatabase
+from oah.adapters.sql.bus.inbox import WORKSPACE_LIMIT, SqlInbox
+from oah.adapters.sql.bus.operations import BusOperations, reset_dead_rows
+from oah.adapters.sql.bus.outbox import SqlOutbox, dead_letter_subject
+from oah.adapters.sql.columns import MICROSECOND, now
+from oah.adapters.sql.db.database import Database
+from oah.adapters.sql.db.text import encode_json
+from oah.adapters.sql.db.transaction import Transaction
+from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
+from oah.adapters.sql.runs.sessions import insert_session
+from oah.adapters.sql.runs.submit import BatchItem, SubmitBatch
+from oah.adapters.sql.schema.bus import bus_handlers, bus_routes, bus_tables
+from oah.adapters.sql.schema.bus_messages import OPEN
+from oah.adapters.sql.schema.maintenance import DEAD, dead_letters
+from oah.adapters.sql.schema.runs import api_keys, runs, sessions
+from oah.core.model.bus import AGENTS, BATCH_SIZE, MAX_PAYLOAD_BYTES, InboxState
+from oah.core.model.ids import SessionId
+from oah.core.model.session import Session, SessionState
+from oah.core.policy.bus import load_envelope
+from oah.errors import Conflict, Forbidden, OahError
+from oah.ports.store.bus import BusStatus, EndedRun, InboxMessage, RouteKey, TraceStep
+from oah.ports.store.dead_letters import DeadLetterKind, DeadLetterState, NewDeadLetter
+from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
+from oah.ports.telemetry import Telemetry
+
+DEFERRAL = timedelta(seconds=1)
+_SESSION_REFUSALS = ("queue_full", "session_closed")
+_LIVE_STATUSES = ("queued", "running", "waiting_tool")
+_LETTER_FIELDS = ("id", "workspace_id", "kind", "subject", "code", "reason", "payload", "payload_bytes", "attempts")
+
+
+class _ServerDatabase(BusDatabase):
+    def __init__(self, database: Database, telemetry: Telemetry) -> None:
+        super().__init__(bus_tables, database.dialect)
+        self._database = database
+        self._telemetry = telemetry
+
+    def read(self) -> AbstractContextManager[Connection]:
+        return self._database.read()
+
+    def write(self) -> AbstractContextManager[Connection]:
+        return self._database.write()
+
+    def report_dead(self, connection: Connection, letters: Sequence[NewDeadLetter]) -> None:
+        for letter in letters:
+            row = {name: getattr(letter, name) for name in _LETTER_FIELDS}
+            if upsert_dead_letter(Transaction(self._database, connection, ()), row, first_at=now()):
+                self._telemetry.count("oah_dead_letters_total", kind=letter.kind.value, what="added")
+
+
+class BusRepository:
+    """Implements `BusStore`."""
+
+    def __init__(self, database: Database, telemetry: Telemetry) -> None:
+        self._database = database
+        self._telemetry = telemetry
+        self._bus = _ServerDatabase(database, telemetry)
+
+    @cached_property
+    def _runtime_inbox(self) -> SqlInbox:
+        return self.inbox(AGENTS)
+
+    def outbox(self, owner: str) -> SqlOutbox:
+        """Return the outbox of the relay or the built-in runtime."""
+        return SqlOutbox(self._bus, owner, self._telemetry)
+
+    def inbox(self, owner: str) -> SqlInbox:
+        """Return the inbox of the relay or the built-in runtime."""
+        return SqlInbox(self._bus, owner, self.outbox(owner))
+
+    def signing_secret(self) -> str:
+        """Return the deployment's signing secret, creating it on first use."""
+        with self._bus.write() as connection:
+            return self._bus.load_identity(connection)
+
+    def find_key_digest(self, signer_id: str) -> str | None:
+        """Return the digest of the API key that a signer id names."""
+        with self._bus.read() as connection:
+            digest: str | None = connection.scalar(
+                select(api_keys.c.digest).where(api_keys.c.digest.startswith(signer_id))
+            )
+        return digest
+
+    def register_handler(self, workspace: str, capability: str, address: str, at: int) -> None:
+        """Route a capability to a runtime. An address belongs to the first workspace that registers it."""
+        c = bus_handlers.c
+        values = {"address": address, "registered_at": at}
+        insert = self._bus.upsert(bus_handlers).values(workspace_id=workspace, capability=capability, **values)
+        with self._bus.locked("handlers") as (connection, _):
+            if connection.execute(select(c.address).where(c.address == address, c.workspace_id != workspace)).first():
+                raise Forbidden(
+                    f"runtime {address} serves another workspace: give each workspace's runtime its own name"
+                )
+            connection.execute(
+                insert.on_conflict_do_update(
+                    index_elements=["workspace_id", "capability"], set_=values, where=c.registered_at < at
+                )
+            )
+
+    def find_handler(self, workspace: str, capability: str) -> str | None:
+        """Return the address of the runtime that registered a capability."""
+        query = select(bus_handlers.c.address).filter_by(workspace_id=workspace, capability=capability)
+        with self._bus.read() as connection:
+            address: str | None = connection.scalar(query)
+        return address
+
+    def find_sessions(self, routes: Collection[RouteKey]) -> dict[RouteKey, SessionId]:
+        """Return the open sessions of these routes."""
+        with self._bus.snapshot() as (connection, _):
+            return self._find_sessions(connection, routes)
+
+    def create_sessions(self, proposed: Mapping[RouteKey, Session]) -> dict[RouteKey, SessionId]:
+        """Create a session for each route that still has no open one."""
+        insert = self._bus.upsert(bus_routes)
+        assign = insert.on_conflict_do_update(
+            index_elements=list(bus_routes.primary_key), set_={"session_id": insert.excluded.session_id}
+        )
+        with self._bus.locked(AGENTS) as (connection, _):
+            found = self._find_sessions(connection, proposed)
+            rows = []
+            for key in proposed.keys() - found.keys():
+                insert_session(connection, proposed[key])
+                found[key] = proposed[key].id
+                rows.append(
+                    {
+                        "workspace_id": key.workspace,
+                        "capability": key.capability,
+                        "route": key.route,
+                        "session_id": found[key],
+                    }
+                )
+            if rows:
+                connection.execute(assign, rows)
+        return found
+
+    def start_runs(
+        self, requests: Sequence[tuple[InboxMessage, NewRun]], limits: SubmitLimits
+    ) -> tuple[list[AcceptedRun], list[tuple[InboxMessage, OahError]]]:
+        """Submit runs and consume their requests in one transaction, so that a request never gets a second run."""
+        inbox = self._runtime_inbox
+        accepted: dict[int, AcceptedRun] = {}
+        refused: list[tuple[InboxMessage, OahError]] = []
+        deferred: dict[str, list[int]] = {}
+        with self._bus.locked(AGENTS) as (connection, timestamp):
+            waiting = inbox.filter_unchanged(connection, [message for message, _ in requests])
+            requests = [request for request in requests if request[0].row in waiting]
+            items = [BatchItem(run, encode_json("metadata", run.metadata)) for _, run in requests]
+            results = SubmitBatch(self._database.statements(connection), items, limits).run() if items else []
+            for (message, _), result in zip(requests, results, strict=True):
+                if isinstance(result, AcceptedRun):
+                    accepted[message.row] = result
+                elif result.code in _SESSION_REFUSALS:
+                    deferred.setdefault(result.code, []).append(message.row)
+                elif result.retryable:
+                    deferred.setdefault(WORKSPACE_LIMIT, []).append(message.row)
+                else:
+                    refused.append((message, result))
+            for code, rows in deferred.items():
+                inbox.update_rows(connection, rows, error_code=code, due_at=timestamp + DEFERRAL // MICROSECOND)
+            _link_runs(connection, accepted)
+        return list(accepted.values()), refused
+
+    def ended_runs(self) -> list[EndedRun]:
+        """Return a batch of unanswered requests whose runs have ended. The cost grows with open requests only."""
+        c, run = bus_tables.inbox.c, runs.c
+        status = select(run.status).where(run.id == c.target).scalar_subquery()
+        ended = select(c.seq, c.workspace_id, c.frame, c.target).where(
+            c.owner == AGENTS, OPEN, c.target.is_not(None), func.coalesce(status, "").not_in(_LIVE_STATUSES)
+        )
+        # One extra character lets the response detect truncation.
+        output = func.substr(func.coalesce(run.result, ""), 1, MAX_PAYLOAD_BYTES + 1)
+        with self._bus.snapshot() as (connection, _):
+            rows = connection.execute(ended.order_by(c.seq).limit(BATCH_SIZE)).all()
+            if not rows:
+                return []
+            query = select(run.id, run.status, output, run.result_blob.is_not(None), run.error_code, run.error_message)
+            found = connection.execute(query.where(self._bus.among(run.id, [row.target for row in rows]))).all()
+        outcomes = {row[0]: tuple(row[1:]) for row in found}
+        deleted = (None, "", False, "run_deleted", "retention deleted the run before its response was sent")
+        results = (
+            EndedRun(InboxMessage(row, workspace, load_envelope(frame), run_id), *outcomes.get(run_id, deleted))
+            for row, workspace, frame, run_id in rows
+        )
+        return [result for result in results if result.status not in _LIVE_STATUSES]  # It may have been requeued.
+
+    def status(self, workspace: str | None, *, history: bool = True) -> BusStatus:
+        """Count unfinished messages and, with `history`, recently finished ones."""
+        return BusOperations(self._bus, workspace=workspace).status(history=history)
+
+    def trace(self, request_id: str, workspace: str | None) -> list[TraceStep]:
+        """Return the rows of a request or trace id, oldest first."""
+        return BusOperations(self._bus, workspace=workspace).trace(request_id)
+
+    def redrive(self, request_id: str | None, workspace: str | None, *, by: str) -> int:
+        """Return DLQ messages to PENDING and mark their dead letters as redriven."""
+        c = dead_letters.c
+        mark = update(dead_letters).values(state=DeadLetterState.REDRIVEN, redriven_at=now(), redriven_by=by)
+        mark = mark.where(c.kind == DeadLetterKind.OUTBOX, c.subject == bindparam("name"), text(DEAD))
+        with self._bus.write() as connection:
+            rows = BusOperations(self._bus, workspace=workspace).redrive_in(connection, request_id)
+            if rows:
+                connection.execute(mark, [{"name": dead_letter_subject(row)} for row in rows])
+                data = {"workspace_id": workspace, "count": len(rows)}
+                write_audit_entries(connection, [build_audit_entry(by, "bus.redriven", request_id or "all", data)])
+        return len(rows)
+
+    def prune(self, age: timedelta, *, limit: int, dry_run: bool) -> int:
+        """Delete a batch of messages that finished more than `age` ago."""
+        return BusOperations(self._bus).prune(age, limit=limit, dry_run=dry_run)
+
+    def _find_sessions(self, connection: Connection, routes: Collection[RouteKey]) -> dict[RouteKey, SessionId]:
+        c = bus_routes.c
+        state = select(sessions.c.state).where(sessions.c.id == c.session_id).scalar_subquery()
+        query = select(c.workspace_id, c.capability, c.route, c.session_id).where(
+            self._bus.among(c.route, {key.route for key in routes}), state == SessionState.OPEN
+        )
+        return {key: row[3] for row in connection.execute(query).all() if (key := RouteKey(*row[:3])) in routes}
+
+
+def redrive_bus_message(connection: Connection, subject: str) -> None:
+    """Return the outbox row of a dead letter to PENDING. Raises Conflict if it no longer exists."""
+    _, request_id, row = subject.split(":")
+    outbox = bus_tables.outbox
+    if not reset_dead_rows(connection, outbox, outbox.c.seq == int(row), outbox.c.correlation_id == request_id):
+        raise Conflict(f"retention has deleted the bus message of request {request_id}", code="not_redrivable")
+
+
+def _link_runs(connection: Connection, accepted: Mapping[int, AcceptedRun]) -> None:
+    if accepted:
+        inbox = bus_tables.inbox
+        link = update(inbox).where(inbox.c.seq == bindparam("row"))
+        link = link.values(state=InboxState.CONSUMED.value, target=bindparam("run"), due_at=null(), error_code=null())
+        connection.execute(link, [{"row": row, "run": result.run.id} for row, result in accepted.items()])

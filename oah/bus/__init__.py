@@ -1,0 +1,13 @@
+"""Request agent runs from inside a database transaction, and receive exactly one response to each.
+
+See docs/how-to/event-bus.md.
+"""
+
+from oah.adapters.sql.bus.application import metadata
+from oah.bus.caller import Caller
+from oah.bus.messages import Request, Response
+from oah.bus.retry import RetryPolicy
+from oah.bus.runtime import Runtime
+from oah.core.model.bus import MAX_PAYLOAD_BYTES, ResponseStatus
+
+__all__ = ["Caller", "Runtime", "Request", "Response", "ResponseStatus", "RetryPolicy", "MAX_PAYLOAD_BYTES", "metadata"]

@@ -1,0 +1,215 @@
+"""Send requests in the application's own transactions, and receive their responses."""
+
+from __future__ import annotations
+
+import math
+import secrets
+import threading
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+
+from oah.adapters.sql.bus.application import ApplicationEngine, ApplicationTransaction
+from oah.adapters.sql.bus.outbox import SentRequest
+from oah.bus.messages import Request, Response, to_request, to_response
+from oah.bus.participant import Participant
+from oah.bus.retry import RetryPolicy
+from oah.core.model.bus import (
+    BATCH_SIZE,
+    REQUEST_STREAM,
+    Envelope,
+    MessageKind,
+    OutboxState,
+    ResponseStatus,
+    reply_stream,
+    to_microseconds,
+)
+from oah.core.policy.bus import Signer, build_response, extract_trace_id, validate_envelope
+from oah.errors import Conflict, InvalidRequest, NotFound
+from oah.ports.store.bus import Arrival
+from oah.services.bus.consumer import Delivery
+from oah.services.bus.pacing import WAITING
+
+_UNSENT_STATUSES = {OutboxState.DLQ: ResponseStatus.DEAD_LETTERED, OutboxState.EXPIRED: ResponseStatus.EXPIRED}
+
+
+class Caller(Participant):
+    """The requesting side of the event bus. Thread-safe.
+
+    `send` only writes to the database. Messages move while at least one process is inside `with caller:`.
+    """
+
+    _role = "caller"
+
+    def __init__(
+        self,
+        engine: ApplicationEngine,
+        bus_url: str,
+        *,
+        key: str | None = None,
+        workspace: str | None = None,
+        name: str = "default",
+        retry: RetryPolicy | None = None,
+    ) -> None:
+        super().__init__(engine, bus_url, key=key, workspace=workspace, name=name, retry=retry)
+        self._next_arrival = threading.Event()
+
+    def send(
+        self,
+        connection: ApplicationTransaction,
+        *,
+        route: str,
+        capability: str,
+        payload: str,
+        idempotency_key: str | None = None,
+        deadline: datetime | timedelta | float | None = None,
+        trace_id: str | None = None,
+    ) -> Request:
+        """Add a request to the outbox. It is sent if, and only if, the transaction commits.
+
+        Args:
+            connection: The SQLAlchemy `Connection` or ORM `Session` of the application's transaction.
+            route: Requests with the same route and capability run in order, in one session.
+            capability: An agent profile, or a capability that a `Runtime` has registered.
+            payload: The input, at most `MAX_PAYLOAD_BYTES` in UTF-8.
+            idempotency_key: Repeating a key returns the first request and sends nothing.
+            deadline: A datetime with a time zone, or seconds or a timedelta from now.
+            trace_id: A W3C trace id or `traceparent` header. Generated if omitted.
+
+        Returns:
+            The request. Pass its `id` to `wait`.
+
+        Raises:
+            InvalidRequest: If an argument is invalid.
+            PayloadTooLarge: If the payload exceeds the limit.
+            Conflict: If the idempotency key was used with another route, capability or payload.
+        """
+        transaction, now = self._database.join(connection), self._now()
+        address = f"{self._name}.{self._database.identity(transaction)}"
+        request_id = self._new_id(address, idempotency_key)
+        envelope = Envelope(
+            id=request_id,
+            kind=MessageKind.REQUEST,
+            correlation_id=request_id,
+            trace_id=secrets.token_hex(16) if trace_id is None else extract_trace_id(trace_id),
+            idempotency_key=request_id if idempotency_key is None else idempotency_key,
+            route=route,
+            capability=capability,
+            source=address,
+            created_at=now,
+            payload=payload,
+            workspace=self._workspace,
+            deadline=None if deadline is None else _resolve_deadline(deadline, now),
+        )
+        if not self._outbox.add(transaction, [self._sign(REQUEST_STREAM, validate_envelope(envelope))], now):
+            envelope = self._outbox.find_requests(transaction, [request_id])[request_id].envelope
+            if (envelope.route, envelope.capability, envelope.payload) != (route, capability, payload):
+                message = f"idempotency key '{idempotency_key}' was used for a different request"
+                raise Conflict(message, code="idempotency_conflict")
+        self._wake()
+        return to_request(envelope)
+
+    def cancel(self, connection: ApplicationTransaction, request_id: str) -> None:
+        """Cancel a request when the transaction commits. The response is `cancelled`, unless the work ends first.
+
+        Raises:
+            NotFound: If this caller has no such request.
+        """
+        transaction = self._database.join(connection)
+        request = self._find_request(transaction, request_id)
+        if request.state is OutboxState.EXPIRED:
+            return
+        # The request may or may not have arrived. Sending it ahead of the cancellation covers both cases.
+        self._operations.redrive_in(transaction, request_id)
+        cancel = request.envelope._replace(id=f"{request_id}.cancel", kind=MessageKind.CANCEL, payload="")
+        self._outbox.add(transaction, [self._sign(REQUEST_STREAM, cancel)], self._now())
+        self._wake()
+
+    def get_response(self, request_id: str) -> Response | None:
+        """Return the response to a request, or None if there is none yet.
+
+        A request that the outbox gave up on has the status `expired` or `dead_lettered`.
+
+        Raises:
+            NotFound: If this caller has no such committed request.
+        """
+        for message in self._inbox.find(MessageKind.RESPONSE, [request_id]):
+            return to_response(message.envelope)
+        with self._database.snapshot() as (connection, _):
+            envelope, state, code, reason = self._find_request(connection, request_id)
+        if status := _UNSENT_STATUSES.get(state):
+            return to_response(
+                build_response(envelope, status, source=envelope.source, error_code=code, error_message=reason)
+            )
+        return None
+
+    def wait(self, request_id: str, timeout: float | timedelta | None = None) -> Response:
+        """Wait for the response to a request. Repeated calls return the same response.
+
+        Raises:
+            NotFound: If this caller has no such committed request.
+            TimeoutError: If `timeout`, in seconds or as a timedelta, passes first. The request continues.
+        """
+        seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
+        deadline = self._clock.monotonic() + (math.inf if seconds is None else seconds)
+        while True:
+            arrival = self._next_arrival
+            if response := self.get_response(request_id):
+                return response
+            self.check()
+            if (remaining := deadline - self._clock.monotonic()) <= 0:
+                hint = "" if self._running else ": messages only move inside `with caller:`"
+                raise TimeoutError(f"no response to request {request_id} within {seconds:g} s{hint}")
+            arrival.wait(min(remaining, WAITING.total_seconds()))  # Another process may store the response.
+
+    def take_responses(self, connection: ApplicationTransaction, *, limit: int = BATCH_SIZE) -> list[Response]:
+        """Return the oldest responses that no committed transaction has taken, without waiting.
+
+        Apply them in the same transaction to process each response exactly once.
+        """
+        if not 1 <= limit <= 10_000:
+            raise InvalidRequest(f"limit must be 1 to 10000, got {limit}")
+        taken = self._inbox.take(self._database.join(connection), limit, self._now())
+        return [to_response(message.envelope) for message in taken]
+
+    def prune(self, older_than: timedelta) -> int:
+        """Delete requests that were answered or expired this long ago, with their responses. Return their number."""
+        return sum(iter(lambda: self._operations.prune_answered(older_than), 0))
+
+    def _new_id(self, address: str, idempotency_key: str | None) -> str:
+        if idempotency_key is None:
+            return f"req_{self._now():014x}{secrets.token_hex(9)}"  # Time-ordered ids keep index inserts local.
+        scope = f"{address} {self._workspace} {idempotency_key}".encode(errors="replace")
+        return f"req_{(self._signer or Signer('')).sign(scope)[:32]}"
+
+    def _find_request(self, connection: ApplicationTransaction, request_id: str) -> SentRequest:
+        found = self._outbox.find_requests(self._database.join(connection), [request_id])
+        if request_id not in found:
+            raise NotFound(f"request {request_id} is not in the outbox", hint="commit the transaction that sent it")
+        return found[request_id]
+
+    def _stream(self) -> str:
+        return reply_stream(self.address)
+
+    def _admit(self, deliveries: Sequence[Delivery]) -> list[Arrival]:
+        with self._database.snapshot() as (connection, _):
+            sent = self._outbox.find_requests(connection, {each.frame.envelope.correlation_id for each in deliveries})
+        error = NotFound("the message is not a response to a request of this caller", code="correlation_mismatch")
+        return [
+            each.as_work()._replace(workspace="")  # One response per request, whichever workspace it names.
+            if each.frame.envelope.kind is MessageKind.RESPONSE and each.frame.envelope.correlation_id in sent
+            else each.as_poison(error)
+            for each in deliveries
+        ]
+
+    def _on_received(self) -> None:
+        arrival, self._next_arrival = self._next_arrival, threading.Event()
+        arrival.set()
+
+
+def _resolve_deadline(deadline: object, now: int) -> int:
+    if isinstance(deadline, datetime) and deadline.utcoffset() is not None:
+        return to_microseconds(deadline)
+    seconds = deadline.total_seconds() if isinstance(deadline, timedelta) else deadline
+    if isinstance(seconds, int | float) and math.isfinite(seconds * 1e6):
+        return now + round(seconds * 1e6)
+    raise InvalidRequest(f"deadline must be a datetime with a time zone, a timedelta or seconds, got {deadline!r}")

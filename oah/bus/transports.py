@@ -1,0 +1,47 @@
+"""Choose the transport for a bus URL."""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+from urllib.parse import parse_qsl, urlencode, urlsplit
+
+from oah.adapters.redis.bus import RedisBusTransport
+from oah.adapters.redis.factory import open_client
+from oah.errors import InvalidRequest
+from oah.ports.broker.protocol import BrokerOptions
+from oah.ports.bus import DEFAULT_STREAM_LIMITS, BusTransport, StreamLimits
+
+_NATS_SCHEMES = ("nats", "tls")
+_REDIS_SCHEMES = ("redis", "rediss", "unix", "redis+sentinel", "rediss+sentinel")
+
+
+def validate_bus_url(url: str) -> str:
+    """Check that a transport is available for the URL, and return its scheme. Raises InvalidRequest."""
+    try:
+        scheme = urlsplit(url).scheme
+    except ValueError as error:
+        raise InvalidRequest("the bus URL is malformed") from error
+    if scheme in _NATS_SCHEMES:
+        if find_spec("nats") is None:
+            raise InvalidRequest("a NATS bus URL requires the nats extra: pip install 'oah[nats]'")
+    elif scheme not in _REDIS_SCHEMES:
+        expected = ", ".join(_REDIS_SCHEMES + _NATS_SCHEMES)
+        raise InvalidRequest(
+            f"unsupported bus URL scheme {scheme!r}: expected {expected}", hint="`oah up` prints its bus URL"
+        )
+    return scheme
+
+
+def open_transport(url: str, limits: StreamLimits = DEFAULT_STREAM_LIMITS) -> BusTransport:
+    """Create a transport that connects on first use. Raises InvalidRequest."""
+    if validate_bus_url(url) in _NATS_SCHEMES:
+        from oah.adapters.nats.bus import NatsBusTransport  # noqa: PLC0415 - an optional dependency
+
+        return NatsBusTransport(url, limits)
+    address, _, query = url.partition("?")
+    options = dict(parse_qsl(query))
+    prefix = options.pop("prefix", "oah")
+    url = f"{address}?{urlencode(options)}" if options else address
+    return RedisBusTransport(
+        lambda timeout: open_client(url, options=BrokerOptions(answer_timeout=timeout)), limits, prefix
+    )

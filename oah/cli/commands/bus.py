@@ -1,0 +1,106 @@
+"""Commands for the event bus: `oah bus status`, `trace`, `redrive` and `relay`."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from oah.cli.commands.serve import ServeCommand
+from oah.cli.connection import Connection, load_settings, pass_connection
+from oah.cli.output import Document, emit_json, field, json_option, print_list, print_table
+from oah.errors import NotFound
+from oah.runtime.gc_tuning import pause_gc
+
+if TYPE_CHECKING:
+    from oah.adapters.sql.bus.operations import BusOperations
+
+_TRACE_FIELDS = ("at", "role", "box", "kind", "state", "target", "attempts", "duplicates", "error_code")
+_database_option = click.option(
+    "--database", metavar="URL", help="Use the bus tables in this application database instead of the API."
+)
+
+
+@click.group()
+def bus() -> None:
+    """Inspect and operate the event bus."""
+
+
+@bus.command()
+@_database_option
+@json_option
+@pass_connection
+def status(connection: Connection, /, *, database: str | None, as_json: bool) -> None:
+    """Count bus messages by state."""
+    found: Document = connection.client.bus_status() if database is None else asdict(_open(database).status())
+    if as_json:
+        emit_json(found)
+        return
+    rows = [
+        {"box": box, "state": state, "count": count}
+        for box in ("outbox", "inbox")
+        for state, count in found[box].items()
+    ]
+    print_table(rows, [(name.upper(), field(name)) for name in rows[0]])
+    click.echo(f"Requests being served: {found['open_requests']}")
+    click.echo(f"Undelivered messages: {found['undelivered']} (oldest {found['oldest_undelivered_seconds']:.0f} s)")
+
+
+@bus.command()
+@click.argument("request_id", metavar="ID")
+@_database_option
+@json_option
+@pass_connection
+def trace(connection: Connection, /, request_id: str, *, database: str | None, as_json: bool) -> None:
+    """Show every hop of a request.
+
+    ID is a request ID or a W3C trace ID.
+    """
+    steps: list[Document]
+    if database is None:
+        steps = [*connection.client.bus_trace(request_id)]
+    else:
+        steps = [{**asdict(step), "at": step.at.isoformat()} for step in _open(database).trace(request_id)]
+    if not steps:
+        raise NotFound(f"the database has no bus request or trace {request_id}")
+    print_list(steps, [(name.upper(), field(name)) for name in _TRACE_FIELDS], as_json=as_json)
+
+
+@bus.command()
+@click.argument("request_id", metavar="[ID]", required=False)
+@_database_option
+@json_option
+@pass_connection
+def redrive(connection: Connection, /, request_id: str | None, *, database: str | None, as_json: bool) -> None:
+    """Send messages in the DLQ again.
+
+    With a request ID, only the messages of that request are sent.
+    """
+    count = (
+        connection.client.bus_redrive(request_id)["redriven"]
+        if database is None
+        else _open(database).redrive(request_id)
+    )
+    if as_json:
+        emit_json({"redriven": count})
+    else:
+        click.echo(f"{count} message(s) redriven")
+
+
+@bus.command("relay", cls=ServeCommand)
+@click.pass_context
+def relay_run(ctx: click.Context, /) -> None:
+    """Run the relay, which turns bus requests into runs."""
+    with pause_gc():
+        settings = load_settings()
+        from oah.bootstrap.relay import run_relay
+
+        ctx.exit(run_relay(settings))
+
+
+def _open(url: str) -> BusOperations:
+    from oah.adapters.sql.bus.application import ApplicationDatabase
+    from oah.adapters.sql.bus.operations import BusOperations
+
+    return BusOperations(ApplicationDatabase.from_url(url))

@@ -1,0 +1,115 @@
+"""Define the event bus envelope, the outbox and inbox states, and the stream names."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from enum import StrEnum
+from typing import NamedTuple
+
+ENVELOPE_VERSION = 1
+MAX_PAYLOAD_BYTES = 128 * 1024
+"""Even if JSON escapes every byte, an envelope stays below the 1 MiB message limit of NATS."""
+BATCH_SIZE = 500
+
+REQUEST_STREAM = "req"
+RESPONSE_STREAM = "resp_in"
+AGENTS = "agents"
+"""Address of the built-in runtime, which turns requests into runs."""
+RELAY = "relay"
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def to_microseconds(timestamp: datetime) -> int:
+    """Convert an aware datetime to an envelope timestamp."""
+    return (timestamp - _EPOCH) // timedelta(microseconds=1)
+
+
+def from_microseconds(timestamp: int) -> datetime:
+    """Convert an envelope timestamp to an aware datetime."""
+    return _EPOCH + timedelta(microseconds=timestamp)
+
+
+def delivery_stream(address: str) -> str:
+    """Return the stream from which a runtime reads requests."""
+    return f"deliver.{address}"
+
+
+def reply_stream(address: str) -> str:
+    """Return the stream from which a caller reads responses."""
+    return f"resp_out.{address}"
+
+
+class MessageKind(StrEnum):
+    """The purpose of a message. A correlation id has at most one message of each kind."""
+
+    REQUEST = "request"
+    CANCEL = "cancel"
+    RESPONSE = "response"
+    REGISTER = "register"
+
+
+class OutboxState(StrEnum):
+    """The state of a message that a participant sends."""
+
+    PENDING = "PENDING"
+    DISPATCHING = "DISPATCHING"
+    ACKED = "ACKED"
+    RETRY_SCHEDULED = "RETRY_SCHEDULED"
+    DLQ = "DLQ"
+    EXPIRED = "EXPIRED"
+
+
+class InboxState(StrEnum):
+    """The state of a delivery. A suppressed duplicate is counted on the row of the first delivery."""
+
+    RECEIVED = "RECEIVED"
+    CONSUMED = "CONSUMED"
+    DUPLICATE_SUPPRESSED = "DUPLICATE_SUPPRESSED"
+    REJECTED = "REJECTED"
+
+
+class ResponseStatus(StrEnum):
+    """The outcome of a request. The first four values are the final statuses of a run."""
+
+    COMPLETED = "completed"
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+    TIMED_OUT = "timed_out"
+    EXPIRED = "expired"
+    REJECTED = "rejected"
+    DEAD_LETTERED = "dead_lettered"
+
+
+class Envelope(NamedTuple):
+    """One message. Timestamps are microseconds since the Unix epoch.
+
+    `source` is the address of the caller or runtime that created the message. `correlation_id` is the request's id.
+    """
+
+    id: str
+    kind: MessageKind
+    correlation_id: str
+    trace_id: str
+    idempotency_key: str
+    route: str
+    capability: str
+    source: str
+    created_at: int
+    payload: str = ""
+    workspace: str | None = None
+    deadline: int | None = None
+    status: ResponseStatus | None = None
+    run_id: str | None = None
+    error_code: str | None = None
+    error_message: str | None = None
+    truncated: bool = False
+    version: int = ENVELOPE_VERSION
+
+    def is_expired(self, now: int) -> bool:
+        """Return whether the deadline has passed."""
+        return self.deadline is not None and self.deadline <= now
+
+    def second_hop(self, workspace: str | None) -> Envelope:
+        """Return the copy that the relay forwards. Every relay derives the same id."""
+        return self._replace(id=f"{self.correlation_id}.{self.kind}.relayed", workspace=workspace)

@@ -1,0 +1,1 @@
+"""Move event bus messages between outboxes, the broker, inboxes and runs."""

@@ -1,0 +1,188 @@
+"""Turn bus requests into runs, and ended runs into responses."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+
+from oah.core.model.bus import (
+    AGENTS,
+    BATCH_SIZE,
+    RESPONSE_STREAM,
+    Envelope,
+    MessageKind,
+    ResponseStatus,
+    from_microseconds,
+    to_microseconds,
+)
+from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
+from oah.core.model.session import Session
+from oah.core.policy import admission
+from oah.core.policy.bus import Signer, build_expiry, build_response, encode_frame
+from oah.errors import LeaseError, NotFound, OahError, RequestError, Unauthorized, Unavailable
+from oah.ports.broker.protocol import Broker
+from oah.ports.clock import Clock, Ids
+from oah.ports.store.bus import Arrival, Completion, EndedRun, Inbox, InboxMessage, Outgoing, RouteKey
+from oah.ports.store.protocol import Store
+from oah.ports.store.types import NewRun, SubmitLimits
+from oah.services.bus.consumer import Delivery
+from oah.services.bus.pacing import IDLE, PROGRESSED, WAITING
+from oah.services.runs import sessions, submit
+from oah.services.runs.cancel import cancel
+
+ACTOR = "bus"
+SCAN_PAUSE_FACTOR = 20
+"""After a scan for ended runs that did not fill a batch, wait this many times its duration."""
+MAX_SCAN_PAUSE_SECONDS = 1.0
+
+
+@dataclass(slots=True, kw_only=True)
+class AgentRuntime:
+    """The built-in runtime. It queries for ended runs, so workers and runs outside the bus do no extra work."""
+
+    store: Store
+    inbox: Inbox
+    broker: Broker
+    clock: Clock
+    ids: Ids
+    signer: Callable[[], Signer]
+    epoch: Callable[[], EpochId | None]
+    rules: admission.Rules
+    limits: SubmitLimits
+    pool: str
+    _scan_at: float = field(default=float("-inf"), init=False)
+
+    def admit(self, deliveries: Sequence[Delivery]) -> list[Arrival]:
+        """Accept only messages that a relay has signed, so that broker access alone cannot start a run."""
+        signer, error = self.signer(), Unauthorized("the message was not forwarded by a relay")
+        return [
+            each.as_work()
+            if signer.has_signed(each.frame) and each.frame.envelope.status is None
+            else each.as_poison(error)
+            for each in deliveries
+        ]
+
+    def step(self) -> timedelta:
+        """Apply cancellations, start one batch of runs and answer one batch of ended runs."""
+        if not self.inbox.has_open():
+            return IDLE
+        ready = self.inbox.ready()
+        if requests := [message for message in ready if message.envelope.kind is MessageKind.REQUEST]:
+            self._start(requests)
+        if cancels := [message for message in ready if message.envelope.kind is MessageKind.CANCEL]:
+            self._cancel(cancels)
+        return PROGRESSED if self._answer_ended() or ready else WAITING
+
+    def _cancel(self, cancels: Sequence[InboxMessage]) -> None:
+        waiting = [request for request in self._find_related(cancels, MessageKind.REQUEST) if request.target is None]
+        self.inbox.complete([self._answer_cancelled(request) for request in waiting])
+        # Query again: another process may have started a run in the meantime.
+        for request in self._find_related(cancels, MessageKind.REQUEST):
+            if request.target is not None:
+                with suppress(NotFound):
+                    cancel(self.store, self.broker, self.epoch(), RunId(request.target), None, by=ACTOR)
+        self.inbox.complete([Completion(message) for message in cancels])
+
+    def _find_related(self, messages: Sequence[InboxMessage], kind: MessageKind) -> list[InboxMessage]:
+        keys = {message.key for message in messages}
+        return [found for found in self.inbox.find(kind, {key[1] for key in keys}) if found.key in keys]
+
+    def _start(self, requests: Sequence[InboxMessage]) -> None:
+        now = to_microseconds(self.clock.now())
+        cancelled = {message.key for message in self._find_related(requests, MessageKind.CANCEL)}
+        session_ids = self._open_sessions({_route_key(request) for request in requests})
+        runs, answers = [], []
+        for request in requests:
+            if request.key in cancelled:
+                answers.append(self._answer_cancelled(request))
+            elif request.envelope.is_expired(now):
+                answers.append(self._answer(request, build_expiry(request.envelope, source=AGENTS)))
+            else:
+                try:
+                    runs.append((request, self._prepare_run(request, session_ids[_route_key(request)])))
+                except RequestError as error:
+                    answers.append(self._reject(request, error))
+        accepted, refused = self.store.bus.start_runs(runs, self.limits)
+        with suppress(Unavailable, LeaseError):  # The controller enqueues committed runs that Redis has missed.
+            if epoch := submit.enqueue_accepted(self.broker, self.store, self.epoch(), accepted):
+                self.store.submissions.mark_enqueued([each.run.id for each in accepted if not each.replayed], epoch)
+        self.inbox.complete([*answers, *(self._reject(request, error) for request, error in refused)])
+
+    def _open_sessions(self, routes: set[RouteKey]) -> dict[RouteKey, SessionId]:
+        found = self.store.bus.find_sessions(routes)
+        if missing := routes - found.keys():
+            found |= self.store.bus.create_sessions({key: self._prepare_session(key) for key in missing})
+        return found
+
+    def _prepare_session(self, key: RouteKey) -> Session:
+        request = sessions.SessionRequest(
+            agent=key.capability,
+            workspace_id=WorkspaceId(key.workspace),
+            pool=self.pool,
+            title=key.route[: self.rules.title_bytes // 4],
+            labels={"bus.route": key.route},
+        )
+        known = frozenset({key.capability})  # The relay has checked it.
+        return sessions.prepare(
+            self.store.access, self.clock, self.ids, request, agents=lambda: known, rules=self.rules
+        )
+
+    def _prepare_run(self, message: InboxMessage, session_id: SessionId) -> NewRun:
+        envelope = message.envelope
+        request = submit.SubmitRequest(
+            session_id=session_id,
+            input=envelope.payload,
+            deadline=None if envelope.deadline is None else from_microseconds(envelope.deadline),
+            metadata={"bus_request_id": envelope.correlation_id, "trace_id": envelope.trace_id},
+        )
+        workspace = WorkspaceId(message.workspace)
+        run = submit.prepare(
+            self.store.runs, self.clock, self.ids, request, workspace_id=workspace, rules=self.rules, by=ACTOR
+        )
+        if envelope.idempotency_key == envelope.correlation_id:
+            return run
+        # An explicit key also matches a request from another caller of the workspace, which has another id.
+        request_hash = hashlib.sha256(envelope.payload.encode()).hexdigest()
+        return replace(run, idempotency_key=f"bus {envelope.idempotency_key}", request_hash=request_hash)
+
+    def _answer_ended(self) -> bool:
+        started = self.clock.monotonic()
+        if started < self._scan_at:
+            return False
+        ended = self.store.bus.ended_runs()
+        if len(ended) < BATCH_SIZE:
+            now = self.clock.monotonic()
+            self._scan_at = now + min((now - started) * SCAN_PAUSE_FACTOR, MAX_SCAN_PAUSE_SECONDS)
+        return self.inbox.complete([self._answer(run.request, _build_run_response(run)) for run in ended]) > 0
+
+    def _answer_cancelled(self, request: InboxMessage) -> Completion:
+        return self._answer(request, build_response(request.envelope, ResponseStatus.CANCELLED, source=AGENTS))
+
+    def _reject(self, request: InboxMessage, error: OahError) -> Completion:
+        response = build_response(
+            request.envelope, ResponseStatus.REJECTED, source=AGENTS, error_code=error.code, error_message=error.message
+        )
+        return self._answer(request, response)._replace(error=error)
+
+    def _answer(self, request: InboxMessage, response: Envelope) -> Completion:
+        return Completion(request, Outgoing(RESPONSE_STREAM, response, encode_frame(response, self.signer())))
+
+
+def _route_key(request: InboxMessage) -> RouteKey:
+    return RouteKey(request.workspace, request.envelope.capability, request.envelope.route)
+
+
+def _build_run_response(run: EndedRun) -> Envelope:
+    return build_response(
+        run.request.envelope,
+        ResponseStatus(run.status or ResponseStatus.FAILED),
+        source=AGENTS,
+        output=run.output,
+        truncated=run.truncated,
+        run_id=run.request.target,
+        error_code=run.error_code,
+        error_message=run.error_message,
+    )

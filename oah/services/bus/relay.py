@@ -1,0 +1,184 @@
+"""Check first-hop messages and decide their second hop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import cache
+
+from oah.core.model.bus import (
+    AGENTS,
+    RELAY,
+    Envelope,
+    InboxState,
+    MessageKind,
+    ResponseStatus,
+    delivery_stream,
+    reply_stream,
+    to_microseconds,
+)
+from oah.core.policy.bus import Signer, build_expiry, build_response, encode_frame
+from oah.errors import Forbidden, InvalidRequest, NotFound, RequestError
+from oah.ports.clock import Clock
+from oah.ports.store.bus import Arrival, BusStore, Inbox, InboxMessage, Outgoing
+from oah.services.bus.authorization import BatchAuthorizer
+from oah.services.bus.consumer import Delivery
+from oah.services.bus.pacing import IDLE, PROGRESSED, WATCHING
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Relay:
+    """Checks workspace, capability, deadline and correlation. The inbox then suppresses duplicates."""
+
+    store: BusStore
+    inbox: Inbox
+    clock: Clock
+    signer: Callable[[], Signer]
+    """Returns the signer that the relay shares with the built-in runtime."""
+    authorizer: Callable[[], BatchAuthorizer]
+    is_agent: Callable[[str], bool]
+    max_age: timedelta | None
+    """The retention period. An older request is refused, because it could be a duplicate whose row is gone."""
+
+    def admit(self, deliveries: Sequence[Delivery]) -> list[Arrival]:
+        """Decide the effects of each delivery, in order."""
+        batch = _Batch(self, deliveries)
+        return [batch.admit(delivery) for delivery in deliveries]
+
+    def expire_overdue(self) -> timedelta:
+        """Answer requests whose custom runtime missed the deadline. Its late response then counts as a duplicate."""
+        if not self.inbox.has_open():
+            return IDLE
+        arrivals = []
+        for request in self.inbox.overdue():
+            response = build_expiry(request.envelope, source=RELAY)
+            arrivals.append(_forward_response(encode_frame(response), 0, response, request))
+        if not arrivals:
+            return WATCHING
+        self.inbox.receive(arrivals)
+        return PROGRESSED
+
+
+class _Batch:
+    """The lookups for one batch, updated as its messages are admitted."""
+
+    def __init__(self, relay: Relay, deliveries: Sequence[Delivery]) -> None:
+        self._relay = relay
+        self._signer = relay.signer()
+        self._authorizer = relay.authorizer()
+        now = relay.clock.now()
+        self._now = to_microseconds(now)
+        self._oldest = self._now - relay.max_age.total_seconds() * 1e6 if relay.max_age else 0
+        self._find_runtime = cache(self._load_runtime)
+        envelopes = (delivery.frame.envelope for delivery in deliveries)
+        related = {envelope.correlation_id for envelope in envelopes if envelope.kind is not MessageKind.REQUEST}
+        found = relay.inbox.find(MessageKind.REQUEST, related)
+        self._requests = {(request.workspace, request.envelope.correlation_id): request for request in found}
+        self._targets = {key: request.target for key, request in self._requests.items()}
+
+    def admit(self, delivery: Delivery) -> Arrival:
+        envelope = delivery.frame.envelope
+        workspace, error = self._authorize(delivery)
+        if envelope.kind is MessageKind.REQUEST:
+            arrival = _refuse(delivery, workspace, error) if error else self._admit_request(delivery, workspace)
+            self._targets.setdefault((workspace, envelope.correlation_id), arrival.target)
+            return arrival
+        if error is not None:
+            return delivery.as_poison(error, workspace)
+        if envelope.kind is MessageKind.REGISTER:
+            return self._admit_registration(delivery, workspace)
+        if envelope.kind is MessageKind.CANCEL:
+            return self._admit_cancel(delivery, workspace)
+        return self._admit_response(delivery, workspace)
+
+    def _authorize(self, delivery: Delivery) -> tuple[str, RequestError | None]:
+        frame = delivery.frame
+        if frame.envelope.source != AGENTS:
+            return self._authorizer.authorize(frame)
+        if self._signer.has_signed(frame):
+            return frame.envelope.workspace or "", None
+        return "", Forbidden(f"the address '{AGENTS}' is reserved for the built-in runtime")
+
+    def _admit_request(self, delivery: Delivery, workspace: str) -> Arrival:
+        envelope = delivery.frame.envelope
+        if envelope.is_expired(self._now):
+            late = InvalidRequest("the deadline passed before the relay received the request", code="deadline_exceeded")
+            return _refuse(delivery, workspace, late, ResponseStatus.EXPIRED)
+        if envelope.created_at < self._oldest:
+            old = InvalidRequest("the request is older than the retention period", code="request_too_old")
+            return _refuse(delivery, workspace, old, ResponseStatus.EXPIRED)
+        target = self._find_runtime(workspace, envelope.capability)
+        if target is None:
+            reason = (
+                f"capability '{envelope.capability}' is neither an agent profile nor served by a registered runtime"
+            )
+            return _refuse(delivery, workspace, NotFound(reason, code="unknown_capability"))
+        # The built-in runtime passes the deadline on to the run.
+        deadline = None if target == AGENTS else envelope.deadline
+        return self._forward(delivery, workspace, target)._replace(open=True, deadline=deadline)
+
+    def _admit_cancel(self, delivery: Delivery, workspace: str) -> Arrival:
+        key = (workspace, delivery.frame.envelope.correlation_id)
+        if key not in self._targets:
+            return _reject_uncorrelated(delivery, workspace)
+        target = self._targets[key]
+        return self._forward(delivery, workspace, target) if target else _consume(delivery, workspace)
+
+    def _admit_response(self, delivery: Delivery, workspace: str) -> Arrival:
+        response = delivery.frame.envelope
+        request = self._requests.get((workspace, response.correlation_id))
+        if request is None or request.target != response.source:
+            return _reject_uncorrelated(delivery, workspace)
+        return _forward_response(delivery.data, delivery.position, response, request)
+
+    def _admit_registration(self, delivery: Delivery, workspace: str) -> Arrival:
+        envelope = delivery.frame.envelope
+        if self._relay.is_agent(envelope.capability):
+            reason = f"capability '{envelope.capability}' is an agent profile: choose another name"
+            return delivery.as_poison(Forbidden(reason), workspace)
+        try:
+            self._relay.store.register_handler(workspace, envelope.capability, envelope.source, envelope.created_at)
+        except Forbidden as error:
+            return delivery.as_poison(error, workspace)
+        self._find_runtime.cache_clear()
+        return _consume(delivery, workspace)
+
+    def _forward(self, delivery: Delivery, workspace: str, target: str) -> Arrival:
+        data, position, frame = delivery
+        second = frame.envelope.second_hop(workspace)
+        signer = self._signer if target == AGENTS else None
+        outgoing = Outgoing(delivery_stream(target), second, encode_frame(second, signer))
+        return Arrival(data, position, frame.envelope, InboxState.RECEIVED, workspace, outgoing=outgoing, target=target)
+
+    def _load_runtime(self, workspace: str, capability: str) -> str | None:
+        return AGENTS if self._relay.is_agent(capability) else self._relay.store.find_handler(workspace, capability)
+
+
+def _reply(request: Envelope, response: Envelope, workspace: str) -> Outgoing:
+    second = response.second_hop(workspace or None)
+    return Outgoing(reply_stream(request.source), second, encode_frame(second))
+
+
+def _forward_response(data: bytes, position: int, response: Envelope, request: InboxMessage) -> Arrival:
+    reply = _reply(request.envelope, response, request.workspace)
+    return Arrival(data, position, response, InboxState.RECEIVED, request.workspace, outgoing=reply, closes=request.row)
+
+
+def _refuse(
+    delivery: Delivery, workspace: str, error: RequestError, status: ResponseStatus = ResponseStatus.REJECTED
+) -> Arrival:
+    request = delivery.frame.envelope
+    response = build_response(request, status, source=RELAY, error_code=error.code, error_message=error.message)
+    rejected = delivery.as_poison(error, workspace)
+    return rejected._replace(poison=not workspace, outgoing=_reply(request, response, workspace))
+
+
+def _consume(delivery: Delivery, workspace: str) -> Arrival:
+    return Arrival(delivery.data, delivery.position, delivery.frame.envelope, InboxState.CONSUMED, workspace)
+
+
+def _reject_uncorrelated(delivery: Delivery, workspace: str) -> Arrival:
+    envelope = delivery.frame.envelope
+    reason = f"the {envelope.kind} message from {envelope.source} matches no request in its workspace"
+    return delivery.as_poison(NotFound(reason, code="correlation_mismatch"), workspace)

@@ -1,0 +1,163 @@
+"""Both bus transports meet one contract, against real brokers."""
+
+import re
+import secrets
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from datetime import timedelta
+
+import pytest
+
+from oah.bootstrap.bus_url import resolve_bus_url
+from oah.bus import MAX_PAYLOAD_BYTES
+from oah.bus.transports import open_transport
+from oah.core.policy.bus import encode_frame
+from oah.errors import OahError, Unavailable
+from oah.ports.bus import StreamLimits
+from oah.settings import Settings
+from tests.support.bus import BROKERS, make_envelope, running_broker
+from tests.support.source import ROOT
+
+BRIEF, LONG = timedelta(milliseconds=20), timedelta(seconds=60)
+
+
+@pytest.fixture(scope="module", params=BROKERS)
+def server(request, tmp_path_factory):
+    with running_broker(request.param, tmp_path_factory.mktemp("broker")) as broker:
+        yield broker
+
+
+@pytest.fixture
+def transport(server):
+    with closing(open_transport(server.url, StreamLimits(entries=3, size_bytes=500_000))) as opened:
+        yield opened
+
+
+@pytest.fixture
+def stream():
+    return f"resp_out.test.{secrets.token_hex(4)}"
+
+
+def publish(transport, stream, *entries):
+    generation = transport.inspect(stream).generation
+    return [transport.publish(stream, generation, entry) for entry in entries]
+
+
+def peek(transport, stream):
+    return [entry.data for entry in transport.read([stream], BRIEF)]
+
+
+def test_entries_stay_in_order_until_acknowledged(transport, stream):
+    assert peek(transport, stream) == []
+    positions = publish(transport, stream, b"a", b"\xff\0", b"c")
+    entries = transport.read([stream], LONG)
+    assert [entry.position for entry in entries] == positions
+    assert peek(transport, stream) == [b"a", b"\xff\0", b"c"]
+    assert transport.inspect(stream).consumed < positions[0]
+    transport.acknowledge(entries[1])
+    transport.acknowledge(entries[0])
+    assert peek(transport, stream) == [b"c"]
+    assert transport.inspect(stream).consumed == positions[1]
+    transport.acknowledge(entries[2])
+    assert transport.inspect(stream).consumed == positions[2]
+
+
+def test_repeated_acknowledgement_keeps_later_entries(transport, stream):
+    publish(transport, stream, b"a")
+    (entry,) = transport.read([stream], LONG)
+    transport.acknowledge(entry)
+    publish(transport, stream, b"b")
+    transport.acknowledge(entry)
+    assert peek(transport, stream) == [b"b"]
+
+
+def test_full_stream_refuses_new_entries_and_drops_none(transport, stream):
+    publish(transport, stream, b"a", b"b", b"c")
+    assert transport.inspect(stream).full
+    with pytest.raises(Unavailable):
+        publish(transport, stream, b"d")
+    transport.acknowledge(transport.read([stream], LONG)[0])
+    publish(transport, stream, b"d")
+    assert peek(transport, stream) == [b"b", b"c", b"d"]
+
+
+def test_largest_frame_fits_and_counts_towards_size_limit(transport, stream):
+    frame = encode_frame(make_envelope(payload="\x01" * MAX_PAYLOAD_BYTES))
+    publish(transport, stream, frame)
+    assert peek(transport, stream) == [frame]
+    assert transport.inspect(stream).full
+
+
+def test_data_loss_fences_old_publishers_and_readers(server, transport, stream):
+    publish(transport, stream, b"old")
+    before, (old,) = transport.inspect(stream), transport.read([stream], LONG)
+    server.flush()
+    with closing(open_transport(server.url)) as after:
+        assert after.inspect(stream).generation != before.generation
+        with pytest.raises(Unavailable):
+            after.publish(stream, before.generation, b"overtaking")
+        publish(after, stream, b"new")
+        after.acknowledge(old)
+        assert peek(after, stream) == [b"new"]
+
+
+def test_outage_is_retryable_and_restart_changes_generation(server, transport, stream):
+    before = transport.inspect(stream)
+    server.stop()
+    try:
+        for _ in range(2):
+            with pytest.raises(Unavailable):
+                transport.inspect(stream)
+    finally:
+        server.start()
+    assert transport.inspect(stream).generation != before.generation
+
+
+def test_waiting_read_ends_on_publish_and_on_interrupt(transport, stream):
+    with ThreadPoolExecutor(1) as pool:
+        reading = pool.submit(transport.read, ["unused", stream], LONG)
+        publish(transport, stream, b"a")
+        assert [entry.stream for entry in reading.result(50)] == [stream]
+        reading = pool.submit(transport.read, ["unused"], LONG)
+        transport.inspect(stream)
+        transport.interrupt()
+        assert reading.result(50) == []
+
+
+def test_key_prefix_separates_deployments_on_one_redis(tmp_path):
+    with running_broker("redis", tmp_path) as server:
+        url = resolve_bus_url(Settings(redis_url=server.url, redis={"key_prefix": "team:a"}))
+        with closing(open_transport(url)) as transport:
+            publish(transport, "req", b"a")
+            assert transport.read(["req"], LONG)[0].stream == "req"
+        assert server.client().keys() == [b"team:a-bus:req"]
+
+
+@pytest.mark.parametrize("kind", BROKERS)
+def test_documented_permissions_confine_a_caller(kind, tmp_path, monkeypatch):
+    page = (ROOT / "docs/explanation/event-bus.md").read_text()
+    own = "resp_out.shop.IDENTITY"
+    with running_broker(kind, tmp_path, re.search(r"^authorization \{.*?^\}", page, re.M | re.S)[0]) as server:
+        if kind == "redis":
+            rule = re.search(r"^ACL SETUSER .*?(?=```)", page, re.M | re.S)[0]
+            server.client().execute_command(*re.findall(r"\(.*?\)|\S+", rule))
+        relay_url = server.url if kind == "redis" else server.url.replace("://", "://relay:RELAY_PASSWORD@")
+        shop_url = server.url.replace("://", "://shop:SHOP_PASSWORD@")
+        with closing(open_transport(relay_url)) as relay, closing(open_transport(shop_url)) as shop:
+            foreign = ("req", "resp_out.other.1", "deliver.agents")
+            for name in (own, *foreign):
+                publish(relay, name, b"secret")
+            publish(shop, "req", b"request")
+            shop.acknowledge(shop.read([own], LONG)[0])
+            assert (peek(relay, "req"), peek(relay, own)) == ([b"secret", b"request"], [])
+            monkeypatch.setattr("oah.adapters.nats.bus.TIMEOUT_SECONDS", 1)  # NATS never answers a denied request.
+            for name in foreign:
+                with pytest.raises(OahError):
+                    peek(shop, name)
+            with pytest.raises(OahError):
+                publish(shop, "deliver.agents", b"request")
+        with closing(open_transport(shop_url.replace("SHOP_PASSWORD", "wrong"))) as stranger:
+            monkeypatch.undo()
+            with pytest.raises(OahError) as denied:
+                stranger.inspect("req")
+            assert not denied.value.retryable

@@ -1,0 +1,243 @@
+"""Applications use the event bus of a default `oah up`."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import threading
+from contextlib import closing
+from datetime import timedelta
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+
+from oah.bus import MAX_PAYLOAD_BYTES, Caller, Runtime
+from oah.bus.transports import open_transport
+from oah.cli.main import oah
+from oah.cli.supervisor.stack import free_port
+from oah.client import Client
+from oah.core.model.bus import MessageKind, ResponseStatus
+from oah.core.policy.bus import Signer, encode_frame
+from oah.errors import NotFound
+from tests.support.bus import make_envelope, open_engine, send
+from tests.support.source import ROOT
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.process
+WAIT = 90
+
+
+@pytest.fixture(scope="module")
+def stack():
+    with tempfile.TemporaryDirectory(prefix="oah-bus-", dir="/tmp") as directory:
+        log, port = Path(directory, "log"), free_port()
+        command = [Path(sys.executable).with_name("oah"), "up", "--workers", "1", "--no-gateway", "--port", str(port)]
+        ports = {"OAH_CONTROLLER__PORT": "0", "OAH_WORKER__PORT": "0"}
+        with log.open("w") as output:
+            process = subprocess.Popen(command, cwd=directory, stdout=output, stderr=output, env=os.environ | ports)
+        try:
+            bus = eventually(lambda: re.search(r"bus: +(\S+)\n", log.read_text()), within=180)[1]
+            key, url = Path(directory, ".oah/admin.key").read_text().strip(), f"http://127.0.0.1:{port}"
+            env = {"OAH_BUS__URL": bus, "OAH_API_KEY": key, "OAH_API_URL": url}
+            with Client(url, key) as client:
+                yield SimpleNamespace(bus=bus, key=key, url=url, client=client, env=env)
+        finally:
+            process.terminate()
+            process.wait(120)
+        assert "component failed" not in log.read_text(), log.read_text()
+
+
+@pytest.fixture
+def engine(tmp_path):
+    with open_engine(f"sqlite:///{tmp_path / 'app.db'}") as opened:
+        yield opened
+
+
+@pytest.fixture
+def caller(stack, engine):
+    made = Caller(engine, stack.bus, key=stack.key)
+    made.create_tables()
+    return made
+
+
+def ask(caller, engine, *payload, **options):
+    with caller:
+        return caller.wait(send(caller, engine, *payload, **options).id, WAIT)
+
+
+def publish(stack, stream, *frames):
+    with closing(open_transport(stack.bus)) as transport:
+        for frame in frames:
+            transport.publish(stream, transport.inspect(stream).generation, frame)
+
+
+def wait_for_trace(stack, request_id, matches):
+    def find():
+        try:
+            return [step for step in stack.client.bus_trace(request_id) if matches(step)]
+        except NotFound:
+            return []
+
+    return eventually(find, within=WAIT, every=0.1)
+
+
+def test_documented_example_and_commands(stack, tmp_path):
+    def cli(*words):
+        result = CliRunner().invoke(oah, ["bus", *words], env=stack.env)
+        assert result.exit_code == 0, result.output
+        return result.stdout
+
+    program = re.search(r"```python\n(.*?)```", (ROOT / "docs/how-to/event-bus.md").read_text(), re.S)[1]
+    output = subprocess.check_output(
+        [sys.executable, "-c", program], cwd=tmp_path, env=os.environ | stack.env, text=True
+    )
+    request_id, run_id, *result = output.split()
+    assert result == ["completed", "hi"]
+    assert run_id in cli("trace", request_id)
+    assert [(step["role"], step["box"], step["kind"]) for step in stack.client.bus_trace(request_id)] == [
+        ("relay", "inbox", "request"),
+        ("relay", "outbox", "request"),
+        ("runtime", "inbox", "request"),
+        ("runtime", "outbox", "response"),
+        ("relay", "inbox", "response"),
+        ("relay", "outbox", "response"),
+    ]
+    assert "DUPLICATE_SUPPRESSED" in cli("status")
+    local = ("--database", f"sqlite:///{tmp_path / 'shop.db'}")
+    assert json.loads(cli("status", "--json", *local))["outbox"]["ACKED"] == 1
+    assert "caller" in cli("trace", request_id, *local)
+    assert json.loads(cli("redrive", "--json")) == json.loads(cli("redrive", "--json", *local)) == {"redriven": 0}
+    assert stack.key.encode() not in (tmp_path / "shop.db").read_bytes()
+
+
+def test_route_keeps_one_session_until_it_is_closed(stack, caller, engine):
+    def session_of(route):
+        response = ask(caller, engine, route=route, trace_id=f"00-{'b' * 32}-{'c' * 16}-01")
+        run = stack.client.run(response.run_id)
+        assert response.trace_id == run["metadata"]["trace_id"] == "b" * 32
+        return run["session_id"]
+
+    first = session_of("one")
+    assert session_of("one") == first != session_of("語" * 200)
+    stack.client.close_session(first)
+    assert session_of("one") != first
+    assert len({step["request_id"] for step in stack.client.bus_trace("b" * 32)}) == 4
+
+
+def test_response_waits_for_offline_caller_and_is_taken_once(stack, caller, engine):
+    stack.client.pause("profile", "noop")
+    with caller:
+        request = send(caller, engine)
+    stack.client.resume("profile", "noop")
+    wait_for_trace(stack, request.id, lambda step: step["target"] == f"resp_out.{caller.address}")
+    with caller:
+        response = caller.wait(request.id, WAIT)
+    with engine.connect() as connection:
+        assert caller.take_responses(connection) == [response]
+        connection.rollback()
+        assert caller.take_responses(connection) == [response]
+        connection.commit()
+        assert caller.take_responses(connection) == []
+    assert caller.prune(timedelta(0)) == 1
+
+
+def test_deadline_and_cancellation_reach_the_run(stack, caller, engine):
+    unstarted = send(caller, engine)
+    with engine.begin() as connection:
+        caller.cancel(connection, unstarted.id)
+    with caller:
+        request = send(caller, engine, "sleep 600", capability="shell", deadline=3600)
+        (step,) = wait_for_trace(stack, request.id, lambda step: step["role"] == "runtime" and step["target"])
+        assert stack.client.run(step["target"])["deadline"][:19] == request.deadline.isoformat()[:19]
+        late = send(caller, engine, "true", capability="shell", deadline=1)
+        assert caller.wait(late.id, WAIT).error_code == "deadline_exceeded"
+        with engine.begin() as connection:
+            caller.cancel(connection, request.id)
+        responses = [caller.wait(each.id, WAIT) for each in (request, unstarted)]
+    assert [(each.status, each.run_id) for each in responses] == [("cancelled", step["target"]), ("cancelled", None)]
+
+
+def test_failures_and_refusals_are_responses(stack, caller, engine):
+    assert ask(caller, engine, "false", capability="shell", route="fails").status == "failed"
+    assert ask(caller, engine, capability="shel").error_code == "unknown_capability"
+    assert ask(caller, engine, " ").error_code == "empty_input"
+    twin = Caller(engine, stack.bus, key=stack.key, name="twin")
+    assert ask(caller, engine, idempotency_key="same").run_id == ask(twin, engine, idempotency_key="same").run_id
+
+
+def test_key_confines_caller_to_its_workspace(stack, caller, engine):
+    workspace = stack.client.create_workspace("tenant")["id"]
+    key, reader = (stack.client.create_key("k", workspace=workspace, scopes=[scope]) for scope in ("run", "read"))
+
+    def attempt(secret, **options):
+        return ask(Caller(engine, stack.bus, key=secret, **options), engine)
+
+    assert stack.client.run(attempt(key["secret"], workspace="tenant").run_id)["workspace_id"] == workspace
+    assert attempt(key["secret"], workspace="default").error_code == "workspace_mismatch"
+    assert attempt(reader["secret"]).error_code == "forbidden"
+    with Client(stack.url, reader["secret"]) as tenant:
+        with pytest.raises(NotFound):
+            tenant.bus_trace(ask(caller, engine).request_id)
+        assert tenant.bus_status()["inbox"]["REJECTED"] == 2
+    stack.client.revoke_key(key["id"])
+    assert {attempt(secret).error_code for secret in (key["secret"], "oahk_wrong", None)} == {"unauthorized"}
+
+
+def test_requests_over_quota_wait_in_order_without_blocking_others(stack, caller, engine):
+    stack.client.create_workspace("small", max_queued_runs=2)
+    stack.client.pause("workspace", "small")
+    with Caller(engine, stack.bus, key=stack.key, workspace="small", name="small") as limited:
+        requests = [send(limited, engine) for _ in range(4)]
+        wait_for_trace(stack, requests[2].id, lambda step: step["error_code"] == "workspace_limit")
+        assert ask(caller, engine).status == "completed"
+        stack.client.resume("workspace", "small")
+        runs = [stack.client.run(limited.wait(request.id, WAIT).run_id) for request in requests]
+    assert [run["position"] for run in runs] == [1, 2, 3, 4]
+
+
+def test_poison_is_rejected_once_and_cannot_shadow_a_request(stack, caller, engine):
+    request, signer = send(caller, engine), Signer.from_secret(stack.key)
+    missing = ("trace_id", "idempotency_key", "route", "capability")
+    poison = [b"\xff\0", b"[" * 100_000, b"[]", b"\n" * 9999, encode_frame(make_envelope(version=2), signer)]
+    poison += [encode_frame(make_envelope(request.id, **{name: None}), signer) for name in missing]
+    poison += [
+        encode_frame(make_envelope(request.id), signer).replace(b'"hi"', b'"altered"'),
+        encode_frame(make_envelope(request.id, kind=MessageKind.RESPONSE, status=ResponseStatus.FAILED), signer),
+    ]
+    before = len(stack.client.dead_letters(kind="poison"))
+    publish(stack, "req", *poison, *poison)
+    publish(stack, "deliver.agents", encode_frame(make_envelope(request.id, workspace="default"), signer))
+    with caller:
+        response = caller.wait(request.id, WAIT)
+    assert (response.status, stack.client.run(response.run_id)["input"]) == ("completed", "hello")
+    letters = stack.client.dead_letters(kind="poison")
+    assert len(letters) - before == len(poison) + 1
+    assert any("/wA=" in json.dumps(stack.client.dead_letter(letter["id"])) for letter in letters)
+
+
+def test_python_handlers_answer_fail_cancel_and_expire(stack, caller, engine):
+    started = threading.Event()
+
+    def block(request):
+        started.set()
+        eventually(request.is_cancelled, within=WAIT)
+
+    handlers = {"repeat": lambda request: "é" * int(request.payload), "block": block}
+    with caller:
+        with Runtime(engine, stack.bus, key=stack.key, handlers=handlers):
+            running, queued = (send(caller, engine, capability="block") for _ in range(2))
+            assert started.wait(WAIT)
+            requests = [send(caller, engine, text, capability="repeat") for text in ("2", "x", "999999")]
+            short, failed, long = (caller.wait(request.id, WAIT) for request in requests)
+            for request in (queued, running):
+                with engine.begin() as connection:
+                    caller.cancel(connection, request.id)
+                assert caller.wait(request.id, WAIT).status == "cancelled"
+        assert caller.wait(send(caller, engine, "1", capability="repeat", deadline=1).id, WAIT).status == "expired"
+    assert (short.status, short.output, short.truncated) == ("completed", "éé", False)
+    assert (failed.status, failed.error_code) == ("failed", "handler_error")
+    assert (len(long.output.encode()), long.truncated) == (MAX_PAYLOAD_BYTES, True)
