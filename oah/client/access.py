@@ -78,7 +78,7 @@ class AccessCalls(ClientBase):
         )
         return self._fetch(documents.Workspace, "POST", "/v1/workspaces", body=body, once=True)
 
-    def update_workspace(self, id_or_name: Ref, **changes: Any) -> documents.Workspace:
+    def update_workspace(self, /, id_or_name: Ref, **changes: Any) -> documents.Workspace:
         """Update a workspace.
 
         Args:

@@ -66,7 +66,7 @@ class JobCalls(ClientBase):
         body = omit_none(run_ids=ids, filter=encoded_filter, dry_run=dry_run or None, reason=reason)
         return self._fetch(documents.RequeueResult, "POST", "/v1/runs/requeue", body=body, once=True)
 
-    def jobs(self, *, limit: int | None = None, **filters: Any) -> list[documents.Job]:
+    def jobs(self, /, *, limit: int | None = None, **filters: Any) -> list[documents.Job]:
         """List maintenance jobs.
 
         Args:
@@ -146,7 +146,7 @@ class JobCalls(ClientBase):
             self._api.sleep(POLL_SECONDS)
 
     def audit(
-        self, *, since: datetime | None = None, limit: int | None = None, **filters: Any
+        self, /, *, since: datetime | None = None, limit: int | None = None, **filters: Any
     ) -> list[documents.AuditRecord]:
         """List audit records.
 

@@ -85,7 +85,7 @@ class ScheduleCalls(ClientBase):
         """
         return self._fetch(documents.Schedule, "GET", _schedule_path(schedule))
 
-    def update_schedule(self, schedule: Ref, **changes: Any) -> documents.Schedule:
+    def update_schedule(self, /, schedule: Ref, **changes: Any) -> documents.Schedule:
         """Update a schedule.
 
         Args:

@@ -158,7 +158,8 @@ class Transport:
 
     def open_websocket(self, url: str, **options: Any) -> AbstractContextManager[WebSocket]:
         """Connect to a WebSocket."""
-        return connect(url, **options)
+        connection: AbstractContextManager[WebSocket] = connect(url, **options)
+        return connection
 
     def close(self) -> None:
         """Close the connections."""

@@ -124,7 +124,7 @@ class WebhookCalls(ClientBase):
         """
         return self._fetch(documents.Webhook, "GET", _webhook_path(webhook_id))
 
-    def update_webhook(self, webhook_id: Ref, **changes: Any) -> documents.Webhook:
+    def update_webhook(self, /, webhook_id: Ref, **changes: Any) -> documents.Webhook:
         """Update a webhook.
 
         Args:

@@ -3,6 +3,7 @@
 ``python -m tests.support.reference_pages`` writes them; a test compares. (Commands: ``commands_page``.)
 """
 
+import inspect
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -13,6 +14,7 @@ from oah.adapters.redis.keys import KEYS
 from oah.adapters.redis.scripts import load
 from oah.api.app import ROUTERS
 from oah.api.openapi.document import build_openapi
+from oah.client import Client
 from tests.support.settings_page import settings
 from tests.support.source import PACKAGE, ROOT
 
@@ -49,6 +51,19 @@ def routes() -> str:
     return _table("Route | Scope | Purpose", rows)
 
 
+def sdk() -> str:
+    """Render the client's methods with their positional parameters."""
+    rows = []
+    for owner in Client.__mro__:
+        for name, method in vars(owner).items():
+            if inspect.isfunction(method) and not name.startswith("_"):
+                parameters = list(inspect.signature(method).parameters.values())[1:]
+                shown = dict.fromkeys(one.name if one.kind is one.POSITIONAL_OR_KEYWORD else "…" for one in parameters)
+                result = method.__annotations__["return"].replace("documents.", "")
+                rows.append([f"`{name}({', '.join(shown)})`", f"`{result}`", method.__doc__.splitlines()[0]])
+    return _table("Method | Returns | Purpose", rows)
+
+
 def keys() -> str:
     """Render the Redis keys table."""
     rows = [[f"`{key.pattern}`", key.kind, key.meaning, key.healer] for key in KEYS]
@@ -83,6 +98,7 @@ def agents() -> str:
 TABLES: dict[str, tuple[Path, Callable[[], str]]] = {
     "settings": (REFERENCE / "settings.md", settings),
     "metrics": (REFERENCE / "metrics.md", metrics),
+    "sdk": (REFERENCE / "sdk.md", sdk),
     "routes": (REFERENCE / "http.md", routes),
     "agents": (REFERENCE / "agents.md", agents),
     "keys": (REFERENCE / "protocol.md", keys),

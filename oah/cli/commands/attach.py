@@ -15,13 +15,13 @@ import time
 import tty
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error
-from oah.cli.output import emit_json, format_cell, write_text
+from oah.cli.output import Document, emit_json, format_cell, write_text
 from oah.core.dialogue.frames import Frame, Note, Output, Snapshot
 from oah.core.dialogue.terminal.escapes import EscapeFilter, ModeSet, toggles_alternate_screen
 from oah.errors import OahError, Unavailable
@@ -118,7 +118,7 @@ def _attach(client: Client, what: dict[str, str], *, write: bool, takeover: bool
     return _report_close(code, reason, viewer.status)
 
 
-def _print_screen(shown: dict[str, Any], *, as_json: bool) -> None:
+def _print_screen(shown: Document, *, as_json: bool) -> None:
     if as_json:
         emit_json(shown)
     else:

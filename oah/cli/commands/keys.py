@@ -69,7 +69,7 @@ def create(
     if direct:
         created = _create_directly(connection.settings, **options)
     else:
-        created = connection.client.create_key(**options)
+        created = dict(connection.client.create_key(**options))
     if as_json:
         emit_json(created)
     else:

@@ -44,7 +44,7 @@ def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str
     if kind == "session":
         if reason is not None:
             raise click.UsageError("--reason is not supported for sessions")
-        result = connection.client.pause_session(name or "")
+        result: Document = connection.client.pause_session(name or "")
     else:
         result = connection.client.pause(kind, name, reason=reason)
     _print_result(result, f"{kind} {name} paused" if name else "all paused", as_json=as_json)
@@ -116,7 +116,7 @@ def set_(connection: Connection, /, kind: str, name_and_limit: tuple[str, ...], 
     limit = None if word == "none" else int(word)
     client = connection.client
     if kind == "workspace":
-        result = client.update_workspace(names[0], max_active_runs=limit)
+        result: Document = client.update_workspace(names[0], max_active_runs=limit)
     else:
         result = client.set_cap(kind, names[0] if names else None, max_active_runs=limit)
     _print_result(

@@ -171,9 +171,8 @@ class _ApiBackend:
 
     def requeue_matching(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
         """Start a job that requeues the matching runs."""
-        return self.report_job(
-            self._client.requeue_many(filter=which, reason=reason)["job"], wait=wait, as_json=as_json
-        )
+        started: Document = self._client.requeue_many(filter=which, reason=reason)
+        return self.report_job(started["job"], wait=wait, as_json=as_json)
 
     def report_job(self, asked: Document, *, wait: bool, as_json: bool) -> Exit:
         """Wait for the job or print its ID."""

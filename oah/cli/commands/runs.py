@@ -230,7 +230,7 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
 @pass_connection
 def show(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
     """Show a run."""
-    found = connection.client.run(run_id)
+    found: dict[str, Any] = dict(connection.client.run(run_id))
     if not as_json and found.get("next_attempt_at"):
         found["retry"] = f"{found['failed_attempts']} of {found['max_retries']} at {found['next_attempt_at']}"
     question = found.get("question")

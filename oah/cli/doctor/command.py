@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING
 
 import click
 
@@ -37,7 +37,7 @@ from oah.cli.doctor.scaling import check_scaling
 from oah.cli.doctor.servers import check_database_server, check_redis_server
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.errors import Exit
-from oah.cli.output import STATUS_COLOURS, emit_json, json_option
+from oah.cli.output import STATUS_COLOURS, Document, emit_json, json_option
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.errors import InvalidRequest, OahError
 from oah.services.monitoring import wait_reasons as explain
@@ -123,7 +123,7 @@ def examine_api(connection: Connection) -> list[Finding]:
     return [*found, *(finding for check, probe in probes.items() for finding in run_check(check, probe))]
 
 
-def check_workers(workers: list[dict[str, Any]]) -> Iterator[Finding]:
+def check_workers(workers: Sequence[Document]) -> Iterator[Finding]:
     """Check that workers can take runs and that all use this release."""
     accepting = [worker for worker in workers if not (worker.get("cordoned") or worker.get("draining"))]
     if not workers:
@@ -142,7 +142,7 @@ def check_workers(workers: list[dict[str, Any]]) -> Iterator[Finding]:
         yield warn("versions", f"worker versions differ: {found}; the CLI is {__version__}", "oah rollout restart POOL")
 
 
-def check_cordons(cordons: list[dict[str, Any]]) -> Iterator[Finding]:
+def check_cordons(cordons: Sequence[Document]) -> Iterator[Finding]:
     """Report cordons, warning about those that would block a successor of an exited worker."""
     for alive in (True, False):
         names = [f"{each['name']} on {each['host']}" for each in cordons if bool(each.get("alive")) is alive]
@@ -156,7 +156,7 @@ def check_cordons(cordons: list[dict[str, Any]]) -> Iterator[Finding]:
             yield warn("cordons", message, "oah worker cordons, oah worker uncordon NAME")
 
 
-def _check_capacity(accepting: list[dict[str, Any]], workers: int) -> Iterator[Finding]:
+def _check_capacity(accepting: Sequence[Document], workers: int) -> Iterator[Finding]:
     """Report the available slots and any workers under resource pressure."""
     under_pressure = [worker for worker in accepting if worker.get("pressure")]
     healthy = [worker for worker in accepting if not worker.get("pressure")]
@@ -170,7 +170,7 @@ def _check_capacity(accepting: list[dict[str, Any]], workers: int) -> Iterator[F
         yield warn("pressure", message, hint) if healthy else fail("pressure", message, hint)
 
 
-def check_leader(controller: dict[str, Any]) -> Iterator[Finding]:
+def check_leader(controller: Document) -> Iterator[Finding]:
     """Check that there is a leader to recover lost runs."""
     leader = controller.get("leader")
     if leader:
@@ -179,7 +179,7 @@ def check_leader(controller: dict[str, Any]) -> Iterator[Finding]:
         yield fail("leader", "there is no leader, so runs of lost workers are not recovered", "start oah-controller")
 
 
-def check_queue(queue: dict[str, Any]) -> Iterator[Finding]:
+def check_queue(queue: Document) -> Iterator[Finding]:
     """Check that live workers can claim the ready sessions."""
     waiting, schedulable = queue.get("uniqueReadySessionCount") or 0, queue.get("readySessionCount") or 0
     if waiting > schedulable:
