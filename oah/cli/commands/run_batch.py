@@ -113,11 +113,19 @@ def _parse_request(value: object) -> dict[str, Any]:
         if name in request:
             raise ValueError(f"{name} is given twice")
         if item is not None:
-            request[name] = parse_duration(item) if name.endswith("_seconds") and isinstance(item, str) else item
+            request[name] = _parse_text_field(name, item) if isinstance(item, str) else item
     if not isinstance(request.get("input"), str):
         raise ValueError('expected a string, or an object with an "input" string')
     json.dumps(request, allow_nan=False, ensure_ascii=False).encode()  # Python parses values that cannot be sent.
     return request
+
+
+def _parse_text_field(name: str, text: str) -> object:
+    if name.endswith("_seconds"):
+        return parse_duration(text)
+    if name in ("priority", "max_retries") and re.fullmatch(r"\s*[+-]?\d+\s*", text):
+        return int(text)
+    return normalize_name(text) if name in ("class", "run_class", "on_busy", "order") else text
 
 
 def _submit_all(client: Client, entries: Sequence[Entry], new_session: Document) -> Iterator[dict[str, Any]]:

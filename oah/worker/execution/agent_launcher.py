@@ -157,7 +157,7 @@ class AgentLauncher:
             found = self._context.secrets.get_secret(secret_name, session.workspace_id)
             if found is None:
                 raise AgentError(
-                    f"the environment's {name} is the secret {secret_name}, which this worker does not have",
+                    f"cannot set the variable {name}: this worker has no secret named {secret_name}",
                     code="secret_missing",
                     hint=(
                         f"set OAH_SECRET_{secret_name} for the worker, or put a file {secret_name} into OAH_SECRETS_DIR"

@@ -129,7 +129,8 @@ def test_wait_timeout_leaves_the_run_queued() -> None:
 
 
 def test_batch_keeps_its_order_and_reports_refused_lines() -> None:
-    lines = '"echo 1"\r\n\r\n{"Prompt": "echo 2", "timeout": "5min"}\n{"input": "x", "priority": 999}\n"echo 3"'
+    lines = '"echo 1"\r\n\r\n{"Prompt": "echo 2", "timeout": "5min", "class": " Background", "priority": "3"}\n'
+    lines += '{"input": "x", "prioriti": 1}\n"echo 3"'
     result = call("run", "batch", "-", "--session", new_session(), "--wait", "--json", stdin=lines, code=1)
     items = json.loads(result.stdout)["items"]
     assert [(item["line"], item.get("output", "").strip()) for item in items] == [(1, "1"), (3, "2"), (4, ""), (5, "3")]
@@ -215,6 +216,7 @@ def test_key_problems_name_the_fix(tmp_path: Path) -> None:
     ("args", "message"),
     [
         (["run", "submit", "ses_1", "caf\udce9"], "not UTF-8 text"),
+        (["cap", "set", "all", "9" * 5000], "not a valid limit"),
         (["audit", "list", "--since", "999999d"], "100 years"),
         (["run", "list", "--status", "faild"], "did you mean 'failed'?"),
         (["run", "list", "--url", "http://me:pw@[x"], "invalid API URL 'http://me:***@[x'"),

@@ -8,7 +8,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 
-from oah.cli.arguments import DURATION
+from oah.cli.arguments import ADDRESS, DURATION
 from oah.cli.connection import Connection, load_settings, resolve_api_key
 from oah.cli.main import oah
 from oah.core.parsing.masking import mask_url
@@ -129,6 +129,14 @@ def test_mask(url: str, masked: str) -> None:
 )
 def test_durations(text: str, seconds: float) -> None:
     assert DURATION.convert(text, None, None) == seconds
+
+
+@pytest.mark.parametrize(
+    ("text", "address"),
+    [("nats://host:4222", ("host", 4222)), ("[::1]:1", ("::1", 1)), ("host", ("host", None)), ("80", (None, 80))],
+)
+def test_addresses(text: str, address: tuple) -> None:
+    assert ADDRESS.convert(text, None, None) == address
 
 
 def test_cli_import_loads_no_heavy_dependencies() -> None:
