@@ -42,6 +42,11 @@ services:
     ports: ["127.0.0.1:4222:4222"]
     # On a non-loopback address, clients must send an API key as their token.
     environment: {<<: *env, OAH_GATEWAY__HOST: 0.0.0.0}
+  relay:
+    <<: *oah
+    command: [oah-relay]
+    user: "0:0"
+    environment: {<<: *env, OAH_BUS__HOST: 0.0.0.0}
   worker:
     <<: *oah
     build: {context: ../.., dockerfile: deploy/docker/Dockerfile, target: agents}

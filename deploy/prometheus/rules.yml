@@ -117,6 +117,26 @@ groups:
         for: 6h
         labels: {severity: info}
         annotations: {summary: "Workers of pool {{ $labels.pool }} are to go and still work"}
+      - alert: OahBusDeadLetters
+        expr: max(oah_bus_dlq_messages) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "Bus messages could not be published: fix the broker, then run oah bus redrive"}
+      - alert: OahBusUndelivered
+        expr: max(oah_bus_oldest_undelivered_seconds) > 3600
+        for: 5m
+        labels: {severity: info}
+        annotations: {summary: A caller or runtime has not read its bus messages for an hour}
+      - alert: OahBusRejections
+        expr: sum(increase(oah_bus_received_total{state="rejected"}[15m])) > 10
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The relay rejects bus messages: see oah dead-letter list and the callers' responses"}
+      - alert: OahBusRelayFailing
+        expr: sum by (loop) (rate(oah_loop_failures_total{loop=~"bus_read|bus_work"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: The relay cannot reach the bus broker or the database}
       - alert: OahStoreErrors
         expr: |
           sum by (kind) (rate(oah_redis_errors_total{kind=~"timeout|connection"}[5m])) > 0.1

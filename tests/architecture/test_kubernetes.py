@@ -191,6 +191,16 @@ class TestPods:
                 if container["name"] not in {"migrate"}:
                     settings(documents, container)
 
+    def test_relay_listens_on_its_container_port(self) -> None:
+        relay = {"enabled": True, "env": {"OAH_BUS__URL": "nats://nats:4222"}}
+        documents = render({**GIVEN, "relay": relay, "networkPolicy": {"enabled": True}})
+        (container,) = (each for _, _, each in containers(documents) if each["name"] == "relay")
+        bus = settings(documents, container).bus
+        assert container["args"] == ["oah-relay"]
+        assert (bus.host, bus.port) == ("0.0.0.0", container["ports"][0]["containerPort"])
+        assert bus.url.get_secret_value() == "nats://nats:4222"
+        assert "oah-relay" in by_name(documents, "Service").keys() & by_name(documents, "NetworkPolicy").keys()
+
     def test_listen_ports_match_container_ports(self, rendered: dict[str, list[Document]]) -> None:
         documents = rendered["chart production"]
         for _, _, container in containers(documents):

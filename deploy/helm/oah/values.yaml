@@ -115,6 +115,25 @@ gateway:
   volumes: []
   volumeMounts: []
 
+# The event bus relay. It uses the dispatch Redis unless `env` or `envFrom` sets OAH_BUS__URL.
+relay:
+  enabled: false
+  replicas: 2
+  terminationGraceSeconds: 30
+  pdb: {enabled: true, maxUnavailable: 1}
+  resources: {requests: {cpu: 100m, memory: 192Mi}, limits: {memory: 1Gi}}
+  topologySpread: true
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+  podAnnotations: {}
+  podLabels: {}
+  env: {}
+  envFrom: []
+  volumes: []
+  volumeMounts: []
+
 # Defaults for every pool.
 worker:
   kind: StatefulSet # or Deployment, which has no persistent volume and recovers from a crash only after a lease period

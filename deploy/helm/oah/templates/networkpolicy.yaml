@@ -40,6 +40,21 @@ spec:
   ingress:
     - from: {{ toJson (list $monitoring) }}
       ports: [{port: 8788}]
+{{- if $.Values.relay.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $names }}-relay
+  labels: {{ include "oah.labels" (dict "root" $ "component" "relay") | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{ include "oah.selector" (dict "root" $ "component" "relay") | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from: {{ toJson (list $monitoring) }}
+      ports: [{port: 8791}]
+{{- end }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
