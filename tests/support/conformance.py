@@ -15,12 +15,12 @@ from typing import Any
 from oah.adapters.pty.profiles import load_profiles
 from oah.client import Client
 from tests.support.mock_llm import MockModel, ModelRequest
-from tests.support.real_agents import PROGRAMS, chosen, environment, program_of
+from tests.support.real_agents import PACKAGES, PROGRAMS, chosen, environment, package_of, program_of
 from tests.support.waiting import eventually
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "conformance.md"
 SECONDS = 100
-DRIVERS = {"Screen": "", "Headless": "-headless"}
+DRIVERS = {"Screen": "", "Headless": "-headless", "ACP": "-acp"}
 
 BEHAVIOURS = {
     "exact_reply": "Starts in a git repository; markdown, a long JSON line and 300 lines arrive exactly",
@@ -52,6 +52,7 @@ LIMITS = [
     ("aider* llm*", "approval tool_and_diff denial step_timeout forced_cancel", "The program makes no tool calls."),
     ("pi*", "approval denial", "The program never asks for permission."),
     ("llm", "long_prompt", "The program reads one line at a time, so OAH rejects the prompt."),
+    ("*-acp", "attach", "The terminal shows a log of the turn and takes no input."),
 ]
 
 NO_REWIND = "opencode* llm*"
@@ -59,6 +60,7 @@ NO_REWIND = "opencode* llm*"
 
 # What runs without OAH_TEST_FULL. Starting a program is the main cost.
 DEFAULT_CELLS = [
+    ("codex-acp", "approval cancel message"),
     ("*", "exact_reply usage denial"),
     ("claude-code codex gemini", "repeated_reply long_prompt approval tool_and_diff cancel rollback idle_timeout"),
     ("gemini *-headless", "wrong_key"),
@@ -115,7 +117,8 @@ def render_page() -> str:
     for driver, suffix in DRIVERS.items():
         names = [name for name in PROGRAMS if name + suffix in profiles]
         rows = [["", *names], ["---"] * (len(names) + 1)]
-        rows.append(["Version", *(PROGRAMS[name].package.replace("==", "@").rpartition("@")[2] for name in names)])
+        packages = [PACKAGES[package_of(name + suffix)].package for name in names]
+        rows.append(["Version", *(each.replace("==", "@").rpartition("@")[2] for each in packages)])
         rows += [[text, *(_cell(name + suffix, key) for name in names)] for key, text in BEHAVIOURS.items()]
         lines += ["", f"## {driver} (`NAME{suffix}`)", "", *(f"| {' | '.join(row)} |" for row in rows)]
     lines += ["", "## Limits", "", *(f"{number}. {limit[2]}" for number, limit in enumerate(LIMITS, 1))]
@@ -165,7 +168,9 @@ class AgentSession:
             labels = ("yes", "allow") if allow else ("no", "reject")
             choice = next(each for each in question["choices"] if each["words"].lower().startswith(labels))
             self.client.send_input(run_id, choice["key"])
-        return None if run["status"] in ("queued", "running", "waiting_tool") else run
+        if run["status"] in ("queued", "running", "waiting_tool"):
+            return None
+        return {**run, "output": self.client.result(run_id)["output"]}
 
     def wait(self, run_id: str, *, allow: bool = True) -> dict[str, Any]:
         return eventually(lambda: self.poll(run_id, allow=allow), within=SECONDS, every=0.3, what="the run ends")

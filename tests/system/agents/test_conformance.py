@@ -22,7 +22,7 @@ from oah.errors import OahError
 from oah.testing.fleet import Fleet
 from tests.support.conformance import ALLOW_TOOLS, NO_REWIND, SECONDS, AgentSession, matches, selected_cells, unique
 from tests.support.mock_llm import TOKENS, WRONG_KEY, MockModel, mock_model
-from tests.support.real_agents import chosen, path
+from tests.support.real_agents import chosen, chosen_adapters, path
 from tests.support.waiting import eventually
 from tests.support.warm import warm
 
@@ -71,7 +71,7 @@ class Stack:
 @pytest.fixture(scope="module")
 def stack() -> Iterator[Stack]:
     with tempfile.TemporaryDirectory(prefix="oah-r-", ignore_cleanup_errors=True) as name, mock_model() as model:
-        env = {"OAH_WORKER__PATH": path(*chosen())}
+        env = {"OAH_WORKER__PATH": path(*chosen(), *chosen_adapters())}
         with Fleet(
             Path(name, "d"), workers=1, lease_seconds=30, env=env, ready_within=SECONDS, starter=warm()
         ) as fleet:
@@ -167,7 +167,8 @@ def verify_tool_and_diff(stack: Stack, agent: str) -> None:
     run = session.complete(_script(session, "echo hello > greeting.txt"))
     assert run["output"] == "Ran it."
     assert session.outcomes(run, "tool") == ["completed"]
-    assert run["usage"]["output_tokens"] == 2 * TOKENS
+    reported_calls = 1 if agent == "opencode-acp" else 2  # It reports only the last model call of a turn.
+    assert run["usage"]["output_tokens"] == reported_calls * TOKENS
     patch = session.client.diff(run["id"])
     assert patch.count(b"diff --git") == 1
     subprocess.run(["git", "apply", "--reverse"], input=patch, cwd=session.repository, check=True)
@@ -304,7 +305,11 @@ def verify_unavailable(stack: Stack, agent: str) -> None:
 
 
 def verify_check(stack: Stack, agent: str) -> None:
-    env = {**os.environ, "OAH_WORKER__PATH": path(*chosen()), "OAH_DATA_DIR": str(stack.root / "check")}
+    env = {
+        **os.environ,
+        "OAH_WORKER__PATH": path(*chosen(), *chosen_adapters()),
+        "OAH_DATA_DIR": str(stack.root / "check"),
+    }
     done = subprocess.run(
         [Path(sys.executable).with_name("oah"), "agent", "check", agent, "--json"], env=env, capture_output=True
     )
