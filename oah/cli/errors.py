@@ -94,7 +94,7 @@ class OneLineErrors(click.Command):
         """Run the command, hiding a broken pipe from click, which would exit with 1."""
         try:
             with warnings.catch_warnings():
-                warnings.showwarning = print_warning  # type: ignore[assignment]
+                warnings.showwarning = print_warning
                 return super().invoke(ctx)
         except UnicodeError as error:
             raise click.ClickException("an argument, variable or file contains invalid characters") from error

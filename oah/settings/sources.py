@@ -69,8 +69,8 @@ def env_name(path: Sequence[Any]) -> str:
 def setting_paths(model: type[BaseModel]) -> Iterator[tuple[str, ...]]:
     """Yield the path of every setting, in declaration order."""
     for name, info in model.model_fields.items():
-        if info.annotation is not None and is_section(info.annotation):
-            yield from ((name, *rest) for rest in setting_paths(info.annotation))
+        if is_section(info.annotation):
+            yield from ((name, *rest) for rest in setting_paths(base_type(info.annotation)))
         else:
             yield (name,)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import click
 
 from oah.cli.connection import Connection, pass_connection
@@ -111,7 +113,7 @@ def set_(connection: Connection, /, kind: str, name_and_limit: tuple[str, ...], 
         raise click.UsageError(
             "expected: oah cap set all RUNS" if kind == "all" else f"expected: oah cap set {kind} NAME RUNS"
         )
-    if word != "none" and not (word.isascii() and word.isdigit() and int(word) > 0):
+    if word != "none" and not (re.fullmatch(r"[0-9]{1,18}", word) and int(word) > 0):
         raise click.UsageError(f"{word!r} is not a valid limit: expected a positive integer or 'none'")
     limit = None if word == "none" else int(word)
     client = connection.client

@@ -92,6 +92,12 @@ def test_no_kill_and_a_failed_run_fail_the_demo() -> None:
     assert fault == "r failed broken"
 
 
+def test_run_that_never_started_is_reported_with_its_wait_reason() -> None:
+    story = _story()
+    story.seen["v"] = _run("v", "queued", wait_reason={"code": "pressure", "message": "load too high"})
+    assert demo.find_failures(Client(GOOD), story)[-1] == "no worker was killed: v is queued (pressure): load too high"
+
+
 def test_busy_worker_is_killed_once_and_restarted_after_recovery(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
