@@ -201,7 +201,7 @@ class Client(
         """
         return self._fetch(documents.Session, "GET", f"/v1/sessions/{quote_id(session_id)}")
 
-    def update_session(self, session_id: Ref, **changes: Any) -> documents.Session:
+    def update_session(self, /, session_id: Ref, **changes: Any) -> documents.Session:
         """Update a session.
 
         Args:
@@ -356,6 +356,7 @@ class Client(
 
     def execute(
         self,
+        /,
         prompt: str | Path,
         *,
         agent: str | None = None,
@@ -437,7 +438,7 @@ class Client(
         """
         return self._fetch(documents.RunDetail, "GET", f"/v1/runs/{quote_id(run_id)}")
 
-    def runs(self, *, limit: int | None = None, **filters: Any) -> list[documents.ListedRun]:
+    def runs(self, /, *, limit: int | None = None, **filters: Any) -> list[documents.ListedRun]:
         """List runs.
 
         Args:

@@ -44,6 +44,7 @@ SHARED_PARAMETERS = {
     "key": "ID of the API key, or a unique prefix or suffix.",
     "lease_id": "ID of the lease, as returned by a receive.",
     "message_id": "ID of the message.",
+    "request_id": "ID of the bus request.",
     "rollout_id": "ID of the rollout, or a unique prefix or suffix.",
     "run_id": "ID of the run, or a unique prefix or suffix.",
     "schedule_id": "ID or name of the schedule.",
