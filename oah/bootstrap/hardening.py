@@ -26,6 +26,10 @@ def secure_data_dir(settings: Settings) -> None:
     # A directory owned by another user, such as a mounted volume, is left unchanged. `oah doctor` reports it.
     with contextlib.suppress(PermissionError):
         settings.data_dir.chmod(mode)
+    if settings.data_dir.name == ".oah":
+        # The default directory is often inside a repository, where an agent's `git add -A` would commit the admin key.
+        with contextlib.suppress(OSError), (settings.data_dir / ".gitignore").open("x", encoding="ascii") as file:
+            file.write("/*\n!/agents.d/\n")
 
 
 SECRET_ENV_VARS = ("OAH_DATABASE_URL", "OAH_REDIS_URL", "OAH_JOBS_REDIS_URL", "OAH_BUS__URL", "OAH_API_KEY")

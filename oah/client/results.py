@@ -5,7 +5,8 @@ from __future__ import annotations
 from datetime import date
 from urllib.parse import quote
 
-from oah.client.base import ClientBase, Ref, omit_none, quote_id
+from oah.client.base import ClientBase, omit_none, quote_id
+from oah.client.encoding import Ref
 from oah.core import documents
 from oah.core.model.session_file import normalize_path
 

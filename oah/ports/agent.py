@@ -169,7 +169,7 @@ class TurnControl(Protocol):
     def on_step(self, report: StepReport) -> None:
         """Receive the start or end of a tool or model call. Must not block.
 
-        A report counts as activity. An open step suspends the idle timeout and is subject to the step timeout.
+        A report counts as activity. An open step is subject to the step timeout.
         """
 
 

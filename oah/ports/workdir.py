@@ -23,8 +23,8 @@ class ReadableDirectory(Protocol):
         Unavailable: If the worker or the blob store cannot be reached.
     """
 
-    def read(self, path: str) -> IO[bytes]:
-        """Return a temporary copy of a file, which the caller closes."""
+    def read(self, path: str, into: IO[bytes]) -> None:
+        """Copy a file's content to `into`, which must be a real file. After an error, it may hold a part."""
         ...
 
     def entries(self, path: str) -> Sequence[FileEntry]:

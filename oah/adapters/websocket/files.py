@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -15,7 +16,6 @@ from oah.core.model.ids import SessionId
 from oah.core.model.session_file import TRANSFER_CHUNK_BYTES, FileEntry, Upload
 from oah.core.model.worker import WorkerReport
 from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound, PayloadTooLarge, Unavailable
-from oah.runtime.spool import spooled
 
 _ERRORS = {kind.__name__: kind for kind in (Conflict, Forbidden, InvalidRequest, NotFound, PayloadTooLarge)}
 _RECEIVE_SECONDS = 70
@@ -28,28 +28,26 @@ class RemoteDirectory:
     worker: WorkerReport
     session_id: SessionId
 
-    def read(self, path: str) -> IO[bytes]:
-        """Return a temporary copy of a file."""
-        return self._call("read", Upload(path, b""))
+    def read(self, path: str, into: IO[bytes]) -> None:
+        """Copy a file's content to `into`."""
+        self._call("read", Upload(path, b""), into)
 
     def entries(self, path: str) -> Sequence[FileEntry]:
         """List a directory."""
-        with self._call("entries", Upload(path, b"")) as content:
-            return [FileEntry(*row) for row in json.load(content)]
+        content = io.BytesIO()
+        self._call("entries", Upload(path, b""), content)
+        return [FileEntry(*row) for row in json.loads(content.getvalue())]
 
     def write(self, upload: Upload) -> None:
         """Create or replace a file atomically."""
-        self._call("write", upload).close()
+        self._call("write", upload, io.BytesIO())
 
-    def _call(self, operation: str, request: Upload) -> IO[bytes]:
+    def _call(self, operation: str, request: Upload, content: IO[bytes]) -> None:
         query = urlencode({"operation": operation, "path": request.path})
         url = f"ws://{self.worker.address}/sessions/{quote(self.session_id, safe='')}/files?{query}"
         headers = {"Authorization": f"Bearer {self.worker.token}"}
         try:
-            with (
-                spooled() as content,
-                connect(url, additional_headers=headers, compression=None, proxy=None, open_timeout=5) as connection,
-            ):
+            with connect(url, additional_headers=headers, compression=None, proxy=None, open_timeout=5) as connection:
                 for start in range(0, len(request.content), TRANSFER_CHUNK_BYTES):
                     connection.send(request.content[start : start + TRANSFER_CHUNK_BYTES])
                 connection.send(json.dumps({"executable": request.executable}))
@@ -60,4 +58,3 @@ class RemoteDirectory:
         except (OSError, WebSocketException) as error:
             message = f"the file transfer with worker {self.worker.name} failed: {error}"
             raise Unavailable(message, code="worker_unreachable") from error
-        return content

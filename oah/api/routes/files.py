@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import tempfile
 from collections.abc import Iterator
+from contextlib import ExitStack
 from dataclasses import asdict
 from typing import IO, Annotated, Any
 
@@ -65,7 +67,10 @@ def list_session_files(
 )
 def download_session_file(session_id: PathId, path: FilePath, state: ApiStateDep, caller: Caller) -> Response:
     """Download a file from a session's directory."""
-    content = state.context.files.download(get_visible_session(state, caller, session_id), path)
+    with ExitStack() as cleanup:  # Copy first, so that a failure is known before the response starts.
+        content = cleanup.enter_context(tempfile.TemporaryFile())
+        state.context.files.download(get_visible_session(state, caller, session_id), path, content)
+        cleanup.pop_all()
     size = content.seek(0, os.SEEK_END)
     headers = {"content-length": str(size), "content-disposition": "attachment", "x-content-type-options": "nosniff"}
     return StreamingResponse(_chunks(content), media_type=BYTES, headers=headers)

@@ -23,10 +23,10 @@ from oah.cli.arguments import (
     workspace_option,
 )
 from oah.cli.commands.files import describe_diff
+from oah.cli.commands.run_follower import RunFollower
 from oah.cli.commands.usage import describe_usage
 from oah.cli.connection import Connection, is_inside_run, is_local, pass_connection
 from oah.cli.errors import Exit, print_error, print_warning
-from oah.cli.follow import RunFollower
 from oah.cli.output import Document, emit_json, json_option, write_text
 from oah.cli.waiting import report_waiting
 from oah.errors import NotFound, OahError

@@ -120,9 +120,9 @@ def download(connection: Connection, /, session_id: str, path: str, target: str,
     with _local_errors():
         for remote in _list_files(client, session_id, path):
             local = root / Path(remote).relative_to(path)
+            content = client.download_file(session_id, remote)
             if os.path.lexists(local) and not force:
                 raise Conflict(f"{local} already exists", hint="pass --force to overwrite it")
-            content = client.download_file(session_id, remote)
             local.parent.mkdir(parents=True, exist_ok=True)
             local.write_bytes(content)
             click.echo(format_cell(str(local)))

@@ -7,9 +7,9 @@ the next run writes it under the session's lease. Reads see pending uploads on t
 from __future__ import annotations
 
 import contextlib
-import io
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from typing import IO, TypeVar
 
 from oah.core.model.home import HomeMode
@@ -23,6 +23,8 @@ from oah.ports.store.protocol import OwnerStore
 from oah.ports.store.results import UploadStore
 from oah.ports.workdir import ReadableDirectory, WritableDirectory
 
+MAX_TRANSFERS = 16
+"""Keeps slow workers from occupying all request threads of an API process."""
 _T = TypeVar("_T")
 
 
@@ -35,6 +37,7 @@ class SessionFiles:
     registry: WorkerRegistry
     open_remote: Callable[[WorkerReport, SessionId], WritableDirectory]
     open_archive: Callable[[Sequence[str]], ReadableDirectory]
+    _transfers: threading.Semaphore = field(default_factory=lambda: threading.Semaphore(MAX_TRANSFERS), init=False)
 
     def upload(self, session: Session, upload: Upload) -> FileEntry:
         """Write a file, or store it for the next run. Raises Conflict `session_closed`."""
@@ -45,18 +48,26 @@ class SessionFiles:
         home = session.home
         only_copy = home is not None and (home.pinned_location is not None or home.mode is HomeMode.SHARED)
         if only_copy and upload.path not in self.uploads.pending_sizes(session.id):
-            with contextlib.suppress(Unavailable):
+            with self._transfer(), contextlib.suppress(Unavailable):
                 if (worker := self._find_worker(session)) is not None:
                     self.open_remote(worker, session.id).write(upload)
                     return entry
         self.uploads.add(session.id, upload)
         return replace(entry, pending=True)
 
-    def download(self, session: Session, path: str) -> IO[bytes]:
-        """Return a file's content, which the caller closes."""
+    def download(self, session: Session, path: str, into: IO[bytes]) -> None:
+        """Copy a file's content to `into`."""
         path = normalize_path(path)
-        pending = self.uploads.read_pending(session.id, path)
-        return self._read(session, lambda directory: directory.read(path)) if pending is None else io.BytesIO(pending)
+
+        def copy(directory: ReadableDirectory) -> None:
+            into.truncate(into.seek(0))  # A broken transfer may have left a part.
+            directory.read(path, into)
+
+        if (pending := self.uploads.read_pending(session.id, path)) is not None:
+            into.write(pending)
+        else:
+            with self._transfer():
+                self._read(session, copy)
 
     def entries(self, session: Session, path: str) -> list[FileEntry]:
         """List a directory by name."""
@@ -69,13 +80,23 @@ class SessionFiles:
                 entry = FileEntry(name, "directory") if nested else FileEntry(name, "file", size)
                 pending[name] = replace(entry, pending=True)
         try:
-            existing = self._read(session, lambda directory: directory.entries(path))
+            with self._transfer():
+                existing = self._read(session, lambda directory: directory.entries(path))
         except NotFound:
             if not pending and (path or session.home is not None):
                 raise
             existing = ()
         merged = {entry.name: entry for entry in existing} | pending
         return [merged[name] for name in sorted(merged)]
+
+    @contextlib.contextmanager
+    def _transfer(self) -> Iterator[None]:
+        if not self._transfers.acquire(blocking=False):
+            raise Unavailable(f"{MAX_TRANSFERS} file transfers are already in progress")
+        try:
+            yield
+        finally:
+            self._transfers.release()
 
     def _read(self, session: Session, read: Callable[[ReadableDirectory], _T]) -> _T:
         """Read from the worker that has the directory, or else from an up-to-date archive."""

@@ -7,8 +7,8 @@ has `executable`. The response's is empty, or has the `error` class, `code` and 
 
 from __future__ import annotations
 
-import io
 import json
+import tempfile
 from dataclasses import astuple, dataclass
 from datetime import timedelta
 from typing import IO
@@ -34,7 +34,9 @@ class FileServer:
         """Answer the connection's request. Raises PeerDisconnected."""
         request = _receive(connection)
         try:
-            with self._perform(session_id, connection.request.query.get("operation", ""), request) as content:
+            with tempfile.TemporaryFile() as content:
+                self._perform(session_id, connection.request.query.get("operation", ""), request, content)
+                content.seek(0)
                 while chunk := content.read(TRANSFER_CHUNK_BYTES):
                     connection.send(chunk)
         except OahError as error:
@@ -43,16 +45,16 @@ class FileServer:
             connection.send("{}")
         connection.receive(_RECEIVE_TIMEOUT)  # Let a slow reader finish and close first.
 
-    def _perform(self, session_id: SessionId, operation: str, request: Upload) -> IO[bytes]:
+    def _perform(self, session_id: SessionId, operation: str, request: Upload, content: IO[bytes]) -> None:
         directory = self.directories.open(self.sessions.get_session(session_id, None))
         if operation == "read":
-            return directory.read(request.path)
-        if operation == "entries":
-            return io.BytesIO(json.dumps([astuple(entry) for entry in directory.entries(request.path)]).encode())
-        if operation != "write":
+            directory.read(request.path, content)
+        elif operation == "entries":
+            content.write(json.dumps([astuple(entry) for entry in directory.entries(request.path)]).encode())
+        elif operation == "write":
+            directory.write(request)
+        else:
             raise InvalidRequest(f"unknown file operation {operation!r}")
-        directory.write(request)
-        return io.BytesIO()
 
 
 def _receive(connection: EndpointConnection) -> Upload:

@@ -212,7 +212,8 @@ def _mail(api: Deployment, address):
 
 GUARDED = (
     # The first matching pattern gives the scope that the OpenAPI document must declare.
-    (r"(POST|PATCH) /v1/workspaces", "admin"),
+    (r"(POST|PATCH|PUT|DELETE) /v1/workspaces", "admin"),
+    (r"\w+ /v1/sessions/\{session_id\}/files", "run"),
     (r"\w+ /v1/keys", "admin"),
     (r"PUT /v1/caps", "admin"),
     (r"\w+ /v1/(pauses|caps)", "operate"),
@@ -469,7 +470,7 @@ def test_a_route_below_v1_cannot_be_added_without_a_guard(shared_api):
     """The middleware authenticates the whole /v1 prefix."""
     app = create_app(shared_api.context)
     guarded = [layer.cls.__name__ for layer in app.user_middleware]
-    assert guarded.index("Authenticate") < guarded.index("BodyLimit"), "nothing is read before the key is known"
+    assert guarded.index("AuthMiddleware") < guarded.index("BodyLimit"), "nothing is read before the key is known"
     with shared_api.http(None) as http:
         for path in ("/v1", "/v1/", "/v1/nothing", "/v1/../v1/runs", "//v1/runs"):
             assert http.get(path).status_code in (401, 404), path

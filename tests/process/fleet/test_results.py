@@ -21,6 +21,7 @@ from oah.errors import NotFound
 from oah.testing.fleet import Fleet
 from tests.support import acp_agent
 from tests.support.git_repos import create_repository, git
+from tests.support.servers_redis import RealServer, valkey_binary
 from tests.support.warm import warm
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
@@ -183,11 +184,19 @@ def test_upload_that_cannot_be_written_fails_the_run_and_is_kept(fleet, repo):
     assert run(fleet, session, "true")["status"] == "completed"
 
 
-def test_files_and_diffs_outlive_a_worker_that_shares_no_disk(start_fleet, short_tmp, valkey_server):
+@pytest.fixture
+def redis_url() -> Iterator[str]:
+    server = RealServer("valkey", valkey_binary())
+    server.start()
+    yield server.url
+    server.remove()
+
+
+def test_files_and_diffs_outlive_a_worker_that_shares_no_disk(redis_url, start_fleet, short_tmp):
     disk = short_tmp / "w"
     env = {"OAH_BLOBS_URL": "database://", "OAH_HOMES_MODE": "archived", "OAH_WORKER__PROFILES": "shell"}
     own = {"worker-1": {"OAH_DATA_DIR": str(disk)}}
-    fleet = start_fleet(workers=1, lease_seconds=30, redis_url=valkey_server.url, env=env, own=own)
+    fleet = start_fleet(workers=1, lease_seconds=30, redis_url=redis_url, env=env, own=own)
     client = fleet.client
     session = client.create_session("shell")["id"]
     run(fleet, session, "git init -q")

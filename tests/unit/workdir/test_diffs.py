@@ -13,6 +13,8 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.diffs import MAX_UNTRACKED_BYTES, GitChanges
+from oah.bootstrap.hardening import secure_data_dir
+from oah.settings import Settings
 from tests.support.git_repos import create_repository, git
 
 FILES = {"a.txt": b"one\n", "crlf": b"x\r\ny\r\n", "gone": b"bye\n", ".gitignore": b"*.log\n"}
@@ -125,3 +127,11 @@ def test_capture_reads_only_what_the_agent_can_read(short_tmp):
     summary = baseline.diff()
     assert summary.files == 1 and "of-root" in summary.warning
     assert b"secret" not in changes.blobs.get(summary.blob)
+
+
+def test_git_ignores_the_default_data_directory(tmp_path, monkeypatch):
+    repo = create_repository(tmp_path / "repo", {})
+    monkeypatch.setattr(os, "umask", lambda mask: mask)
+    secure_data_dir(Settings(data_dir=repo / ".oah"))
+    (repo / ".oah/admin.key").write_text("secret")
+    assert git(repo, "status", "--porcelain") == ""

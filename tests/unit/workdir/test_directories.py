@@ -1,6 +1,7 @@
 """Test that live and archived directories behave alike and confine access."""
 
 import os
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -35,9 +36,15 @@ def directory(request, root):
     return ArchivedDirectory(blobs, WorkArchives(blobs=blobs, limit=1 << 20).save(root, "a", ()), 100)
 
 
+def read(directory, path: str) -> bytes:
+    with tempfile.TemporaryFile() as file:
+        directory.read(path, file)
+        file.seek(0)
+        return file.read()
+
+
 def test_read_and_list(directory):
-    with directory.read("sub/ü.bin") as file:
-        assert file.read() == b"\0\r\xff"
+    assert read(directory, "sub/ü.bin") == b"\0\r\xff"
     assert directory.entries("sub") == [FileEntry("ü.bin", "file", 3)]
     assert {FileEntry("sub", "directory"), FileEntry("link", "symlink")} < set(directory.entries(""))
 
@@ -55,7 +62,7 @@ def test_read_and_list(directory):
 )
 def test_read_refuses(directory, path, problem):
     with pytest.raises(RequestError, match=problem):
-        directory.read(path)
+        read(directory, path)
 
 
 @pytest.mark.parametrize("path", ["link", "up/outside", "../outside", "sub", "big/below", "data/admin.key"])
@@ -88,4 +95,4 @@ def test_files_are_accessed_as_the_agent(short_tmp):
     assert (short_tmp / "work/d/mine").stat().st_uid == 65534
     (short_tmp / "work/of-root").touch(mode=0o600)
     with pytest.raises(Forbidden):
-        directory.read("of-root")
+        read(directory, "of-root")

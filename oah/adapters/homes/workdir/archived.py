@@ -18,7 +18,6 @@ from oah.adapters.homes.workdir.file_errors import file_error
 from oah.core.model.session_file import FileEntry
 from oah.errors import Conflict
 from oah.ports.blobs import Blobs
-from oah.runtime.spool import spooled
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,9 +28,9 @@ class ArchivedDirectory:
     keys: Sequence[str]
     limit: int
 
-    def read(self, path: str) -> IO[bytes]:
-        """Return a temporary copy of a file."""
-        with self._open() as tar, spooled() as copy:
+    def read(self, path: str, into: IO[bytes]) -> None:
+        """Copy a file's content to `into`."""
+        with self._open() as tar:
             member = next((each for each in tar if each.name == path), None)
             if member is None:
                 raise file_error(errno.ENOENT, path)
@@ -39,8 +38,7 @@ class ArchivedDirectory:
                 raise file_error(errno.EISDIR, path)
             if member.size > self.limit:
                 raise file_error(errno.EFBIG, path)
-            shutil.copyfileobj(source, copy)
-        return copy
+            shutil.copyfileobj(source, into)
 
     def entries(self, path: str) -> Sequence[FileEntry]:
         """List a directory."""

@@ -17,7 +17,6 @@ from oah.core.model.session import Session
 from oah.core.model.session_file import FileEntry, Upload, normalize_path
 from oah.errors import Conflict, Forbidden
 from oah.ports.homes import PreparedHome
-from oah.runtime.spool import spooled
 
 _HELPER = Path(__file__).with_name("file_helper.py")
 _TIMEOUT = timedelta(seconds=60)
@@ -62,11 +61,9 @@ class LocalDirectory:
     limit: int
     private: tuple[Path, ...] = ()
 
-    def read(self, path: str) -> IO[bytes]:
-        """Return a temporary copy of a file."""
-        with spooled() as copy:
-            self._call("read", path, stdout=copy)
-        return copy
+    def read(self, path: str, into: IO[bytes]) -> None:
+        """Copy a file's content to `into`."""
+        self._call("read", path, stdout=into)
 
     def entries(self, path: str) -> Sequence[FileEntry]:
         """List a directory."""
