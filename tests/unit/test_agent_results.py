@@ -1,16 +1,26 @@
 """Test provider errors, usage arithmetic, budget periods and step tracking."""
 
+from contextlib import closing
 from datetime import datetime, timedelta
 
 import pytest
 
+from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
 from oah.core.model.budget import BudgetPeriod
 from oah.core.model.provider_error import ProviderError, classify_provider_error
+from oah.core.model.report import DiffSummary, RunReport
+from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.model.usage import Usage
 from oah.core.policy import retry
 from oah.core.policy.step_tracker import MAX_VALUE_CHARACTERS, StepTracker
+from oah.errors import Unavailable
+from oah.ports.store.results import AgentStep
+from oah.ports.store.types import Settlement
+from oah.ports.telemetry import NullTelemetry
+from oah.worker.dispatch.step_recorder import StepRecorder
+from tests.support.worker_doubles import Scripted, fence
 
 
 @pytest.mark.parametrize(
@@ -72,3 +82,23 @@ def test_step_timeout_excludes_the_wait_for_an_answer(kind, reason):
 def test_long_step_data_is_shortened_and_marked():
     (start,) = StepTracker().report(StepReport("x", StepKind.TOOL, data={"input": {"a": 1}, "output": "x" * 9999}), 0)
     assert start.data == {"input": {"a": 1}, "output": "x" * MAX_VALUE_CHARACTERS, "truncated": True}
+
+
+def test_steps_survive_a_database_outage_in_order():
+    store = Scripted(record=[Unavailable("down"), {}])
+    recorder = StepRecorder(store, NullTelemetry())
+    steps = [AgentStep(fence(), StepReport(str(number), StepKind.TOOL)) for number in range(150)]
+    for step in steps:
+        recorder.queue(step)
+    with pytest.raises(Unavailable):
+        recorder.flush(list)
+    recorder.flush(list)
+    assert [step for _, (batch,), _ in store.calls[1:] for step in batch] == steps
+
+
+def test_report_survives_the_outcome_spool(tmp_path):
+    report = RunReport(usage=Usage(input_tokens=1), source="acp", diff=DiffSummary(blob="b", files=1))
+    settlement = Settlement(fence(), Outcome(RunStatus.COMPLETED, report=report, uploads_saved=True))
+    with closing(SqliteOutcomeSpool(tmp_path / "history.db")) as spool:
+        spool.save([settlement])
+        assert spool.list_pending() == [settlement]

@@ -41,7 +41,7 @@ _RUN_OPTIONS = ("timeout", "idle_timeout", "step_timeout", "max_retries")
 @click.command("exec")
 @click.argument("text", metavar="[TEXT|-]", required=False)
 @file_option
-@click.option("--agent", help="Agent profile, such as codex or claude-code. See `oah agent list`.")
+@click.option("--agent", help="Agent profile. See `oah agent list`.")
 @click.option("--session", help="Continue this session instead of creating one.")
 @click.option("--keep", is_flag=True, help="Leave the new session open for further prompts.")
 @click.option("--cwd", type=DIRECTORY, help="Working directory. Default: the current one, if the API is local.")
