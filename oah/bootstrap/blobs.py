@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+from urllib.parse import urlsplit
+
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.errors import InvalidRequest
 from oah.ports.blobs import Blobs
@@ -12,10 +15,19 @@ from oah.settings.blobs import DATABASE_BLOBS_URL, parse_s3_url
 
 def open_blobs(settings: Settings, store: Store) -> Blobs:
     """Create the deployment's blob store, which connects on first use. Raises InvalidRequest."""
-    if settings.blobs_url is None:
-        return DirectoryBlobs(settings.blobs)
-    if settings.blobs_url == DATABASE_BLOBS_URL:
+    return open_blobs_at(settings.blobs_url or str(settings.blobs), store)
+
+
+def open_blobs_at(address: str, store: Store) -> Blobs:
+    """Create the blob store at a URL or in a directory. Raises InvalidRequest."""
+    if address == DATABASE_BLOBS_URL:
         return store.blobs
+    if address and not urlsplit(address).scheme:
+        return DirectoryBlobs(Path(address))
+    try:
+        location = parse_s3_url(address)
+    except ValueError as error:
+        raise InvalidRequest(f"invalid blob store: {error}") from error
     try:
         from oah.adapters.blobs.s3 import S3Blobs
     except ModuleNotFoundError as error:
@@ -24,5 +36,4 @@ def open_blobs(settings: Settings, store: Store) -> Blobs:
             code="invalid_settings",
             hint='install OAH with the s3 extra: pip install ".[s3]"',
         ) from error
-    location = parse_s3_url(settings.blobs_url)
     return S3Blobs(location.bucket, prefix=location.prefix, endpoint=location.endpoint, region=location.region)

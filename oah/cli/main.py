@@ -10,6 +10,7 @@ import click
 from oah import __version__
 from oah.cli.commands.agents import agent
 from oah.cli.commands.audit import audit
+from oah.cli.commands.blobs import blobs
 from oah.cli.commands.bus import bus, relay_run
 from oah.cli.commands.completion import completion
 from oah.cli.commands.controllers import controller as controller_group
@@ -50,7 +51,7 @@ COMMAND_GROUPS = {
     "Messages and events": "mailbox message webhook bus gateway",
     "Handle failures": "requeue recovery quarantine dead-letter job",
     "Operate the fleet": "worker pool rollout queue pause resume pauses cap",
-    "Administer": "workspace key audit config db api controller",
+    "Administer": "workspace key audit config db blobs api controller",
 }
 """Sections of `oah --help`. Commands that are not listed appear under "Other"."""
 
@@ -114,6 +115,7 @@ for command in (
     quarantine,
     job,
     audit,
+    blobs,
     recovery,
     controller_group,
     gateway_group,

@@ -15,7 +15,19 @@ from typing import TextIO
 from oah.core.parsing.masking import mask_text
 
 _STANDARD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
-_NOISY_LOGGERS = ("httpx", "httpcore", "uvicorn.access", "asyncio", "rq.worker", "alembic", "websockets")
+_NOISY_LOGGERS = (
+    "httpx",
+    "httpcore",
+    "httpx2",
+    "httpcore2",
+    "botocore",
+    "urllib3",
+    "uvicorn.access",
+    "asyncio",
+    "rq.worker",
+    "alembic",
+    "websockets",
+)
 _SENSITIVE_LOGGERS = ("uvicorn.error",)
 """Loggers whose debug output includes request headers, and therefore API keys."""
 

@@ -5,11 +5,13 @@ import os
 import secrets
 
 import pytest
+from click.testing import CliRunner
 from pydantic import ValidationError
 
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.sql.store import open_store
 from oah.bootstrap.blobs import open_blobs
+from oah.cli.main import oah
 from oah.errors import PayloadTooLarge, RequestError, Unavailable
 from oah.ports.blobs import MAX_BYTES
 from oah.settings import Settings
@@ -138,3 +140,13 @@ def test_directory_passes_its_owner_and_group_on(tmp_path, owner, mode):
     DirectoryBlobs(tmp_path).append("d/e/f", b"x")
     access = {(each.st_uid, each.st_gid, each.st_mode & 0o777) for each in map(os.stat, tmp_path.rglob("*"))}
     assert access == {(*owner, mode), (*owner, mode & 0o666)}
+
+
+def test_copy_command_is_repeatable(sqlite_url, tmp_path):
+    DirectoryBlobs(tmp_path / "blobs").put("recordings/a/1.cast", b"cast")
+    runner = CliRunner(env={"OAH_DATA_DIR": str(tmp_path), "OAH_DATABASE_URL": sqlite_url})
+    outputs = [runner.invoke(oah, ["blobs", "copy", "database://"]).stdout for _ in range(2)]
+    assert outputs == ["copied 1 blob(s)\n", "copied 0 blob(s)\n"]
+    runner.invoke(oah, ["blobs", "copy", str(tmp_path / "back")], env={"OAH_BLOBS_URL": "database://"})
+    assert (tmp_path / "back/recordings/a/1.cast").read_bytes() == b"cast"
+    assert runner.invoke(oah, ["blobs", "copy", "s3:/typo"]).exit_code == 2

@@ -43,7 +43,7 @@ def pack_home(home: Path, *, limit: int, exclude: Sequence[str], uid: int | None
     """Return a home as a tar file. Raises ArchiveTooLarge or OSError."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
-        # Only the top-level tmp is disposable: Gemini keeps its conversations in a nested one.
+        # Only the top-level tmp is disposable: some agents keep conversations in a nested one.
         for entry in walk(home, exclude=(*CACHES, *exclude), exclude_top=("tmp",), uid=uid):
             if buffer.tell() + entry.status.st_size > limit:
                 raise ArchiveTooLarge(f"it is larger than OAH_LIMITS__HOME_BYTES ({limit})")
