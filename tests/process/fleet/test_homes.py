@@ -131,7 +131,7 @@ def test_resume_on_other_worker_depends_on_home_mode(arena: FleetHarness) -> Non
         (4, "remember archived"),
     )
     assert (last(arena, back["shared"])[0], conversation_summary(rows["shared"])) == ("resumed", (5, "remember shared"))
-    archives = list((arena.fleet.data_dir.parent / "b" / "homes" / sessions["archived"]).iterdir())
+    archives = list((arena.fleet.data_dir.parent / "b" / "homes" / sessions["archived"]).glob("*.tar"))
     assert len(archives) == 2, "the one that is named and the one before"
     assert arena.unexplained() == []
 
@@ -282,3 +282,24 @@ def test_agent_gets_secrets_limits_and_noninteractive_env(arena: FleetHarness) -
     [row] = arena.wait_done(missing, within=20)
     assert (row["status"], row["error_code"]) == ("failed", "secret_missing")
     assert "OTHER" in row["error_message"]
+
+
+def test_local_session_outwaits_a_drain_longer_than_the_home_wait(arena: FleetHarness) -> None:
+    session = arena.session("diary-local")
+    arena.wait_done(arena.submit(session, "remember the drain"), within=30)
+    gate = arena.fleet.data_dir.parent / "drain-gate"
+    blocker = arena.submit(arena.session("shell"), f"touch {gate}; while [ -e {gate} ]; do sleep 0.1; done; sleep 8")
+    arena.wait(gate.exists, blocker, within=30, what="the first worker is busy")
+    client = arena.fleet.client
+    workers = {each["name"]: each["id"] for each in client.workers()}
+    client.drain(workers[FIRST], then="wait", stay=True)
+    client.uncordon(workers[SECOND])
+    arena.wait(lambda: any(each["draining"] for each in client.workers()), blocker, within=30, what="it drains")
+
+    run = arena.submit(session, "again")
+    gate.unlink()
+    arena.wait_done(blocker, within=30)
+    client.uncordon(workers[FIRST])
+
+    [row] = arena.wait_done(run, within=30)
+    assert conversation_summary(row) == (2, "remember the drain"), arena.story(run)
