@@ -40,6 +40,7 @@ from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.access import api_keys as keys
 from oah.services.access import workspaces
 from oah.services.messaging.mailboxes import MailboxService, MailRules
+from tests.support.response_checker import ResponseChecker
 from tests.support.servers_redis import FakeServer
 from tests.support.store_doubles import intercept
 
@@ -211,7 +212,9 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
     }
     fields["files"] = build_session_files(fields["store"], fields["broker"], fields["blobs"], limit=1 << 20)
     context = ApiContext(**{**fields, **more})
-    server = Server(create_app(context))
+    app, mismatches = create_app(context), set[str]()
+    app.add_middleware(ResponseChecker, mismatches=mismatches)
+    server = Server(app)
     server.start()
     assert server.started.wait(20)
     assert server.failure is None, server.failure
@@ -226,6 +229,7 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
         server.stop(timedelta(seconds=2))
         assert server.join(timedelta(seconds=10)), "the API server did not stop"
         store.close()
+    assert not mismatches, "responses differ from oah.core.documents:\n" + "\n".join(sorted(mismatches))
 
 
 @pytest.fixture

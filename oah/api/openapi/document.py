@@ -102,6 +102,7 @@ def _request_schemas(generated: dict[str, Schema]) -> dict[str, Schema]:
     # The batch route validates each item itself, so FastAPI does not know their type.
     schemas["BatchItem"] = BatchItem.model_json_schema(ref_template=REFERENCE)
     del schemas["BatchItem"]["$defs"]
+    del schemas["BatchItem"]["required"]  # An incomplete item gets its own error; the request is still valid.
     schemas["BatchBody"]["properties"]["items"]["items"] = {"$ref": REFERENCE.format(model="BatchItem")}
     for name, schema in schemas.items():
         for field in schema.get("properties", {}).values():

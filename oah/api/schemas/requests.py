@@ -183,7 +183,7 @@ class RunBody(Body):
 
 
 class BatchItem(RunBody):
-    """One run of a batch."""
+    """One run of a batch. It is rejected unless it has `session_id` and `input`."""
 
     session_id: str = Field(description="Existing session to submit to.")
     idempotency_key: str | None = Field(default=None, description="Makes a repeated item return the first run.")

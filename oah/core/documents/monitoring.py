@@ -135,7 +135,7 @@ class UnservedLane(TypedDict):
 class Diagnosis(TypedDict):
     """A report of stalled work."""
 
-    leader: Annotated[str | None, "Process that currently leads."]
+    leader: Annotated[bool, "Whether a leader is elected."]
     broker_away: Annotated[bool, "Whether Redis is unavailable."]
     silent: Annotated[list[StalledWork], "Sessions with an unresponsive worker."]
     unheeded: Annotated[list[StalledWork], "Overdue cancellations."]

@@ -453,7 +453,7 @@ def test_a_stream_of_an_agent_ends_with_its_attempt(shared_api: Deployment, monk
             shared_api.settle(started)
             shared_api.client().send_message(box, "after")
             eventually(lambda: reader.ended)
-            with pytest.raises(Exception, match="attempt is over"):
+            with pytest.raises(Exception, match="attempt has ended"):
                 waiting.result(20)
     assert reader.payloads == ["before"]
     assert getattr(reader.ended, "code", None) == "unauthorized"

@@ -34,7 +34,8 @@ def test_run_list_fetches_wait_reasons_in_one_batch(api):
         assert {reason["code"] for name, reason in reasons.items() if name != second} == {"no_worker"}
         api.broker.calls.clear()
         http.get("/v1/runs")
-        assert sorted(api.broker.calls) == ["leader", "list_workers", "read_epoch"]
+        calls = [name for name in api.broker.calls if not name.endswith("_hints")]  # Background threads poll for hints.
+        assert sorted(calls) == ["leader", "list_workers", "read_epoch"]
         api.broker.off()
         listed = http.get("/v1/runs").json()["items"]
         assert {one["wait_reason"]["code"] for one in listed} == {"behind_run", "broker_away"}

@@ -1,0 +1,33 @@
+"""A TypeScript client generated from the OpenAPI document type-checks and completes a run."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from oah.testing.fleet import Fleet
+from tests.compatibility.deployment import short_directory
+from tests.support.real_agents import node, npm
+from tests.support.warm import warm
+
+PACKAGES = ("openapi-fetch@0.17.0", "openapi-typescript@7.13.0", "typescript@5.9.3")
+BUSY_MACHINE = {"OAH_WORKER__PRESSURE__LOAD": "0"}
+
+
+@pytest.mark.timeout(900)
+def test_generated_client_completes_a_run(tmp_path):
+    def run_node(*arguments, **env):
+        done = subprocess.run([node(), *arguments], cwd=tmp_path, env=env, capture_output=True, text=True)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    npm("install", "--no-audit", "--no-fund", "--prefix", str(tmp_path), *PACKAGES)
+    shutil.copy(Path(__file__).parent / "typescript" / "run.mts", tmp_path)
+    with (
+        short_directory() as directory,
+        Fleet(directory, workers=1, starter=warm(), ready_within=120, env=BUSY_MACHINE) as fleet,
+    ):
+        run_node("node_modules/.bin/openapi-typescript", f"{fleet.url}/openapi.json", "-o", "schema.ts")
+        run_node("node_modules/.bin/tsc", "--strict", "--skipLibCheck", "--module", "nodenext", "run.mts")
+        assert run_node("run.mjs", OAH_API_URL=fleet.url, OAH_API_KEY=fleet.key) == "completed 42 body.agent\n"
