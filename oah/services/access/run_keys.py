@@ -37,7 +37,7 @@ def authenticate_run_key(store: StepStore, secret: str) -> RunFence:
     run_id = _parse_run_id(secret)
     fence = store.get_active_fence(run_id) if run_id is not None else None
     if fence is None or not _verify(secret, fence):
-        raise Unauthorized("the key of the run is unknown, or its attempt is over")
+        raise Unauthorized("the run key is unknown, or its attempt has ended")
     return fence
 
 

@@ -440,7 +440,7 @@ def test_run_key_cannot_administer_mailboxes(shared_api: Deployment, agent: Clie
         own = http.get(f"/v1/sessions/{agent.session_id}")  # type: ignore[attr-defined]
         assert (own.status_code, own.json()["code"]) == (404, "not_found")
     agent.over()  # type: ignore[attr-defined]
-    with pytest.raises(Exception, match="attempt is over"):
+    with pytest.raises(Exception, match="attempt has ended"):
         agent.send_message(box, "too late")
 
 
