@@ -27,7 +27,8 @@ def model() -> Iterator[MockModel]:
 def up() -> Iterator[Up]:
     env = {"PATH": path("codex", "claude-code"), "OAH_SECRET_KEY": "dummy-key", "OAH_SECRET_WRONG": WRONG_KEY}
     with tempfile.TemporaryDirectory(prefix="oah-q-", ignore_cleanup_errors=True) as directory:
-        stack = Up(Path(directory, "data"), env={**env, "OAH_LEASE_SECONDS": "30"})
+        subprocess.run(["git", "init", "-q", directory], check=True)
+        stack = Up(Path(directory, ".oah"), env={**env, "OAH_LEASE_SECONDS": "30"})
         try:
             stack.wait_for("ready: ", within=120)
             yield stack
@@ -36,32 +37,33 @@ def up() -> Iterator[Up]:
             stack.process.wait(120)
 
 
-def oah_exec(up: Up, model: MockModel, agent: str, cwd: Path, *arguments: str, secret: str = "KEY"):
-    subprocess.run(["git", "init", "-q", cwd], check=True)
+def oah_exec(up: Up, model: MockModel, agent: str, *arguments: str, secret: str = "KEY"):
+    cwd = up.data_dir.parent
     provider, url = ("OPENAI", f"{model.url}/v1") if agent == "codex" else ("ANTHROPIC", model.url)
     options = ["--agent", agent, "--secret", f"{provider}_API_KEY={secret}", "--env", f"{provider}_BASE_URL={url}"]
-    env = {**up.env, "OAH_API_URL": f"http://127.0.0.1:{up.port}", "OAH_DATA_DIR": str(up.data_dir)}
+    env = {**up.env, "OAH_API_URL": f"http://127.0.0.1:{up.port}"}
     command = [*OAH, "exec", *options, *arguments]
     return subprocess.run(command, cwd=cwd, env=env, input="", capture_output=True, text=True, timeout=400)
 
 
-def test_exec_edits_a_file_and_returns_reply_tokens_and_diff(up: Up, model: MockModel, agent: str, tmp_path: Path):
-    file = tmp_path / "hello.txt"
+def test_exec_edits_a_file_and_returns_reply_tokens_and_diff(up: Up, model: MockModel, agent: str):
+    file = up.data_dir.parent / "hello.txt"
     if agent == "codex":
         tool = 'exec_command {"cmd": "echo hello > hello.txt"}'
     else:
         tool = "Write " + json.dumps({"file_path": str(file), "content": "hello\n"})
-    done = oah_exec(up, model, agent, tmp_path, "--json", f"Create hello.txt [[use:{tool}]]{model.script(REPLY)}")
+    done = oah_exec(up, model, agent, "--json", f"Create hello.txt [[use:{tool}]]{model.script(REPLY)}")
     assert done.returncode == 0, done.stdout + done.stderr
     run = json.loads(done.stdout)
     assert (run["status"], run["output"], file.read_text()) == ("completed", REPLY, "hello\n")
     assert (run["usage"]["input_tokens"], run["usage"]["output_tokens"]) == (2 * TOKENS, 2 * TOKENS)
-    subprocess.run(["git", "apply", "--reverse"], input=run["patch"], text=True, cwd=tmp_path, check=True)
+    assert run["patch"].count("diff --git") == 1
+    subprocess.run(["git", "apply", "--reverse"], input=run["patch"], text=True, cwd=file.parent, check=True)
     assert not file.exists()
 
 
-def test_exec_with_a_wrong_key_fails_with_the_reason(up: Up, model: MockModel, agent: str, tmp_path: Path):
-    done = oah_exec(up, model, agent, tmp_path, "Create hello.txt", secret="WRONG")
+def test_exec_with_a_wrong_key_fails_with_the_reason(up: Up, model: MockModel, agent: str):
+    done = oah_exec(up, model, agent, "Create hello.txt", secret="WRONG")
     assert (done.returncode, done.stdout) == (1, "")
     assert "provider_authentication" in done.stderr
     assert "Incorrect API key provided" in done.stderr
