@@ -23,18 +23,21 @@ def find_unusable_programs(
     profiles: Sequence[Profile], *, path: str, data_dir: Path, check_new_versions: bool
 ) -> dict[str, str]:
     """Return the profiles whose program is missing or fails its check, with the reason for each."""
-    programs = VersionProbe(path, memory=data_dir / "programs.json").probe_all(profiles)
+    probe = VersionProbe(path, memory=data_dir / "programs.json")
+    if not check_new_versions:
+        return {profile.name: fault for profile in profiles if (fault := probe.locate(profile).fault)}
+    programs = probe.probe_all(profiles)
 
     def find_fault(profile: Profile) -> str | None:
         program = programs[profile.name]
         if program.fault is not None:
             return program.fault
-        if check_new_versions and "check" in profile.tables:
+        if "check" in profile.tables:
             is_tested = program.version is not None and program.known and program.mismatch is None
             return None if is_tested else _check_behaviour(profile, program, path, data_dir / "checked-programs")
         if program.mismatch is not None:
             _log.warning("agent %s: %s", profile.name, program.mismatch)
-        return program.mismatch if check_new_versions else None
+        return program.mismatch
 
     with ThreadPoolExecutor(_CONCURRENCY, thread_name_prefix="agent-check") as pool:
         faults = zip(profiles, pool.map(find_fault, profiles), strict=True)

@@ -125,6 +125,7 @@ class Fleet:
                 "OAH_LEASE_SECONDS": f"{lease_seconds:g}",
                 **({} if recovery is None else {"OAH_STALE_RUN_RECOVERY_STRATEGY": recovery}),
                 "OAH_WORKER__DRAIN_GRACE_SECONDS": "5",
+                "OAH_WORKER__CHECK_PROFILES": "program",  # Do not start the agents that a developer has installed.
                 "OAH_WORKER__PORT": "0",
                 "OAH_CONTROLLER__PORT": "0",
                 "OAH_GATEWAY__PROBE_PORT": "0",
@@ -140,7 +141,7 @@ class Fleet:
             self._children.start()
             if self._wait:
                 self._children.wait_ready(within=self._ready_within)
-                self.wait_workers()
+                self.wait_workers(within=max(self._ready_within, 30))
         except BaseException as error:
             self.close()
             error.add_note(self.report())

@@ -32,6 +32,7 @@ BEHAVIOURS = {
     "tool_and_diff": "A tool call is a step, and its edit is in the diff",
     "denial": "A denied tool call is a `denied` step",
     "cancel": "Cancel stops a busy turn, and the session continues",
+    "steering": "Text sent during a turn is answered in that run",
     "rollback": "Rollback removes the voided prompt",
     "context_too_long": "An oversized prompt fails as `provider_context_too_long`",
     "idle_timeout": "The idle timeout ends a hung model call",
@@ -50,6 +51,7 @@ BEHAVIOURS = {
 LIMITS = [
     ("*-headless", "attach approval", "Headless mode has no screen and asks no questions."),
     ("aider* llm*", "approval tool_and_diff denial step_timeout forced_cancel", "The program makes no tool calls."),
+    ("*-headless gemini* qwen* opencode* pi copilot* aider llm", "steering", "The profile does not enable steering."),
     ("pi*", "approval denial", "The program never asks for permission."),
     ("llm", "long_prompt", "The program reads one line at a time, so OAH rejects the prompt."),
     ("*-acp", "attach", "The terminal shows a log of the turn and takes no input."),
@@ -64,7 +66,8 @@ DEFAULT_CELLS = [
     ("*", "exact_reply usage denial"),
     ("claude-code codex gemini", "repeated_reply long_prompt approval tool_and_diff cancel rollback idle_timeout"),
     ("gemini *-headless", "wrong_key"),
-    ("codex", "attach step_timeout recovery message rate_limit check"),
+    ("codex", "attach recovery message rate_limit check"),
+    ("claude-code", "step_timeout"),
 ]
 
 # The settings below are those that docs/how-to/drive-real-agents.md gives.

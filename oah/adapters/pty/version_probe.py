@@ -68,7 +68,7 @@ class VersionProbe:
 
     def probe(self, profile: Profile, *, timeout: timedelta = VERSION_TIMEOUT) -> ProgramInfo:
         """Find the profile's program and query its version."""
-        found = self._find(profile)
+        found = self.locate(profile)
         if found.path is None:
             return found
         argv = _version_argv(profile)
@@ -95,7 +95,8 @@ class VersionProbe:
         self._save_cache()
         return found
 
-    def _find(self, profile: Profile) -> ProgramInfo:
+    def locate(self, profile: Profile) -> ProgramInfo:
+        """Find the profile's program without running it."""
         program = profile.argv[0] if profile.argv else None
         version = profile.tables.get("version", {})
         known = tuple(version.get("known", ())) if isinstance(version, Mapping) else ()

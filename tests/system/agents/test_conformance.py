@@ -193,6 +193,14 @@ def verify_cancel(stack: Stack, agent: str) -> None:
     assert session.complete("continue [[say:Back.]]")["output"] == "Back."
 
 
+def verify_steering(stack: Stack, agent: str) -> None:
+    session, word = stack.session(agent), unique()
+    run_id = session.start_blocked(unique())
+    session.client.steer(session.id, f"also consider {word}")
+    stack.model.let_go()
+    assert word in session.wait(run_id)["output"]
+
+
 def verify_rollback(stack: Stack, agent: str) -> None:
     session, kept, voided, last = stack.session(agent), unique(), unique(), unique()
     session.complete(f"remember {kept}")
