@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, get_type_hints
 
-from oah.adapters.sql.db.transaction import Repository
 from oah.ports.store.protocol import Store
 
 PORTS: dict[str, type] = {
@@ -29,7 +28,7 @@ class RepositoryDouble:
 def intercept(inner: Any, name: str, wrap: Callable[[str, Any], Any]) -> Any:
     """Return ``wrap(name, method)`` for a method of ``inner``. For a repository, wrap each of its methods."""
     found = getattr(inner, name)
-    if isinstance(found, Repository | RepositoryDouble):
+    if name in PORTS and not callable(found):
         return RepositoryDouble(name, lambda method: wrap(method, getattr(found, method)))
     return wrap(name, found)
 
