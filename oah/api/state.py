@@ -35,6 +35,8 @@ from oah.services.runs.submitter import RunSubmitter
 MAX_CACHED_SESSIONS = 50_000
 MAILBOX_POLL_TIMEOUT = timedelta(seconds=1)
 """Maximum duration of one wait for mailbox changes. Shutdown can be delayed by this long."""
+MAX_CONCURRENT_TRANSFERS = 16
+"""How many request threads may wait for file transfers."""
 MAX_CONCURRENT_STEERS = 16
 """How many of the 40 request threads (anyio's default) may wait for steering results."""
 
@@ -65,6 +67,7 @@ class ApiState:
         self.stopping = threading.Event()
         self.read_dispatch_state = DispatchStateReader(context.broker)
         self.counts = QueueCountCache(context)
+        self.transfers = threading.BoundedSemaphore(MAX_CONCURRENT_TRANSFERS)
         self._steers = threading.BoundedSemaphore(MAX_CONCURRENT_STEERS)
         self._workspaces: dict[SessionId, WorkspaceId] = {}
 

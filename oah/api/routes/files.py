@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack
 from dataclasses import asdict
 from typing import IO, Annotated, Any
@@ -21,13 +21,28 @@ from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.model.session_file import TRANSFER_CHUNK_BYTES, Upload
 from oah.core.model.workspace import Scope
+from oah.errors import Unavailable
 from oah.services.runs.diffs import read_diff
+from oah.services.runs.files import SessionFiles
 
 router = APIRouter(prefix="/v1")
 
 BYTES = "application/octet-stream"
 PATCH = "text/x-diff"
 FilePath = Annotated[str, Path(description="Path relative to the session's directory.")]
+
+
+async def _reserve_transfer(state: ApiStateDep) -> AsyncIterator[SessionFiles]:
+    """Bound concurrent transfers, so that slow workers cannot occupy all request threads."""
+    if not state.transfers.acquire(blocking=False):
+        raise Unavailable("too many file transfers are in progress")
+    try:
+        yield state.context.files
+    finally:
+        state.transfers.release()
+
+
+Files = Annotated[SessionFiles, Depends(_reserve_transfer, scope="function")]
 
 
 async def _raw_body(request: Request) -> bytes:
@@ -53,23 +68,26 @@ def get_run_diff(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response
     "/sessions/{session_id}/files", tags=["sessions"], **returns_page(documents.FileEntry), **needs_scope(Scope.RUN)
 )
 def list_session_files(
+    files: Files,
     session_id: PathId,
     state: ApiStateDep,
     caller: Caller,
     path: Annotated[str, Query(description="A subdirectory to list.")] = "",
 ) -> Response:
     """List a session's directory."""
-    return page_response(map(asdict, state.context.files.entries(get_visible_session(state, caller, session_id), path)))
+    return page_response(map(asdict, files.entries(get_visible_session(state, caller, session_id), path)))
 
 
 @router.get(
     "/sessions/{session_id}/files/{path:path}", tags=["sessions"], **returns_media(BYTES), **needs_scope(Scope.RUN)
 )
-def download_session_file(session_id: PathId, path: FilePath, state: ApiStateDep, caller: Caller) -> Response:
+def download_session_file(
+    files: Files, session_id: PathId, path: FilePath, state: ApiStateDep, caller: Caller
+) -> Response:
     """Download a file from a session's directory."""
     with ExitStack() as cleanup:  # Copy first, so that a failure is known before the response starts.
         content = cleanup.enter_context(tempfile.TemporaryFile())
-        state.context.files.download(get_visible_session(state, caller, session_id), path, content)
+        files.download(get_visible_session(state, caller, session_id), path, content)
         cleanup.pop_all()
     size = content.seek(0, os.SEEK_END)
     headers = {"content-length": str(size), "content-disposition": "attachment", "x-content-type-options": "nosniff"}
@@ -83,6 +101,7 @@ def download_session_file(session_id: PathId, path: FilePath, state: ApiStateDep
     **_with_raw_body(needs_scope(Scope.RUN)),
 )
 def upload_session_file(
+    files: Files,
     session_id: PathId,
     path: FilePath,
     content: Annotated[bytes, Depends(_raw_body)],
@@ -93,7 +112,7 @@ def upload_session_file(
 ) -> Response:
     """Upload a file to a session's directory. It is in place before the session's next run starts."""
     session = get_visible_session(state, caller, session_id)
-    return json_response(asdict(state.context.files.upload(session, Upload(path, content, executable))))
+    return json_response(asdict(files.upload(session, Upload(path, content, executable))))
 
 
 @router.delete(

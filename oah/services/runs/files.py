@@ -7,9 +7,8 @@ the next run writes it under the session's lease. Reads see pending uploads on t
 from __future__ import annotations
 
 import contextlib
-import threading
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from typing import IO, TypeVar
 
 from oah.core.model.home import HomeMode
@@ -23,8 +22,6 @@ from oah.ports.store.protocol import OwnerStore
 from oah.ports.store.results import UploadStore
 from oah.ports.workdir import ReadableDirectory, WritableDirectory
 
-MAX_TRANSFERS = 16
-"""Keeps slow workers from occupying all request threads of an API process."""
 _T = TypeVar("_T")
 
 
@@ -37,7 +34,6 @@ class SessionFiles:
     registry: WorkerRegistry
     open_remote: Callable[[WorkerReport, SessionId], WritableDirectory]
     open_archive: Callable[[Sequence[str]], ReadableDirectory]
-    _transfers: threading.Semaphore = field(default_factory=lambda: threading.Semaphore(MAX_TRANSFERS), init=False)
 
     def upload(self, session: Session, upload: Upload) -> FileEntry:
         """Write a file, or store it for the next run. Raises Conflict `session_closed`."""
@@ -48,7 +44,7 @@ class SessionFiles:
         home = session.home
         only_copy = home is not None and (home.pinned_location is not None or home.mode is HomeMode.SHARED)
         if only_copy and upload.path not in self.uploads.pending_sizes(session.id):
-            with self._transfer(), contextlib.suppress(Unavailable):
+            with contextlib.suppress(Unavailable):
                 if (worker := self._find_worker(session)) is not None:
                     self.open_remote(worker, session.id).write(upload)
                     return entry
@@ -66,8 +62,7 @@ class SessionFiles:
         if (pending := self.uploads.read_pending(session.id, path)) is not None:
             into.write(pending)
         else:
-            with self._transfer():
-                self._read(session, copy)
+            self._read(session, copy)
 
     def entries(self, session: Session, path: str) -> list[FileEntry]:
         """List a directory by name."""
@@ -80,23 +75,13 @@ class SessionFiles:
                 entry = FileEntry(name, "directory") if nested else FileEntry(name, "file", size)
                 pending[name] = replace(entry, pending=True)
         try:
-            with self._transfer():
-                existing = self._read(session, lambda directory: directory.entries(path))
+            existing = self._read(session, lambda directory: directory.entries(path))
         except NotFound:
             if not pending and (path or session.home is not None):
                 raise
             existing = ()
         merged = {entry.name: entry for entry in existing} | pending
         return [merged[name] for name in sorted(merged)]
-
-    @contextlib.contextmanager
-    def _transfer(self) -> Iterator[None]:
-        if not self._transfers.acquire(blocking=False):
-            raise Unavailable(f"{MAX_TRANSFERS} file transfers are already in progress")
-        try:
-            yield
-        finally:
-            self._transfers.release()
 
     def _read(self, session: Session, read: Callable[[ReadableDirectory], _T]) -> _T:
         """Read from the worker that has the directory, or else from an up-to-date archive."""
