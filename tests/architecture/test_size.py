@@ -16,7 +16,7 @@ LUA_LINES = 120
 
 # Functions allowed to exceed 40 statements or complexity 8, such as parsers and state machines. At most ten, each with
 # a reason here and a lint suppression at its definition.
-EXCEPTIONS: dict[str, str] = {}
+EXCEPTIONS: dict[str, str] = {"oah/adapters/sql/store.py::__init__": "one assignment per repository and no logic"}
 
 BANNED = {"utils", "util", "helpers", "helper", "common", "manager", "managers", "misc"}
 
