@@ -223,7 +223,8 @@ def _assert_ends(session: AgentSession, run_id: str, status: str, code: str) -> 
 def verify_context_too_long(stack: Stack, agent: str) -> None:
     session = stack.new_session(agent)
     _assert_ends(session, session.submit("too much [[fail:400]]"), "failed", "provider_context_too_long")
-    assert session.complete("less [[say:Better.]]")["output"] == "Better."
+    if not matches(agent, "codex*"):  # It would compact the conversation, which the mock model cannot do.
+        assert session.complete("less [[say:Better.]]")["output"] == "Better."
 
 
 def verify_idle_timeout(stack: Stack, agent: str) -> None:

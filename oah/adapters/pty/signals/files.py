@@ -63,13 +63,13 @@ class FileTail:
         self._file, self._offset = file, offset
         self._word = self._previous_word = ""
 
-    def read(self) -> list[dict[str, Any]]:
+    def read(self, limit: int = MAX_READ_BYTES) -> list[dict[str, Any]]:
         """Return the new records. An unreadable file has none."""
         try:
             with self._file.open() as file:
                 size = file.seek(0, os.SEEK_END)
                 self._offset = file.seek(min(self._offset, size))
-                data = file.read(min(size - self._offset, MAX_READ_BYTES))
+                data = file.read(min(size - self._offset, limit))
         except OSError:
             return []
         *lines, unfinished = data.split(b"\n")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from pathlib import Path
 
 from oah.adapters.pty.signals.database import DatabaseSource
@@ -10,6 +11,7 @@ from oah.adapters.pty.signals.files import LogFiles
 from oah.adapters.pty.signals.transcript import TranscriptSource
 from oah.core.dialogue.config.signals import SignalRules
 from oah.core.dialogue.turn_log import TurnLog
+from oah.core.model.step import StepOutcome
 from oah.ports.agent import AgentSpec, TurnControl
 
 _POLL_SECONDS = 0.2
@@ -45,7 +47,9 @@ class SignalReader:
         for signal in signals:
             self.log.apply(signal)
         for step in self.log.take_steps():
-            control.on_step(step)
+            # Programs log the interrupt key as a refusal, even if the tool was already running.
+            interrupted = step.outcome is StepOutcome.DENIED and control.cancel_requested()
+            control.on_step(replace(step, outcome=StepOutcome.FAILED) if interrupted else step)
         now = time.monotonic()
         self._next_poll = now + max(_POLL_SECONDS, (now - started_at) * _PAUSE_RATIO)
         if signals:

@@ -6,7 +6,7 @@ import os
 from collections import defaultdict
 
 from oah.adapters.pty.confined_files import ConfinedFile
-from oah.adapters.pty.signals.files import FileTail, LogFiles
+from oah.adapters.pty.signals.files import MAX_READ_BYTES, FileTail, LogFiles
 from oah.core.dialogue.config.signals import Signal, SignalRules
 from oah.core.dialogue.terminal.screen import fold_text
 
@@ -32,7 +32,23 @@ class TranscriptSource:
         if self._transcript is None:
             return []
         extra_files = self._files.find(self._rules.extra_files, self.ref)
-        return [signal for file in extra_files for signal in self._read(file)] + signals
+        signals = [signal for file in extra_files for signal in self._read(file)] + signals
+        return [self._with_turn_cost(signal, self._transcript) for signal in signals]
+
+    def _with_turn_cost(self, signal: Signal, transcript: ConfinedFile) -> Signal:
+        """Turn a conversation's total cost into this turn's, by subtracting the total saved before the turn."""
+        total = signal.values.get("total_cost")
+        if signal.event != "usage" or not isinstance(total, float):
+            return signal
+        end = self._initial_sizes.get(transcript, 0)
+        start = max(end - MAX_READ_BYTES, 0)
+        rules = [rule for rule in self._rules.rules if rule.event == "saved_cost"]
+        records = reversed(FileTail(transcript, start).read(end - start))
+        totals = (
+            saved.values.get("total_cost") for record in records for rule in rules for saved in rule.apply(record)
+        )
+        before = next((each for each in totals if isinstance(each, float)), 0.0)
+        return Signal("usage", {**signal.values, "cost": total - before})
 
     def _read(self, file: ConfinedFile) -> list[Signal]:
         tail = self._tails.setdefault(file, FileTail(file, self._initial_sizes.get(file, 0)))
