@@ -17,7 +17,7 @@ import psutil
 from sqlalchemy import Engine, create_engine
 
 from benchmarks.world import BenchmarkEnv, benchmark_env, cpu_seconds
-from oah.bus import Caller
+from oah.bus import Caller, SendItem
 from oah.cli.supervisor.stack import free_port
 from oah.client import Client
 from oah.errors import Unavailable
@@ -71,26 +71,31 @@ def measure_bus(options: argparse.Namespace) -> tuple[dict[str, float], dict[int
         caller = Caller(engine, env.redis_url, key=key)
         caller.create_tables()
         with caller:
-            send(caller, engine, options.routes, options.routes)
+            send(caller, engine, options.routes, options)
             drain(caller, engine, options.routes, relay)
             with timed(env, options.runs) as result:
-                send(caller, engine, options.runs, options.routes)
+                send(caller, engine, options.runs, options)
                 drain(caller, engine, options.runs, relay)
         memory = {}
         for backlog in (options.backlog, options.backlog * 10) if options.backlog else ():
-            send(caller, engine, backlog, options.routes)
+            send(caller, engine, backlog, options)
             with caller:
                 memory[backlog] = drain(caller, engine, backlog, relay)
         engine.dispose()
     return result, memory
 
 
-def send(caller: Caller, engine: Engine, count: int, routes: int) -> None:
+def send(caller: Caller, engine: Engine, count: int, options: argparse.Namespace) -> None:
     """Commit requests, one transaction per batch."""
     for start in range(0, count, BATCH):
+        indexes = range(start, min(count, start + BATCH))
+        items = [SendItem(route=f"route-{i % options.routes}", capability="noop", payload=PAYLOAD) for i in indexes]
         with engine.begin() as connection:
-            for index in range(start, min(count, start + BATCH)):
-                caller.send(connection, route=f"route-{index % routes}", capability="noop", payload=PAYLOAD)
+            if options.single:
+                for item in items:
+                    caller.send(connection, **item)
+            else:
+                caller.send_many(connection, items)
 
 
 def drain(caller: Caller, engine: Engine, count: int, relay: psutil.Process) -> dict[str, float]:
@@ -133,6 +138,7 @@ def main() -> None:
     parser.add_argument("--routes", type=int, default=500)
     parser.add_argument("--slots", type=int, default=64)
     parser.add_argument("--backlog", type=int, default=5000, help="0 skips the memory measurement")
+    parser.add_argument("--single", action="store_true", help="call send per request instead of send_many")
     options = parser.parse_args()
     http = measure_http(options)
     bus, memory = measure_bus(options)

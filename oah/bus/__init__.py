@@ -5,9 +5,19 @@ See docs/how-to/event-bus.md.
 
 from oah.adapters.sql.bus.application import metadata
 from oah.bus.caller import Caller
-from oah.bus.messages import Request, Response
+from oah.bus.messages import Request, Response, SendItem
 from oah.bus.retry import RetryPolicy
 from oah.bus.runtime import Runtime
 from oah.core.model.bus import MAX_PAYLOAD_BYTES, ResponseStatus
 
-__all__ = ["Caller", "Runtime", "Request", "Response", "ResponseStatus", "RetryPolicy", "MAX_PAYLOAD_BYTES", "metadata"]
+__all__ = [
+    "Caller",
+    "Runtime",
+    "SendItem",
+    "Request",
+    "Response",
+    "ResponseStatus",
+    "RetryPolicy",
+    "MAX_PAYLOAD_BYTES",
+    "metadata",
+]

@@ -5,12 +5,13 @@ from __future__ import annotations
 import math
 import secrets
 import threading
-from collections.abc import Sequence
+import weakref
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
 
 from oah.adapters.sql.bus.application import ApplicationEngine, ApplicationTransaction
 from oah.adapters.sql.bus.outbox import SentRequest
-from oah.bus.messages import Request, Response, to_request, to_response
+from oah.bus.messages import Request, Response, SendItem, to_request, to_response
 from oah.bus.participant import Participant
 from oah.bus.retry import RetryPolicy
 from oah.core.model.bus import (
@@ -52,6 +53,7 @@ class Caller(Participant):
     ) -> None:
         super().__init__(engine, bus_url, key=key, workspace=workspace, name=name, retry=retry)
         self._next_arrival = threading.Event()
+        self._announced: Callable[[], object] = lambda: None
 
     def send(
         self,
@@ -83,30 +85,36 @@ class Caller(Participant):
             PayloadTooLarge: If the payload exceeds the limit.
             Conflict: If the idempotency key was used with another route, capability or payload.
         """
-        transaction, now = self._database.join(connection), self._now()
-        address = f"{self._name}.{self._database.identity(transaction)}"
-        request_id = self._new_id(address, idempotency_key)
-        envelope = Envelope(
-            id=request_id,
-            kind=MessageKind.REQUEST,
-            correlation_id=request_id,
-            trace_id=secrets.token_hex(16) if trace_id is None else extract_trace_id(trace_id),
-            idempotency_key=request_id if idempotency_key is None else idempotency_key,
+        item = SendItem(
             route=route,
             capability=capability,
-            source=address,
-            created_at=now,
             payload=payload,
-            workspace=self._workspace,
-            deadline=None if deadline is None else _resolve_deadline(deadline, now),
+            idempotency_key=idempotency_key,
+            deadline=deadline,
+            trace_id=trace_id,
         )
-        if not self._outbox.add(transaction, [self._sign(REQUEST_STREAM, validate_envelope(envelope))], now):
-            envelope = self._outbox.find_requests(transaction, [request_id])[request_id].envelope
-            if (envelope.route, envelope.capability, envelope.payload) != (route, capability, payload):
-                message = f"idempotency key '{idempotency_key}' was used for a different request"
-                raise Conflict(message, code="idempotency_conflict")
-        self._wake()
-        return to_request(envelope)
+        return self.send_many(connection, [item])[0]
+
+    def send_many(self, connection: ApplicationTransaction, items: Iterable[SendItem]) -> list[Request]:
+        """Add several requests with one statement, in order. Each item holds the keyword arguments of `send`.
+
+        Raises:
+            InvalidRequest, PayloadTooLarge: As for `send`. Nothing has been added.
+            Conflict: As for `send`. The other items have been added, unless the transaction is rolled back.
+        """
+        transaction, now = self._database.join(connection), self._now()
+        address = f"{self._name}.{self._database.identity(transaction)}"
+        envelopes = [self._build_request(address, now, **item) for item in items]
+        if self._outbox.add(transaction, [self._sign(REQUEST_STREAM, each) for each in envelopes], now) < len(
+            envelopes
+        ):
+            envelopes = [_match_repeat(each, self._find_request(transaction, each.id).envelope) for each in envelopes]
+        # The dispatcher polls until the commit, so one wake-up per transaction is enough.
+        current = transaction.get_transaction()
+        if current is not None and current is not self._announced():
+            self._announced = weakref.ref(current)
+            self._wake()
+        return [to_request(envelope) for envelope in envelopes]
 
     def cancel(self, connection: ApplicationTransaction, request_id: str) -> None:
         """Cancel a request when the transaction commits. The response is `cancelled`, unless the work ends first.
@@ -175,6 +183,35 @@ class Caller(Participant):
         """Delete requests that were answered or expired this long ago, with their responses. Return their number."""
         return sum(iter(lambda: self._operations.prune_answered(older_than), 0))
 
+    def _build_request(
+        self,
+        address: str,
+        now: int,
+        *,
+        route: str,
+        capability: str,
+        payload: str,
+        idempotency_key: str | None = None,
+        deadline: datetime | timedelta | float | None = None,
+        trace_id: str | None = None,
+    ) -> Envelope:
+        request_id = self._new_id(address, idempotency_key)
+        envelope = Envelope(
+            id=request_id,
+            kind=MessageKind.REQUEST,
+            correlation_id=request_id,
+            trace_id=secrets.token_hex(16) if trace_id is None else extract_trace_id(trace_id),
+            idempotency_key=request_id if idempotency_key is None else idempotency_key,
+            route=route,
+            capability=capability,
+            source=address,
+            created_at=now,
+            payload=payload,
+            workspace=self._workspace,
+            deadline=None if deadline is None else _resolve_deadline(deadline, now),
+        )
+        return validate_envelope(envelope)
+
     def _new_id(self, address: str, idempotency_key: str | None) -> str:
         if idempotency_key is None:
             return f"req_{self._now():014x}{secrets.token_hex(9)}"  # Time-ordered ids keep index inserts local.
@@ -204,6 +241,13 @@ class Caller(Participant):
     def _on_received(self) -> None:
         arrival, self._next_arrival = self._next_arrival, threading.Event()
         arrival.set()
+
+
+def _match_repeat(repeat: Envelope, stored: Envelope) -> Envelope:
+    if (repeat.route, repeat.capability, repeat.payload) != (stored.route, stored.capability, stored.payload):
+        message = f"idempotency key '{repeat.idempotency_key}' was used for a different request"
+        raise Conflict(message, code="idempotency_conflict")
+    return stored
 
 
 def _resolve_deadline(deadline: object, now: int) -> int:

@@ -4,9 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
+from typing import Required, TypedDict
 
 from oah.core.model.bus import Envelope, ResponseStatus, from_microseconds
+
+
+class SendItem(TypedDict, total=False):
+    """The arguments of `Caller.send` for one request of a batch."""
+
+    route: Required[str]
+    capability: Required[str]
+    payload: Required[str]
+    idempotency_key: str | None
+    deadline: datetime | timedelta | float | None
+    trace_id: str | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -46,6 +46,18 @@ def test_idempotency_key_returns_first_request_or_conflicts(caller, engine):
     assert caller.status().outbox["PENDING"] == 1
 
 
+def test_batch_keeps_order_and_merges_repeated_keys(caller, engine):
+    items = [{"route": "r", "capability": "noop", "payload": key, "idempotency_key": key} for key in "cabc"]
+    with engine.begin() as connection:
+        assert caller.send_many(connection, []) == []
+        with pytest.raises(InvalidRequest):
+            caller.send_many(connection, [items[1], {**items[0], "route": ""}])
+        requests = caller.send_many(connection, items)
+        stored = connection.exec_driver_sql("SELECT correlation_id FROM oah_bus_outbox ORDER BY seq").scalars().all()
+    assert requests[0] == requests[3]
+    assert stored == [request.id for request in requests[:3]]
+
+
 def test_invalid_arguments_are_refused_by_name(caller, engine):
     invalid = {
         "route": ["", " ", "a\nb", 17, "x" * 201],

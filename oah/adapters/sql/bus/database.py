@@ -77,8 +77,9 @@ class BusDatabase(ABC):
         """Insert rows in order, skipping those that exist. Return the number inserted."""
         if not rows:
             return 0
-        statement = _build_insert(table, tuple(rows[0]), postgres=self.is_postgres)
-        parameters: Any = {name: [row[name] for row in rows] for name in rows[0]} if self.is_postgres else rows
+        as_arrays = self.is_postgres and len(rows) > 1
+        statement = _build_insert(table, tuple(rows[0]), as_arrays=as_arrays)
+        parameters: Any = {name: [row[name] for row in rows] for name in rows[0]} if as_arrays else rows
         return connection.execute(statement, parameters).rowcount
 
     def load_identity(self, connection: Connection) -> str:
@@ -95,9 +96,9 @@ def _array(column: ColumnElement[Any], values: list[Any]) -> ColumnElement[Any]:
 
 
 @cache
-def _build_insert(table: Table, names: tuple[str, ...], *, postgres: bool) -> Executable:
-    """Build an INSERT for a batch. On PostgreSQL it takes one array per column and is executed once."""
-    if postgres:
+def _build_insert(table: Table, names: tuple[str, ...], *, as_arrays: bool) -> Executable:
+    """Build an INSERT for a batch. With `as_arrays`, it takes one PostgreSQL array per column."""
+    if as_arrays:
         types = {int: "bigint", str: "text", bytes: "bytea"}
         arrays = ", ".join(f"CAST(:{name} AS {types[table.c[name].type.python_type]}[])" for name in names)
         source = f"SELECT * FROM unnest({arrays})"
