@@ -1,4 +1,4 @@
-web: oah-api --api-only --platform-env
+api: oah-api --api-only --platform-env
 worker: oah-worker --platform-env
 controller: oah-controller --platform-env
 gateway: oah-gateway --platform-env

@@ -12,7 +12,6 @@ from tests.support.real_agents import node, npm
 from tests.support.warm import warm
 
 PACKAGES = ("openapi-fetch@0.17.0", "openapi-typescript@7.13.0", "typescript@5.9.3")
-BUSY_MACHINE = {"OAH_WORKER__PRESSURE__LOAD": "0"}
 
 
 @pytest.mark.timeout(900)
@@ -26,7 +25,7 @@ def test_generated_client_completes_a_run(tmp_path):
     shutil.copy(Path(__file__).parent / "typescript" / "run.mts", tmp_path)
     with (
         short_directory() as directory,
-        Fleet(directory, workers=1, starter=warm(), ready_within=120, env=BUSY_MACHINE) as fleet,
+        Fleet(directory, workers=1, starter=warm(), ready_within=120) as fleet,
     ):
         run_node("node_modules/.bin/openapi-typescript", f"{fleet.url}/openapi.json", "-o", "schema.ts")
         run_node("node_modules/.bin/tsc", "--strict", "--skipLibCheck", "--module", "nodenext", "run.mts")

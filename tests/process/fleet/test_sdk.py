@@ -20,14 +20,13 @@ from tests.support.warm import warm
 pytestmark = pytest.mark.process
 
 SEPARATORS = "a\u2028b\u2029c\x85d😀"
-BUSY_MACHINE = {"OAH_WORKER__PRESSURE__LOAD": "0"}
 
 
 @pytest.fixture(scope="module")
 def fleet():
     with (
         short_directory() as directory,
-        Fleet(directory, workers=1, starter=warm(), ready_within=120, env=BUSY_MACHINE) as fleet,
+        Fleet(directory, workers=1, starter=warm(), ready_within=120) as fleet,
     ):
         yield fleet
 
