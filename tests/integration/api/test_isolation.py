@@ -12,14 +12,18 @@ import pytest
 
 from oah.api.app import create_app
 from oah.api.auth import KEY_CACHE_SECONDS
+from oah.core.model.bus import RELAY, InboxState
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.rollout import Member, RolloutRules
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
+from oah.core.policy.bus import encode_frame
 from oah.ports.store.audit import AuditFilter
+from oah.ports.store.bus import Arrival
 from oah.ports.store.dead_letters import DeadLetterKind, NewDeadLetter
 from oah.services.access import api_keys as keys
 from oah.services.access.run_keys import run_key
 from tests.support.api import SECRETS, Deployment
+from tests.support.bus import make_envelope
 
 BODIES = {
     ("POST", "/v1/sessions"): {"agent": "shell", "workspace": "default"},
@@ -66,13 +70,15 @@ BODIES = {
     ("POST", "/v1/pools/{pool}/cordon"): {"for_seconds": 60},
     ("POST", "/v1/queue/repair"): {"reconcile": True},
     ("POST", "/v1/pools/{pool}/drain"): {"stay": True},
+    ("POST", "/v1/bus/redrive"): {},
     ("POST", "/v1/rollouts"): {"pool": "default"},
 }
 LACKS = {"run": "reader", "operate": "runner", "admin": "operator"}
 """Map each scope to a key in the same workspace that lacks it. Every key can read."""
 
 OWNED = re.compile(
-    r"\{(session_id|run_id|workspace|dead_letter|webhook_id|schedule_id|job_id|address|lease_id|message_id)\}"
+    r"\{(session_id|run_id|workspace|dead_letter|webhook_id|schedule_id|job_id|address|lease_id|message_id"
+    r"|request_id)\}"
 )
 
 
@@ -90,6 +96,13 @@ def create_dead_letter(api: Deployment, session: str) -> str:
     )
     api.store.dead_letters.add_dead_letter(replace(letter, session_id=SessionId(session)))
     return letter.id
+
+
+def receive_bus_request(api: Deployment) -> str:
+    """Store a bus request of the default workspace in the relay's inbox."""
+    envelope = make_envelope(payload="secret words")
+    api.store.bus.inbox(RELAY).receive([Arrival(encode_frame(envelope), 1, envelope, InboxState.CONSUMED, "default")])
+    return envelope.id
 
 
 def create_job(api: Deployment) -> str:
@@ -142,6 +155,7 @@ def ids(shared_api):
         "webhook_id": webhook,
         "delivery_id": delivery,
         "dead_letter": create_dead_letter(shared_api, session),
+        "request_id": receive_bus_request(shared_api),
         **populate_mailbox(shared_api),
     }
 
@@ -221,7 +235,7 @@ GUARDED = (
     (r"GET /v1/(workers|cordons|pools|rollouts|queue|controller|jobs|audit)", "operate"),
     (r"POST /v1/(jobs/|runs/requeue)", "operate"),
     (r"PATCH /v1/runs/|POST /v1/runs/\{run_id\}/requeue", "operate"),
-    (r"(POST|DELETE) /v1/dead-letters|\w+ /v1/webhooks", "operate"),
+    (r"(POST|DELETE) /v1/(dead-letters|bus)|\w+ /v1/webhooks", "operate"),
     (r"GET |POST /v1/schedules:preview", "read"),
     (r"(POST|PATCH|DELETE) /v1/(sessions|runs|mailboxes|schedules)", "run"),
 )
