@@ -99,6 +99,22 @@ def test_program_that_ignores_a_cancel_is_killed(desk: Bench) -> None:
     assert (result.status, result.keep_warm, sleeping_pids(7401)) == ("cancelled", False, [])
 
 
+def test_forced_cancel_kills_commands_that_the_program_leaves_running(desk: Bench) -> None:
+    class Forced(HeldTurn):
+        def kill_after(self) -> timedelta:
+            return timedelta(seconds=30)
+
+    text = script(["shell", f"setsid sleep {sleep_argument(7402)} &"], ["say", "go"], ["wait"])
+    result = desk.turn(desk.open("minimal"), text, control=Forced(cancel_when="go"))
+    assert (result.status, result.tree_empty, sleeping_pids(7402)) == ("cancelled", True, [])
+
+
+def test_cancel_kills_a_program_whose_tool_call_stays_open(desk: Bench) -> None:
+    text = script(["update", {"sessionUpdate": "tool_call", "toolCallId": "a"}], ["say", "go"], ["wait"])
+    result = desk.turn(desk.open("minimal"), text, control=HeldTurn(cancel_when="go"))
+    assert (result.status, result.tree_empty) == ("cancelled", True)
+
+
 def test_idle_timeout_kills_a_silent_program(desk: Bench) -> None:
     result = desk.turn(desk.open("minimal"), script(["wait"]), idle=timedelta(seconds=0.3))
     assert (result.status, result.error_code, result.tree_empty) == ("timed_out", "idle_timeout", True)

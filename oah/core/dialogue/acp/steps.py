@@ -30,6 +30,11 @@ class StepLog:
         """The number of tool calls so far."""
         return len(self._open_tools) + len(self._ended_tools)
 
+    @property
+    def has_open_tools(self) -> bool:
+        """Whether a tool call has started and not ended."""
+        return bool(self._open_tools)
+
     def update_tool(self, update: Json) -> Json:
         """Apply a partial update to a tool call and return all of its known fields."""
         call_id = get_text(update, "toolCallId")

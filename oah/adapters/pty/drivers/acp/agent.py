@@ -193,6 +193,8 @@ class AcpAgent(PtyAgent):
             fault = error.code, error.message
         finally:
             self.steering.end()
+        if monitor.cancelled and (turn.state.steps.has_open_tools or control.kill_after() is not None):
+            monitor.kill()  # Some programs confirm a cancel and leave their commands running.
         result = self._end_turn(turn, monitor, fault)
         if outcome := _STEP_OUTCOMES.get(result.status):
             turn.state.steps.end_model_call(outcome)
