@@ -23,7 +23,7 @@ class ProviderError(StrEnum):
 
 _SEARCHED_CHARACTERS = 4096
 _CONTEXT = re.compile(
-    r"context ?(length|window)|(prompt|input|context) (is )?too (long|large)|input token count.{0,40}exceeds"
+    r"context ?(length|window)|(prompt|input|context) ([ia]s )?too (long|large)|input token count.{0,40}exceeds"
 )
 _BILLING = re.compile(r"insufficient quota|credit balance|billing error")
 _STATUS = re.compile(r"(?:^|(?:status|code|error|http)\W{0,4})([45]\d\d)(?![\w.]\d|\w)")
@@ -40,7 +40,9 @@ _PHRASES = {
         r"authenticat|unauthori[sz]ed|forbidden|not logged in|(invalid|incorrect|missing) (x )?api key"
         r"|api key (is )?(not valid|invalid|missing|expired)"
     ),
-    ProviderError.RATE_LIMIT: re.compile(r"rate ?limit|too many requests|resource exhausted|usage ?limit|quota"),
+    ProviderError.RATE_LIMIT: re.compile(
+        r"rate ?limit|too many requests|resource exhausted|usage ?limit|quota|cooling down"
+    ),
     ProviderError.UNAVAILABLE: re.compile(
         r"overloaded|unavailable|server ?error|bad gateway|high demand|timed out|fetch failed|stream disconnected"
         r"|connection ?(error|refused|reset|failed)|(unable to|cannot) connect|econnrefused|econnreset|enotfound"

@@ -46,6 +46,7 @@ MAX_AUTO_ANSWERS = 100
 """Maximum questions per turn that a policy may answer. Further questions go to a user."""
 
 _DIALOG_STATES = (InputReadiness.ASKS, InputReadiness.BLOCKED, InputReadiness.UNKNOWN)
+_QUEUED_FACTOR = 3
 _STATUS_LINES = 4
 _KEY_PAUSE = timedelta(seconds=0.1)
 
@@ -295,6 +296,10 @@ class ScreenTurn:
     def _is_over(self, signals: SignalReader, reading: ScreenClassification) -> bool:
         # Programs do not reliably log the end of an interrupted turn or of a command.
         unlogged = self.monitor.cancelled or (self.request.command and reading.condition is ScreenState.READY)
+        # A program that is still initialising queues the prompt and looks idle.
+        may_be_queued = not (signals.log.started or self._state.worked or unlogged)
+        if may_be_queued and self.screen.quiet_seconds < _QUEUED_FACTOR * self.screen.rules.turn.unseen.total_seconds():
+            return False
         return turn.is_logged_turn_over(
             reading.condition,
             ended=signals.log.ended or unlogged,

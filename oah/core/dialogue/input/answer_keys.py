@@ -40,14 +40,18 @@ def build_answer_keys(
 ) -> AnswerKeys | None:
     """Return the keystrokes for an answer, or None if the question does not accept it.
 
-    `keys` maps a dialog name and choice key to the input to type, which defaults to the choice key. Free text is
-    sanitized, joined into one line and followed by the submit key, unless it consists of key names such as `<enter>`.
+    `keys` maps a dialog name and a choice's key or `LABEL PREFIX*` to the input to type instead of the key. Free text
+    is sanitized, joined into one line and submitted, unless it consists of key names such as `<enter>`.
     """
     choice = question.match_choice(answer)
     if choice is not None and menu is not None:
         return AnswerKeys(key=b"\r", moves=menu.keys_for(choice))
     if choice is not None:
-        return AnswerKeys(key=keys.get(question.name, {}).get(choice.key, choice.key).encode())
+        overrides = keys.get(question.name, {})
+        by_label = (
+            text for name, text in overrides.items() if name.endswith("*") and choice.words.startswith(name[:-1])
+        )
+        return AnswerKeys(key=overrides.get(choice.key, next(by_label, choice.key)).encode())
     line = " ".join(sanitize_input(answer).split())
     names = line.lower().replace("><", "> <").split()
     if question.free and 0 < len(names) <= _MAX_NAMED_KEYS and all(name in _NAMED_KEYS for name in names):
