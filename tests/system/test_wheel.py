@@ -1,0 +1,70 @@
+"""Install the built wheel outside the checkout, at both ends of the supported range, and run the demo."""
+
+import os
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from tests.support.conda import conda_bin
+
+pytestmark = pytest.mark.timeout(900)
+
+ROOT = Path(__file__).parents[2]
+METADATA = tomllib.loads((ROOT / "pyproject.toml").read_text())
+PROJECT = METADATA["project"]
+EXTRAS = {name: group for name, group in PROJECT["optional-dependencies"].items() if name != "dev"}
+NEWEST_PYTHON = [each.split()[-1] for each in PROJECT["classifiers"] if "Python :: 3." in each][-1]
+
+# The demo does not load every adapter, and some libraries fail only when they are called.
+SMOKE_TEST = """
+import importlib, pkgutil, sys, oah
+assert oah.__file__.startswith(sys.prefix), oah.__file__
+for module in pkgutil.walk_packages(oah.__path__, "oah."):
+    if not module.name.endswith(("__main__", "migrations.env")) and not module.name.startswith("oah.testing."):
+        importlib.import_module(module.name)
+
+from oah.adapters.embedded.memory import start_memory
+from oah.adapters.redis.factory import open_broker
+assert open_broker("memory://", server=start_memory()).mint("first", seen=None)
+"""
+
+
+def run(directory, *command):
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    result = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout[-3000:] + result.stderr[-3000:]
+
+
+def pin_to_lower_bounds(requirements, path):
+    assert all(">=" in each for each in requirements), "every dependency needs a lower bound"
+    path.write_text("\n".join(each.replace(">=", "==", 1) for each in requirements))
+    return path
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("wheel")
+    backend = pin_to_lower_bounds(METADATA["build-system"]["requires"], directory / "backend.txt")
+    run(directory, conda_bin("uv") / "uv", "build", "--wheel", "-p", sys.executable, "-b", backend, "-o", ".", ROOT)
+    return next(directory.glob("*.whl"))
+
+
+def install_and_run_demo(directory, wheel, python, constraints):
+    uv, environment = conda_bin("uv") / "uv", directory / "venv"
+    run(directory, uv, "venv", "-p", python, environment)
+    run(directory, uv, "pip", "install", "-p", environment, "-c", constraints, f"{wheel}[{','.join(EXTRAS)}]")
+    run(directory, environment / "bin/python", "-c", SMOKE_TEST)
+    run(directory, environment / "bin/python", "-m", "oah.cli.demo", "--data-dir", "d")
+    assert "Traceback" not in (directory / "d/fleet.log").read_text()
+
+
+def test_demo_runs_with_the_lowest_declared_versions(wheel, tmp_path):
+    requirements = [*PROJECT["dependencies"], *(each for group in EXTRAS.values() for each in group)]
+    install_and_run_demo(tmp_path, wheel, sys.executable, pin_to_lower_bounds(requirements, tmp_path / "lowest.txt"))
+
+
+def test_demo_runs_on_the_newest_python(wheel, tmp_path):
+    install_and_run_demo(tmp_path, wheel, conda_bin(f"python={NEWEST_PYTHON}") / "python", ROOT / "constraints.txt")
