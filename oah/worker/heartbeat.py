@@ -69,6 +69,7 @@ def send_heartbeat(
         cordon=cordon,
     )
     # Sessions whose files are on this host keep waiting during a drain, since the worker is usually about to restart.
-    drained = draining and not working and not parked and state is not WorkerState.STOPPING
-    serves = () if cordoned or drained else context.home_lanes
+    leaving = state is WorkerState.STOPPING or (draining and bool(working or parked))
+    returns = leaving and cordon is None  # an operator's cordon outlasts the restart
+    serves = context.home_lanes if returns or not (cordoned or draining) else ()
     context.broker.heartbeat(report, ttl=max(context.rules.heartbeat * 3, context.rules.lease), serves=serves)
