@@ -85,6 +85,7 @@ format: $(DEV_OK) ## Let ruff fix and format
 reference: $(DEV_OK) ## Write the tables of docs/reference that come from the code
 	@$(VENV)/bin/python -m tests.support.commands_page
 	@$(VENV)/bin/python -m tests.support.reference_pages
+	@cp -r deploy/prometheus/rules.yml grafana/dashboards deploy/helm/oah/files/
 	@$(VENV)/bin/python -m tests.support.conformance
 
 bench: $(DEV_OK) ## Benchmarks; JSON on standard output

@@ -3,7 +3,7 @@
 import helm_python
 import pytest
 
-from tests.support.manifests import TREES, build, by_name, containers, render, settings
+from tests.support.manifests import CHART, TREES, build, by_name, containers, render, settings
 
 SECRET = {"secret": {"existing": "oah"}}
 DIGEST = "sha256:" + "a" * 64
@@ -65,3 +65,13 @@ def test_worker_egress_allows_dns_and_pods_without_ip_blocks():
         egress = by_name(documents, "NetworkPolicy")["oah-worker"]["spec"]["egress"]
         assert {"to": [{"namespaceSelector": {}}]} in egress
         assert {"ports": [{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]} in egress
+
+
+def test_chart_can_be_copied_on_its_own():
+    """It holds copies of the alerts and dashboards, which `make reference` refreshes."""
+    assert [path for path in CHART.rglob("*") if path.is_symlink()] == []
+
+
+def test_reused_values_of_an_older_chart_may_lack_new_keys():
+    absent = dict.fromkeys(["image", "restricted", "securityContext", "podSecurityContext", "initContainers"])
+    assert list(worker_pods(relay=None, worker=absent, networkPolicy={"enabled": True})) == ["default"]

@@ -40,7 +40,7 @@ spec:
   ingress:
     - from: {{ toJson (list $monitoring) }}
       ports: [{port: 8788}]
-{{- if $.Values.relay.enabled }}
+{{- if ($.Values.relay).enabled }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

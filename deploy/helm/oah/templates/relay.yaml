@@ -1,4 +1,4 @@
-{{- if .Values.relay.enabled }}
+{{- if (.Values.relay).enabled }}
 {{- $name := printf "%s-relay" (include "oah.fullname" .) }}
 {{- $scope := dict "root" . "component" "relay" "of" .Values.relay "name" $name }}
 apiVersion: apps/v1
