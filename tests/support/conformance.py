@@ -55,6 +55,7 @@ LIMITS = [
     ("pi*", "approval denial", "The program never asks for permission."),
     ("llm", "long_prompt", "The program reads one line at a time, so OAH rejects the prompt."),
     ("*-acp", "attach", "The terminal shows a log of the turn and takes no input."),
+    ("opencode-acp", "context_too_long", "The program compacts the conversation and continues instead of failing."),
 ]
 
 NO_REWIND = "opencode* llm*"

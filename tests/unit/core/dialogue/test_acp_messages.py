@@ -53,6 +53,7 @@ def test_reply_is_the_last_message(updates: list[dict]) -> None:
         ("claude-code", [say("401 Bad key")], RpcError(-32000, "Sign in"), "provider_authentication", "401 Bad key"),
         ("codex", [SYSTEM_ERROR, say("Full context window")], END, "provider_context_too_long", "context window"),
         ("copilot", [say("Info: Request failed"), say("Error: HTTP 429")], END, "provider_rate_limit", "HTTP 429"),
+        ("copilot", [say("Error: rejected the prompt as too long")], END, "provider_context_too_long", "too long"),
         ("qwen", [], RpcError(-32603, "Internal error", {"details": "500 down"}), "provider_unavailable", "500 down"),
         ("gemini", [], RpcError(-32602, "Invalid params"), "agent_failed", "Invalid params"),
         ("gemini", [], {"stopReason": "max_tokens"}, "agent_stopped", "max_tokens"),
