@@ -4,18 +4,18 @@ PYTHON ?= python3
 VENV   ?= .venv
 # Arguments for pytest: make test ARGS="tests/unit -x"
 ARGS   ?=
-# Files tested beside each other: much of the suite waits for leases to end, so there are more than two cores would need.
+# Test files run in parallel. Many tests wait for leases to expire, so this can exceed the number of cores.
 JOBS   ?= 5
 DEMO   ?= $(VENV)/bin/python -m oah.cli.demo
 BENCH  ?= $(VENV)/bin/python -m benchmarks
 
-# make chaos SEEDS=10 SECONDS=60 FIRST=1, or one story again: make chaos SEED=7 SECONDS=60. Logs of bad ones: KEEP.
+# make chaos SEEDS=10 SECONDS=60 FIRST=1, or replay one seed: make chaos SEED=7 SECONDS=60. Logs of failures go to KEEP.
 FIRST   ?= 1
 SEEDS   ?= 10
 SECONDS ?= 60
 KEEP    ?= /tmp/oah-chaos
 
-# Deferred variables: asked only by the recipes that use them.
+# Deferred variables: expanded only by the recipes that use them.
 PIP     = $(VENV)/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
 PYTEST  = $(VENV)/bin/python -m pytest --numprocesses $(JOBS) --dist loadfile
 RUN_OK := $(VENV)/.installed-run
@@ -24,7 +24,7 @@ DEV_OK := $(VENV)/.installed-dev
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test system-packages test-system test-full agents test-agents chaos lint format reference bench clean
 
-help: ## This list
+help: ## List the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 20
 
 $(VENV)/bin/python:
@@ -32,7 +32,7 @@ $(VENV)/bin/python:
 	@echo "creating $(VENV)"
 	@$(PYTHON) -m venv $(VENV) || { echo "the venv module is missing (on Debian: apt-get install python3-venv)" >&2; exit 1; }
 
-# The stamps are older than what they were made from only when something changed: a second run starts at once.
+# Stamp files skip the installation unless the dependencies have changed.
 $(RUN_OK): pyproject.toml constraints.txt | $(VENV)/bin/python
 	@echo "installing OAH into $(VENV)"
 	@$(PIP) --editable .
@@ -46,7 +46,7 @@ $(DEV_OK): pyproject.toml constraints.txt | $(VENV)/bin/python
 setup: $(DEV_OK) ## Create the environment with everything that tests and lint need
 	@:
 
-demo: $(RUN_OK) ## The main job on this machine: queues, terminals, a worker killed, its run recovered
+demo: $(RUN_OK) ## Run a local demo: queue runs, kill a worker and watch its run recover
 	@$(DEMO)
 
 test: $(DEV_OK) ## Run the tests that need only Python (narrow them with ARGS="tests/unit -x")
@@ -59,7 +59,7 @@ test-system: system-packages ## Install servers and agent programs, then run the
 	@$(VENV)/bin/python -m tests.support.real_agents quick
 	@$(PYTEST) -m system $(ARGS)
 
-test-full: system-packages ## The same with the large counts: thousands of runs, starts and requeues, 200 MB floods (about twice as long)
+test-full: system-packages ## Run all tests at full size: thousands of runs, 200 MB of output (about twice as long)
 	@OAH_TEST_FULL=1 $(PYTEST) $(ARGS)
 
 agents: $(DEV_OK) ## Install the real agent programs below OAH_AGENTS_DIR (AGENTS="qwen pi" for some)
@@ -69,26 +69,26 @@ test-agents: $(DEV_OK) ## Run the whole agent conformance suite (AGENTS="qwen pi
 	@OAH_TEST_AGENTS="$(or $(AGENTS),all)" OAH_TEST_VERSIONS="$(VERSIONS)" OAH_TEST_FULL=1 $(VENV)/bin/python -m pytest tests/system/agents \
 	  tests/process/agents/test_real_homes.py tests/process/terminals/test_terminal_leaks.py tests/process/terminals/test_terminal_scenarios.py tests/golden $(ARGS)
 
-chaos: system-packages ## Stores and processes fail by seed, a judge looks for what is lost or doubled (SEEDS=10 SECONDS=60, or SEED=7)
+chaos: system-packages ## Inject seeded failures and check for lost or duplicated runs (SEEDS=10 SECONDS=60, or SEED=7)
 	@$(VENV)/bin/python -m tests.support.chaos $(or $(SEED),$(FIRST)) $(if $(SEED),1,$(SEEDS)) $(SECONDS) $(KEEP)
 
-lint: $(DEV_OK) ## ruff, mypy --strict, import contracts
+lint: $(DEV_OK) ## Run ruff, mypy --strict and the import contracts
 	@$(VENV)/bin/ruff check
 	@$(VENV)/bin/ruff format --check
 	@$(VENV)/bin/mypy
 	@$(VENV)/bin/lint-imports --no-logo
 
-format: $(DEV_OK) ## Let ruff fix and format
+format: $(DEV_OK) ## Apply ruff's fixes and formatting
 	@$(VENV)/bin/ruff check --fix
 	@$(VENV)/bin/ruff format
 
-reference: $(DEV_OK) ## Write the tables of docs/reference that come from the code
+reference: $(DEV_OK) ## Regenerate the reference pages from the code
 	@$(VENV)/bin/python -m tests.support.commands_page
 	@$(VENV)/bin/python -m tests.support.reference_pages
 	@cp -r deploy/prometheus/rules.yml grafana/dashboards deploy/helm/oah/files/
 	@$(VENV)/bin/python -m tests.support.conformance
 
-bench: $(DEV_OK) ## Benchmarks; JSON on standard output
+bench: $(DEV_OK) ## Run the benchmarks and print the results as JSON
 	@$(BENCH)
 
 clean: ## Remove the environment and caches (never data directories)

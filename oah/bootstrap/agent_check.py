@@ -212,9 +212,9 @@ class _AgentChecker:
             return
         reading = agent.screen.classify()
         if reading.condition is ScreenState.UNRECOGNISED:
-            report.fault, report.reason = ADAPTER_MISMATCH, "no rule of the profile recognises its start"
+            report.fault, report.reason = ADAPTER_MISMATCH, "no profile rule matches the startup screen"
         elif reading.dialog is not None:
-            report.fault, report.reason = "agent_asks", f"it asks: {reading.dialog.name}"
+            report.fault, report.reason = "agent_asks", f"blocked by dialog: {reading.dialog.name}"
         if report.fault is not None:
             report.screen = agent.snapshot().text
 
@@ -258,9 +258,9 @@ def _check_provider_error(result: TurnResult, report: AgentCheckReport) -> None:
 def _check_turn_result(result: TurnResult, report: AgentCheckReport) -> None:
     if result.status is TurnStatus.WAITING:
         name = result.question.name if result.question is not None else "something"
-        report.fault, report.reason = "agent_asks", f"it asks: {name}"
+        report.fault, report.reason = "agent_asks", f"blocked by dialog: {name}"
     elif result.status is TurnStatus.TIMED_OUT:
-        report.fault, report.reason = ADAPTER_MISMATCH, "the end of a turn was not seen"
+        report.fault, report.reason = ADAPTER_MISMATCH, "the end of the turn was not detected"
     elif result.status is not TurnStatus.COMPLETED:
         code = result.error_code or str(result.status)
         report.fault, report.reason = ADAPTER_MISMATCH if code in _MISMATCH_CODES else code, result.error_message

@@ -48,7 +48,7 @@ def open_cluster(settings: Settings) -> KubernetesClient:
         from oah.adapters.kubernetes.client import ClusterOptions, KubernetesClient
     except ModuleNotFoundError as error:
         raise InvalidRequest(
-            f"Kubernetes is asked for, but {error.name} is not installed",
+            f"Kubernetes is configured, but {error.name} is not installed",
             code="invalid_settings",
             hint="pip install 'oah[kubernetes]'",
         ) from error
@@ -97,7 +97,7 @@ def build_workload_selector(section: KubernetesSettings) -> WorkloadSelector:
     """Build the workload selector. Raises InvalidRequest unless exactly one of name and selector is set."""
     if (section.workload is None) == (section.selector is None):
         raise InvalidRequest(
-            "which workload is scaled? A name or a selector is needed, and not both",
+            "specify the workload to scale by either name or selector, not both",
             code="invalid_settings",
             hint="OAH_KUBERNETES__WORKLOAD=oah-worker",
         )

@@ -64,7 +64,7 @@ def resolve_scaled_pools(settings: Settings) -> dict[str, PoolScaleSettings]:
     ]
     if section.target == "kubernetes" and len(pools) > max(1, len(pools_with_workload)):
         raise InvalidRequest(
-            "several pools, and not each with a workload of its own",
+            "each pool needs its own workload when several pools are scaled",
             code="invalid_settings",
             hint="[scale.pools.NAME] workload = …",
         )
@@ -75,7 +75,7 @@ def resolve_scaled_pools(settings: Settings) -> dict[str, PoolScaleSettings]:
     ]
     if section.target == "kubernetes" and len(set(workloads)) < len(workloads):
         raise InvalidRequest(
-            "two pools have one workload: each would undo the other's size",
+            "two pools cannot share one workload",
             code="invalid_settings",
             hint="[scale.pools.NAME] workload = …",
         )

@@ -111,7 +111,7 @@ class GatewayAuthenticator:
             return self._authenticate_run_key(secret)
         key = keys.authenticate(self._store.access, self._clock, secret)
         if not key.has_scope(Scope.READ):
-            raise Unauthorized("the key may not read")
+            raise Unauthorized("the API key lacks the read scope")
         workspace_id = key.workspace_id or self._rules.workspace
         return Identity(workspace_id, f"key:{key.id}", writes=key.has_scope(Scope.RUN), secret=secret)
 

@@ -231,10 +231,10 @@ class Connection(asyncio.Protocol):
         except ProtocolViolation as violation:
             self.close("refused" if violation.text == UNAUTHORIZED else "protocol", violation.text)
         except OahError as error:
-            log.warning("a client is let go: %s", error, extra={"client": self.name, "code": error.code})
+            log.warning("disconnecting a client: %s", error, extra={"client": self.name, "code": error.code})
             self.close("unavailable")
         except Exception:  # isolate the failure to this client
-            log.exception("a client is let go over a fault of ours", extra={"client": self.name})
+            log.exception("disconnecting a client after an internal error", extra={"client": self.name})
             self.close("fault")
         if not beside:
             self._busy = False
@@ -270,7 +270,7 @@ class Connection(asyncio.Protocol):
 
     def _connect(self, options: Mapping[str, Any]) -> Awaitable[None] | None:
         if self.connected:
-            raise ProtocolViolation("CONNECT came twice")
+            raise ProtocolViolation("duplicate CONNECT")
         found = self.server.auth.authenticate_static(options)
         if found is not None:
             self._admit(options, found)
@@ -294,7 +294,7 @@ class Connection(asyncio.Protocol):
         if self.no_responders and not self.headers:
             raise ProtocolViolation("no responders requires headers support")
         if self.identity is not None and self.subscriptions and identity.workspace_id != self.identity.workspace_id:
-            raise ProtocolViolation("CONNECT comes first")
+            raise ProtocolViolation("CONNECT must be the first command")
         if identity.run is not None and self.server.count_run_connections(identity.run) >= MAX_CONNECTIONS_PER_RUN:
             raise ProtocolViolation("maximum connections exceeded")
         self.identity = identity

@@ -145,7 +145,7 @@ class Keepalive:
         try:
             revoked = await self._server.mail.call(self._server.auth.find_revoked, secrets)
         except OahError as error:
-            log.warning("keys cannot be looked at: %s", error, extra={"code": error.code})
+            log.warning("cannot revalidate API keys: %s", error, extra={"code": error.code})
             return
         for connection, secret in presented.items():
             if secret in revoked:
@@ -169,7 +169,7 @@ class Keepalive:
         try:
             await self._server.groups.poll_expired_leases()
         except OahError as error:
-            log.warning("ended leases cannot be looked for: %s", error, extra={"code": error.code})
+            log.warning("cannot check for expired leases: %s", error, extra={"code": error.code})
 
     def _expire_holder(self, holder: str) -> None:
         """Stop tracking an unsubscribed holder once one more lease period has passed."""

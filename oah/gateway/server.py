@@ -42,7 +42,7 @@ def bind(rules: GatewayConfig) -> socket.socket:
         raise Unavailable(
             f"cannot listen on {rules.host}:{rules.port}: {error.strerror or error}",
             code="address_taken",
-            hint="a NATS server, or another gateway? choose another port with OAH_GATEWAY_PORT (0 takes a free one)",
+            hint="a NATS server or another gateway may be using the port; set OAH_GATEWAY_PORT (0 selects a free one)",
         ) from error
     listener.settimeout(0)
     return listener
@@ -191,7 +191,7 @@ class TlsUpgradeProtocol(asyncio.Protocol):
                 raw, self._connection, self._context, server_side=True, ssl_handshake_timeout=TLS_HANDSHAKE_SECONDS
             )
         except (OSError, ssl.SSLError) as error:
-            log.info("no TLS with a client: %s", error, extra={"client": self._connection.name})
+            log.info("TLS handshake with a client failed: %s", error, extra={"client": self._connection.name})
             self._connection.close("refused")
             return
         if secured is not None:

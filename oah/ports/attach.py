@@ -172,4 +172,4 @@ class NullWorkerConnector:
 
 
 def _unreachable_error() -> Unavailable:
-    return Unavailable("this process reaches no workers", code="worker_unreachable")
+    return Unavailable("this process is not configured to connect to workers", code="worker_unreachable")

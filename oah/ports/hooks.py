@@ -44,4 +44,4 @@ class NullHookCaller:
 
     def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Callable[[], bool] = lambda: False) -> HookResult:
         """Return `not_started` without calling the hook."""
-        return HookResult("not_started", "hooks are not called here", timedelta(0))
+        return HookResult("not_started", "hooks are not configured in this process", timedelta(0))

@@ -70,7 +70,7 @@ class ChildProcess(ThreadComponent):
             consecutive_exits = 1 if uptime >= STABLE_UPTIME.total_seconds() else consecutive_exits + 1
             pause = self._backoff.delay(failures=consecutive_exits, chance=0)
             log.warning(
-                "child ended, starting it again", extra={"child": self.name, "code": code, "in": pause.total_seconds()}
+                "child exited; restarting it", extra={"child": self.name, "code": code, "in": pause.total_seconds()}
             )
             self.stopping.wait(pause.total_seconds())
         if self._kill_timer is not None:

@@ -103,7 +103,7 @@ class ComponentGroup:
                 remaining = timedelta(0)
             component.stop(remaining)
             if not component.join(remaining + settle):
-                log.error("component does not stop", extra={"component": component.name})
+                log.error("component did not stop in time", extra={"component": component.name})
                 still_running.append(component.name)
         return still_running
 
@@ -113,7 +113,7 @@ class ComponentGroup:
             return
         if self._first_failed.failure is not None:
             raise self._first_failed.failure
-        raise Broken(f"component {self._first_failed.name} ended by itself")
+        raise Broken(f"component {self._first_failed.name} exited unexpectedly")
 
     def _on_end(self, component: Component) -> None:
         with self._lock:

@@ -76,7 +76,7 @@ class GroupCommit(Generic[ItemT, ResultT]):
         if call.failure is not None:
             raise call.failure
         if call.answers is None:
-            raise Broken("a caller was left out of its own batch")
+            raise Broken("the batch produced no result for its own caller")
         return call.answers
 
     def _lead_batch(self) -> None:

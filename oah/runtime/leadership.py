@@ -91,7 +91,7 @@ class Leadership(Loop):
         """Acquire or renew the lease, or resign if leader work has hung. Raises Unavailable."""
         if self._has_hung_pass():
             if self._held:
-                log.error("a pass takes longer than the leader lease: giving it up")
+                log.error("an iteration outlasted the leader lease; giving up leadership")
                 self._step_down()
                 self._in_doubt = True
                 self._election.resign(self._holder)

@@ -38,7 +38,7 @@ def configure(*, process: str = "oah", level: str = "info", form: str = "text", 
     Raises ValueError for an unknown level or format.
     """
     if form not in ("text", "json"):
-        raise ValueError(f"no log format {form!r}: text or json")
+        raise ValueError(f"unknown log format {form!r}: expected text or json")
     handler = logging.StreamHandler(stream or sys.stderr)
     handler.setFormatter(JsonFormatter(process) if form == "json" else TextFormatter(process))
     root = logging.getLogger()

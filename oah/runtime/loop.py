@@ -127,7 +127,7 @@ class Loop(ThreadComponent):
                 raise
             return self._record_failure(error)
         if self._failures:
-            log.info("loop works again", extra={"loop": self.name, "failures": self._failures})
+            log.info("loop recovered", extra={"loop": self.name, "failures": self._failures})
             self._failures = 0
         self._telemetry.count("oah_loop_passes_total", loop=self.name)
         self._telemetry.observe("oah_loop_pass_seconds", self._clock.monotonic() - started_at, loop=self.name)
@@ -138,7 +138,7 @@ class Loop(ThreadComponent):
         self._telemetry.count("oah_loop_failures_total", loop=self.name)
         if self._failures == 1 or self._failures % 60 == 0:
             log.warning(
-                "pass failed: %s", error, extra={"loop": self.name, "code": error.code, "failures": self._failures}
+                "iteration failed: %s", error, extra={"loop": self.name, "code": error.code, "failures": self._failures}
             )
         if self._on_failure is not None:
             self._on_failure(error, self._failures)

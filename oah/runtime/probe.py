@@ -68,7 +68,7 @@ class ProbeRoutes:
             )
         if path in self._pages:
             return self._render_page(self._pages[path])
-        return _json_response(404, {"code": "not_found", "title": f"no page {path}"})
+        return _json_response(404, {"code": "not_found", "title": f"page {path} not found"})
 
     @staticmethod
     def _render_page(page: Callable[[], Any]) -> tuple[int, bytes, str]:
@@ -109,7 +109,7 @@ class ProbeServer(ThreadComponent):
             raise Unavailable(
                 f"cannot listen on {self._host}:{self._port}: {error.strerror or error}",
                 code="address_taken",
-                hint="another process listens there; choose another port (0 takes a free one)",
+                hint="the port is in use; choose another port (0 selects a free one)",
             ) from error
         with server:
             server.daemon_threads = True

@@ -71,7 +71,7 @@ class StartupGate(ThreadComponent):
             except OahError as error:
                 if not error.retryable:
                     raise
-                log.warning("not ready, again in %.1f s: %s", delay, error, extra={"hint": error.hint or ""})
+                log.warning("not ready; retrying in %.1f s: %s", delay, error, extra={"hint": error.hint or ""})
                 self.stopping.wait(delay)
                 delay = STORE_BACKOFF.next_seconds(delay)
             else:

@@ -213,7 +213,7 @@ class Fleet:
         running = {(name, pid) for name, pid in self.pids.items() if not name.startswith((API, CONTROLLER, GATEWAY))}
         while not running <= {(worker["name"], worker["pid"]) for worker in self.client.workers()}:
             if time.monotonic() > deadline:
-                raise Unavailable(f"not all workers report within {within:g} s: {sorted(running)}")
+                raise Unavailable(f"not all workers reported within {within:g} s: {sorted(running)}")
             time.sleep(0.05)
 
     def worker_of(self, worker_id: str) -> str:
@@ -225,7 +225,7 @@ class Fleet:
         name = self._resolve_name(process)
         pid = self._children.kill(name, number)
         if self._children[name].wait(reap) is None:
-            raise Unavailable(f"{name} still lives {reap:g} s after {number.name}")
+            raise Unavailable(f"{name} is still running {reap:g} s after {number.name}")
         return pid
 
     def signal(self, process: int | str, number: signal.Signals) -> None:
@@ -267,7 +267,7 @@ class Fleet:
         name = self._resolve_name(process)
         code = self._children[name].wait(within)
         if code is None:
-            raise Unavailable(f"{name} still lives after {within:g} s")
+            raise Unavailable(f"{name} is still running after {within:g} s")
         return code
 
     def wait_ready(self, *, within: float = 30) -> None:

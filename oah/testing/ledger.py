@@ -83,7 +83,7 @@ def judge(lines: Iterable[Line], runs: Iterable[LedgerRun]) -> list[Violation]:
     seen = {key for attempts in by_session.values() for key in attempts}
     for run in known.values():
         if run.completed and (run.run, run.attempt) not in seen:
-            detail = f"run {run.run} completed as attempt {run.attempt}, which never lived"
+            detail = f"run {run.run} completed as attempt {run.attempt}, which never ran"
             found.append(Violation("no-trace", run.session, detail))
     return sorted(found, key=lambda violation: violation.at)
 
@@ -94,7 +94,7 @@ def _check_overlaps(session: str, spans: list[tuple[int, int, str, int]]) -> lis
     for index, (_, last, run, attempt) in enumerate(spans):
         for first, _, later_run, later_attempt in spans[index + 1 :]:
             if last >= first:
-                detail = f"{run}#{attempt} lived {(last - first) / 1e6:.1f} ms beside {later_run}#{later_attempt}"
+                detail = f"{run}#{attempt} overlapped {(last - first) / 1e6:.1f} ms with {later_run}#{later_attempt}"
                 found.append(Violation("overlap", session, detail, first / 1e9))
     return found
 
@@ -122,6 +122,6 @@ def _check_unknown_attempts(
     for first, _, run, attempt in spans:
         row = known.get(run)
         if row is None or row.session != session or attempt > row.attempt:
-            detail = f"{run}#{attempt} lived, but SQL knows of no such attempt in this session"
+            detail = f"{run}#{attempt} ran, but SQL has no such attempt in this session"
             found.append(Violation("stranger", session, detail, first / 1e9))
     return found

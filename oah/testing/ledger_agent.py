@@ -51,7 +51,7 @@ def fork_grandchild() -> None:
 def main() -> None:
     words = " ".join(sys.argv[1:]).split()
     if "OAH_LEDGER" not in os.environ:
-        sys.exit("OAH_LEDGER names no file: give it in the session's env")
+        sys.exit("OAH_LEDGER is not set: set it to a file path in the session's env")
     try:
         seconds = float(words[0]) if words else 1.0
     except ValueError:

@@ -121,10 +121,14 @@ def _check_accepted_runs(facts: Facts) -> Iterator[Violation]:
         elif row["status"] not in TERMINAL:
             yield Violation("open", promise.session, f"{promise.run} is {row['status']} ({row['queued_reason']})")
         if accepted[promise.run] > 1:
-            yield Violation("merged", promise.session, f"{promise.run} is the answer to {accepted[promise.run]} keys")
+            yield Violation(
+                "merged", promise.session, f"{promise.run} was returned for {accepted[promise.run]} idempotency keys"
+            )
     for row in facts.runs:
         if row["id"] not in accepted:
-            yield Violation("doubled", row["session_id"], f"{row['id']} is in SQL and nobody was told of it")
+            yield Violation(
+                "doubled", row["session_id"], f"{row['id']} is in SQL but was never acknowledged to a client"
+            )
 
 
 def _check_final_statuses(facts: Facts) -> Iterator[Violation]:
@@ -226,7 +230,7 @@ def _check_recovery_counts(facts: Facts) -> Iterator[Violation]:
         else:
             wrong = counted != lost[row["id"]]
         if wrong:
-            detail = f"{row['id']} counts {row['recovery_attempts']} recoveries, {lost[row['id']]} attempts lost theirs"
+            detail = f"{row['id']} counts {row['recovery_attempts']} recoveries for {lost[row['id']]} lost attempts"
             yield Violation("recoveries", row["session_id"], detail)
 
 
@@ -273,7 +277,7 @@ def _check_cancellations(facts: Facts) -> Iterator[Violation]:
         if answer == "removed" and row["status"] != "cancelled":
             yield Violation("cancel", row["session_id"], f"{run} was removed and is {row['status']}")
         if answer == "removed" and not row["attempt"] and run in wrote:
-            yield Violation("cancel", row["session_id"], f"{run} was removed before any start, and has lived")
+            yield Violation("cancel", row["session_id"], f"{run} was removed before it started, but ran anyway")
 
 
 def _check_leftover_state(facts: Facts) -> Iterator[Violation]:
@@ -288,4 +292,6 @@ def _check_leftover_state(facts: Facts) -> Iterator[Violation]:
             yield Violation("leftover", row["id"], f"counts {row['queued_count']} queued runs")
     for row in facts.runs:
         if row["status"] in TERMINAL and (row["claim_token"] or row["worker_id"]):
-            yield Violation("leftover", row["session_id"], f"{row['id']} is over and names {row['worker_id']}")
+            yield Violation(
+                "leftover", row["session_id"], f"{row['id']} has finished but is still assigned to {row['worker_id']}"
+            )

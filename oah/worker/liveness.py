@@ -47,4 +47,4 @@ class LivenessCheck:
             stalled_for = now - seen.since
         if stalled_for < self._limit:
             return None
-        return f"the {loop.name} loop has not moved for {stalled_for:.0f} s"
+        return f"the {loop.name} loop has been stalled for {stalled_for:.0f} s"

@@ -34,7 +34,7 @@ def prepare_worker(
     """
     swept = context.agent_host.sweep()
     if not swept.clean:
-        raise Broken(f"processes of an earlier incarnation cannot be killed: {swept.left}", code="agent_unkillable")
+        raise Broken(f"cannot kill processes left by a previous worker process: {swept.left}", code="agent_unkillable")
     if swept.killed:
         context.telemetry.count("oah_agents_killed_total", swept.killed, reason="swept")
     context.agent_host.start(host_lost, on_frozen=mark_now)
@@ -61,6 +61,6 @@ def _retry(operation: Callable[[], object], stopping: threading.Event) -> None:
         except OahError as error:
             if not error.retryable:
                 raise
-            log.warning("not ready yet, again in %.1f s: %s", wait, error)
+            log.warning("not ready yet; retrying in %.1f s: %s", wait, error)
             stopping.wait(wait)
             wait = STORE_BACKOFF.next_seconds(wait)

@@ -21,7 +21,7 @@ SHORTHANDS = {
 }
 _MACHINE_SPECIFIC_ZONES = frozenset({"localtime", "posixrules", "Factory"})
 """Zone names rejected because their meaning varies by machine. `right/` zones, which count leap seconds, are too."""
-HINT = "five fields, or six with seconds in front: */5 9-17 * * MON-FRI"
+HINT = "use five fields, or six with seconds first: */5 9-17 * * MON-FRI"
 
 
 class CronSimTimes:
@@ -59,7 +59,7 @@ class CronSimTimes:
                 SHORTHANDS.get(cron.strip().lower(), cron), timestamp.astimezone(load_timezone(timezone)), reverse
             )
         except CronSimError as error:
-            message = f"'{cron[:80]}' is no cron expression: {error}"
+            message = f"'{cron[:80]}' is not a valid cron expression: {error}"
             raise InvalidRequest(message, code="invalid_cron", hint=HINT) from error
 
 
@@ -81,5 +81,7 @@ def load_timezone(name: str) -> ZoneInfo:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
         raise InvalidRequest(
-            f"'{name[:80]}' is no time zone", code="unknown_timezone", hint="an IANA name such as Europe/Berlin, or UTC"
+            f"'{name[:80]}' is not a valid time zone",
+            code="unknown_timezone",
+            hint="an IANA name such as Europe/Berlin, or UTC",
         ) from error

@@ -74,7 +74,7 @@ class DirectoryCleanup:
             reason = self.worktrees.remove(work)
             if reason is not None:
                 if self._kept.get(session_id) != reason:
-                    log.warning("the worktree %s of a closed session stays: %s", work, reason)
+                    log.warning("keeping worktree %s of a closed session: %s", work, reason)
                     self._kept[session_id] = reason
                 return False
             self._kept.pop(session_id, None)

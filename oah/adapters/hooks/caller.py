@@ -45,7 +45,7 @@ class HookExecutor:
         if not isinstance(response, HttpResponse):
             return HookResult(response.fault.value, response.message, response.duration)
         succeeded = 200 <= response.status < 300
-        reason, message = (None, "") if succeeded else ("http_status", f"answered with {response.status}")
+        reason, message = (None, "") if succeeded else ("http_status", f"returned HTTP {response.status}")
         return HookResult(reason, message, response.duration, response.text)
 
 
@@ -70,7 +70,7 @@ def _run_command(hook: Hook, facts: Mapping[str, str], stop: Callable[[], bool])
     duration = timedelta(seconds=time.monotonic() - begun)
     output = excerpt.decode("utf-8", "replace")
     if reason is not None:
-        message = "did not end in time" if reason == "timeout" else "was not waited for any longer"
+        message = "timed out" if reason == "timeout" else "was interrupted"
         return HookResult(reason, message, duration, output)
     if child.returncode:
         return HookResult("exit_status", f"exit status {child.returncode}", duration, output)

@@ -37,7 +37,7 @@ class Deadline:
         end = getattr(self._local, "end", None)
         left = self._seconds if end is None else min(end - self._monotonic(), self._seconds)
         if left <= 0:
-            raise kind("the time of the request is up")
+            raise kind("the request timed out")
         return float(left)
 
 
@@ -61,7 +61,7 @@ class DeadlineBackend:
 
         The remaining time is split among the addresses, so an unresponsive one cannot use it all.
         """
-        failure: Exception = self._library.ConnectError(f"{host} leads to no address")
+        failure: Exception = self._library.ConnectError(f"{host} does not resolve to an address")
         addresses = self.resolve(host, port)
         for addresses_left, address in zip(range(len(addresses), 0, -1), addresses, strict=True):
             connect_timeout = self._deadline.remaining(self._library.ConnectTimeout) / addresses_left
@@ -130,7 +130,7 @@ def resolve_host(host: str, port: int, seconds: float, library: ModuleType) -> l
     resolver.start()
     resolver.join(seconds)
     if resolver.is_alive():
-        raise library.ConnectTimeout(f"the look-up of {host} takes too long")
+        raise library.ConnectTimeout(f"DNS lookup of {host} timed out")
     if failed:
         raise library.ConnectError(f"{host}: {failed[0]}")
     return list(dict.fromkeys(found))

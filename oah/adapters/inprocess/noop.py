@@ -60,7 +60,7 @@ class NoopAgent:
 
     def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
         """Raise Conflict `not_waiting`, since this agent never asks questions."""
-        raise Conflict("no turn of this agent waits", code="not_waiting")
+        raise Conflict("the agent has no waiting turn", code="not_waiting")
 
     def has_pending_question(self) -> bool:
         """See ports.agent.Agent."""
@@ -86,7 +86,7 @@ class NoopAgentFactory:
 
     def open(self, spec: AgentSpec) -> NoopAgent:
         if spec.profile != PROFILE:
-            raise NotFound(f"no agent {spec.profile!r} here", code="unknown_agent")
+            raise NotFound(f"agent {spec.profile!r} is not available on this worker", code="unknown_agent")
         return NoopAgent(spec.agent_id)
 
 
@@ -106,5 +106,5 @@ class AgentsByProfile:
         factory = self._by_profile.get(spec.profile)
         if factory is None:
             known = ", ".join(self.profiles())
-            raise NotFound(f"no agent {spec.profile!r}", code="unknown_agent", hint=f"known agents: {known}")
+            raise NotFound(f"unknown agent {spec.profile!r}", code="unknown_agent", hint=f"known agents: {known}")
         return factory.open(spec)

@@ -118,9 +118,9 @@ class KubernetesClient:
             )
         except Exception as error:  # noqa: BLE001 - an invalid kubeconfig can raise any exception
             raise InvalidRequest(
-                f"no way to reach a Kubernetes API server: {_describe_config_error(error, options)}",
+                f"cannot configure the Kubernetes client: {_describe_config_error(error, options)}",
                 code="invalid_settings",
-                hint="run in a pod with a service account, or set OAH_KUBERNETES__KUBECONFIG or …__API_URL",
+                hint="use a pod service account, or set OAH_KUBERNETES__KUBECONFIG or OAH_KUBERNETES__API_URL",
             ) from None
         self._deadline = Deadline(options.timeout.total_seconds(), monotonic)
         install_deadline(self._client._client._client, self._deadline)
@@ -192,7 +192,7 @@ class KubernetesClient:
         if held > 0:
             wait = timedelta(seconds=held)
             raise Unavailable(
-                f"{what}: not asked yet, the API server is busy", code="kubernetes_busy", retry_after=wait
+                f"{what}: request postponed, the API server is busy", code="kubernetes_busy", retry_after=wait
             )
         try:
             with self._deadline.start():
@@ -201,13 +201,13 @@ class KubernetesClient:
             self._start_backoff(error.response)
             raise _translate_error(what, error.response, self._retry_after(error.response)) from error
         except httpx2.TimeoutException as error:
-            raise Unavailable(f"{what}: no answer of the API server in time", code="kubernetes_timeout") from error
+            raise Unavailable(f"{what}: the API server did not respond in time", code="kubernetes_timeout") from error
         except (httpx2.HTTPError, httpx2.InvalidURL, ConfigError, OSError) as error:
             text = str(error) or type(error).__name__
             raise Unavailable(f"{what}: {text}", code="kubernetes_unreachable") from error
         except (msgspec.MsgspecError, KeyError, TypeError, ValueError, AttributeError) as error:
             # The client raises these for responses that are not Kubernetes objects, such as a proxy's error page.
-            raise Unavailable(f"{what}: unreadable answer ({error!r})", code="kubernetes_unreadable") from error
+            raise Unavailable(f"{what}: unreadable response ({error!r})", code="kubernetes_unreadable") from error
 
     def _start_backoff(self, response: httpx2.Response) -> None:
         if response.status_code == 429 or response.status_code >= 500:
@@ -239,7 +239,7 @@ def _describe_config_error(error: Exception, options: ClusterOptions) -> str:
     if options.ca_file is not None and isinstance(error, OSError):
         return f"{options.ca_file}: {error.strerror or error}"
     if isinstance(error, KeyError):
-        return f"nothing is named {error}"
+        return f"missing entry {error}"
     return " ".join(str(error).split())[:300] or type(error).__name__
 
 
@@ -259,7 +259,7 @@ def _to_document(answer: Any) -> Document:
     found = dict(answer)
     parts = (found.get("metadata"), found.get("spec") or {}, found.get("status") or {})
     if not all(isinstance(part, dict) for part in parts):
-        raise ValueError("not an object of Kubernetes")
+        raise ValueError("not a Kubernetes object")
     return found
 
 
@@ -296,9 +296,9 @@ def _translate_error(what: str, response: httpx2.Response, retry_after: timedelt
         case 409:
             return KubernetesConflict(message)
         case 401:
-            return KubernetesRejected(message, hint="the token is none of this cluster: OAH_KUBERNETES__TOKEN_FILE")
+            return KubernetesRejected(message, hint="the cluster rejected the token; check OAH_KUBERNETES__TOKEN_FILE")
         case 403:
-            return KubernetesRejected(message, hint="RBAC: oah doctor lists the rights that are missing")
+            return KubernetesRejected(message, hint="run oah doctor to list the missing RBAC permissions")
         case 400 | 405 | 415 | 422:
             return KubernetesRejected(message)
         case _:

@@ -55,7 +55,7 @@ class LeaseElection:
         except KubernetesRejected as error:
             raise _to_unavailable(error) from error
         except KubernetesNotFound as error:  # the namespace does not exist
-            raise Unavailable(error.message, code="election_absent", hint="is there such a namespace?") from error
+            raise Unavailable(error.message, code="election_absent", hint="check that the namespace exists") from error
 
     def resign(self, holder: str) -> None:
         """Clear the holder so that another candidate need not wait for expiry."""
@@ -97,7 +97,7 @@ class LeaseElection:
                     continue
                 return False
             return True
-        raise Unavailable(f"Lease {self._name} changes faster than it can be renewed", code="kubernetes_conflict")
+        raise Unavailable(f"cannot renew Lease {self._name}: too many conflicting updates", code="kubernetes_conflict")
 
     def _read(self) -> Document | None:
         try:

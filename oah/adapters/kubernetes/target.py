@@ -153,7 +153,7 @@ class KubernetesTarget:
             return pods
         if len({pod.template for pod in pods}) > 1 or workload.rolling:
             raise Unavailable(
-                f"{workload.kind} {workload.name} is being rolled out: who goes cannot be chosen",
+                f"{workload.kind} {workload.name} is being rolled out, so pods cannot be selected for removal",
                 code="rollout_in_progress",
             )
         _require_only_victims(victims, find_pods_at_risk(pods, keep=size, victims=victims))
@@ -189,14 +189,16 @@ class KubernetesTarget:
         for _ in range(_MAX_WRITE_ATTEMPTS):
             current, version = self._cluster.get_scale(kind, name)
             if current != was:
-                raise Unavailable(f"{kind} {name}: somebody else asked for {current}, not {was}", code="size_changed")
+                raise Unavailable(
+                    f"{kind} {name}: another client set replicas to {current} (expected {was})", code="size_changed"
+                )
             try:
                 self._cluster.resize(kind, name, size=size, version=version)
             except KubernetesConflict:
                 continue
             log.info("scaled", extra={"workload": f"{kind}/{name}", "was": was, "size": size})
             return
-        raise Unavailable(f"{kind} {name} changes faster than its size can be written", code="kubernetes_conflict")
+        raise Unavailable(f"cannot scale {kind} {name}: too many conflicting updates", code="kubernetes_conflict")
 
 
 def _highest_ordinals(members: Sequence[str], end: int, count: int) -> list[str]:
@@ -214,5 +216,5 @@ def _require_only_victims(victims: frozenset[str], going: Sequence[Pod]) -> None
     others = [pod.name for pod in going if pod.name not in victims]
     if others:
         raise Unavailable(
-            f"would take pods that are not known to be empty: {', '.join(others)}", code="victims_uncertain"
+            f"scaling down would remove pods that may be busy: {', '.join(others)}", code="victims_uncertain"
         )

@@ -87,11 +87,13 @@ def parse_label_selector(text: str) -> dict[str, str | None]:
         key, value = key.strip(), value.removeprefix("=").strip()
         if not key or any(letter in "!() " for letter in key + value):
             raise InvalidRequest(
-                f"{each!r} is no label to look for", code="invalid_settings", hint="key=value or key, comma between"
+                f"{each!r} is not a valid label selector",
+                code="invalid_settings",
+                hint="use key=value or key, separated by commas",
             )
         found[key] = value if equals else None
     if not found:
-        raise InvalidRequest("no label to look for", code="invalid_settings", hint="OAH_KUBERNETES__WORKLOAD")
+        raise InvalidRequest("the label selector is empty", code="invalid_settings", hint="OAH_KUBERNETES__WORKLOAD")
     return found
 
 
@@ -107,7 +109,7 @@ def find_workload(cluster: KubernetesClient, wanted: WorkloadSelector) -> Worklo
     raise Broken(
         f"{wanted} in namespace {cluster.namespace}: {f'more than one: {names}' if found else 'there is none'}",
         code="workload_ambiguous" if found else "workload_absent",
-        hint="OAH_KUBERNETES__KIND and OAH_KUBERNETES__WORKLOAD, or labels of exactly one",
+        hint="set OAH_KUBERNETES__KIND and OAH_KUBERNETES__WORKLOAD, or a selector that matches exactly one workload",
     )
 
 

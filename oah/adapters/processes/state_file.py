@@ -57,7 +57,9 @@ class PoolStateFile:
                 tuple(document["members"]), int(document["version"]), str(document["prefix"]), document.get("host")
             )
         except (KeyError, TypeError, ValueError) as error:
-            raise Unavailable(f"{self.directory / 'roster.json'} is no roster", code="no_roster") from error
+            raise Unavailable(
+                f"{self.directory / 'roster.json'} is not a valid supervisor state file", code="no_roster"
+            ) from error
 
     def running(self) -> dict[str, int]:
         """Return the PIDs of supervised workers by name, including workers that are stopping."""
@@ -77,7 +79,9 @@ class PoolStateFile:
         """Replace the desired workers. Raises Conflict if the file has changed since `entry` was read."""
         with self._write_lock():
             if self.read().version != entry.version:
-                raise Conflict(f"the roster of pool '{self.pool}' has changed meanwhile", code="roster_changed")
+                raise Conflict(
+                    f"the supervisor state of pool '{self.pool}' was modified concurrently", code="roster_changed"
+                )
             self._write_desired(entry, members, version=entry.version + 1)
 
     # Used by the supervisor
@@ -91,9 +95,7 @@ class PoolStateFile:
         descriptor = os.open(self.directory / SUPERVISOR_LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         if not _try_flock(descriptor, fcntl.LOCK_EX, tries=20):
             os.close(descriptor)
-            raise Conflict(
-                f"workers of pool '{self.pool}' are supervised already with this data directory", code="supervised"
-            )
+            raise Conflict(f"pool '{self.pool}' already has a supervisor in this data directory", code="supervised")
         self._held = descriptor
         with self._write_lock():
             try:
@@ -122,9 +124,9 @@ class PoolStateFile:
             return json.loads((self.directory / name).read_bytes())
         except (OSError, ValueError) as error:
             raise Unavailable(
-                f"no workers of pool '{self.pool}' are supervised on this machine",
+                f"pool '{self.pool}' has no supervisor on this machine",
                 code="no_roster",
-                hint="`oah up --workers MIN..MAX` or `oah worker supervise`, with the controller's data directory",
+                hint="run `oah up --workers MIN..MAX` or `oah worker supervise` with the controller's data directory",
             ) from error
 
     def _write_desired(self, entry: DesiredWorkers, members: Sequence[str], *, version: int) -> None:
@@ -141,7 +143,7 @@ class PoolStateFile:
     def _write_lock(self) -> Iterator[None]:
         with self._try_lock("roster.lock", fcntl.LOCK_EX, tries=100) as locked:
             if not locked:
-                raise Unavailable(f"the roster of pool '{self.pool}' is locked", code="roster_locked")
+                raise Unavailable(f"the supervisor state of pool '{self.pool}' is locked", code="roster_locked")
             yield
 
     @contextlib.contextmanager

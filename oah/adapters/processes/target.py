@@ -22,9 +22,9 @@ class ProcessTarget:
         entry = self._state_file.read()
         if not self._state_file.has_supervisor():
             raise Unavailable(
-                f"whoever supervised the workers of pool '{self._state_file.pool}' on this machine has ended",
+                f"the supervisor of pool '{self._state_file.pool}' on this machine has exited",
                 code="no_supervisor",
-                hint="`oah up --workers MIN..MAX` or `oah worker supervise`, with the controller's data directory",
+                hint="run `oah up --workers MIN..MAX` or `oah worker supervise` with the controller's data directory",
             )
         pids = self._state_file.running()
         members = {name: f"pid {pids[name]}" if name in pids else "starting" for name in entry.members}
@@ -45,7 +45,7 @@ class ProcessTarget:
         """Update the desired workers. Raises Unavailable if the state changed or too few victims were named."""
         members = [name for name in state.members if name not in victims]
         if len(members) > size:
-            raise Unavailable("would take workers that are not known to be empty", code="victims_uncertain")
+            raise Unavailable("scaling down would remove workers that may be busy", code="victims_uncertain")
         entry = DesiredWorkers(tuple(state.members), state.detail["version"], state.detail["prefix"], state.host)
         # A name can be reused only after its process exits, because a worker needs exclusive use of its directory.
         taken = {*state.members, *self._state_file.running()}

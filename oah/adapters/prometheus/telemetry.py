@@ -112,7 +112,7 @@ class PrometheusTelemetry:
 
     def _add(self, metric: Metric) -> None:
         if metric.name in self._definitions:
-            raise Broken(f"metric {metric.name} stands twice in the table")
+            raise Broken(f"metric {metric.name} is defined twice")
         self._definitions[metric.name] = metric
         labels = tuple(metric.labels)
         match metric.kind:
@@ -138,7 +138,7 @@ class PrometheusTelemetry:
     def _get_definition(self, name: str, kind: Kind) -> Metric:
         definition = self._definitions.get(name)
         if definition is None or definition.kind is not kind:
-            raise Broken(f"no {kind} {name} in the table of metrics")
+            raise Broken(f"{kind} {name} is not in the metric catalog")
         return definition
 
     def _validate_labels(self, row: Metric, labels: Mapping[str, str]) -> dict[str, str]:

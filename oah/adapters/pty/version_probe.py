@@ -47,7 +47,11 @@ class ProgramInfo:
     @property
     def fault(self) -> str | None:
         """The reason the program cannot run on this machine, if any."""
-        return f"no program {self.program!r} on the PATH" if self.program is not None and self.path is None else None
+        return (
+            f"program {self.program!r} not found on the PATH"
+            if self.program is not None and self.path is None
+            else None
+        )
 
     @property
     def mismatch(self) -> str | None:
@@ -166,6 +170,6 @@ def _query_version(argv: tuple[str, ...], path: str, env: Mapping[str, str], tim
                     _log.info("%s did not report its version in %g s", path, timeout.total_seconds())
                     return ""
         except OSError as error:
-            _log.info("%s cannot be asked for its version: %s", path, error)
+            _log.info("cannot determine the version of %s: %s", path, error)
             return ""
     return extract_version(output[:_MAX_OUTPUT_BYTES].decode("utf-8", "replace")) or ""

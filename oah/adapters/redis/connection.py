@@ -203,7 +203,10 @@ class RedisConnection:
                 return connection
             pool.release(connection)
             verify()
-        raise Unavailable(f"Redis at {self.endpoint.address} changes with every connection", code="redis_unwell")
+        raise Unavailable(
+            f"Redis at {self.endpoint.address} reports a different server identity on every connection",
+            code="redis_unwell",
+        )
 
     def _retry_missing_scripts(
         self, missing: list[int], scripts: list[Script], commands: list[list[CommandArg]], answers: list[RedisReply]
@@ -228,7 +231,7 @@ class RedisConnection:
                 for value in script.argv(epoch if script.epoch else None, call.args, call.groups)
             ]
         except UnicodeEncodeError as error:
-            raise InvalidRequest("an id holds characters that have no encoding") from error
+            raise InvalidRequest("an id contains characters that cannot be encoded") from error
         return [
             "EVALSHA",
             script.sha(shebang=not self.endpoint.in_process),
@@ -317,7 +320,7 @@ def _read_reply(connection: Any) -> RedisReply:
 
 def _decode_reply(answer: RedisReply) -> list[str]:
     if not isinstance(answer, list):
-        raise Broken(f"a script answered {answer!r}")
+        raise Broken(f"unexpected reply from a Redis script: {answer!r}")
     return [value.decode("utf-8", "surrogateescape") if isinstance(value, bytes) else str(value) for value in answer]
 
 

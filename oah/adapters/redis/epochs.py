@@ -58,7 +58,7 @@ class RedisEpochs:
             raise
         if view.id is not None and None not in (view.run_id, view.server_run_id) and view.run_id != view.server_run_id:
             self._connection.needs_verification = True
-            raise EpochMismatch("this is not the Redis server that the epoch was minted on")
+            raise EpochMismatch("the Redis server has changed since the epoch was created")
 
     def _read_epoch_and_run_id(self) -> tuple[list[str], str | None]:
         found = self._connection.run_scripts(None, [ScriptCall("epoch_view")])[0]

@@ -83,11 +83,14 @@ def translate(error: Exception, *, address: str) -> OahError:
     if isinstance(error, OahError):
         return error
     if isinstance(error, foreign.OutOfMemoryError):
-        return Backpressure("Redis is over maxmemory", hint="raise maxmemory or let the workers finish; it is repeated")
+        return Backpressure(
+            "Redis is over maxmemory",
+            hint="raise maxmemory or let the queue drain; the operation is retried automatically",
+        )
     if isinstance(error, UnsupportedServer):
         return Unavailable(f"Redis at {address} {error}", code="redis_unsupported")
     if isinstance(error, foreign.AuthenticationError):
-        return Unavailable(f"Redis at {address} refuses the credentials: {error}", code="redis_refused")
+        return Unavailable(f"Redis at {address} rejected the credentials: {error}", code="redis_refused")
     if isinstance(error, foreign.TimeoutError):
         return Unavailable(f"Redis at {address} did not answer in time", code="redis_timeout")
     if isinstance(error, foreign.ResponseError):
@@ -95,5 +98,5 @@ def translate(error: Exception, *, address: str) -> OahError:
             return Unavailable(
                 f"Redis at {address}: {code} {str(error).removeprefix(code).strip()}", code="redis_unwell"
             )
-        return Broken(f"Redis at {address} answered: {error}")
+        return Broken(f"Redis at {address} returned an error: {error}")
     return Unavailable(f"Redis at {address} cannot be reached: {error}", code="redis_unreachable")

@@ -62,22 +62,30 @@ class KeySpace:
         return f"{self.prefix}:{slot}{tagged}"
 
 
-EPOCH = Key("epoch", "epoch", "hash", "id, run_id, schema, state, opened_at, ticked_at", "the leader mints it")
-SEQ = Key("seq", "seq", "string", "counter: scores of ready sets", "ensure with a score lifts it")
+EPOCH = Key(
+    "epoch", "epoch", "hash", "id, run_id, schema, state, opened_at, ticked_at", "the leader creates a new epoch"
+)
+SEQ = Key("seq", "seq", "string", "counter: scores of ready sets", "ensure raises it to the given score")
 SESSION = Key("session", "session:{sid}", "hash", "state of a session; absent = idle", "restore, ensure, hold, cancel")
-QUEUE = Key("queue", "session:{sid}:queue", "list", "ids of queued runs as heard, a hint", "reconcile rewrites it")
+QUEUE = Key("queue", "session:{sid}:queue", "list", "ids of queued runs (advisory)", "reconcile rewrites it")
 READY = Key("ready", "ready:{lane}:{class}:{ws}", "zset", "ready sessions by score", "ensure; claim drops strays")
 SINCE = Key("since", "ready:since:{lane}:{class}", "zset", "session → ready since, by the broker's clock", "ensure")
 RING = Key("ring", "ring:{lane}:{class}", "zset", "workspaces with ready sessions, by virtual time", "ensure, claim")
-RINGS = Key("rings", "rings", "hash", "lane and class → virtual time where its ring stood when it emptied", "claim")
-CALLED = Key("called", "ready:worker:{wid}", "zset", "parked sessions whose owner is called", "ensure; leader: forget")
-AFFINITY = Key("affinity", "affinity", "zset", "ready sessions that wait for a host → when it is asked about", "tick")
+RINGS = Key("rings", "rings", "hash", "lane and class → virtual time at which its ring became empty", "claim")
+CALLED = Key(
+    "called", "ready:worker:{wid}", "zset", "parked sessions with new work for their owner", "ensure; leader: forget"
+)
+AFFINITY = Key(
+    "affinity", "affinity", "zset", "ready sessions waiting for a specific host → time of the next check", "tick"
+)
 LEASES = Key("leases", "leases", "zset", "leased and parked sessions → deadline", "restore, renew")
 OWNED = Key("owned", "owned:{wid}", "set", "sessions of one worker incarnation", "restore, renew; leader: forget")
-CLAIM = Key("claim", "claim:{wid}", "string", "the last request that took sessions", "claim; leader: forget")
+CLAIM = Key("claim", "claim:{wid}", "string", "the last request that claimed sessions", "claim; leader: forget")
 DUE = Key("due", "due", "zset", "delayed runs → due time", "reconcile enqueues again")
 DUE_SESSION = Key("due_session", "due:session", "hash", "delayed run → its session", "reconcile enqueues again")
-HELD = Key("held", "held", "zset", "held sessions, also parked → until (inf: none by itself)", "reconcile holds again")
+HELD = Key(
+    "held", "held", "zset", "held sessions, including parked ones → expiry (inf: never)", "reconcile holds again"
+)
 ACTIVE = Key(
     "active",
     "active:{group}",
@@ -87,22 +95,27 @@ ACTIVE = Key(
 )
 CAPS = Key("caps", "caps", "hash", "all, profile:<name> or pool:<name> → cap (0: paused)", "reconcile: caps")
 FULL = Key("full", "full", "set", "lanes with ready sessions that were at one of these caps", "claim")
-WS = Key("ws", "ws:{ws}", "hash", "weight, cap (0: paused), and where it left each ring", "reconcile: limits")
-CAPPED = Key("capped", "capped", "set", "workspaces out of their rings because of a cap", "tick")
-CAPPED_RINGS = Key("capped_rings", "capped:{ws}", "set", "the rings that a capped workspace is out of", "tick")
+WS = Key("ws", "ws:{ws}", "hash", "weight, cap (0: paused) and last position in each ring", "reconcile: limits")
+CAPPED = Key("capped", "capped", "set", "workspaces removed from their rings because of a cap", "tick")
+CAPPED_RINGS = Key("capped_rings", "capped:{ws}", "set", "the rings that a capped workspace was removed from", "tick")
 LANES = Key("lanes", "lanes", "set", "lanes that have ready sessions", "ensure; tick drops empty ones")
-WAKE = Key("wake", "wake:{lane}", "list", "wake tokens, at most 64", "tick arms it again")
+WAKE = Key("wake", "wake:{lane}", "list", "wake tokens, at most 64", "tick adds tokens again")
 PROBE = Key("probe", "probe", "any", "scratch key of the readiness check", "deleted by the same script")
 POISON = Key(
-    "poison", "poison", "hash", "place → key whose value could not be read", "bounded, for operators", anywhere=True
+    "poison",
+    "poison",
+    "hash",
+    "quarantine slot → key whose value could not be read",
+    "bounded, for operators",
+    anywhere=True,
 )
-POISONED = Key(
-    "poisoned", "poison:{n}", "any", "a value that could not be read, as it was", "expires after 7 days", anywhere=True
-)
+POISONED = Key("poisoned", "poison:{n}", "any", "copy of an unreadable value", "expires after 7 days", anywhere=True)
 
 WORKERS = Key("workers", "workers", "zset", "worker incarnations → last report", "worker; leader: forget", shared=True)
 WORKER = Key("worker", "worker:{wid}", "hash", "a worker's report, expires", "the worker", shared=True)
-CONTROL = Key("control", "control:{wid}", "list", "hints to look into SQL, expires", "leader: forget", shared=True)
+CONTROL = Key(
+    "control", "control:{wid}", "list", "notifications of new commands in SQL; expires", "leader: forget", shared=True
+)
 SERVED = Key(
     "served", "served", "zset", "lane of a host → last report of a worker that serves it", "the worker", shared=True
 )
@@ -110,8 +123,10 @@ LEADER = Key("leader", "leader", "string", "leader lease", "expires", shared=Tru
 DEPLOYMENT = Key(
     "deployment", "deployment", "hash", "reservation of the key prefix, expires", "every process", shared=True
 )
-EVENTS = Key("events", "events", "channel", "hints of new events", "tailers read SQL every second", shared=True)
-MAIL = Key("mail", "mail", "channel", "hints of new messages", "readers ask SQL every two seconds", shared=True)
+EVENTS = Key("events", "events", "channel", "notifications of new events", "tailers read SQL every second", shared=True)
+MAIL = Key(
+    "mail", "mail", "channel", "notifications of new messages", "readers poll SQL every two seconds", shared=True
+)
 
 KEYS = tuple(value for value in list(globals().values()) if isinstance(value, Key))
 """All key definitions."""

@@ -27,7 +27,7 @@ RETRY_SECONDS = (1, 5, 15)
 
 def perform(task: str, subject: str) -> None:
     """Raise RuntimeError. This placeholder is the function that rq displays; `TaskJob` runs the real handler."""
-    raise RuntimeError(f"{task} {subject}: only `oah job run` performs it")
+    raise RuntimeError(f"{task} {subject} can only be executed by `oah job run`")
 
 
 class TaskJob(Job):
@@ -49,7 +49,7 @@ class TaskJob(Job):
 class RqJobQueue:
     """`JobQueue` implementation on rq. `client` is a connection to the Redis server that holds the queue."""
 
-    def __init__(self, client: Any, *, name: str = QUEUE, address: str = "the Redis of jobs") -> None:
+    def __init__(self, client: Any, *, name: str = QUEUE, address: str = "the job queue's Redis") -> None:
         self.address = address
         self.queue = Queue(
             name,

@@ -106,7 +106,7 @@ class AccessRepository(Repository):
             InvalidRequest: If a field is not in `WORKSPACE_CHANGES`.
         """
         if unknown := set(changes) - WORKSPACE_CHANGES:
-            raise InvalidRequest(f"a workspace has no {', '.join(sorted(unknown))} to change")
+            raise InvalidRequest(f"cannot update workspace fields: {', '.join(sorted(unknown))}")
         with self._database.write() as connection:
             found = _get_workspace(connection, id_or_name)
             name = changes.get("name", found.name)
@@ -150,7 +150,7 @@ class AccessRepository(Repository):
                 workspace_id = _get_workspace(connection, workspace_id).id
             taken = select(api_keys.c.id).where(or_(api_keys.c.digest == digest, api_keys.c.id == key_id))
             if connection.execute(taken).first() is not None:
-                raise Conflict("this key exists")
+                raise Conflict("the API key already exists")
             connection.execute(
                 insert(api_keys).values(
                     id=key_id,
@@ -205,12 +205,12 @@ def _get_workspace(connection: Connection, id_or_name: str) -> Workspace:
     )
     row = connection.execute(statement).first()
     if row is None:
-        raise NotFound(f"no workspace '{id_or_name}'")
+        raise NotFound(f"workspace '{id_or_name}' not found")
     return workspace_from_row(row)
 
 
 def _get_key(connection: Connection, key_id: KeyId) -> ApiKey:
     row = connection.execute(select(*pick_columns(api_keys, KEY_COLUMNS)).where(api_keys.c.id == key_id)).first()
     if row is None:
-        raise NotFound(f"no key {key_id}")
+        raise NotFound(f"key {key_id} not found")
     return api_key_from_row(row)

@@ -62,7 +62,7 @@ class AuditRepository(Repository):
             statement = statement.where(audit.c.at >= where.since)
         if where.cursor is not None:
             if not (where.cursor.isascii() and where.cursor.isdigit() and len(where.cursor) < 19):
-                raise InvalidRequest("this is no cursor of ours", hint="pass next_cursor of the page before")
+                raise InvalidRequest("invalid pagination cursor", hint="use next_cursor from the previous page")
             statement = statement.where(audit.c.id < int(where.cursor))
         with self._database.read() as connection:
             rows = connection.execute(statement.order_by(audit.c.id.desc()).limit(limit + 1)).all()

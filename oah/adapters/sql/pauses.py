@@ -71,7 +71,9 @@ class PauseRepository(Repository):
         """Set a group's cap. Setting the same value again has no effect."""
         require_storable(name=group.name, by=by)
         if group.kind not in CAPPABLE_KINDS:
-            raise InvalidRequest(f"a {group.kind} has no cap here", hint="profiles, and all together")
+            raise InvalidRequest(
+                f"cannot set a cap on a {group.kind} here", hint="set the cap on a profile or on all runs"
+            )
         with self._exclusive_write() as connection:
             found = connection.execute(_select_group(caps, group)).first()
             if found is None or found.max_active_runs != max_active_runs:
@@ -178,7 +180,7 @@ def _select_group(table: Table, group: Group) -> Any:
 
 def _require_workspace(connection: Connection, workspace_id: str) -> None:
     if connection.execute(select(workspaces.c.id).where(workspaces.c.id == workspace_id)).first() is None:
-        raise NotFound(f"no workspace '{workspace_id}'")
+        raise NotFound(f"workspace '{workspace_id}' not found")
 
 
 def _audit(connection: Connection, by: str, action: str, group: Group, data: dict[str, Any]) -> None:

@@ -115,7 +115,7 @@ def _build_versioned_update(decision: ScaleDecision) -> Any:
 
 
 def _scaling_conflict(pool: str) -> Conflict:
-    return Conflict(f"another controller scales pool '{pool}' now", code="scaling_taken")
+    return Conflict(f"another controller has taken over scaling of pool '{pool}'", code="scaling_taken")
 
 
 def _serialize_removals(going: Mapping[str, PendingRemoval]) -> dict[str, Any]:

@@ -102,7 +102,7 @@ class WebSocketWorkerClient:
 
 
 def _unreachable_error() -> Unavailable:
-    return Unavailable("the worker does not answer", code="worker_unreachable")
+    return Unavailable("the worker is not responding", code="worker_unreachable")
 
 
 def _translate_handshake_error(error: InvalidStatus) -> OahError:

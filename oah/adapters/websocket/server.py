@@ -103,7 +103,7 @@ class WebSocketServer:
         except PeerDisconnected:
             pass
         except Exception:  # noqa: BLE001 - a failing handler closes only its own connection
-            _log.exception("a conversation at %s failed", websocket.request.path)
+            _log.exception("WebSocket handler for %s failed", websocket.request.path)
             websocket.close(1011, "broken")
 
 
@@ -149,7 +149,7 @@ def open_server(
         raise Unavailable(
             f"cannot listen on {host}:{port}: {error}",
             code="address_taken",
-            hint="another process listens there; choose another port (0 takes a free one)",
+            hint="the port is in use; choose another port (0 selects a free one)",
         ) from error
     return WebSocketServer(bound, page=page, talk=talk)
 

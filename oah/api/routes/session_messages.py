@@ -184,7 +184,7 @@ def _get_session(api_state: ApiState, caller: Principal, session_id: str) -> Ses
 def _get_own_session(api_state: ApiState, caller: Principal, session_id: str) -> Session:
     """Load a session, restricting a run key to its own session."""
     if caller.fence is not None and caller.fence.session_id != session_id:
-        raise NotFound(f"no session {session_id}")
+        raise NotFound(f"session {session_id} not found")
     return _get_session(api_state, caller, session_id)
 
 

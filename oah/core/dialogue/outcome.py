@@ -104,7 +104,7 @@ def _outcome_from_status(facts: TurnFacts, failed_code: str) -> Outcome:
 def _outcome_from_exit(facts: TurnFacts) -> Outcome:
     code = facts.exit_code
     if not facts.exited or code is None:
-        return _build_failure("agent_lost", "the agent ended and nobody knows how")
+        return _build_failure("agent_lost", "the agent exited with an unknown status")
     if code == 0:
         return Outcome(verdict=Verdict.COMPLETED, exit_code=0)
     if code < 0:

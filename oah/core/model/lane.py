@@ -43,5 +43,5 @@ class Lane:
             or not NAME_PATTERN.match(profile)
             or (at and not _HOST.match(host))
         ):
-            raise InvalidRequest(f"'{text}' is no lane", hint="a lane is written pool/profile")
+            raise InvalidRequest(f"'{text}' is not a valid lane", hint="use the form pool/profile")
         return cls(pool, profile, host)

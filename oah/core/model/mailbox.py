@@ -51,15 +51,17 @@ def require_public_address(address: str) -> None:
         InvalidRequest: With code `invalid_address`.
     """
     if not address or len(address) > MAX_ADDRESS_LENGTH:
-        raise _invalid(f"an address has 1 to {MAX_ADDRESS_LENGTH} characters, this one has {len(address)}")
+        raise _invalid(f"an address must have 1 to {MAX_ADDRESS_LENGTH} characters, got {len(address)}")
     tokens = address.split(".")
     for token in tokens:
         if not _TOKEN.match(token):
-            raise _invalid(f"'{address}': between its dots an address has a-z, 0-9, - and _, not {token!r}")
+            raise _invalid(
+                f"invalid address '{address}': each dot-separated part must consist of a-z, 0-9, - and _, got {token!r}"
+            )
     if tokens[-1] in RESERVED:
-        raise _invalid(f"'{address}': the last part '{tokens[-1]}' names a priority")
+        raise _invalid(f"invalid address '{address}': the last part '{tokens[-1]}' is reserved as a priority name")
     if address.startswith((PRIVATE_PREFIX, SESSION_PREFIX)):
-        raise _invalid(f"'{address}': addresses that begin with {PRIVATE_PREFIX} or {SESSION_PREFIX} are given by us")
+        raise _invalid(f"invalid address '{address}': the prefixes {PRIVATE_PREFIX} and {SESSION_PREFIX} are reserved")
 
 
 def _invalid(text: str) -> InvalidRequest:

@@ -30,7 +30,7 @@ def parse_priority(word: str | None) -> Priority:
     try:
         return Priority.NORMAL if word is None else Priority[word.upper()]
     except KeyError:
-        raise InvalidRequest(f"'{word}' is no priority", hint="normal, urgent or critical") from None
+        raise InvalidRequest(f"'{word}' is not a valid priority", hint="normal, urgent or critical") from None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -45,11 +45,11 @@ class TimeoutReason(StrEnum):
 
 
 _MESSAGES = {
-    TimeoutReason.RUN: "no end within the run's time-out",
+    TimeoutReason.RUN: "the run exceeded its timeout",
     TimeoutReason.DEADLINE: "the run's deadline passed",
-    TimeoutReason.START: "not started within its start time-out",
-    TimeoutReason.IDLE: "no progress within the idle time-out",
-    TimeoutReason.STEP: "a step took longer than its time-out",
-    TimeoutReason.MODEL: "a call of a model took longer than its time-out",
-    TimeoutReason.WAIT: "what it waited for did not come in time",
+    TimeoutReason.START: "the run did not start within its start timeout",
+    TimeoutReason.IDLE: "the run made no progress within its idle timeout",
+    TimeoutReason.STEP: "a step exceeded its timeout",
+    TimeoutReason.MODEL: "a model call exceeded its timeout",
+    TimeoutReason.WAIT: "the run timed out while waiting",
 }

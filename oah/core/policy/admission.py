@@ -52,7 +52,7 @@ def validate_text(text: str, *, what: str, limit: int, empty: bool = True) -> st
     if "\0" in text:
         raise InvalidRequest(f"{what} contains a NUL character", code="invalid_text")
     if _SURROGATE.search(text):
-        raise InvalidRequest(f"{what} contains a lone surrogate: it is no valid Unicode text", code="invalid_text")
+        raise InvalidRequest(f"{what} contains a lone surrogate and is not valid Unicode", code="invalid_text")
     if not empty and not text.strip():
         raise InvalidRequest(f"{what} is empty", code="empty_input" if what == "input" else "invalid_request")
     size = len(text) if text.isascii() else len(text.encode())
@@ -81,7 +81,7 @@ def validate_typed_text(text: str) -> None:
     found = _CONTROL_CHARS.search(text)
     if found is not None:
         raise InvalidRequest(
-            f"the text has a control character at position {found.start()}: only text can be said to a working agent",
+            f"the text has a control character at position {found.start()}; a running agent accepts only plain text",
             code="invalid_text",
         )
     if max(len(line.encode("utf-8", "replace")) for line in text.split("\n")) > MAX_TYPED_LINE_BYTES:
@@ -122,7 +122,7 @@ def _validate_and_measure(value: Any, what: str, depth: int) -> int:
         case None | bool() | int() | float():
             return 8
         case _:
-            raise InvalidRequest(f"{what} contains something that is no JSON")
+            raise InvalidRequest(f"{what} contains a value that is not valid JSON")
 
 
 def validate_environment(env: Mapping[str, EnvValue], rules: Rules) -> Mapping[str, EnvValue]:
@@ -134,12 +134,12 @@ def validate_environment(env: Mapping[str, EnvValue], rules: Rules) -> Mapping[s
     """
     for name, value in env.items():
         if not _ENV_NAME.match(name):
-            raise InvalidRequest(f"'{name[:80]}' is no name of an environment variable")
+            raise InvalidRequest(f"'{name[:80]}' is not a valid environment variable name")
         if not isinstance(value, str) and (set(value) != {"secret"} or not is_secret_name(value["secret"])):
             raise InvalidRequest(
-                f"the value of {name} is neither a text nor the name of a secret",
+                f"the value of {name} must be a string or a secret reference",
                 code="invalid_secret_name",
-                hint="letters, digits, '_', '.', '-', at most 128",
+                hint="use at most 128 letters, digits, '_', '.' or '-'",
             )
     validate_document(env, what="env", rules=rules)
     return env
@@ -149,7 +149,8 @@ def validate_name(text: str, *, what: str) -> str:
     """Return a valid pool, agent or workspace name, or raise `InvalidRequest`."""
     if not NAME_PATTERN.match(text):
         raise InvalidRequest(
-            f"'{text[:80]}' is no {what} name", hint="lower-case letters, digits, '.', '_', '-'; at most 63 characters"
+            f"'{text[:80]}' is not a valid {what} name",
+            hint="lower-case letters, digits, '.', '_', '-'; at most 63 characters",
         )
     return text
 
@@ -157,7 +158,9 @@ def validate_name(text: str, *, what: str) -> str:
 def validate_idempotency_key(text: str | None) -> str | None:
     """Return the key if it is None or 1 to 255 visible ASCII characters, or raise `InvalidRequest`."""
     if text is not None and not _KEY.match(text):
-        raise InvalidRequest("an idempotency key has 1 to 255 visible ASCII characters", code="invalid_idempotency_key")
+        raise InvalidRequest(
+            "an idempotency key must have 1 to 255 visible ASCII characters", code="invalid_idempotency_key"
+        )
     return text
 
 
@@ -190,5 +193,5 @@ def validate_timestamp(value: datetime | None, *, what: str, now: datetime, rule
     except OverflowError:
         distance = timedelta.max
     if distance > rules.furthest:
-        raise InvalidRequest(f"{what} is further away than {rules.furthest.days} days")
+        raise InvalidRequest(f"{what} is more than {rules.furthest.days} days from now")
     return value

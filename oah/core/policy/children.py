@@ -53,15 +53,15 @@ class ChildAllowlist:
         """
         if lane.profile != own.profile and not self.agents & {lane.profile, ANY}:
             raise Forbidden(
-                f"an agent of '{own.profile}' starts no '{lane.profile}'",
+                f"agent '{own.profile}' is not allowed to start agent '{lane.profile}'",
                 code="child_agent",
-                hint="OAH_CHILDREN__AGENTS of the API names the agents that it may start",
+                hint="allow it with OAH_CHILDREN__AGENTS on the API server",
             )
         if lane.pool != own.pool and not self.pools & {lane.pool, ANY}:
             raise Forbidden(
-                f"an agent of pool '{own.pool}' starts nothing in pool '{lane.pool}'",
+                f"an agent in pool '{own.pool}' is not allowed to start runs in pool '{lane.pool}'",
                 code="child_pool",
-                hint="OAH_CHILDREN__POOLS of the API names the pools",
+                hint="allow it with OAH_CHILDREN__POOLS on the API server",
             )
 
 
@@ -78,15 +78,15 @@ def find_child_limit_error(family: ParentCounts, bounds: ChildBounds) -> Request
     """Return an error if another child would exceed a limit, otherwise None."""
     if family.depth + 1 > bounds.depth:
         return Conflict(
-            f"there are {family.depth} runs above this one: its child would be too deep", code="tree_too_deep"
+            f"this run has {family.depth} ancestors; a child would exceed the depth limit", code="tree_too_deep"
         )
     if family.in_all >= bounds.in_all:
-        return Conflict(f"a run starts at most {bounds.in_all} others", code="too_many_children")
+        return Conflict(f"a run may start at most {bounds.in_all} child runs", code="too_many_children")
     if family.live >= bounds.live:
         return LimitReached(
-            f"{bounds.live} children of this run are queued or active",
+            f"this run has reached its limit of {bounds.live} queued or active children",
             code="too_many_live_children",
-            hint="wait for some to end",
+            hint="retry after some have finished",
         )
     return None
 
@@ -99,7 +99,7 @@ def resolve_parent(asked: str | None, own: RunId) -> RunId:
     """
     if asked is not None and asked != own:
         raise Forbidden(
-            "the key of a run starts children of that run only", code="not_its_child", hint="leave parent_run_id out"
+            "a run key can only start children of its own run", code="not_its_child", hint="omit parent_run_id"
         )
     return own
 
@@ -111,9 +111,9 @@ def validate_child_run(run_class: RunClass, on_busy: OnBusy) -> None:
         Forbidden: With code `child_class` or `child_steer`.
     """
     if run_class is not RunClass.SUBAGENT:
-        raise Forbidden(f"what an agent starts is of class {RunClass.SUBAGENT}", code="child_class")
+        raise Forbidden(f"runs started by an agent must have class {RunClass.SUBAGENT}", code="child_class")
     if on_busy is OnBusy.STEER:
-        raise Forbidden("the key of a run says nothing into another's turn", code="child_steer", hint="enqueue it")
+        raise Forbidden("a run key cannot steer another run", code="child_steer", hint="use on_busy=enqueue")
 
 
 def can_submit_to(session: Session, own: Session, run_id: RunId) -> bool:
@@ -124,9 +124,9 @@ def can_submit_to(session: Session, own: Session, run_id: RunId) -> bool:
     """
     if session.id == own.id:
         raise Conflict(
-            "a child in the session of its parent would wait for its parent's end",
+            "a child cannot use its parent's session: it could not start until the parent finished",
             code="own_session",
-            hint="open a session for it",
+            hint="open a separate session for the child",
         )
     return session.parent_run_id == run_id
 
@@ -144,14 +144,16 @@ def validate_child_session(
     """
     if wake is not WakeMode.LAZY:
         raise Forbidden(
-            "messages start no agent in a session that an agent opens", code="child_wake", hint="submit runs"
+            "a session opened by an agent must use wake mode lazy",
+            code="child_wake",
+            hint="submit a run to start its agent",
         )
     parent_secrets = {value["secret"] for value in own.env.values() if not isinstance(value, str)}
     for value in env.values():
         if not isinstance(value, str) and value["secret"] not in parent_secrets:
-            raise Forbidden(f"its own session was not given the secret {value['secret']}", code="child_secret")
+            raise Forbidden(f"the parent's session has no access to secret {value['secret']}", code="child_secret")
     if worktree is not None and not has_repository(worktree, own):
-        raise Forbidden("its own session is no worktree of that repository", code="child_worktree")
+        raise Forbidden("the parent's session is not a worktree of that repository", code="child_worktree")
 
 
 def has_repository(worktree: Worktree, own: Session) -> bool:

@@ -101,25 +101,25 @@ def parse_networks(texts: Iterable[str]) -> tuple[Network, ...]:
     try:
         return tuple(ip_network(text.strip(), strict=False) for text in texts)
     except ValueError as error:
-        raise InvalidRequest(f"no network: {error}", hint="an address or CIDR form, e.g. 10.1.0.0/16") from error
+        raise InvalidRequest(f"invalid network: {error}", hint="an address or CIDR form, e.g. 10.1.0.0/16") from error
 
 
 def parse_target_url(url: str) -> Target:
     """Parse a plain HTTP or HTTPS URL. Raises `InvalidRequest` for anything else."""
     if len(url) > MAX_URL_LENGTH or not url.isascii() or not url.isprintable() or " " in url or "\\" in url:
-        raise _invalid("a URL has at most 2048 printable ASCII characters without spaces")
+        raise _invalid("it must have at most 2048 printable ASCII characters and no spaces")
     found = _URL.match(url)
     if found is None:
         raise _invalid("it must begin with http:// or https:// and have no fragment")
     if "@" in found[2]:
-        raise _invalid("user and password do not belong into a URL")
+        raise _invalid("it must not contain a user name or password")
     parts = _AUTHORITY.match(found[2])
     if parts is None:
-        raise _invalid("it names no host")
+        raise _invalid("it has no host")
     scheme = found[1].lower()
     port = PORTS[scheme] if parts[3] is None else int(parts[3])
     if not 1 <= port <= 65_535:
-        raise _invalid("a port is 1 to 65535")
+        raise _invalid("the port must be 1 to 65535")
     path = found[3] or "/"
     return Target(scheme, _parse_host(parts[1], parts[2]), port, path if path.startswith("/") else f"/{path}")
 
@@ -129,7 +129,7 @@ def _parse_host(literal: str | None, name: str | None) -> str:
         try:
             return str(IPv6Address(literal))
         except ValueError as error:
-            raise _invalid("the host is no IPv6 address") from error
+            raise _invalid("the host is not a valid IPv6 address") from error
     assert name is not None  # the pattern captures a literal or a name
     host = name.lower()
     labels = host.removesuffix(".").split(".")
@@ -137,14 +137,14 @@ def _parse_host(literal: str | None, name: str | None) -> str:
         try:  # reject 127.1, 0x7f000001 and 2130706433, which some resolvers accept
             return str(IPv4Address(host))
         except ValueError as error:
-            raise _invalid("the host is no IPv4 address in dotted form") from error
+            raise _invalid("the host is not a valid dotted IPv4 address") from error
     if len(host) > 253 or not all(_LABEL.match(label) for label in labels):
-        raise _invalid("the host is no name")
+        raise _invalid("the host name is not valid")
     return host
 
 
 def _invalid(why: str) -> InvalidRequest:
-    return InvalidRequest(f"the URL is not usable: {why}", code="invalid_url")
+    return InvalidRequest(f"invalid URL: {why}", code="invalid_url")
 
 
 def validate_target(where: Target, rules: Rules) -> None:
@@ -162,9 +162,9 @@ def validate_target(where: Target, rules: Rules) -> None:
     reason = get_denial_reason(name, rules)
     if reason is not None:
         raise InvalidRequest(
-            f"{where.host} is refused: {reason}",
+            f"{where.host} is not allowed: {reason}",
             code="address_refused",
-            hint="the operator may allow it: OAH_WEBHOOKS__ALLOW_PRIVATE, OAH_WEBHOOKS__ALLOWED_NETWORKS",
+            hint="an operator can allow it with OAH_WEBHOOKS__ALLOW_PRIVATE or OAH_WEBHOOKS__ALLOWED_NETWORKS",
         )
 
 

@@ -36,16 +36,16 @@ class Fault(StrEnum):
 
 
 FAULT_DESCRIPTIONS = {
-    Fault.NO_PLACE: "session(s) with eligible runs have no place in the broker",
-    Fault.READY_WHILE_OWNED: "owned session(s) are offered to everybody",
+    Fault.NO_PLACE: "session(s) with eligible runs are missing from Redis",
+    Fault.READY_WHILE_OWNED: "owned session(s) are in a ready queue",
     Fault.OWNER_WITHOUT_LEASE: "session(s) have an owner in SQL and no lease",
     Fault.LEASE_WITHOUT_OWNER: "leased session(s) have no owner in SQL",
-    Fault.STALE_OWNER: "owner(s) are stale for more than a lease and not recovered",
-    Fault.READY_WHILE_HELD: "held session(s) are offered",
-    Fault.STALE: "session(s) are offered with nothing to start",
-    Fault.FOREIGN: "session(s) are offered that SQL does not know",
-    Fault.STRAY: "entries of ready sets are confirmed by no session",
-    Fault.TORN: "ready session(s) stand in one index of several",
+    Fault.STALE_OWNER: "owner(s) have been stale for over a lease period without recovery",
+    Fault.READY_WHILE_HELD: "held session(s) are in a ready queue",
+    Fault.STALE: "ready session(s) have no run to start",
+    Fault.FOREIGN: "ready session(s) do not exist in SQL",
+    Fault.STRAY: "ready queue entries have no matching session state",
+    Fault.TORN: "ready session(s) are missing from an index",
 }
 
 LEADER_ONLY_FAULTS = frozenset(

@@ -51,7 +51,7 @@ def build_members(reports: Iterable[WorkerReport]) -> tuple[Member, ...]:
 
 
 def _build_member(report: WorkerReport) -> Member:
-    reason = "it lives inside an API process, which does not end by a drain" if report.embedded else None
+    reason = "the worker is embedded in an API process, which a drain does not restart" if report.embedded else None
     return Member(
         report.id,
         report.name,
@@ -146,7 +146,9 @@ class _RolloutPlanner:
         if report is not None and report.draining:
             seen = member.told_at or self._now  # the report may predate a cancelled drain
             if self._has_elapsed(seen, DRAIN_RESEND_INTERVAL):
-                return replace(member, stage=Stage.SKIPPED, since=self._now, reason="somebody else drains it")
+                return replace(
+                    member, stage=Stage.SKIPPED, since=self._now, reason="the worker is already being drained"
+                )
             return replace(member, told_at=seen)
         if self._find_successor(member) is not None:  # already restarted by other means
             return self._advance_starting(replace(member, stage=Stage.STARTING, since=self._now, gone_at=self._now))
@@ -157,7 +159,7 @@ class _RolloutPlanner:
         if member.since is None:
             return replace(member, since=self._now)
         if self._has_elapsed(member.since, MISSING_WORKER_TIMEOUT):
-            return replace(member, stage=Stage.SKIPPED, since=self._now, reason="it is gone")
+            return replace(member, stage=Stage.SKIPPED, since=self._now, reason="the worker has exited")
         return member
 
     def _advance_draining(self, member: Member) -> Member:
@@ -168,7 +170,7 @@ class _RolloutPlanner:
         drain = self._rules.drain
         longest = (ASSUMED_DRAIN_DEADLINE if drain.deadline is None else drain.deadline) + EXIT_GRACE
         if drain.then is not AtDeadline.WAIT and self._has_elapsed(since, longest):
-            return self._mark_failed(member, "it does not end")
+            return self._mark_failed(member, "the worker did not exit after its drain deadline")
         if not report.draining and self._has_elapsed(member.told_at or since, DRAIN_RESEND_INTERVAL):
             self.drain.append(member.worker_id)
             return replace(member, told_at=self._now)
@@ -178,10 +180,12 @@ class _RolloutPlanner:
         successor = self._find_successor(member)
         if successor is None and member.worker_id in self._by_id:  # back in the registry
             return replace(member, stage=Stage.DRAINING, gone_at=None)
-        problem = "nobody has started it again" if successor is None else self._find_health_problem(member, successor)
+        problem = (
+            "no replacement worker was started" if successor is None else self._find_health_problem(member, successor)
+        )
         late = self._has_elapsed(member.gone_at or self._now, self._rules.health)
         if late and successor is not None and member.successor not in (None, successor.id):
-            return self._mark_failed(member, "its successors do not last")
+            return self._mark_failed(member, "replacement workers keep exiting")
         if problem is None and successor is not None:
             return replace(
                 member,
@@ -193,7 +197,7 @@ class _RolloutPlanner:
             )
         missing = self._has_elapsed(member.since or self._now, min(self._rules.health, MISSING_WORKER_TIMEOUT))
         if late and (successor is not None or missing):
-            return self._mark_failed(member, f"no healthy successor in time: {problem}")
+            return self._mark_failed(member, f"no replacement became healthy in time: {problem}")
         if successor is None:
             return replace(member, reason=None)
         return replace(member, reason=problem, successor=successor.id, successor_version=successor.version)
@@ -219,7 +223,7 @@ class _RolloutPlanner:
         if successor.state not in SERVING:
             return f"it is {successor.state}"
         if successor.draining or _has_transient_cordon(successor):
-            return "it takes no runs"
+            return "it is not accepting runs"
         lost = sorted(set(member.profiles) - set(successor.profiles))
         if lost:
             why = "; ".join(f"{each} ({successor.withdrawn.get(each, 'unknown to it')})" for each in lost)

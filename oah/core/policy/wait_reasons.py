@@ -131,13 +131,13 @@ def count_withdrawals(workers: Sequence[WorkerReport], lane: Lane) -> dict[str, 
 
 def format_withdrawals(reasons: Mapping[str, int]) -> str:
     """Format withdrawal reasons as a message suffix, which is empty if there are none."""
-    return "".join(f"; {count} withdrew it: {reason}" for reason, count in reasons.items())
+    return "".join(f"; disabled on {count} worker(s): {reason}" for reason, count in reasons.items())
 
 
 def find_wait_reason(view: View) -> WaitReason | None:
     """Return why the run is waiting, or None if it is not."""
     if view.status is RunStatus.WAITING_TOOL:
-        return WaitReason(WaitCode.WAITING_INPUT, "waits for an answer to the agent")
+        return WaitReason(WaitCode.WAITING_INPUT, "waiting for an answer to the agent's question")
     if view.status is not RunStatus.QUEUED:
         return None
     return _check_run(view) or _check_pause(view) or _check_budget(view) or _check_broker(view) or _check_workers(view)
@@ -150,7 +150,7 @@ def _check_run(view: View) -> WaitReason | None:
         until = view.due_at.isoformat() if view.due_at else "a later time"
         if view.retried:
             data = {"until": view.due_at, "failed_attempts": view.failed_attempts}
-            return WaitReason(WaitCode.RETRY_BACKOFF, f"is tried again at {until}", data)
+            return WaitReason(WaitCode.RETRY_BACKOFF, f"retry scheduled for {until}", data)
         return WaitReason(WaitCode.DELAYED, f"delayed until {until}", {"until": view.due_at})
     if view.holds:
         held = sorted(view.holds.items())
@@ -185,7 +185,7 @@ def _check_budget(view: View) -> WaitReason | None:
 
 def _check_broker(view: View) -> WaitReason | None:
     if view.broker_away:
-        return WaitReason(WaitCode.BROKER_AWAY, "the broker does not answer; dispatch goes on when it does")
+        return WaitReason(WaitCode.BROKER_AWAY, "Redis is unavailable; dispatch resumes when it is back")
     if view.rebuilding:
         return WaitReason(WaitCode.REBUILDING, "the queues are being rebuilt")
     return None
@@ -194,17 +194,21 @@ def _check_broker(view: View) -> WaitReason | None:
 def _build_cap_reason(cap: CapUsage, lane: Lane) -> WaitReason:
     data: dict[str, Any] = {"active": cap.active, "max_active_runs": cap.most}
     if cap.group is GroupKind.WORKSPACE:
-        return WaitReason(WaitCode.WORKSPACE_CAP, f"{cap.active} runs of its workspace run, no more may", data)
+        return WaitReason(
+            WaitCode.WORKSPACE_CAP, f"the workspace is at its concurrency limit ({cap.active} active)", data
+        )
     if cap.group is GroupKind.PROFILE:
         data = {"profile": lane.profile, **data}
-        return WaitReason(WaitCode.PROFILE_CAP, f"{cap.active} runs of {lane.profile} run, no more may", data)
-    return WaitReason(WaitCode.GLOBAL_CAP, f"{cap.active} runs run, no more may", data)
+        return WaitReason(
+            WaitCode.PROFILE_CAP, f"agent {lane.profile} is at its concurrency limit ({cap.active} active)", data
+        )
+    return WaitReason(WaitCode.GLOBAL_CAP, f"the global concurrency limit is reached ({cap.active} active)", data)
 
 
 def _build_pressure_reason(workers: Sequence[WorkerReport], lane: Lane) -> WaitReason:
     resources = sorted({resource for worker in workers for resource in worker.pressure})
     data = {"lane": str(lane), "workers": len(workers), "resources": resources}
-    text = f"every worker of lane {lane} is short of {', '.join(resources)} and takes nothing meanwhile"
+    text = f"every worker of lane {lane} is under resource pressure ({', '.join(resources)})"
     return WaitReason(WaitCode.PRESSURE, text, data)
 
 
@@ -215,7 +219,9 @@ def _check_workers(view: View) -> WaitReason:
     accepting = [w for w in serving if not (w.cordoned or w.draining)]
     if not accepting:
         lane, reasons = str(view.lane), count_withdrawals(view.workers, view.lane)
-        text = f"every worker of lane {lane} is cordoned or drains" if serving else f"no live worker serves lane {lane}"
+        text = (
+            f"every worker of lane {lane} is cordoned or draining" if serving else f"no live worker serves lane {lane}"
+        )
         data = {"lane": lane, "workers": len(serving), "withdrawn": reasons}
         return WaitReason(WaitCode.NO_WORKER, f"{text}{format_withdrawals(reasons)}", data)
     full = next((cap for cap in view.caps if cap.active >= cap.most), None)
@@ -226,9 +232,11 @@ def _check_workers(view: View) -> WaitReason:
         return _build_pressure_reason(accepting, view.lane)
     suspect = view.recovery_attempts > 0
     if suspect or all(w.free_capacity_for(view.lane.profile) == 0 for w in healthy):
-        text = "waits for a worker that holds no other recovered run" if suspect else "waits for a free slot"
+        text = "waiting for a worker that has no other recovered run" if suspect else "waiting for a free slot"
         data = {"workers": len(accepting), "slots": sum(w.capacity for w in accepting), "suspect": suspect}
         return WaitReason(WaitCode.NO_FREE_SLOT, text, data)
     if not view.leader:
-        return WaitReason(WaitCode.NO_LEADER, "nobody leads; a free slot will take it all the same if Redis has it")
-    return WaitReason(WaitCode.DISPATCHING, "about to be taken")
+        return WaitReason(
+            WaitCode.NO_LEADER, "no controller is leader; the run can still start if it is queued in Redis"
+        )
+    return WaitReason(WaitCode.DISPATCHING, "about to start")

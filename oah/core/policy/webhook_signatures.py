@@ -42,7 +42,7 @@ def decode_secret(secret: str) -> bytes:
 
 def _invalid() -> InvalidRequest:
     return InvalidRequest(
-        "this is no secret for webhooks", code="invalid_secret", hint="whsec_ and base64 of 24 to 64 random bytes"
+        "invalid webhook secret", code="invalid_secret", hint="use whsec_ followed by 24 to 64 random bytes in base64"
     )
 
 

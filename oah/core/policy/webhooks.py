@@ -48,10 +48,10 @@ def validate_subscription(events: Iterable[str] | None) -> tuple[str, ...]:
         return tuple(str(event) for event in DEFAULT_EVENTS)
     requested = tuple(dict.fromkeys(str(event) for event in events))
     if not requested:
-        raise InvalidRequest("a webhook needs an event", hint=_hint())
+        raise InvalidRequest("a webhook needs at least one event type", hint=_hint())
     for event in requested:
         if event not in _WEBHOOK_EVENT_SET and event not in EVENT_GROUPS:
-            raise InvalidRequest(f"webhooks cannot ask for '{event[:80]}'", code="unknown_event", hint=_hint())
+            raise InvalidRequest(f"unsupported webhook event '{event[:80]}'", code="unknown_event", hint=_hint())
     return requested
 
 

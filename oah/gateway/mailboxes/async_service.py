@@ -202,7 +202,11 @@ class AsyncMailboxService:
             try:
                 await self.call(self.service.settle, mailbox_id, each.lease_id, ack=False, untried=True)
             except OahError as error:
-                log.warning("a message is given back late: %s", error, extra={"code": error.code})
+                log.warning(
+                    "cannot release a message; it is redelivered when its lease expires: %s",
+                    error,
+                    extra={"code": error.code},
+                )
 
     def release_client(self, client: ClientConnection) -> None:
         """Release the messages pushed to a disconnected client.
@@ -218,7 +222,11 @@ class AsyncMailboxService:
         try:
             await self.call(self.service.leave, holder)
         except OahError as error:  # the leases will expire anyway
-            log.warning("a member's messages are given back late: %s", error, extra={"code": error.code})
+            log.warning(
+                "cannot release a group member's messages; they are redelivered when their leases expire: %s",
+                error,
+                extra={"code": error.code},
+            )
 
     async def extend(self, holder: str) -> None:
         """Extend a holder's leases, and stop tracking it if it has none."""

@@ -56,7 +56,7 @@ class FetchHandler:
         if self._leases.get(key) == lease:  # not reached on a store error, so the ACK can be retried
             self._leases.pop(key, None)
         if not settled:
-            raise NotFound("message not found", hint="its lease is over, or it was acknowledged before")
+            raise NotFound("message not found", hint="its lease has expired or it was already acknowledged")
 
     async def _poll(
         self, connection: ClientConnection, mailbox: Mailbox, wanted: FetchRequest

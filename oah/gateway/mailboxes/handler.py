@@ -61,13 +61,13 @@ class MailboxHandler:
     @staticmethod
     def _check_access(identity: Identity | None, asked: RequestSubject) -> RequestError | None:
         if identity is None:
-            return Forbidden("no key was shown")
+            return Forbidden("an API key is required")
         if not identity.writes and asked.verb not in (Verb.LIST, Verb.QUERY, Verb.DISCOVER):
-            return Forbidden("the key may only read")
+            return Forbidden("the API key is read-only")
         if asked.address and not identity.can_access(asked.address):
-            return Forbidden("mailboxes of sessions are reached with a key")
+            return Forbidden("session mailboxes require an API key")
         if asked.verb is not Verb.SEND and not identity.can_read(asked.address):
-            return NotFound(f"no mailbox {asked.address}", code="mailbox_not_found")
+            return NotFound(f"mailbox {asked.address} not found", code="mailbox_not_found")
         return None
 
     def _send(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> Awaitable[None] | None:

@@ -105,7 +105,7 @@ class QueueGroup:
                 self._drop_members()
                 return
             except RequestError as error:
-                log.info("a group cannot be served: %s", error, extra={"code": error.code})
+                log.info("cannot deliver to a queue group: %s", error, extra={"code": error.code})
                 self._drop_members()
                 return
             if not leased:

@@ -71,7 +71,7 @@ class MailboxRequests:
     ) -> answers.ResponseBody:
         name = bodies.get_string(body, "name")
         if bodies.get_bool(body, "public") and name is None:
-            raise InvalidRequest("a public mailbox has a name")
+            raise InvalidRequest("a public mailbox requires a name")
         ttl = bodies.get_duration(body, "ttl")
         rules = self._mail.service.rules
         if ttl == timedelta(0) and rules.default_ttl is not None:

@@ -60,7 +60,7 @@ class CoalescingTask:
         try:
             await self._work()
         except OahError as error:
-            log.warning("a mailbox cannot be read, again soon: %s", error, extra={"code": error.code})
+            log.warning("cannot read a mailbox; retrying: %s", error, extra={"code": error.code})
             self._pending = True
             await asyncio.sleep(READ_RETRY_SECONDS)
 

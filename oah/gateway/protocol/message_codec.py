@@ -58,7 +58,7 @@ def _parse_duration(text: str | None, name: str) -> timedelta | None:
     except ValueError:
         seconds = -1.0
     if not 0 <= seconds <= MAX_DURATION_SECONDS:
-        raise InvalidRequest(f"header {name}: '{text}' is no number of seconds")
+        raise InvalidRequest(f"header {name}: '{text}' is not a valid number of seconds")
     return timedelta(seconds=seconds) if seconds else None
 
 

@@ -47,9 +47,9 @@ def create(
     """
     admission.validate_text(name, what="name", limit=200, empty=False)
     if not scopes:
-        raise InvalidRequest("a key needs a scope", hint="read, run, operate or admin")
+        raise InvalidRequest("an API key needs at least one scope", hint="read, run, operate or admin")
     if (Scope.ADMIN in scopes) != (workspace_id is None):
-        raise InvalidRequest("a key has a workspace, unless its scope is admin; then it sees all of them")
+        raise InvalidRequest("an admin key must not have a workspace, and every other key must have one")
     if workspace_id is not None:
         workspace_id = store.get_workspace(workspace_id).id
     secret = PREFIX + ids.nonce()

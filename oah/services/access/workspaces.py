@@ -82,7 +82,7 @@ def _validate_bounds(values: Mapping[str, int | None]) -> None:
             raise InvalidRequest("weight must be 1 to 1000")
         minimum, maximum = _BOUNDS.get(name, (0, _MAX_LIMIT))
         if name != "weight" and value is not None and not minimum <= value <= maximum:
-            raise InvalidRequest(f"{name} must be {minimum} to {maximum}, or null for no word of its own")
+            raise InvalidRequest(f"{name} must be {minimum} to {maximum}, or null to use the default")
 
 
 def resolve(store: AccessStore, named: str | None, bound_to: WorkspaceId | None) -> WorkspaceId:
@@ -96,5 +96,5 @@ def resolve(store: AccessStore, named: str | None, bound_to: WorkspaceId | None)
         return bound_to
     found = store.get_workspace(named)
     if bound_to is not None and found.id != bound_to:
-        raise NotFound(f"no workspace '{named[:80]}'")
+        raise NotFound(f"workspace '{named[:80]}' not found")
     return found.id

@@ -46,7 +46,10 @@ class EpochTracker:
         """Reload the ID from SQL after an `EpochMismatch`. Raises the same errors as `current`."""
         newest = self._store.current_epoch()
         if newest is None:
-            raise Rebuilding("no epoch has been minted yet", hint="a controller, or an API with workers, mints it")
+            raise Rebuilding(
+                "the queues have not been initialized yet",
+                hint="start a controller, or an API server with embedded workers",
+            )
         self._current = newest
         return newest
 

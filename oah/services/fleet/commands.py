@@ -26,12 +26,12 @@ def find_worker(broker: Broker, named: str) -> WorkerReport:
     hosts = sorted({report.host for report in found})
     if len(hosts) > 1:
         raise Conflict(
-            f"workers of {len(hosts)} hosts are named '{named[:80]}': {', '.join(hosts[:5])}",
+            f"workers on {len(hosts)} hosts are named '{named[:80]}': {', '.join(hosts[:5])}",
             code="ambiguous_worker",
-            hint="say its id: `oah worker list`",
+            hint="use the worker's id from `oah worker list`",
         )
     if not found:
-        raise NotFound(f"no worker '{named[:80]}' is alive", hint="`oah worker list` shows who is")
+        raise NotFound(f"no live worker matches '{named[:80]}'", hint="list live workers with `oah worker list`")
     return max(found, key=lambda report: report.started_at)
 
 
@@ -39,7 +39,7 @@ def find_pool_workers(broker: Broker, pool: str) -> list[WorkerReport]:
     """Return a pool's live workers. Raises `NotFound` if there are none, or `Unavailable`."""
     reports = sorted((each for each in broker.list_workers() if each.pool == pool), key=lambda each: each.id)
     if not reports:
-        raise NotFound(f"no worker of pool '{pool[:80]}' is alive", hint="`oah worker list` shows who is")
+        raise NotFound(f"pool '{pool[:80]}' has no live workers", hint="list live workers with `oah worker list`")
     return reports
 
 

@@ -52,9 +52,9 @@ def uncordon(store: CordonStore, broker: Broker, named: str, *, by: str) -> Cord
     if len(gone) > 1:
         hosts = ", ".join(each.host for each in gone[:5])
         raise Conflict(
-            f"workers of {len(gone)} hosts that are named '{named[:80]}' are cordoned: {hosts}",
+            f"cordoned workers on {len(gone)} hosts are named '{named[:80]}': {hosts}",
             code="ambiguous_worker",
-            hint="say its id: `oah worker cordons`",
+            hint="use the worker's id from `oah worker cordons`",
         )
     alive = [each for each in broker.list_workers() if (each.host, each.name) == (gone[0].host, gone[0].name)]
     if alive:  # the caller used an earlier incarnation's ID

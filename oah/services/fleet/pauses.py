@@ -30,10 +30,10 @@ def resolve_group(store: AccessStore, kind: GroupKind, name: str | None, *, boun
     if kind is GroupKind.WORKSPACE:
         return group_for_workspace(workspaces.resolve(store, name, bound_to))
     if bound_to is not None:
-        raise Forbidden(f"a key of one workspace governs no {kind}", hint="ask an admin")
+        raise Forbidden(f"a workspace key cannot manage groups of kind '{kind}'", hint="use an admin key")
     if kind is GroupKind.ALL:
         if name:
-            raise InvalidRequest("all has no name")
+            raise InvalidRequest("the group 'all' does not take a name")
         return ALL
     return Group(kind, admission.validate_name(name or "", what=kind))
 
@@ -65,7 +65,10 @@ class PauseService:
     def cap(self, group: Group, most: int | None) -> Cap | None:
         """Limit the group's concurrent runs, or remove the limit with None. Raises `InvalidRequest`."""
         if most is not None and not 1 <= most <= MAX_CAP:
-            raise InvalidRequest(f"max_active_runs must be 1 to {MAX_CAP}, or null for no cap", hint="0: pause it")
+            raise InvalidRequest(
+                f"max_active_runs must be 1 to {MAX_CAP}, or null for no cap",
+                hint="to allow no runs, pause the group instead",
+            )
         if most is None:
             self.pause_store.drop_cap(group, by=self.by)
             created = None

@@ -48,7 +48,7 @@ def restart(
     """
     members = policy.build_members(report for report in broker.list_workers() if report.pool == pool)
     if not members:
-        raise NotFound(f"no worker of pool '{pool[:80]}' is alive", hint="`oah worker list` shows who is")
+        raise NotFound(f"pool '{pool[:80]}' has no live workers", hint="list live workers with `oah worker list`")
     if all(member.stage is Stage.SKIPPED for member in members):
         raise Conflict(f"nothing to restart: {members[0].reason}", code="workers_embedded")
     return store.create_rollout(ids.new("ro"), pool, members, rules, by=by, reason=reason)
@@ -67,7 +67,7 @@ def abort(store: RolloutStoreWithClock, broker: Broker, rollout_id: str, *, by: 
         step = policy.end(found, RolloutState.ABORTED, f"by {by}", broker.list_workers(), now)
         if _save(store.rollouts, broker, step, by=by):
             return store.rollouts.get_rollout(rollout_id)
-    raise Conflict(f"rollout {rollout_id} moves too fast", code="rollout_moves", hint="once more")
+    raise Conflict(f"rollout {rollout_id} was modified concurrently", code="rollout_moves", hint="try again")
 
 
 @dataclass(frozen=True, slots=True)

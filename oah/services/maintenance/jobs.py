@@ -61,7 +61,7 @@ def ask(
     try:
         queue.enqueue(TASK, job.id)
     except Unavailable as error:
-        log.warning("job %s is told to the queue later: %s", job.id, error)
+        log.warning("cannot enqueue job %s; the leader will retry: %s", job.id, error)
     return job
 
 
@@ -85,7 +85,9 @@ class RunJob:
             return None
         handler = self.works.get(job.kind)
         if handler is None:
-            self.store.finish_job(fence, JobState.FAILED, error=f"this release knows no job of kind {job.kind}")
+            self.store.finish_job(
+                fence, JobState.FAILED, error=f"this release does not support jobs of kind {job.kind}"
+            )
             return None
         try:
             return self._perform(job, fence, handler)

@@ -199,7 +199,7 @@ def _preview(action: DeadLetterAction, names: Sequence[str], found: Sequence[Dea
 
 def _preview_one(action: DeadLetterAction, name: str, letter: DeadLetter | None) -> DeadLetterResult:
     if letter is None:
-        return DeadLetterResult(name, "not_found", f"no dead letter {name}")
+        return DeadLetterResult(name, "not_found", f"dead letter {name} not found")
     if action is DeadLetterAction.PURGE:
         return DeadLetterResult(name, kind=letter.kind)
     if letter.state is DeadLetterState.REDRIVEN:
@@ -207,7 +207,7 @@ def _preview_one(action: DeadLetterAction, name: str, letter: DeadLetter | None)
             name, "already_redriven", f"{name} was redriven by {letter.redriven_by}", kind=letter.kind
         )
     if letter.kind not in REDRIVABLE:
-        message = f"a letter of kind {letter.kind} cannot be redriven"
+        message = f"a dead letter of kind {letter.kind} cannot be redriven"
         return DeadLetterResult(name, "not_redrivable", message, kind=letter.kind)
     return DeadLetterResult(name, kind=letter.kind)
 

@@ -86,7 +86,7 @@ def create_requeue_job(
     `workspace_id` limits both the job's visibility and the runs it may change. Raises `InvalidRequest`.
     """
     if len(run_ids) > MAX_REQUEUE_IDS:
-        raise InvalidRequest(f"at most {MAX_REQUEUE_IDS} runs by id", hint="use a filter")
+        raise InvalidRequest(f"at most {MAX_REQUEUE_IDS} run ids are allowed per request", hint="use a filter")
     arguments: dict[str, Any] = {"reason": reason}
     if where is None:
         arguments["run_ids"] = list(run_ids)
@@ -98,12 +98,14 @@ def create_requeue_job(
 def validate_filter(where: RequeueFilter) -> RequeueFilter:
     """Raise `InvalidRequest` unless the filter selects only failed, timed-out or cancelled runs."""
     if where == RequeueFilter(workspace_id=where.workspace_id):
-        raise InvalidRequest("the filter says nothing", hint="name at least a status: failed, timed_out or cancelled")
+        raise InvalidRequest("the filter is empty", hint="specify at least a status: failed, timed_out or cancelled")
     wrong = [status for status in where.status if not status.terminal or status is RunStatus.COMPLETED]
     if wrong or not where.status:
         names = ", ".join(wrong) or "no status"
         raise InvalidRequest(
-            f"a filter cannot requeue {names}", code="run_requeue_invalid_status", hint="completed runs go by id only"
+            f"a filter cannot requeue {names}",
+            code="run_requeue_invalid_status",
+            hint="completed runs can only be requeued by id",
         )
     return where
 

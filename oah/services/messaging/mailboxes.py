@@ -116,7 +116,7 @@ class MailboxService:
         """
         if public != (address is not None):
             raise InvalidRequest(
-                "a public mailbox has a chosen address, a private one is given its own", code="invalid_address"
+                "a public mailbox requires an address; a private mailbox must not specify one", code="invalid_address"
             )
         if address is None:
             address = PRIVATE_PREFIX + self._ids.nonce()
@@ -181,14 +181,14 @@ class MailboxService:
         rules = self.rules
         if len(outgoing.payload) > rules.max_payload_bytes:
             raise PayloadTooLarge(
-                f"a payload may have {rules.max_payload_bytes} bytes, this one has {len(outgoing.payload)}"
+                f"the payload has {len(outgoing.payload)} bytes, the limit is {rules.max_payload_bytes}"
             )
         if len(outgoing.headers) > rules.max_header_bytes:
             raise PayloadTooLarge(
-                f"headers may have {rules.max_header_bytes} bytes, these have {len(outgoing.headers)}"
+                f"the headers have {len(outgoing.headers)} bytes, the limit is {rules.max_header_bytes}"
             )
         if len(outgoing.tags) > MAX_TAGS:
-            raise InvalidRequest(f"at most {MAX_TAGS} tags")
+            raise InvalidRequest(f"a message may have at most {MAX_TAGS} tags")
         for name, value in (("sender", outgoing.sender), ("dedup_key", outgoing.dedup_key), ("key", outgoing.key)):
             if value is not None:
                 _validate_identifier(name, value)
@@ -196,7 +196,7 @@ class MailboxService:
             _validate_identifier("tag", tag)
         if outgoing.delay is not None and not timedelta(0) <= outgoing.delay <= MAX_MESSAGE_DELAY:
             raise InvalidRequest(
-                f"a delay may be 0 to {MAX_MESSAGE_DELAY.total_seconds():g} seconds", code="invalid_delay"
+                f"the delay must be 0 to {MAX_MESSAGE_DELAY.total_seconds():g} seconds", code="invalid_delay"
             )
         ttl = self._message_ttl(outgoing)
         given = {each.name: getattr(outgoing, each.name) for each in fields(outgoing)}
@@ -209,7 +209,7 @@ class MailboxService:
             return self.rules.message_ttl if outgoing.address.startswith(SESSION_PREFIX) else None
         if not timedelta(0) < outgoing.ttl <= self.rules.max_ttl:
             raise InvalidRequest(
-                f"a message lives more than 0 and at most {self.rules.max_ttl.total_seconds():g} seconds",
+                f"the message TTL must be more than 0 and at most {self.rules.max_ttl.total_seconds():g} seconds",
                 code="invalid_ttl",
             )
         return outgoing.ttl
@@ -318,7 +318,7 @@ class MailboxService:
         """Acknowledge or release a leased message, notifying readers if it is available again."""
         if not timedelta(0) <= delay <= MAX_MESSAGE_DELAY:
             raise InvalidRequest(
-                f"a delay may be 0 to {MAX_MESSAGE_DELAY.total_seconds():g} seconds", code="invalid_delay"
+                f"the delay must be 0 to {MAX_MESSAGE_DELAY.total_seconds():g} seconds", code="invalid_delay"
             )
         settled = self._store.queue_groups.settle_lease(mailbox_id, lease_id, ack=ack, delay=delay, untried=untried)
         if settled and not ack and not delay:
@@ -357,7 +357,7 @@ class MailboxService:
             return None
         if not timedelta(0) < ttl <= rules.max_ttl:
             raise InvalidRequest(
-                f"a mailbox lives more than 0 and at most {rules.max_ttl.total_seconds():g} seconds",
+                f"the mailbox TTL must be more than 0 and at most {rules.max_ttl.total_seconds():g} seconds",
                 code="invalid_ttl",
             )
         return ttl
@@ -365,13 +365,13 @@ class MailboxService:
 
 def _validate_identifier(name: str, value: str) -> str:
     if not value:
-        raise InvalidRequest(f"an empty {name} is none")
+        raise InvalidRequest(f"{name} must not be empty")
     return _validate_text(name, value, MAX_IDENTIFIER_LENGTH)
 
 
 def _validate_text(name: str, value: str, longest: int) -> str:
     if len(value) > longest:
-        raise InvalidRequest(f"{name} may have {longest} characters, this one has {len(value)}")
+        raise InvalidRequest(f"{name} has {len(value)} characters, the limit is {longest}")
     if "\0" in value or any("\ud800" <= each <= "\udfff" for each in value):
         raise InvalidRequest(f"{name} contains a NUL or a lone surrogate")
     return value

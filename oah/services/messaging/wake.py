@@ -91,7 +91,9 @@ class AgentMessageSweep:
                 self.telemetry.count("oah_agent_messages_ended_total", count, what=what)
         for session_id in swept.stopped:
             self.telemetry.count("oah_wakes_stopped_total")
-            self.decisions.record("wake", session_id, "stopped", "too many wakes failed in a row")
+            self.decisions.record(
+                "wake", session_id, "stopped", "too many consecutive attempts to wake the agent failed"
+            )
         self._enqueue_wakes(epoch, swept.wakes)
         if swept.told:
             self.broker.publish_event_hints(list(swept.told))
@@ -103,7 +105,7 @@ class AgentMessageSweep:
         count = sum(each.count for each in late)
         self.telemetry.gauge("oah_messages_overdue", count)
         for each in late:
-            reason = f"{each.count} messages wait, the oldest for {each.oldest.total_seconds():.0f} s"
+            reason = f"{each.count} messages are waiting, the oldest for {each.oldest.total_seconds():.0f} s"
             self.decisions.record("message", each.session_id, "overdue", reason)
         return count
 
@@ -114,5 +116,5 @@ class AgentMessageSweep:
     def _enqueue_wakes(self, epoch: EpochId, wakes: Sequence[AcceptedRun]) -> None:
         for each in wakes:
             self.telemetry.count("oah_wakes_repaired_total")
-            self.decisions.record("wake", each.run.session_id, "made", "messages wait", run_id=each.run.id)
+            self.decisions.record("wake", each.run.session_id, "made", "messages are waiting", run_id=each.run.id)
         enqueue_accepted(self.broker, self.store, epoch, wakes)

@@ -59,7 +59,7 @@ class PoolQueries:
         [view] = [each for each in self._create_load_reader().views([pool]) if each.pool == pool]
         found = self._snapshot(view)
         if not (view.workers or view.load or view.capped or found.decisions):
-            raise NotFound(f"no pool '{pool}'")
+            raise NotFound(f"pool '{pool}' not found")
         return found
 
     def get_reliable_view(self, pool: str) -> PoolView:
@@ -69,7 +69,7 @@ class PoolQueries:
         """
         view = self._create_load_reader().view(pool)
         if not view.signals.sure:
-            raise Unavailable(f"the load of pool '{pool}' is not known for sure: {', '.join(view.doubts)}")
+            raise Unavailable(f"the load of pool '{pool}' is uncertain: {', '.join(view.doubts)}")
         return view
 
     def _create_load_reader(self) -> PoolLoadReader:

@@ -84,9 +84,9 @@ def _add_step_details(reason: WaitReason, step: Step) -> WaitReason:
     """Add the waiting step's details to a reason. An answered question waits only for a slot."""
     data = {"asked": step.name, "since": step.at}
     if "children" in step.data:
-        return WaitReason(WaitCode.WAITING_CHILDREN, "waits for its child runs to end", {"since": step.at})
+        return WaitReason(WaitCode.WAITING_CHILDREN, "waiting for its child runs to finish", {"since": step.at})
     if "answer" in step.data:
-        return replace(reason, message="answered; goes on when its worker has a slot for it", data=data)
+        return replace(reason, message="answered; resumes when its worker has a free slot", data=data)
     return replace(reason, data=data)
 
 

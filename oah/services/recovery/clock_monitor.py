@@ -61,7 +61,9 @@ class ClockMonitor:
         if seen_at is not None and now - seen_at > lease / 2:
             watch = self._watches["database"]
             self._watches["database"] = replace(watch, hold_until=max(watch.hold_until, now + lease))
-            self._decisions.record("clock", "database", "recovery_on_hold", f"was away for {now - seen_at:.3f} s")
+            self._decisions.record(
+                "clock", "database", "recovery_on_hold", f"was unavailable for {now - seen_at:.3f} s"
+            )
         self._read("redis")
         return self.on_hold()
 

@@ -37,5 +37,5 @@ class ExpiredLeaseSweep:
         ]
         self.places.release_unowned(epoch, unowned)
         for lease in unowned:
-            self.decisions.record("lease", lease.session_id, "freed", "passed, and SQL names no owner")
+            self.decisions.record("lease", lease.session_id, "freed", "lease expired and SQL records no owner")
         return self.judge(epoch, list(owners.values()))

@@ -70,7 +70,12 @@ class OwnerChecker:
         for row, restored in zip(fresh, done, strict=True):
             if restored:
                 self.decisions.record(
-                    "lease", row.session_id, "restored", "mark is fresh", run_id=row.run_id, worker_id=row.worker_id
+                    "lease",
+                    row.session_id,
+                    "restored",
+                    "the lease was recently renewed in SQL",
+                    run_id=row.run_id,
+                    worker_id=row.worker_id,
                 )
         recovered = self.recover(orphans, cause="worker_lost", by=self.holder)
         return OwnerCheckResult(sum(done), tuple(recovered))

@@ -293,7 +293,7 @@ def _parse_cursor(cursor: str | None) -> _Position:
                 pass
     except (ValueError, InvalidRequest):
         pass
-    raise InvalidRequest("this is no cursor of ours", hint="pass next_cursor of the page before")
+    raise InvalidRequest("invalid pagination cursor", hint="use next_cursor from the previous page")
 
 
 def get_session_ownership(

@@ -66,7 +66,9 @@ class ReadySetCleanup:
         for fault, names in page.faults.items():
             for name in names:
                 if fault not in LEADER_ONLY_FAULTS:
-                    self.decisions.record("repair", name, str(fault), "in a ready set on two looks")
+                    self.decisions.record(
+                        "repair", name, str(fault), "wrongly in a ready set in two consecutive checks"
+                    )
         if repaired:
             self.telemetry.count("oah_queue_repairs_total", len(repaired), by="leader")
         return len(repaired)

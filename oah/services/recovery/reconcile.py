@@ -164,7 +164,11 @@ class Reconciler:
             repair = _REPAIR_LABELS[type(decision)]
             self._telemetry.count("oah_reconcile_repairs_total", repair=repair)
             self._decisions.record(
-                "repair", session.session_id, repair, "without its place on two looks", run_id=session.first_run_id
+                "repair",
+                session.session_id,
+                repair,
+                "Redis differed from SQL in two consecutive checks",
+                run_id=session.first_run_id,
             )
 
     def _enqueue_deferred(self, epoch: EpochId) -> None:

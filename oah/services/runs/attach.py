@@ -37,9 +37,9 @@ def get_attachable_run(store: RunStore, run_id: RunId, workspace_id: WorkspaceId
     run = store.get_run(run_id, workspace_id)
     if run.status.terminal:
         raise Conflict(
-            f"the run is {run.status}, its terminal is gone",
+            f"the run is {run.status} and no longer has a terminal",
             code="run_not_active",
-            hint=f"what it showed: GET /v1/runs/{run.id}/transcript",
+            hint=f"read its output with GET /v1/runs/{run.id}/transcript",
         )
     return run
 
@@ -49,5 +49,5 @@ def no_terminal_error(what: str) -> NotFound:
     return NotFound(
         f"{what} has no terminal at the moment",
         code="no_terminal",
-        hint="agents have one from their start on; what was shown before lies in the transcript of the run",
+        hint="a terminal exists only while the agent is running; earlier output is in the run's transcript",
     )

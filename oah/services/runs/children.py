@@ -54,13 +54,13 @@ class ParentScope:
     def session(self, session_id: SessionId) -> Session:
         """Return a session created by this run. Raises `NotFound` for any other."""
         if session_id == self.own.id:
-            raise NotFound(f"no session {session_id}")
+            raise NotFound(f"session {session_id} not found")
         return self._get_accessible_session(session_id)
 
     def _get_accessible_session(self, session_id: SessionId) -> Session:
         session = self.store.sessions.get_session(session_id, self.workspace_id)
         if not children.can_submit_to(session, self.own, self.fence.run_id):
-            raise NotFound(f"no session {session_id}")
+            raise NotFound(f"session {session_id} not found")
         return session
 
     def prepare_submit(self, asked: SubmitRequest) -> SubmitRequest:
@@ -89,7 +89,7 @@ class ParentScope:
         Raises `Forbidden`, or any error from validating and storing the session.
         """
         if asked.workspace_id != self.workspace_id:
-            raise NotFound(f"no workspace '{asked.workspace_id[:80]}'")
+            raise NotFound(f"workspace '{asked.workspace_id[:80]}' not found")
         session = sessions.prepare(self.store.access, clock, ids, asked, agents=agents, rules=rules)
         self.rules.reach.check(session.lane, self.own.lane)
         children.validate_child_session(asked.env, asked.worktree, self.own, wake=asked.wake)
@@ -110,7 +110,7 @@ def get_child_run(store: RunStore, parent: RunId, run_id: RunId) -> Run:
     """Return a child of `parent`. Raises `NotFound` if the run is missing or has another parent."""
     run = store.get_run(run_id, None)
     if run.parent_run_id != parent:
-        raise NotFound(f"no run {run_id}")
+        raise NotFound(f"run {run_id} not found")
     return run
 
 

@@ -43,7 +43,7 @@ class QuestionService:
         admission.validate_typed_text(text)
         if number in (None, asked.number) and not question.accepts(text):
             raise InvalidRequest(
-                "that is no answer to what the program asks", code="answer_unfit", hint=_format_choices(question)
+                "the answer is not valid for the agent's question", code="answer_unfit", hint=_format_choices(question)
             )
         chosen = question.match_choice(text)
         given = text if chosen is None else chosen.key

@@ -94,7 +94,7 @@ def validate_request(
     known = agents()
     if lane.profile not in known:
         raise InvalidRequest(
-            f"no agent '{lane.profile}' is known",
+            f"unknown agent '{lane.profile}'",
             code="unknown_agent",
             hint=f"known: {', '.join(sorted(known)) or '-'}",
         )
@@ -104,7 +104,7 @@ def validate_request(
     )
     if asked.worktree is not None:
         if asked.cwd is not None:
-            raise InvalidRequest("a session has a cwd or a worktree, not both")
+            raise InvalidRequest("specify either cwd or worktree, not both")
         check_worktree(asked.worktree)
     return lane, changes
 

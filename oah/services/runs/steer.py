@@ -38,7 +38,7 @@ def get_delivery(store: CommandStore, request: RunId) -> InputDelivery | None:
     """Return the delivery result, or None if it is pending. Raises `NotFound` or `Unavailable`."""
     command = store.get_command_status(request)
     if command is None:
-        raise NotFound(f"nothing was said under {request}")
+        raise NotFound(f"input request {request} not found")
     return command.answer
 
 
@@ -49,11 +49,11 @@ def finalize_delivery(store: CommandStore, request: RunId) -> InputDelivery:
     """
     command = store.get_command_status(request)
     if command is None:
-        raise NotFound(f"nothing was said under {request}")
+        raise NotFound(f"input request {request} not found")
     if command.answer is not None:
         return command.answer
     if not command.taken and store.withdraw_command(command.command_id):
-        raise Unavailable("the run's worker does not answer; nothing was said", code=WORKER_SILENT)
+        raise Unavailable("the run's worker is not responding; the input was not delivered", code=WORKER_SILENT)
     return get_delivery(store, request) or InputDelivery.UNVERIFIED
 
 
@@ -65,7 +65,7 @@ def build_fallback_run(new: NewRun, request: RunId) -> NewRun:
 def unsupported_error(session_id: SessionId) -> Conflict:
     """Build the error for an agent that does not support steering."""
     return Conflict(
-        f"the agent of session {session_id} takes no text while it works",
+        f"the agent of session {session_id} does not accept input during a turn",
         code="steer_unsupported",
         hint="use on_busy=enqueue or interrupt",
     )

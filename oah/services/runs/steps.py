@@ -39,7 +39,7 @@ class StepService:
     def begin(self, kind: str, name: str, *, timeout: float | None, data: Mapping[str, Any]) -> Step:
         """Begin a step. `timeout` is in seconds; None uses the run's step timeout."""
         if kind not in (StepKind.TOOL, StepKind.MODEL, StepKind.STEP):
-            raise InvalidRequest(f"'{kind}' is no kind of step", hint="tool, model or step")
+            raise InvalidRequest(f"'{kind}' is not a valid step kind", hint="tool, model or step")
         name = admission.validate_text(name, what="name", limit=MAX_NAME_BYTES, empty=False)
         limit = admission.validate_duration(timeout, what="timeout_seconds", rules=self.rules)
         step = NewStep(StepKind(kind), name, limit, self._validate_data(data))
@@ -53,7 +53,7 @@ class StepService:
     def progress(self, text: str | None, percent: float | None) -> RunUpdateResult:
         """Record activity, with optional progress text and percentage."""
         if percent is not None and not 0 <= percent <= 100:
-            raise InvalidRequest("percent is 0 to 100")
+            raise InvalidRequest("percent must be 0 to 100")
         if text is not None:
             admission.validate_text(text, what="text", limit=MAX_REASON_BYTES)
         data = {name: value for name, value in (("text", text), ("percent", percent)) if value is not None}
@@ -97,11 +97,11 @@ class StepService:
         except Unavailable as error:
             if error.code == steer.WORKER_SILENT:
                 raise
-            raise InDoubt(f"the text may have been said: {error.message}") from error
+            raise InDoubt(f"the input may have been delivered: {error.message}") from error
         if delivery is InputDelivery.MISSED:
-            raise Conflict("the run did not wait any more; nothing was said", code="run_not_waiting")
+            raise Conflict("the run is no longer waiting; the input was not delivered", code="run_not_waiting")
         if delivery is InputDelivery.UNSUPPORTED:
-            raise Conflict("the agent of this run takes no input while it works", code="input_unsupported")
+            raise Conflict("the run's agent does not accept input during a turn", code="input_unsupported")
         return run, delivery
 
     def _wait_for_delivery(self, request: RunId, pause: Callable[[], object], tries: int) -> InputDelivery:

@@ -72,7 +72,7 @@ def prepare(
     _validate_on_busy(asked)
     delay = admission.validate_duration(asked.delay_seconds, what="delay_seconds", rules=rules, zero=True)
     if delay is not None and asked.run_at is not None:
-        raise InvalidRequest("delay_seconds and run_at exclude each other")
+        raise InvalidRequest("delay_seconds and run_at are mutually exclusive")
     if asked.max_retries is not None and not 0 <= asked.max_retries <= rules.retries:
         raise InvalidRequest(f"max_retries must be 0 to {rules.retries}")
     parse_retry_options(asked.retry or {})
@@ -115,17 +115,19 @@ def prepare(
 def _build_metadata(asked: SubmitRequest, rules: admission.Rules) -> Mapping[str, Any]:
     """Validate metadata, rejecting the reserved key so that forwarded metadata cannot enable commands."""
     if COMMAND_METADATA_KEY in asked.metadata:
-        raise InvalidRequest(f"metadata {COMMAND_METADATA_KEY!r} is not for callers", hint="say command: true")
+        raise InvalidRequest(f"metadata key {COMMAND_METADATA_KEY!r} is reserved", hint="set command: true instead")
     own = {COMMAND_METADATA_KEY: True} if asked.command else {}
     return admission.validate_document({**asked.metadata, **own}, what="metadata", rules=rules)
 
 
 def _validate_on_busy(asked: SubmitRequest) -> None:
     if asked.command and asked.on_busy is OnBusy.STEER:
-        raise InvalidRequest("on_busy=steer excludes command: a command is never said into a turn")
+        raise InvalidRequest("on_busy=steer cannot be combined with command")
     immediate = asked.on_busy.stops_active_run or asked.on_busy is OnBusy.STEER
     if immediate and (asked.delay_seconds is not None or asked.run_at is not None):
-        raise InvalidRequest(f"on_busy={asked.on_busy} acts now: it excludes delay_seconds and run_at")
+        raise InvalidRequest(
+            f"on_busy={asked.on_busy} takes effect immediately and cannot be combined with delay_seconds or run_at"
+        )
     if asked.on_busy is OnBusy.STEER:
         admission.validate_typed_text(asked.input)
 

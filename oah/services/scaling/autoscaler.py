@@ -247,9 +247,9 @@ class Autoscaler:
         drained_ids = [each.worker_id for each in row.going.values() if each.ours]
         commands = [NewWorkerCommand(each, CommandKind.UNCORDON) for each in drained_ids if each is not None]
         new = self._recorder.build_decision(look.state.size, look.state.size, "target", ScaleOutcome.HELD)
-        detail = {"why": f"the target was '{row.target}' and is '{self._target_name}' now"}
+        detail = {"why": f"the scaling target changed from '{row.target}' to '{self._target_name}'"}
         self._store.scaling.add_decision(replace(new, detail=detail), over=row, orders=commands)
-        log.warning("pool %s: %s; %d workers serve again", self._pool, detail["why"], len(commands))
+        log.warning("pool %s: %s; %d workers returned to service", self._pool, detail["why"], len(commands))
         self._notify_workers(commands)
 
     def _build_departure(self, member: Member) -> PendingRemoval:
@@ -300,7 +300,7 @@ class Autoscaler:
             )
         size = look.state.size - len(names)
         self._resize(look, size, victims=names)
-        log.info("pool %s: %d units, gone: %s", self._pool, size, ", ".join(names))
+        log.info("pool %s: scaled to %d units, removed: %s", self._pool, size, ", ".join(names))
         left = {name: each for name, each in marked.items() if name not in names}
         row = replace(row, going=left)
         self._busy = bool(left)

@@ -137,7 +137,9 @@ class ScalingRecorder:
         if decision.desired == (rows[0].desired if rows else look.state.size):
             return
         row = self.build_decision(look.state.size, decision.desired, decision.reason, ScaleOutcome.HELD)
-        self._store.add_decision(replace(row, inputs=decision_inputs, detail={"why": "there is no target"}))
+        self._store.add_decision(
+            replace(row, inputs=decision_inputs, detail={"why": "no scaling target is configured"})
+        )
         self._telemetry.count("oah_scale_decisions_total", pool=self._pool, reason=row.reason, outcome=str(row.outcome))
 
     def record_external_resize(self, size: int) -> None:

@@ -23,7 +23,7 @@ RETRY_INTERVAL = timedelta(seconds=15)
 ROLLOUT_IN_PROGRESS = "a rolling restart is under way"
 """Blocks scale-down during a rollout, so that the two do not remove workers concurrently."""
 
-NAME_MISMATCH = "workers report under other names than those of the target: none of its members is known"
+NAME_MISMATCH = "no worker name matches a member of the scaling target"
 """Blocks scale-down when names do not match, because busy workers would be mistaken for dead ones."""
 
 MISSING_TIMEOUT = timedelta(seconds=60)

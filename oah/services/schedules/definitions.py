@@ -136,7 +136,7 @@ class ScheduleService:
                 by=by,
             )
         except (TypeError, ValueError, LookupError, AttributeError) as error:  # saved by another release
-            raise InvalidRequest(f"the schedule's run or session is not well formed: {error}") from error
+            raise InvalidRequest(f"the schedule's run or session is invalid: {error}") from error
         return DueRun(fire_at=fire_at, run=run, session=session)
 
     def enqueue(self, accepted: AcceptedRun) -> None:
@@ -184,12 +184,12 @@ class ScheduleService:
     ) -> dict[str, Any]:
         """Build the run and session template, validating it as if the schedule fired now."""
         if (session_id is None) == (session is None):
-            raise InvalidRequest("a schedule has a session_id, or a session that each run gets one like")
+            raise InvalidRequest("a schedule needs exactly one of session_id and session (a template for new sessions)")
         if unknown := (set(run) - RUN_FIELDS) | (set(session or {}) - SESSION_FIELDS):
-            raise InvalidRequest(f"a schedule's run or session has no {', '.join(sorted(unknown))}")
+            raise InvalidRequest(f"unknown fields in the schedule's run or session: {', '.join(sorted(unknown))}")
         if session_id is not None:
             if self.store.sessions.get_session(session_id, workspace_id).state is not SessionState.OPEN:
-                raise Conflict(f"session {session_id} is closed: it takes no runs", code="session_closed")
+                raise Conflict(f"session {session_id} is closed and does not accept runs", code="session_closed")
         else:
             request = _build_session_request(session or {}, workspace_id)
             sessions.validate_request(
@@ -222,7 +222,7 @@ def _build_submit_request(run: Mapping[str, Any], session_id: SessionId) -> subm
             **values,
         )
     except (TypeError, ValueError) as error:
-        raise InvalidRequest(f"a schedule's run is not well formed: {error}") from error
+        raise InvalidRequest(f"the schedule's run is invalid: {error}") from error
 
 
 def _build_session_request(session: Mapping[str, Any], workspace_id: WorkspaceId) -> sessions.SessionRequest:
@@ -231,4 +231,4 @@ def _build_session_request(session: Mapping[str, Any], workspace_id: WorkspaceId
     try:
         return sessions.SessionRequest(workspace_id=workspace_id, **session)
     except TypeError as error:  # fields saved by a newer release
-        raise InvalidRequest(f"a schedule's session is not well formed: {error}") from error
+        raise InvalidRequest(f"the schedule's session is invalid: {error}") from error

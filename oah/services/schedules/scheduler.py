@@ -76,7 +76,7 @@ class CronScheduler:
             latest = times.latest(schedule.cron, schedule.timezone, at=now) or schedule.next_at
             following = times.next(schedule.cron, schedule.timezone, after=max(latest, schedule.next_at, now))
         except InvalidRequest as error:  # the release or time zone data changed since it was saved
-            log.warning("schedule %s fires no more: %s", schedule.name, error.message)
+            log.warning("schedule %s will no longer fire: %s", schedule.name, error.message)
             self._record_firings(
                 schedule, [build_refused_firing(schedule, schedule.next_at, error)], None, following=None
             )

@@ -78,7 +78,7 @@ class DeliverWebhook:
         for each in results:
             self.telemetry.count("oah_webhook_deliveries_total", outcome=_outcome_label(each.verdict))
         if disabled:
-            log.warning("webhook %s was switched off: its receiver takes nothing", found.webhook_id)
+            log.warning("webhook %s was disabled because its deliveries keep failing", found.webhook_id)
             self.telemetry.count("oah_webhooks_switched_off_total")
         return None if any(isinstance(each.verdict, Delivered) for each in results) else wait
 

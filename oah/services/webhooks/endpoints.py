@@ -141,4 +141,4 @@ def _enqueue(queue: JobQueue, webhook_id: str) -> None:
     try:
         queue.enqueue(TASK, webhook_id)
     except Unavailable as error:
-        log.warning("webhook %s is told to the queue later: %s", webhook_id, error)
+        log.warning("cannot enqueue deliveries of webhook %s; the leader will retry: %s", webhook_id, error)

@@ -110,7 +110,7 @@ class AttachServer(ThreadComponent):
         if parts[0] != _SESSIONS or len(parts) != 3:
             return EndpointResponse(*self._pages.handle(asked.path))
         if not hmac.compare_digest(asked.token.encode("utf-8", "replace"), self._token):
-            return _problem(401, "unauthorized", "the token of this worker is needed")
+            return _problem(401, "unauthorized", "this worker's attach token is required")
         session_id, resource = SessionId(parts[1]), parts[2]
         if resource == "screen" and not asked.upgrades:
             live = self._terminals.find(session_id)
@@ -120,17 +120,17 @@ class AttachServer(ThreadComponent):
                 else EndpointResponse(200, _json(_serialize_screen(live)), "application/json")
             )
         if resource not in ("screen", "terminal", "keyboard", "files") or not asked.upgrades:
-            return _problem(404, "not_found", f"no page {asked.path}")
+            return _problem(404, "not_found", f"page {asked.path} not found")
         return None if resource == "files" else self._check_upgrade(session_id, resource, asked)
 
     def _check_upgrade(self, session_id: SessionId, what: str, asked: EndpointRequest) -> EndpointResponse | None:
         if self._viewers >= MAX_VIEWERS:
-            return _problem(503, "too_many_viewers", "too many viewers at this worker")
+            return _problem(503, "too_many_viewers", "this worker has too many viewers")
         if what != "keyboard":
             return _no_terminal_response() if self._terminals.find(session_id) is None else None
         by = self._writers.get_holder(session_id)
         if by is not None and "takeover" not in asked.query:
-            return _problem(409, "writer_present", f"{by} is typing there")
+            return _problem(409, "writer_present", f"{by} has control of the keyboard")
         return None
 
     # --- WebSockets ---
@@ -164,7 +164,7 @@ class AttachServer(ThreadComponent):
         by = connection.request.query.get("by", "")[:200]
         writer = self._writers.acquire(session_id, by, takeover="takeover" in connection.request.query)
         if writer is None:
-            note = {"code": "writer_present", "message": "somebody else is typing there"}
+            note = {"code": "writer_present", "message": "another viewer has control of the keyboard"}
             connection.send(encoded(Note("refused", note)))
             return
         self._update_gauges()
@@ -212,4 +212,4 @@ def _problem(status: int, code: str, title: str) -> EndpointResponse:
 
 
 def _no_terminal_response() -> EndpointResponse:
-    return _problem(404, "no_terminal", "the session has no agent with a terminal here")
+    return _problem(404, "no_terminal", "the session has no agent terminal on this worker")

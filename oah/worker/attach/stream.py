@@ -143,7 +143,7 @@ class KeyboardStream:
         size = size_of(frame.data)
         if size is None:
             self._send_note(
-                "refused", code="invalid_size", message="a terminal has 2 to 500 rows and 10 to 1000 columns"
+                "refused", code="invalid_size", message="the terminal size must be 2 to 500 rows and 10 to 1000 columns"
             )
             return
         self._on_terminal(lambda live: live.resize(rows=size[0], columns=size[1]))

@@ -135,7 +135,7 @@ class SlotScaler:
         if self.pressure:
             log.warning("under pressure (%s): no new runs; %s", ", ".join(self.pressure.names), self.usage)
         else:
-            log.info("no pressure any more; %s", self.usage)
+            log.info("resource pressure has cleared; %s", self.usage)
         self.on_pressure(under=bool(self.pressure))
 
     # --- size ---
@@ -164,7 +164,7 @@ class SlotScaler:
         try:
             return resumes, self.ready_warm_profiles()
         except (Unavailable, LeaseError) as error:
-            log.debug("what is called is not known: %s", error)
+            log.debug("cannot query parked sessions with pending work: %s", error)
             return resumes, ()
 
     def _total_weight(self, profiles: Sequence[str]) -> int:
@@ -236,7 +236,7 @@ class SlotScaler:
         try:
             stats = self._context.broker.queue_stats()
         except (Unavailable, LeaseError) as error:
-            log.debug("what is ready is not known: %s", error)
+            log.debug("cannot query ready sessions: %s", error)
             return ready, False
         for depth in stats.ready:
             if depth.lane in lanes:

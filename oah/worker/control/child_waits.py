@@ -82,7 +82,7 @@ class ChildWaitHandler:
             self._context.broker.free(epochs.current(), frees)
         except LeaseError as error:
             epochs.refresh()
-            raise Unavailable(f"park again: {error.message}") from error
+            raise Unavailable(f"cannot park the session; will retry: {error.message}") from error
         with self._lock:
             for free in frees:
                 self._pending_parks.pop(free.session_id, None)

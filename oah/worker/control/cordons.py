@@ -87,7 +87,7 @@ class CordonState:
                 return  # the newer command triggers its own read
             changed = (kept is None) is not (self._stored is None)
             if changed:
-                log.info("%s", "an operator's cordon is over" if kept is None else f"cordoned by {kept.by}")
+                log.info("%s", "the operator's cordon was lifted" if kept is None else f"cordoned by {kept.by}")
             self._stored, self._requested = kept, False
             left = (
                 POLL_INTERVAL_SECONDS

@@ -113,7 +113,7 @@ class DrainController:
             self._end_waiting(self.deadline_action)
         elif self._is_late(order) and not self._overdue_logged:
             self._overdue_logged = True
-            log.warning("the deadline of the drain has passed, runs go on: %d", len(self._working()))
+            log.warning("the drain deadline has passed; %d runs are still active", len(self._working()))
 
 
 def interrupt_assignments(working: Sequence[Assignment], said: AtDeadline | None) -> None:

@@ -83,7 +83,7 @@ class SteeringHandler:
         try:
             update = self._context.store.steps.resume_run(RunCaller(fence.run_id, fence=fence, by=command.by))
         except OahError as error:
-            log.info("run %s takes no input: %s", fence.run_id, error)
+            log.info("run %s did not accept input: %s", fence.run_id, error)
             return False
         if update.event_number:
             self.on_events([(fence.session_id, update.event_number)])
@@ -115,14 +115,14 @@ class SteeringHandler:
                 return InputDelivery.UNSUPPORTED
             return assignment.agent.steer(text, CONFIRMATION_TIMEOUT, asked_for=asked_for)
         except Exception:
-            log.exception("speaking to the agent of %s", assignment.fence.session_id)
+            log.exception("failed to send input to the agent of %s", assignment.fence.session_id)
             return InputDelivery.UNVERIFIED
 
     def _record_result(
         self, command: WorkerCommand, assignment: Assignment | None, write: Callable[[], int], delivery: InputDelivery
     ) -> None:
         """Record the delivery result with retries. `write` stores it and returns the event number."""
-        log.info("run %s: said by %s: %s", command.run_id, command.by, delivery)
+        log.info("run %s: input from %s: %s", command.run_id, command.by, delivery)
         for _ in range(MAX_WRITE_ATTEMPTS):
             try:
                 number = write()
@@ -130,7 +130,7 @@ class SteeringHandler:
                 threading.Event().wait(0.5)
                 continue
             except OahError as error:
-                log.warning("command %d is not answered: %s", command.id, error)
+                log.warning("cannot record the result of command %d: %s", command.id, error)
                 return
             if number and assignment is not None:
                 self.on_events([(assignment.fence.session_id, number)])

@@ -60,7 +60,7 @@ class DispatchListener(ThreadComponent):
         try:
             self._context.broker.notify_workers([self._context.worker_id])
         except Unavailable:
-            log.debug("ear not nudged")
+            log.debug("cannot wake the dispatch listener")
 
     def interrupt(self) -> None:
         """Unblock the thread so that it can stop."""

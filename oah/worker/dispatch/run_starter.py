@@ -56,7 +56,7 @@ class RunResumer:
         try:
             replies = self._context.store.questions.resume_answered(self._context.worker_id, waits)
         except (InDoubt, Unavailable) as error:
-            log.warning("go on again: %s", error)
+            log.warning("cannot resume answered runs; will retry: %s", error)
             return [
                 FreeRequest(each.session_id, each.token, TargetPlacement.PARKED, ReadyClass.RESUME) for each in claimed
             ], False
@@ -187,7 +187,7 @@ class RunStarter:
         try:
             replies = self._start.commit(self._context.worker_id, claims)
         except InDoubt as error:
-            log.warning("start in doubt: %s", error)
+            log.warning("cannot tell whether the run start was committed: %s", error)
             in_doubt, replies = True, self._resolve_outcome(claims)
         except Unavailable:
             self._store_down = True
@@ -234,7 +234,7 @@ class RunStarter:
             try:
                 return self._start.resolve_outcome(self._context.worker_id, claims)
             except Unavailable as error:
-                log.warning("start still in doubt: %s", error)
+                log.warning("still cannot tell whether the run start was committed: %s", error)
                 pause.wait(wait)
                 wait = STORE_BACKOFF.next_seconds(wait)
 

@@ -226,7 +226,7 @@ class Settler:
         try:
             self._context.outcomes.save(new)
         except Unavailable as error:
-            log.error("%d outcomes are in memory only: %s", len(new), error)
+            log.error("%d run outcomes have not been saved yet: %s", len(new), error)
         else:
             self._spooled.update(settlement.fence for settlement in new)
 
@@ -377,7 +377,7 @@ class Settler:
         except LeaseError as error:
             self._unplaced = items + self._unplaced
             self._read_epoch()
-            raise Unavailable(f"free again: {error.message}") from error
+            raise Unavailable(f"cannot release sessions; will retry: {error.message}") from error
         self.on_events([(i.session_id, i.after.event_number) for i in items if i.after.event_number])
         for item in items:
             if not item.parked:
@@ -391,7 +391,9 @@ class Settler:
 
     def _handle_rejection(self, item: FinishedAttempt) -> None:
         fence = item.settlement.fence
-        log.warning("the fence refused the outcome of run %s, attempt %s", fence.run_id, fence.attempt)
+        log.warning(
+            "discarding the outcome of run %s, attempt %s: this worker no longer owns it", fence.run_id, fence.attempt
+        )
         self._discard_session(fence, item.agent)
 
     def _discard_session(self, fence: RunFence, agent: Agent | None) -> None:
@@ -402,4 +404,4 @@ class Settler:
     def _schedule_retry(self, error: Unavailable) -> None:
         self._backoff = STORE_BACKOFF.next_seconds(self._backoff)
         self._retry_at = self._context.clock.monotonic() + self._backoff
-        log.warning("settle again in %.1f s: %s", self._backoff, error)
+        log.warning("cannot record run outcomes; retrying in %.1f s: %s", self._backoff, error)

@@ -96,7 +96,7 @@ class AgentLauncher:
         except AgentError as error:
             if error.code != RESUME_REFUSED:
                 raise
-            log.warning("session %s: %s: a new conversation begins", session.id, error.message)
+            log.warning("session %s: %s; starting a new conversation", session.id, error.message)
             agent = self._open(assignment, entry, place, env, fresh_because="refused")
         if place is not None:
             self._homes[agent] = place
@@ -117,7 +117,7 @@ class AgentLauncher:
         self._table.set_agent(session.id, entry.token, agent_id)
         deadline = self._table.deadline(session.id, entry.token)
         if deadline is None:
-            raise LeaseError("the session was lost before its agent was opened")
+            raise LeaseError("the session's lease was lost before its agent started")
         return self._context.agents.open(
             AgentSpec(
                 agent_id=agent_id,
@@ -183,4 +183,4 @@ class AgentLauncher:
                 ),
             )
         except OahError as error:
-            log.warning("session %s: its agent is not recorded: %s", assignment.fence.session_id, error)
+            log.warning("session %s: cannot record its agent: %s", assignment.fence.session_id, error)

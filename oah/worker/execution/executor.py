@@ -134,7 +134,7 @@ class AttemptExecutor:
         except OahError as error:
             return self._failures.handle_launch_error(assignment, begun, error)
         except Exception as error:
-            log.exception("opening the agent of %s", assignment.fence.session_id)
+            log.exception("failed to start the agent of %s", assignment.fence.session_id)
             return self._failures.handle_launch_error(assignment, begun, AgentError(repr(error), code="agent_error"))
 
     def _preflight(self, assignment: Assignment, entry: LeaseEntry, begun: float) -> ExecutionResult | None:
@@ -172,7 +172,7 @@ class AttemptExecutor:
         except AgentError as error:
             return self._failures.handle_agent_error(assignment, agent, kind, begun, error)
         except Unavailable as error:
-            log.warning("session %s: its messages wait: %s", assignment.fence.session_id, error)
+            log.warning("session %s: message delivery postponed: %s", assignment.fence.session_id, error)
             assignment.letters = False
         return self._run_turns(assignment, entry, agent, kind, begun)
 
@@ -286,7 +286,7 @@ class AttemptExecutor:
             result = agent.resume(request, answer, control)
         except InvalidRequest as error:
             # The dialog or its choices changed after it was answered, so nothing was typed.
-            log.warning("run %s: the answer does not fit: %s", assignment.fence.run_id, error.message)
+            log.warning("run %s: the answer was rejected: %s", assignment.fence.run_id, error.message)
             return TurnResult(status=TurnStatus.WAITING, question=suspended.question)
         to_end = answer is None and (control.cancel_requested() or control.overdue() is not None)
         return (

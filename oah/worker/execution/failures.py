@@ -75,7 +75,7 @@ class FailureHandler:
         """
         self.count_kill("drain")
         if assignment.drained is AtDeadline.FAIL:
-            error = RunError("worker_drained", "its worker was drained, and the time given to its runs was over")
+            error = RunError("worker_drained", "the run did not finish before its worker's drain deadline")
             outcome = Outcome(RunStatus.FAILED, error=error, agent=kind or "fresh")
             return FinishedAttempt(
                 Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun)

@@ -87,7 +87,7 @@ class HookRunner:
                 self._record_result(assignment, when, hook, self._call(hook, facts, lambda: False))
 
             if not self._submit(act):
-                log.warning("hook %s at %s is dropped: too many wait", hook.name, when)
+                log.warning("dropping hook %s for %s: the hook queue is full", hook.name, when)
                 self._context.telemetry.count("oah_hooks_total", when=when.value, outcome="dropped")
 
     def _call(self, hook: Hook, facts: Mapping[str, str], stop: Callable[[], bool]) -> HookResult:
@@ -112,7 +112,7 @@ class HookRunner:
             "output": answer.output,
         }
         if not self._submit(lambda: self._write_notice(assignment, data)):
-            log.warning("its notice is dropped: too many wait")
+            log.warning("dropping the hook's event: the queue is full")
 
     def _write_notice(self, assignment: Assignment, data: Mapping[str, Any]) -> None:
         fence = assignment.fence
@@ -125,7 +125,7 @@ class HookRunner:
                 threading.Event().wait(1.0)
                 continue
             except OahError as error:
-                log.warning("a hook's notice is lost: %s", error)
+                log.warning("cannot record a hook event: %s", error)
                 return
             if number:
                 self.on_events([(fence.session_id, number)])

@@ -80,7 +80,7 @@ class MessageDeliverer:
                 )
             self._context.store.agent_messages.end_wake(assignment.fence)
         except Unavailable as error:
-            log.warning("session %s: its wake did nothing: %s", session.id, error)
+            log.warning("session %s: the wake run delivered no messages: %s", session.id, error)
         return True
 
     # --- with an agent ---
@@ -103,7 +103,7 @@ class MessageDeliverer:
         )
         self._notify_event(assignment, number)
         if number and run.kind is RunKind.WAKE:
-            raise AgentError(f"its messages cannot be delivered: {code}", code=code)
+            raise AgentError(f"the session's messages cannot be delivered: {code}", code=code)
         assignment.letters = accepts_messages and not number
 
     def take_next(self, assignment: Assignment) -> bool:
@@ -116,7 +116,7 @@ class MessageDeliverer:
                 assignment.fence, limit=1, most_attempts=self._context.message_attempts
             )
         except Unavailable as error:
-            log.warning("session %s: its messages wait: %s", assignment.fence.session_id, error)
+            log.warning("session %s: message delivery postponed: %s", assignment.fence.session_id, error)
             assignment.letters = False
             return False
         self._notify_event(assignment, taken.number)
@@ -217,7 +217,7 @@ class MessageDeliverer:
                 settled = self._context.store.agent_messages.record_injections(assignment.fence, [done])
             except Unavailable as error:
                 if not left or assignment.is_lost():
-                    log.warning("message %s: what became of it is not written down: %s", done.message_id, error)
+                    log.warning("message %s: cannot record its delivery outcome: %s", done.message_id, error)
                     return
                 threading.Event().wait(0.5)
                 continue

@@ -48,7 +48,7 @@ class HealthMonitor:
         rules, host = self._context.rules, self._context.agent_host
         if now - self._progress_at > rules.lease.total_seconds() / 2:
             if host.live_agent_ids():
-                host.abandon("the main loop of the worker hangs")
+                host.abandon("the worker's main loop is stalled")
             return False
         with self._lock:
             requested_at = self._requested_at.get(witness)
@@ -56,7 +56,7 @@ class HealthMonitor:
             if requested_at is None or not silent:
                 self._requested_at[witness] = now
         if requested_at is not None and silent and now - requested_at >= rules.period.total_seconds():
-            host.abandon("no deadline was acknowledged for one period")
+            host.abandon("the PTY host acknowledged no deadline for a full renewal period")
         host.extend({})  # request an acknowledgement for the next pass to check
         return True
 
@@ -161,7 +161,7 @@ class LeaseRenewer:
         try:
             self._context.witness_broker.restore(self._context.epochs.current(), restores)
         except (LeaseError, Unavailable) as error:
-            log.debug("restore again with the next mark: %s", error)
+            log.debug("cannot restore leases in Redis; retrying at the next renewal: %s", error)
 
     def _count(self, outcome: str, number: int) -> None:
         if number:

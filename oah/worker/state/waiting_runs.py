@@ -189,7 +189,7 @@ class WaitingRuns:
             try:
                 self.finish(assignment)
             except Exception:
-                log.exception("ending the turn of %s", session_id)
+                log.exception("failed to end the turn of %s", session_id)
             finally:
                 with self._lock:
                     self._ending.pop(session_id, None)
@@ -227,7 +227,7 @@ class WaitingRuns:
         try:
             self._context.broker.ensure(epochs.current(), entries)
         except LeaseError as error:
-            log.debug("called again later: %s", error)
+            log.debug("cannot mark waiting sessions as ready; will retry: %s", error)
             epochs.refresh()
             return
         with self._lock:

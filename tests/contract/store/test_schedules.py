@@ -428,7 +428,7 @@ def test_concurrent_updates_are_not_lost(clerk: StoreDriver, scheduler: Callable
             return clerk.store.schedules.update_schedule(*arguments, **named)
 
     slow = replace(mine, store=Slow(clerk.store))  # type: ignore[arg-type]
-    with pytest.raises(Conflict, match="changed meanwhile"):
+    with pytest.raises(Conflict, match="modified concurrently"):
         slow.update(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
     changed = slow.update(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
     assert changed.next_at == CronSimTimes().next("30 7 * * *", "Asia/Tokyo", after=changed.updated_at)

@@ -89,7 +89,7 @@ def test_cli_manages_schedules(api: Deployment, monkeypatch: pytest.MonkeyPatch)
     assert "fires next at" in call("create", "nightly", "@daily", "report", "--agent", "shell", "--overlap", "queue")
     assert "new shell" in call("list")
     call("create", "nightly", "@daily", "x", "--agent", "shell", code=4)
-    assert "no cron expression" in call("create", "other", "nonsense", "x", "--agent", "shell", code=2)
+    assert "not a valid cron expression" in call("create", "other", "nonsense", "x", "--agent", "shell", code=2)
     call("create", "other", "@daily", "x", code=2)
     assert "other is paused" in call(
         "create", "other", "@daily", "x", "--agent", "shell", "--priority", "7", "--paused"

@@ -147,7 +147,7 @@ def test_election_defaults_to_redis(monkeypatch: pytest.MonkeyPatch, tmp_path: P
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "none"))
     monkeypatch.setenv("HOME", str(tmp_path))
     told = Settings(controller=ControllerSettings(election="kubernetes"))
-    with pytest.raises(InvalidRequest, match="no way to reach"):
+    with pytest.raises(InvalidRequest, match="cannot configure the Kubernetes client"):
         open_election(told, clock, broker=board, hasty=board)
 
 
@@ -173,7 +173,7 @@ def test_doctor_reports_rejected_token(kube: KubeApi) -> None:
 def test_invalid_kubeconfig_is_rejected(tmp_path: Path, text: str) -> None:
     path = tmp_path / "config"
     path.write_text(text)
-    with pytest.raises(InvalidRequest, match="no way to reach") as caught:
+    with pytest.raises(InvalidRequest, match="cannot configure the Kubernetes client") as caught:
         KubernetesClient(ClusterOptions(kubeconfig=path))
     assert caught.value.hint
     with pytest.raises(InvalidRequest, match=str(tmp_path / "none")):

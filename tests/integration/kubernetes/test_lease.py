@@ -185,7 +185,7 @@ def test_renewal_survives_concurrent_label_change(kube: KubeApi, machine: Make) 
     lease = kube.get("leases", "oah-controller")
     assert (lease["metadata"]["labels"], lease["spec"]["renewTime"]) == ({"team": "x"}, "1970-01-01T00:16:45.000000Z")
     kube.on("PUT .*leases", times=2)(label)
-    with pytest.raises(Unavailable, match="faster"):
+    with pytest.raises(Unavailable, match="conflicting updates"):
         first.lead("a")
 
 
@@ -204,7 +204,7 @@ def test_missing_namespace_raises_unavailable(kube: KubeApi, machine: Make) -> N
     kube.refuse("POST .*leases", 404)
     with pytest.raises(Unavailable) as caught:
         first.lead("a")
-    assert (caught.value.code, caught.value.hint) == ("election_absent", "is there such a namespace?")
+    assert (caught.value.code, caught.value.hint) == ("election_absent", "check that the namespace exists")
     assert first.lead("a")
 
 
@@ -223,7 +223,7 @@ def test_busy_server_raises_unavailable(
     asked = len(kube.requests)
     if headers:
         first.clock.seconds += retry_after - 0.5
-        with pytest.raises(Unavailable, match="not asked yet"):
+        with pytest.raises(Unavailable, match="request postponed"):
             first.lead("a")
         assert len(kube.requests) == asked, "it asked to be left alone"
         first.clock.seconds += 1

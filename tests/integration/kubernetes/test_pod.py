@@ -89,7 +89,7 @@ def test_untrusted_server_receives_no_token(kube: KubeApi, account: Path) -> Non
 
 def test_missing_ca_file_is_rejected(account: Path) -> None:
     section = KubernetesSettings(api_url="https://127.0.0.1:1", ca_file=account / "none", namespace="fleet")
-    with pytest.raises(InvalidRequest, match="no way to reach"):
+    with pytest.raises(InvalidRequest, match="cannot configure the Kubernetes client"):
         open_cluster(Settings(kubernetes=section))
 
 

@@ -283,7 +283,7 @@ def test_uncertain_victims_prevent_writes(kube: KubeApi, cluster: KubernetesClie
     kube.pod_is(c, ready=False)
     kube.requests.clear()
     for size, victims in ((3, [a]), (2, [a, b]), (2, [c])):
-        with pytest.raises(Unavailable, match="not known to be empty") as caught:
+        with pytest.raises(Unavailable, match="may be busy") as caught:
             target.resize(state, size, victims=victims)
         assert caught.value.code == "victims_uncertain"
     assert not any(request.startswith("PATCH") for request in kube.requests)
@@ -383,7 +383,7 @@ def test_concurrent_size_change_conflicts_but_status_does_not(kube: KubeApi, clu
         target.resize(state, 6)
     assert caught.value.code == "size_changed"
     kube.on("PATCH .*/scale", times=3)(touch)
-    with pytest.raises(Unavailable, match="faster"):
+    with pytest.raises(Unavailable, match="conflicting updates"):
         target.resize(target.read(), 6)
     assert kube.get("statefulsets", "w")["spec"]["replicas"] == 5
 

@@ -556,7 +556,7 @@ def test_target_change_uncordons_previous_victims(world: ScaleWorld) -> None:
     world.passes(leader, 15)
     assert (world.units["w2"].heard, world.units["w3"].heard) == (["drain", "uncordon"], []), "w3 was never ours"
     assert world.going() == set()
-    assert world.decisions()[1].detail == {"why": "the target was 'fake' and is 'none' now"}
+    assert world.decisions()[1].detail == {"why": "the scaling target changed from 'fake' to 'none'"}
     assert [each.outcome for each in world.decisions()] == [
         ScaleOutcome.OVERTAKEN,
         ScaleOutcome.HELD,

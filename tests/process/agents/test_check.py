@@ -74,7 +74,7 @@ def test_a_missing_program_is_named(tmp_path: Path) -> None:
     env = {"OAH_DATA_DIR": str(tmp_path / "d"), "OAH_WORKER__PATH": "/nowhere"}
     result = CliRunner().invoke(oah, ["agent", "check", "codex"], env=env, prog_name="oah")
     assert result.exit_code == 1
-    assert "program_not_found: no program 'codex' on the PATH" in result.stdout
+    assert "program_not_found: program 'codex' not found on the PATH" in result.stdout
 
 
 @pytest.mark.parametrize("as_json", [True, False])
@@ -85,5 +85,5 @@ def test_the_profiles_of_this_machine_are_listed(tmp_path: Path, as_json: bool) 
     assert "shell" in result.stdout
     if as_json:
         items = {item["name"]: item for item in json.loads(result.stdout)["items"]}
-        assert items["codex"]["fault"] == "no program 'codex' on the PATH"
+        assert items["codex"]["fault"] == "program 'codex' not found on the PATH"
         assert items["shell"]["fault"] is None

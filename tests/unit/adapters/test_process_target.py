@@ -24,13 +24,13 @@ def target(tmp_path: Path) -> ProcessTarget:
 
 
 def test_target_is_unavailable_without_supervisor(ours: PoolStateFile, target: ProcessTarget) -> None:
-    with pytest.raises(Unavailable, match="no workers of pool 'default' are supervised"):
+    with pytest.raises(Unavailable, match="pool 'default' has no supervisor"):
         target.read()
     ours.supervise(2, prefix="w", host="here")
     state = target.read()
     assert (state.size, list(state.members), state.host, state.settled) == (2, ["w-1", "w-2"], "here", False)
     ours.close()
-    with pytest.raises(Unavailable, match="has ended"):
+    with pytest.raises(Unavailable, match="has exited"):
         target.read()
     with pytest.raises(Unavailable):
         ProcessTarget(PoolStateFile(ours.data_dir, "other")).read()
@@ -38,7 +38,7 @@ def test_target_is_unavailable_without_supervisor(ours: PoolStateFile, target: P
 
 def test_pool_allows_one_supervisor(ours: PoolStateFile, tmp_path: Path) -> None:
     ours.supervise(1, prefix="w", host="here")
-    with pytest.raises(Conflict, match="supervised already"):
+    with pytest.raises(Conflict, match="already has a supervisor"):
         PoolStateFile(tmp_path, "default").supervise(1, prefix="w", host="here")
     PoolStateFile(tmp_path, "gpu").supervise(1, prefix="w", host="here")
     assert ours.has_supervisor()
@@ -60,7 +60,7 @@ def test_resize_adds_free_names_and_removes_named_workers(ours: PoolStateFile, t
 
 def test_shrink_requires_naming_every_removed_worker(ours: PoolStateFile, target: ProcessTarget) -> None:
     ours.supervise(3, prefix="w", host="here")
-    with pytest.raises(Unavailable, match="not known to be empty"):
+    with pytest.raises(Unavailable, match="may be busy"):
         target.resize(target.read(), 1, victims=["w-2"])
     assert len(ours.read().members) == 3
 
@@ -69,7 +69,7 @@ def test_resize_from_stale_state_is_rejected(ours: PoolStateFile, target: Proces
     ours.supervise(2, prefix="w", host="here")
     old = target.read()
     target.resize(old, 3)
-    with pytest.raises(Unavailable, match="changed meanwhile"):
+    with pytest.raises(Unavailable, match="modified concurrently"):
         target.resize(old, 1, victims=["w-1"])
     assert len(ours.read().members) == 3
 
@@ -87,7 +87,7 @@ def test_restarted_supervisor_resets_size(ours: PoolStateFile, target: ProcessTa
 def test_corrupt_roster_is_reported(ours: PoolStateFile, target: ProcessTarget) -> None:
     ours.supervise(1, prefix="w", host="here")
     (ours.directory / "roster.json").write_text("[]")
-    with pytest.raises(Unavailable, match="is no roster"):
+    with pytest.raises(Unavailable, match="is not a valid supervisor state file"):
         target.read()
     (ours.directory / "running.json").write_text("[]")
     assert ours.running() == {}

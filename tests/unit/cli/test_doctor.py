@@ -245,7 +245,7 @@ def _one(run: str | None, session: str = "s1", seconds: float = 200.0) -> dict:
             {"unserved_lanes": [{"lane": "gpu/codex", "sessions": 3, "withdrawn": {"no program 'codex'": 2}}]},
             "stuck_lanes",
             "error",
-            ["gpu/codex (3; 2 withdrew it: no program 'codex')", "oah worker show"],
+            ["gpu/codex (3; disabled on 2 worker(s): no program 'codex')", "oah worker show"],
         ),
     ],
 )

@@ -97,7 +97,7 @@ def test_the_first_failure_ends_the_wait() -> None:
 def test_unexpected_component_exit_fails_group() -> None:
     journal: list[str] = []
     group = _group(Part("a", journal), Part("b", journal, leaves=True))
-    with pytest.raises(Broken, match="b ended by itself"):
+    with pytest.raises(Broken, match="b exited unexpectedly"):
         group.start()
         group.wait(TEN)
         group.raise_failure()

@@ -72,7 +72,7 @@ def test_levels(stream: io.StringIO) -> None:
     logging.getLogger("oah.test").info("unheard")
     logging.getLogger("httpx").info("unheard")
     assert stream.getvalue() == ""
-    with pytest.raises(ValueError, match="no log format"):
+    with pytest.raises(ValueError, match="unknown log format"):
         configure(process="api", form="xml", stream=stream)
     with pytest.raises(ValueError, match="Unknown level"):
         configure(process="api", level="loud", stream=stream)

@@ -70,18 +70,18 @@ def test_invalid_pool_name_is_rejected(said: dict[str, Any]) -> None:
 def test_target_is_selected_from_settings(tmp_path: Path) -> None:
     assert build_scale_target(Settings(), "default", SAME) is None
     assert isinstance(build_scale_target(Settings(scale={"target": "processes"}), "default", SAME), ProcessTarget)
-    with pytest.raises(InvalidRequest, match="which workload"):
+    with pytest.raises(InvalidRequest, match="specify the workload"):
         build_scale_target(
             Settings(scale={"target": "kubernetes"}, kubernetes={"api_url": "http://127.0.0.1:1"}), "default", SAME
         )
 
 
 def test_kubernetes_pools_require_distinct_workloads() -> None:
-    with pytest.raises(InvalidRequest, match="not each with a workload"):
+    with pytest.raises(InvalidRequest, match="each pool needs its own workload"):
         resolve_scaled_pools(Settings(scale={"target": "kubernetes", "pools": {"a": {"workload": "w"}, "b": {}}}))
     both = {"a": {"workload": "w"}, "b": {"selector": "app=b"}}
     assert len(resolve_scaled_pools(Settings(scale={"target": "kubernetes", "pools": both}))) == 2
-    with pytest.raises(InvalidRequest, match="two pools have one workload"):
+    with pytest.raises(InvalidRequest, match="two pools cannot share one workload"):
         resolve_scaled_pools(
             Settings(scale={"target": "kubernetes", "pools": {"a": {"workload": "w"}, "b": {"workload": "w"}}})
         )
@@ -89,7 +89,7 @@ def test_kubernetes_pools_require_distinct_workloads() -> None:
 
 def test_duplicate_workload_is_found_through_the_default_kind() -> None:
     pools = {"a": {"workload": "w", "kind": "Deployment"}, "b": {"workload": "w"}}
-    with pytest.raises(InvalidRequest, match="two pools have one workload"):
+    with pytest.raises(InvalidRequest, match="two pools cannot share one workload"):
         resolve_scaled_pools(
             Settings(scale={"target": "kubernetes", "pools": pools}, kubernetes={"kind": "Deployment"})
         )

@@ -69,7 +69,7 @@ def test_missed_deadline_is_logged_once(caplog: pytest.LogCaptureFixture) -> Non
     place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=5), AtDeadline.WAIT))
     assert not any(place.after(2).give_back for _ in range(4)) and place.said == []
-    assert [each.getMessage() for each in caplog.records] == ["the deadline of the drain has passed, runs go on: 1"]
+    assert [each.getMessage() for each in caplog.records] == ["the drain deadline has passed; 1 runs are still active"]
 
 
 def test_omitted_drain_options_use_settings() -> None:

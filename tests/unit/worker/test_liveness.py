@@ -73,7 +73,7 @@ def desk() -> Iterator[LivenessHarness]:
 
 def test_idle_worker_is_live_while_hints_arrive(desk: LivenessHarness) -> None:
     assert [desk.passed(59) for _ in range(5)] == [[]] * 5
-    assert desk.passed(61, hinted=False) == ["the claimer loop has not moved for 61 s"]
+    assert desk.passed(61, hinted=False) == ["the claimer loop has been stalled for 61 s"]
     assert desk.passed(1) == []
 
 
@@ -82,7 +82,7 @@ def test_hung_step_fails_liveness(desk: LivenessHarness) -> None:
     desk.claimer.wake()
     assert desk.claims.hangs.wait(60)
     assert desk.passed(1, hinted=False) == [] and desk.passed(59, hinted=False) == []
-    assert desk.passed(1, hinted=False) == ["the claimer loop has not moved for 60 s"]
+    assert desk.passed(1, hinted=False) == ["the claimer loop has been stalled for 60 s"]
     desk.claims.free.set()
     eventually(lambda: desk.alive.stuck() == [], within=5)
 
@@ -93,7 +93,7 @@ def test_settler_may_idle_but_not_hang(desk: LivenessHarness) -> None:
     desk.settler.wake()
     assert desk.settles.hangs.wait(60)
     assert desk.passed(1) == []
-    assert desk.passed(60) == ["the settler loop has not moved for 60 s"]
+    assert desk.passed(60) == ["the settler loop has been stalled for 60 s"]
 
 
 def test_in_doubt_start_reports_progress_during_sql_outage() -> None:

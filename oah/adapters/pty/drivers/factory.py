@@ -57,7 +57,7 @@ class PtyAgentFactory:
         profile = self._profiles.get(spec.profile)
         if profile is None:
             raise NotFound(
-                f"no agent {spec.profile!r}", code="unknown_agent", hint=f"known: {', '.join(self.profiles())}"
+                f"unknown agent {spec.profile!r}", code="unknown_agent", hint=f"known: {', '.join(self.profiles())}"
             )
         agent = _DRIVERS[profile.kind](spec, profile, self._context)
         agent.start()

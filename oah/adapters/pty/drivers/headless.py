@@ -64,7 +64,7 @@ class HeadlessAgent(PtyAgent):
     @property
     def _headless(self) -> HeadlessRules:
         if self.rules.headless is None:
-            raise Broken(f"profile {self.profile.name} has no [headless]")
+            raise Broken(f"profile {self.profile.name} has no [headless] table")
         return self.rules.headless
 
     def start(self) -> None:
@@ -112,7 +112,7 @@ class HeadlessAgent(PtyAgent):
             return planned
         if len(planned.text.encode()) > MAX_ARGUMENT_BYTES:
             return InputRejection(
-                "input_rejected", f"the text is longer than the {MAX_ARGUMENT_BYTES} bytes of an argument"
+                "input_rejected", f"the input exceeds the {MAX_ARGUMENT_BYTES}-byte limit of a command-line argument"
             )
         return " " + planned.text if planned.text.startswith("-") else planned.text
 
@@ -249,7 +249,9 @@ def _detect_failure(facts: TurnFacts, reply: str | None, error: str | None, besi
             if not beside.strip()
             else ("exit_nonzero", f"exit status {facts.exit_code}: {beside.strip()[-2_000:]}")
         )
-    return None if reply is not None else ("no_reply", f"its output has no reply: {beside.strip()[-2_000:]}")
+    return (
+        None if reply is not None else ("no_reply", f"no reply found in the agent's output: {beside.strip()[-2000:]}")
+    )
 
 
 def _report_progress(answer: Path, seen: int, watch: TurnMonitor) -> int:

@@ -82,7 +82,7 @@ class MarkerAgent(PtyAgent):
         except BaseException:
             empty = self.close(timedelta(0))
             if not empty:
-                raise AgentError("a failed start left processes", code="agent_unkillable") from None
+                raise AgentError("processes survived a failed agent start", code="agent_unkillable") from None
             raise
         self._idle = True
 
@@ -111,11 +111,11 @@ class MarkerAgent(PtyAgent):
         process = self.started_process
         notice = process.wait(_EXIT_TIMEOUT) if gone else process.poll()
         if notice is None:
-            return "the program gave its terminal up before it was ready" if gone else ""
+            return "the program closed its terminal before it was ready" if gone else ""
         if notice.cause in (ExitCause.DEADLINE, ExitCause.LATE):
-            raise LeaseError("the deadman killed the agent while it started", code="fenced")
+            raise LeaseError("the deadman timer killed the agent during startup", code="fenced")
         if notice.cause is ExitCause.HOST_LOST:
-            raise Unavailable("the PTY host was lost while the agent started", code="host_lost")
+            raise Unavailable("the PTY host was lost during agent startup", code="host_lost")
         return f"the program ended before it was ready (exit status {notice.exit_code})"
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
@@ -209,8 +209,8 @@ class MarkerAgent(PtyAgent):
                     yield
                     return
             if time.monotonic() >= end or watch.cancelled or watch.poll_finished():
-                what = "half-typed line stands" if terminal.draft else "line is still at work"
-                raise AgentError(f"somebody's {what} at the prompt", code=_PROMPT_BUSY_CODE)
+                what = "partly typed line is pending" if terminal.draft else "command is still running"
+                raise AgentError(f"an attached user's {what} at the prompt", code=_PROMPT_BUSY_CODE)
             time.sleep(0.05)
 
     def _read_until_marker(self, watch: TurnMonitor, collector: OutputCollector, request: TurnRequest) -> TurnFacts:

@@ -120,7 +120,9 @@ class Conversation:
         """
         rules = self.rules
         if rules is not None and self.is_resuming and (not rules.refused or rules.is_refusal(text)):
-            raise AgentError(f"the program does not go on with {self.opening.session_ref}", code=RESUME_REFUSED)
+            raise AgentError(
+                f"the program could not resume conversation {self.opening.session_ref}", code=RESUME_REFUSED
+            )
 
     def reset_after_refusal(self) -> None:
         """Switch to a new conversation after the program refused to resume."""
@@ -252,7 +254,9 @@ class Conversation:
             with open(os.open(path, os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC), "r+b") as file:
                 status = os.fstat(file.fileno())
                 if not self._is_agent_file(path, status):
-                    return TranscriptValidation(TranscriptState.BROKEN, 0, "it is no file of the agent's own")
+                    return TranscriptValidation(
+                        TranscriptState.BROKEN, 0, "the transcript is not a regular file owned by the agent"
+                    )
                 begin = max(status.st_size - TAIL_BYTES, 0)
                 file.seek(begin)
                 tail = file.read()
@@ -267,7 +271,7 @@ class Conversation:
                     os.fsync(file.fileno())
                 return found
         except OSError as error:
-            return TranscriptValidation(TranscriptState.BROKEN, 0, f"it cannot be read: {error.strerror}")
+            return TranscriptValidation(TranscriptState.BROKEN, 0, f"the transcript cannot be read: {error.strerror}")
 
     def _is_agent_file(self, path: Path, status: os.stat_result) -> bool:
         assert self.rules is not None

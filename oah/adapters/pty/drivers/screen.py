@@ -100,7 +100,7 @@ class ScreenAgent(PtyAgent):
         except BaseException:
             empty = self.close(timedelta(0))
             if not empty:
-                raise AgentError("a failed start left processes", code="agent_unkillable") from None
+                raise AgentError("processes survived a failed agent start", code="agent_unkillable") from None
             raise
         self._idle = True
         self.context.attendant.register(self)
@@ -149,9 +149,9 @@ class ScreenAgent(PtyAgent):
         if notice is None:
             raise self._not_ready_error("the program closed its terminal before it was ready")
         if notice.cause in (ExitCause.DEADLINE, ExitCause.LATE):
-            raise LeaseError("the deadman killed the agent while it started", code="fenced")
+            raise LeaseError("the deadman timer killed the agent during startup", code="fenced")
         if notice.cause is ExitCause.HOST_LOST:
-            raise Unavailable("the PTY host was lost while the agent started", code="host_lost")
+            raise Unavailable("the PTY host was lost during agent startup", code="host_lost")
         raise self._not_ready_error(f"the program ended before it was ready (exit status {notice.exit_code})")
 
     def resume_hint_text(self) -> str:
@@ -199,7 +199,7 @@ class ScreenAgent(PtyAgent):
     def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
         """See ports.agent.Agent."""
         if self._current_turn is None:
-            raise Conflict("no turn of this agent waits", code="not_waiting")
+            raise Conflict("the agent has no waiting turn", code="not_waiting")
         if answer is not None:
             self._current_turn.validate_answer(answer)
         return self._drive(

@@ -374,7 +374,7 @@ class ScreenTurn:
         question = self.question
         if question is None or self._plan_answer_keys(question, text) is None:
             hint = "; ".join(f"{choice.key}: {choice.words}" for choice in question.choices) if question else ""
-            raise InvalidRequest("that is no answer to the question", code="answer_unfit", hint=hint or None)
+            raise InvalidRequest("the answer is not valid for this question", code="answer_unfit", hint=hint or None)
 
     def answer(self, text: str) -> None:
         """Type the answer, unless the question was already answered at the terminal. Raises AgentError."""

@@ -143,13 +143,13 @@ class TurnMonitor:
             self._apply_step(EscalationStep.KEY)
 
     def _apply_step(self, step: EscalationStep) -> None:
-        _log.info("agent %s: cancel by %s", self._process.agent_id, step.name.lower())
+        _log.info("agent %s: cancelling with %s", self._process.agent_id, step.name.lower())
         match step:
             case EscalationStep.KEY:
                 try:
                     self._process.terminal.write(self._key.encode(), _KEY_TIMEOUT)
                 except AgentError as error:
-                    _log.info("agent %s does not take its interrupt key: %s", self._process.agent_id, error)
+                    _log.info("cannot send the interrupt key to agent %s: %s", self._process.agent_id, error)
             case EscalationStep.INTERRUPT:
                 self._host.signal(self._process.agent_id, signal.SIGINT)
             case EscalationStep.TERMINATE:
@@ -166,4 +166,4 @@ class TurnMonitor:
         """Raise LeaseError `fenced` if the deadman killed the agent, since another worker may now own the session."""
         notice = self._process.poll()
         if notice is not None and notice.cause in (ExitCause.DEADLINE, ExitCause.LATE):
-            raise LeaseError(f"the deadman killed agent {notice.agent_id} ({notice.cause})", code="fenced")
+            raise LeaseError(f"the deadman timer killed agent {notice.agent_id} ({notice.cause})", code="fenced")

@@ -153,12 +153,12 @@ class Connection:
         """Send a message, waiting up to two seconds for buffer space. Raises Unavailable `host_lost`."""
         data = marshal.dumps((kind, *arguments))
         if len(data) > MAX_REQUEST:
-            raise AgentError(f"a request of {len(data)} bytes, more than {MAX_REQUEST}", code="spawn_too_large")
+            raise AgentError(f"the request has {len(data)} bytes, the limit is {MAX_REQUEST}", code="spawn_too_large")
         end = time.monotonic() + SEND_SECONDS
         while not self._try_send(data):
             left = end - time.monotonic()
             if left <= 0:
-                raise Unavailable("the PTY host does not read", code="host_lost")
+                raise Unavailable("the PTY host is not reading requests", code="host_lost")
             poller = select.poll()
             poller.register(self._socket, select.POLLOUT)
             poller.poll(left * 1000)
@@ -186,7 +186,7 @@ class Connection:
         except BlockingIOError:
             return False
         except OSError as error:
-            raise Unavailable(f"the PTY host is gone: {error.strerror}", code="host_lost") from error
+            raise Unavailable(f"the PTY host is unreachable: {error.strerror}", code="host_lost") from error
         return True
 
     # Receiving

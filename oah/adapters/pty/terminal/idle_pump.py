@@ -65,7 +65,7 @@ class IdlePump:
             try:
                 agent.pump_output()
             except Exception:  # noqa: BLE001 - one failing agent must not stall the others
-                _log.exception("an agent could not be looked after")
+                _log.exception("failed to process an idle agent's output")
             with self._changed:
                 self._current = None
                 self._changed.notify_all()

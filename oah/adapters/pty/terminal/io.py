@@ -189,7 +189,7 @@ class PtyTerminal:
         lengths[0] += self._line_length
         if max(lengths) > LINE_BYTES:
             raise AgentError(
-                f"a line of {max(lengths)} bytes for a program that reads whole lines of at most {LINE_BYTES} bytes",
+                f"an input line has {max(lengths)} bytes, but the program reads lines of at most {LINE_BYTES} bytes",
                 code="line_too_long",
             )
         self._line_length = lengths[-1]

@@ -152,9 +152,9 @@ class LiveView:
         terminal = self._terminal
         end = time.monotonic() + timeout.total_seconds()
         if self._ended:
-            raise AgentError("the agent is gone", code="agent_gone")
+            raise AgentError("the agent has exited", code="agent_gone")
         if not terminal.input_lock.acquire(timeout=timeout.total_seconds()):
-            raise AgentError("a text is being given to the program; nothing was typed", code="typing_busy")
+            raise AgentError("input is being sent to the program; your keystrokes were discarded", code="typing_busy")
         try:
             terminal.pressed_at = time.monotonic()
             left = timedelta(seconds=max(min(end - time.monotonic(), 0.5), 0.05))

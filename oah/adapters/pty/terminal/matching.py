@@ -69,10 +69,10 @@ class BufSpawn(_Base):
             self._before.write(kept)
         data = self.terminal.read(_READ_SIZE, None if timeout is None else timedelta(seconds=max(timeout, 0)))
         if data is None:
-            raise pexpect.TIMEOUT("nothing read in time")
+            raise pexpect.TIMEOUT("read timed out")
         if not data:
             self.flag_eof = True
-            raise pexpect.EOF("the terminal's end")
+            raise pexpect.EOF("end of terminal output")
         text = self._decoder.decode(data, final=False)
         if self.logfile_read is not None:
             self.logfile_read.write(text)

@@ -171,7 +171,7 @@ class Recording:
             write(self.key, "".join(lines).encode())
         except OahError as error:
             self._storage_error = str(error)
-            _log.warning("recording %s ends early: %s", self.key, error)
+            _log.warning("recording %s stopped early: %s", self.key, error)
 
 
 def _encode_event(at: float, kind: str, text: str) -> str:

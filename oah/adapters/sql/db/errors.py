@@ -17,7 +17,7 @@ ENDED_BY_SERVER = (
     | psycopg.errors.ReadOnlySqlTransaction
 )
 """Transient errors that psycopg classifies as internal: transaction timeouts and writes to a standby."""
-NOT_MIGRATED = "the database has no or an older schema"
+NOT_MIGRATED = "the database schema is missing or out of date"
 MIGRATE_HINT = "run `oah db upgrade`"
 
 

@@ -70,7 +70,7 @@ def encode_json(name: str, value: Mapping[str, Any] | None) -> str:
     try:
         text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
     except (TypeError, ValueError) as error:
-        raise InvalidRequest(f"{name} is no JSON object: {error}") from error
+        raise InvalidRequest(f"{name} is not a valid JSON object: {error}") from error
     if ESCAPED_NUL.search(text):
         raise InvalidRequest(f"{name} contains a NUL", hint=HINT)
     require_storable(**{name: text})

@@ -73,7 +73,7 @@ class Transaction:
         """Return the session's queue state as seen by this transaction, or raise `NotFound`."""
         found = self.hot.read_queue_states([session_id]).get(session_id)
         if found is None:
-            raise NotFound(f"no session {session_id}")
+            raise NotFound(f"session {session_id} not found")
         return found
 
     def now_iso(self) -> str:

@@ -104,7 +104,7 @@ class CommandRepository(Repository):
         with self._database.read() as connection:
             row = connection.execute(_select_run_commands().where(worker_commands.c.id == command_id)).first()
         if row is None:
-            raise NotFound(f"no command {command_id} about a run")
+            raise NotFound(f"run command {command_id} not found")
         with self._transaction([row.session_id]) as transaction:
             answered = (
                 update(worker_commands)

@@ -54,7 +54,7 @@ class RolloutRepository(Repository):
             statement = transaction.upsert(table).values(**values).on_conflict_do_nothing().returning(table.c.id)
             if connection.execute(statement).first() is None:
                 raise Conflict(
-                    f"a rollout of pool '{pool[:80]}' goes on",
+                    f"a rollout of pool '{pool[:80]}' is already in progress",
                     code="rollout_open",
                     hint="`oah rollout list` shows it, `oah rollout abort` ends it",
                 )
@@ -122,7 +122,7 @@ class RolloutRepository(Repository):
 def _get_rollout(connection: Connection, rollout_id: str) -> Rollout:
     row = connection.execute(select(table).where(table.c.id == rollout_id)).first()
     if row is None:
-        raise NotFound(f"no rollout {rollout_id[:80]}")
+        raise NotFound(f"rollout {rollout_id[:80]} not found")
     return _rollout_from_row(row)
 
 

@@ -60,7 +60,7 @@ from oah.ports.store.jobs import JobFence, JobItem
 from oah.ports.store.protocol import AcceptedRun, Page
 
 IS_DEAD = text(DEAD)
-INSPECT_HINT = "look at it (oah dead-letter show), then purge it"
+INSPECT_HINT = "inspect it with `oah dead-letter show`, then purge it"
 SYSTEM_ACTOR = "system"
 """Audit actor for automatic evictions."""
 COLUMNS = (
@@ -277,14 +277,14 @@ def _make_redrive_action(by: str) -> DeadLetterAction:
             return accepted
         if letter.kind is not DeadLetterKind.RUN:
             raise Conflict(
-                f"a letter of kind {letter.kind} cannot be redriven", code="not_redrivable", hint=INSPECT_HINT
+                f"a dead letter of kind {letter.kind} cannot be redriven", code="not_redrivable", hint=INSPECT_HINT
             )
         row = transaction.connection.execute(
             select(*pick_columns(runs, RUN_COLUMNS)).where(runs.c.id == letter.subject)
         ).first()
         if row is None or letter.session_id not in transaction.sessions:
-            gone = f"the run of {letter.id} is not there any more"
-            raise Conflict(gone, code="not_redrivable", hint="its payload says how to submit it anew")
+            gone = f"the run of {letter.id} no longer exists"
+            raise Conflict(gone, code="not_redrivable", hint="submit a new run from the dead letter's payload")
         return requeue_locked_run(transaction, run_from_row(row), by=by)
 
     return redrive
@@ -308,7 +308,7 @@ def _mark_redriven(transaction: Transaction, letter: DeadLetter, *, by: str) -> 
         .values(state=DeadLetterState.REDRIVEN.value, redriven_at=now(), redriven_by=by)
     )
     if not marked.rowcount:
-        raise Conflict(f"{letter.id} was redriven meanwhile", code="already_redriven")
+        raise Conflict(f"{letter.id} was redriven by another request", code="already_redriven")
     transaction.dead_letter_counts[letter.kind.value, "redriven"] += 1
     _append_event(
         transaction, letter.session_id, EventType.DEAD_LETTER_REDRIVEN, letter.id, letter.kind, letter.code, by=by
@@ -321,7 +321,7 @@ def _make_purge_action(by: str) -> DeadLetterAction:
     def purge(transaction: Transaction, letter: DeadLetter) -> None:
         gone = transaction.connection.execute(delete(dead_letters).where(dead_letters.c.id == letter.id))
         if not gone.rowcount:
-            raise NotFound(f"no dead letter {letter.id}")
+            raise NotFound(f"dead letter {letter.id} not found")
         transaction.dead_letter_counts[letter.kind.value, "purged"] += 1
         _append_event(
             transaction, letter.session_id, EventType.DEAD_LETTER_PURGED, letter.id, letter.kind, letter.code, by=by
@@ -381,7 +381,7 @@ def _apply_filter(statement: Select[Any], where: DeadLetterFilter) -> Select[Any
 def _get_dead_letter(connection: Connection, letter_id: str, workspace_id: WorkspaceId | None) -> DeadLetter:
     row = connection.execute(select(*FULL_COLUMNS).where(dead_letters.c.id == letter_id)).first()
     if row is None or (workspace_id is not None and row.workspace_id != workspace_id):
-        raise NotFound(f"no dead letter {letter_id}")
+        raise NotFound(f"dead letter {letter_id} not found")
     return _dead_letter_from_row(row)
 
 

@@ -62,7 +62,7 @@ def record_job_progress(
         .values(**changed)
     )
     if not held.rowcount:
-        raise LeaseError(f"job {fence.job_id} is another's", code="job_lost")
+        raise LeaseError(f"job {fence.job_id} is owned by another process", code="job_lost")
     rows = [
         {"job_id": fence.job_id, "number": item.number, "subject": item.subject, "outcome": item.outcome}
         | {"detail": sanitize_optional_text(item.detail)}
@@ -245,7 +245,7 @@ def _build_fenced_update(fence: JobFence) -> Any:
 def _get_job(connection: Connection, job_id: str, workspace_id: WorkspaceId | None) -> Job:
     row = connection.execute(select(table).where(table.c.id == job_id)).first()
     if row is None or (workspace_id is not None and row.workspace_id != workspace_id):
-        raise NotFound(f"no job {job_id}")
+        raise NotFound(f"job {job_id} not found")
     return _job_from_row(row)
 
 

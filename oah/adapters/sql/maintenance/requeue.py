@@ -72,7 +72,7 @@ def requeue_locked_run(transaction: Transaction, run: Run, *, by: str, reason: s
     states = get_session_states(transaction)
     match check_requeue(run.id, run, states).outcome:
         case RequeueOutcome.INVALID_STATUS:
-            raise Conflict(f"run {run.id} is {run.status}, not ended", code="run_requeue_invalid_status")
+            raise Conflict(f"run {run.id} has not finished (status: {run.status})", code="run_requeue_invalid_status")
         case RequeueOutcome.SESSION_CLOSED:
             raise Conflict(f"session {run.session_id} is {states[run.session_id]}", code="session_closed")
         case _:
@@ -287,11 +287,11 @@ class RequeueRepository(Repository):
         with self._database.read() as connection:
             found = _load_runs(connection, [run_id], workspace_id).get(run_id)
         if found is None:
-            raise NotFound(f"no run {run_id}")
+            raise NotFound(f"run {run_id} not found")
         with self._transaction([found.session_id]) as transaction:
             run = _load_runs(transaction.connection, [run_id], workspace_id).get(run_id)
             if run is None:
-                raise NotFound(f"no run {run_id}")
+                raise NotFound(f"run {run_id} not found")
             return requeue_locked_run(transaction, run, by=by, reason=reason)
 
     def requeue_runs(

@@ -133,7 +133,7 @@ class RetentionRepository(Repository):
     ) -> PruneResult:
         """Prune one window of rows in one transaction."""
         if what in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES):
-            raise Broken(f"{what} go with their blobs: aged_…")
+            raise Broken(f"{what} have blobs and cannot be pruned as plain rows")
         if what is RetentionKind.BUS_MESSAGES:
             count = BusRepository(self._database, self._telemetry).prune(age, limit=limit, dry_run=dry_run)
             return PruneResult(count, RetentionCursor(()) if count >= limit and not dry_run else None)

@@ -60,7 +60,7 @@ class AgentMessageRepository(Repository):
         with self._database.read() as connection:
             row = connection.execute(select(agent_messages).where(message_columns.message_id == message_id)).first()
             if row is None or (workspace_id is not None and row.workspace_id != workspace_id):
-                raise NotFound(f"no message {message_id} for an agent")
+                raise NotFound(f"agent message {message_id} not found")
             return agent_message_from_row(row, _load_contents(connection, [message_id]).get(message_id))
 
     def list_agent_messages(self, where: MessageFilter) -> Page[AgentMessage]:
@@ -323,7 +323,7 @@ def _require_session(transaction: Transaction, session_id: SessionId, workspace_
         None,
         reload_session(transaction, session_id).workspace_id,
     ):
-        raise NotFound(f"no session {session_id}")
+        raise NotFound(f"session {session_id} not found")
 
 
 def _read_cursors(connection: Connection, session_id: SessionId) -> Cursors:

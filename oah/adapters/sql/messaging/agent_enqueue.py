@@ -126,18 +126,18 @@ def _validate_message(session: Session, mailbox: Mailbox, message: NewMessage, a
         raise Conflict(f"session {session.id} is {session.state}", code=SESSION_CLOSED)
     if mailbox.max_messages and session.unsettled >= mailbox.max_messages:
         raise LimitReached(
-            f"session {session.id} has {session.unsettled} messages that are not settled",
+            f"session {session.id} has reached its limit of {session.unsettled} pending messages",
             code="mailbox_full",
-            hint="wait until its agent has taken some",
+            hint="retry after its agent has processed some",
         )
     try:
         text = message.payload.decode()
     except UnicodeDecodeError:
-        raise InvalidRequest("a message for an agent is text in UTF-8", code="not_text") from None
+        raise InvalidRequest("a message for an agent must be UTF-8 text", code="not_text") from None
     if "\0" in text:
-        raise InvalidRequest("a message for an agent has no NUL", code="not_text")
+        raise InvalidRequest("a message for an agent must not contain NUL", code="not_text")
     if asked.mode is MessageMode.RUN and not text.strip():
-        raise InvalidRequest("a message that becomes a run has a text")
+        raise InvalidRequest("a message that starts a run must not be empty")
 
 
 def activate_delayed_message(
@@ -343,7 +343,7 @@ def redrive_for_agent(transaction: Transaction, message_id: str, *, by: str) -> 
     """Requeue a dead or expired message of a locked session, or raise `Conflict`."""
     row = _read_row(transaction, message_id)
     if row is None or row.session_id not in transaction.sessions:
-        raise Conflict(f"message {message_id} is not there any more", code="not_redrivable")
+        raise Conflict(f"message {message_id} no longer exists", code="not_redrivable")
     session = reload_session(transaction, SessionId(row.session_id))
     if session.state is not SessionState.OPEN:
         raise Conflict(f"session {session.id} is {session.state}", code=SESSION_CLOSED)

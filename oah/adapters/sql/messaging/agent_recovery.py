@@ -290,7 +290,9 @@ def _clear_ended_wake(transaction: Transaction, session_id: SessionId, rules: Ru
     values: dict[str, Any] = {"wake_run_id": None, "wake_failures": failures}
     if failed and session.wake_stopped is None and should_disable_wakes(failures, rules):
         assert run is not None  # implied by `failed`
-        values["wake_stopped"] = f"{failures} wakes in a row failed, the last one with {run.error_code or run.status}"
+        values["wake_stopped"] = (
+            f"{failures} consecutive attempts to wake the agent failed, the last with {run.error_code or run.status}"
+        )
         data = {"failures": failures, "code": run.error_code, "run_id": session.wake_run_id}
         number = transaction.append_event(session_id, EventType.WAKE_STOPPED, data=data)
         done.told[session_id] = max(number, done.told.get(session_id, 0))

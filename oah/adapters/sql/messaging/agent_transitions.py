@@ -26,13 +26,13 @@ from oah.core.model.message import MessageState
 from oah.ports.store.dead_letters import DeadLetterKind
 
 REASONS = {
-    "expired": "nobody took it in time",
-    "session_closed": "the session of the agent is closed",
-    "session_unrecoverable": "the agent is gone, and nothing can go on with its conversation",
-    "attempts_spent": "it was given to the agent too often without an end of its turn",
-    "agent_takes_no_messages": "the program of this session would take a message for a command",
-    "withdrawn": "it was deleted from the mailbox",
-    "run_not_started": "the run that it became was never started",
+    "expired": "the message expired before delivery",
+    "session_closed": "the agent's session is closed",
+    "session_unrecoverable": "the agent has exited and its conversation cannot be resumed",
+    "attempts_spent": "the message reached its delivery limit without a completed turn",
+    "agent_takes_no_messages": "the session's program would execute the message as a command",
+    "withdrawn": "the message was deleted from the mailbox",
+    "run_not_started": "the run created for the message never started",
 }
 EventNumbers = dict[SessionId, int]
 """Highest event number written to each session."""

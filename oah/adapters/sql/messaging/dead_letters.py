@@ -32,7 +32,7 @@ from oah.core.model.message import Message, parse_priority
 from oah.errors import Conflict
 from oah.ports.store.dead_letters import DeadLetter, DeadLetterKind
 
-REASON = "no member of the group was done with it"
+REASON = "not acknowledged by queue group"
 
 
 def dead_letter_message(
@@ -98,9 +98,9 @@ def redrive_group_message(transaction: Transaction, letter: DeadLetter) -> None:
     at = read_database_time(connection)
     if mailbox is None or not is_unexpired(mailbox, at):
         raise Conflict(
-            f"the mailbox of {letter.id} is not there any more",
+            f"the mailbox of {letter.id} no longer exists",
             code="not_redrivable",
-            hint="its payload says what to send",
+            hint="send a new message from the dead letter's payload",
         )
     same = mailbox.id == payload["mailbox_id"]
     stored_mailbox_id = connection.execute(

@@ -124,7 +124,7 @@ class MailboxRepository(Repository):
                 if inserted is not None:
                     reserve_mailbox_quota(transaction, new.workspace_id, change, most)
                     return CreateMailboxResult(mailbox_from_row(inserted), new=True)
-        raise Broken(f"mailbox {new.address} is made and deleted all the time")
+        raise Broken(f"cannot create mailbox {new.address}: too many concurrent creates and deletes")
 
     def get_mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
         """Return a mailbox by address, or raise `NotFound` if it is missing or expired."""
@@ -157,7 +157,7 @@ class MailboxRepository(Repository):
         if cursor is not None:
             workspace, separator, address = cursor.partition("/")
             if not separator or "\0" in cursor:
-                raise InvalidRequest("this is no cursor of ours", hint="pass next_cursor of the page before")
+                raise InvalidRequest("invalid pagination cursor", hint="use next_cursor from the previous page")
             statement = statement.where(
                 (mailboxes.c.workspace_id > workspace)
                 | ((mailboxes.c.workspace_id == workspace) & (mailboxes.c.address > address))
@@ -181,7 +181,9 @@ class MailboxRepository(Repository):
             if row is None or not is_unexpired(mailbox_from_row(row), read_database_time(connection)):
                 return False
             if row.session_id is not None:
-                raise Conflict(f"{address} is the mailbox of a session: it goes with it", code="session_mailbox")
+                raise Conflict(
+                    f"{address} belongs to a session and cannot be deleted separately", code="session_mailbox"
+                )
             adjust_mailbox_count(transaction, workspace_id, -_tombstone(connection, mailbox_from_row(row)))
         return True
 
@@ -222,7 +224,7 @@ def _build_mailbox_row(new: NewMailbox) -> dict[str, object]:
 
 def _require_workspace(connection: Connection, workspace_id: WorkspaceId) -> None:
     if not connection.execute(select(exists().where(workspaces.c.id == workspace_id))).scalar():
-        raise NotFound(f"no workspace {workspace_id}")
+        raise NotFound(f"workspace {workspace_id} not found")
 
 
 def _tombstone(connection: Connection, mailbox: Mailbox) -> int:

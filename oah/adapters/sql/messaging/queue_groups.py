@@ -105,7 +105,7 @@ class QueueGroupRepository(Repository):
 
     def get_mailbox_for_lease(self, lease_id: str) -> Mailbox:
         """Return the mailbox that a lease belongs to, or raise `NotFound` with code `lease_not_found`."""
-        not_found = NotFound("no such lease: it has ended", code="lease_not_found")
+        not_found = NotFound("the lease does not exist or has ended", code="lease_not_found")
         if "\0" in lease_id:
             raise not_found
         held = select(group_leases.c.mailbox_id).where(group_leases.c.lease_id == lease_id)

@@ -62,7 +62,9 @@ def reserve_mailbox_quota(transaction: Transaction, workspace_id: str, change: i
     ids = connection.execute(expired_query.order_by(mailboxes.c.expires_at).limit(excess)).scalars().all()
     if len(ids) < excess:
         raise LimitReached(
-            f"workspace {workspace_id} has {most} mailboxes", code="mailboxes_full", hint="delete some, or wait"
+            f"workspace {workspace_id} has reached its limit of {most} mailboxes",
+            code="mailboxes_full",
+            hint="delete unused mailboxes or wait for some to expire",
         )
     free = select(mailboxes.c.id).where(in_values(connection, mailboxes.c.id, ids), IS_COUNTED)
     locked_ids = connection.execute(free.with_for_update(skip_locked=True, key_share=True)).scalars().all()

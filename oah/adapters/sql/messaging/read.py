@@ -132,7 +132,7 @@ class MessageReadRepository(Repository):
                 )
             ).first()
         if row is None:
-            raise NotFound(f"no message {seq} in this mailbox", code="message_not_found")
+            raise NotFound(f"message {seq} not found in this mailbox", code="message_not_found")
         return message_from_row(row)
 
     def delete_message(self, mailbox_id: MailboxId, seq: int) -> bool:
@@ -241,5 +241,5 @@ def _parse_cursor(cursor: str | None) -> tuple[int, int]:
         return max(Priority), 0
     priority, _, seq = cursor.partition(".")
     if not (priority.isascii() and priority.isdigit() and seq.isascii() and seq.isdigit() and len(cursor) < 21):
-        raise InvalidRequest("this is no cursor of ours", hint="pass next_cursor of the page before")
+        raise InvalidRequest("invalid pagination cursor", hint="use next_cursor from the previous page")
     return int(priority), int(seq)

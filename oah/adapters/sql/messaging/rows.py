@@ -99,7 +99,7 @@ def read_database_time(connection: Connection) -> datetime:
 
 def mailbox_not_found_error(address: str) -> NotFound:
     """Build the error for an unknown mailbox address."""
-    return NotFound(f"no mailbox {address}", code="mailbox_not_found")
+    return NotFound(f"mailbox {address} not found", code="mailbox_not_found")
 
 
 def mailbox_expired_error(address: str) -> NotFound:
@@ -109,7 +109,7 @@ def mailbox_expired_error(address: str) -> NotFound:
 
 def mailbox_gone_error(mailbox_id: str) -> NotFound:
     """Build the error for a mailbox ID that is expired, deleted or unknown."""
-    return NotFound(f"mailbox {mailbox_id} is gone", code="mailbox_gone")
+    return NotFound(f"mailbox {mailbox_id} no longer exists", code="mailbox_gone")
 
 
 def lock_mailboxes(connection: Connection, ids: Collection[str]) -> dict[str, Mailbox]:
@@ -142,7 +142,7 @@ def lock_standalone_mailbox(connection: Connection, mailbox_id: str) -> tuple[Ma
     mailbox, at = lock_mailbox(connection, mailbox_id)
     if mailbox.session_id is not None:
         raise Conflict(
-            f"{mailbox.address} is the mailbox of a session: its messages are its agent's",
+            f"{mailbox.address} is a session mailbox: only its agent can consume the messages",
             code="session_mailbox",
             hint=f"see /v1/sessions/{mailbox.session_id}/messages",
         )

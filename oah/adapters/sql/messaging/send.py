@@ -98,7 +98,7 @@ def _find_text_error(message: NewMessage) -> RequestError | None:
     texts = (message.address, message.sender, message.dedup_key, message.key, *message.tags)
     if all(text is None or is_storable(text) for text in texts):
         return None
-    return InvalidRequest("a text of this message contains a NUL or a lone surrogate")
+    return InvalidRequest("a text field of the message contains a NUL or a lone surrogate")
 
 
 def _mailbox_key(message: NewMessage) -> MailboxKey:
@@ -268,7 +268,7 @@ def _require_capacity(connection: Connection, box: _LockedMailbox, at: datetime)
     box.count -= delete_message_rows(connection, mailbox.id, [row.id for row in rows], [row.seq for row in rows])
     if box.count >= mailbox.max_messages:
         raise LimitReached(
-            f"mailbox {mailbox.address} has {mailbox.max_messages} messages",
+            f"mailbox {mailbox.address} has reached its limit of {mailbox.max_messages} messages",
             code="mailbox_full",
             hint="wait until some are deleted or have expired",
         )

@@ -31,8 +31,8 @@ class MessageTraceRepository(Repository):
 
         Raises `NotFound` if it is unknown or belongs to another workspace.
         """
-        hint = "what was deleted from a mailbox leaves no trace"
-        unknown = NotFound(f"no message {message_id}", code="message_not_found", hint=hint)
+        hint = "messages deleted from a mailbox cannot be traced"
+        unknown = NotFound(f"message {message_id} not found", code="message_not_found", hint=hint)
         if "\0" in message_id:
             raise unknown
         with self._database.read() as connection:

@@ -252,7 +252,7 @@ class MarkConnection:
         """Refresh the owner rows, or raise `Unavailable` if that takes longer than `timeout`."""
         deadline = time.monotonic() + timeout.total_seconds()
         if not self._lock.acquire(timeout=timeout.total_seconds()):
-            raise Unavailable("the mark's connection is busy")
+            raise Unavailable("the database connection for lease renewal is busy")
         try:
             with translate_sql_errors():
                 return self._mark_or_reconnect(worker, table, lambda: deadline - time.monotonic(), timeout)

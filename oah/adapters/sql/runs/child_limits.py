@@ -42,7 +42,7 @@ def require_active_parent(rows: Mapping[str, ParentRow], parent: ParentAttempt) 
     """Return the parent's row, or raise `Conflict` if its attempt has ended or is stopping."""
     row = rows.get(parent.run_id)
     if row is None or not row.active or (row.attempt, row.token) != (parent.attempt, parent.token):
-        raise Conflict("that attempt of the run is over", code="attempt_over")
+        raise Conflict("this attempt of the run has ended", code="attempt_over")
     if row.stopping:
-        raise Conflict("the run is asked to stop: it starts nothing more", code="run_stopping")
+        raise Conflict("the run is being stopped and cannot start more work", code="run_stopping")
     return row

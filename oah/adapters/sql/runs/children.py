@@ -62,7 +62,7 @@ class ChildRunRepository(Repository):
                     raise Conflict("the idempotency key was used for another session", code="idempotency_conflict")
                 return earlier, True
             if row.opened >= parent.bounds.in_all:
-                raise Conflict(f"a run opens at most {parent.bounds.in_all} sessions", code="too_many_children")
+                raise Conflict(f"a run may open at most {parent.bounds.in_all} sessions", code="too_many_children")
             insert_session(transaction.connection, session)
             return session_from_row(transaction.connection.execute(statement).one()), False
 

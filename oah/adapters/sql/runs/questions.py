@@ -79,9 +79,11 @@ class QuestionRepository(StepRepository):
         with self._fenced_run(inside, active=False) as (transaction, run):
             step = _find_open_question(transaction, run)
             if run.status is not RunStatus.WAITING_TOOL or step is None:
-                raise Conflict(f"the run is {run.status}, it does not wait for an answer", code="run_not_waiting")
+                raise Conflict(f"the run is {run.status} and is not waiting for an answer", code="run_not_waiting")
             if step.number != number:
-                raise Conflict(f"question {number} is over; the run asks question {step.number}", code="question_over")
+                raise Conflict(
+                    f"question {number} is closed; the current question is {step.number}", code="question_over"
+                )
             if "answer" in step.data:
                 raise Conflict(_format_already_answered(number, step.data["answer"]), code="already_answered")
             answer_data = {"text": answer, "by": inside.by, "at": transaction.now_iso()}
@@ -181,8 +183,8 @@ def _find_answer(transaction: Transaction, run: Run, step: Step) -> dict[str, An
 
 def _format_already_answered(number: int, answer_data: Mapping[str, Any]) -> str:
     if answer_data.get("by") != TERMINAL_ACTOR:
-        return f"question {number} is answered already"
-    return f"question {number} has left the program's screen: it was answered there, or the program answered it itself"
+        return f"question {number} has already been answered"
+    return f"question {number} is no longer on screen: it was answered at the terminal or dismissed by the program"
 
 
 def _end_waits(transaction: Transaction, run: Run) -> None:

@@ -30,9 +30,9 @@ class BatchRateLimiter:
         if isinstance(decision, Refused):
             wait = decision.retry_after
             return LimitReached(
-                f"workspace {workspace_id} may submit {rate.per_minute} runs a minute, {rate.burst} at once",
+                f"workspace {workspace_id} is limited to {rate.per_minute} runs per minute (burst {rate.burst})",
                 code=RATE_LIMITED,
-                hint=f"again in {wait.total_seconds():.1f} s",
+                hint=f"retry in {wait.total_seconds():.1f} s",
                 retry_after=wait,
             )
         self._full_at[workspace_id] = self._updated[workspace_id] = decision.full_at

@@ -62,7 +62,7 @@ class StepRepository(Repository):
             record_activity(transaction, run)
             step = _get_step(transaction, run.id, number)
             if step.kind not in set(StepKind) or step.attempt != run.attempt:
-                raise Conflict(f"step {number} is none of this attempt", code="step_not_open")
+                raise Conflict(f"step {number} was not opened by this attempt", code="step_not_open")
             if step.ended_at is None:
                 values = {"ended_at": now(), "outcome": outcome.value, "data": {**step.data, **data}}
                 update_step(transaction, run.id, number, values)
@@ -121,7 +121,7 @@ class StepRepository(Repository):
         """
         with self._fenced_run(inside, active=False) as (transaction, run):
             if run.status is not RunStatus.WAITING_TOOL:
-                raise Conflict(f"the run is {run.status}, it does not wait for input", code="run_not_waiting")
+                raise Conflict(f"the run is {run.status} and is not waiting for input", code="run_not_waiting")
             _require_unparked(transaction, run)
             transaction.connection.execute(
                 insert(worker_commands).values(
@@ -180,13 +180,13 @@ class StepRepository(Repository):
         with self._database.read() as connection:
             row = connection.execute(select(runs.c.session_id, runs.c.workspace_id).where(*where)).first()
         if row is None or (inside.workspace_id is not None and row.workspace_id != inside.workspace_id):
-            raise NotFound(f"no run {inside.run_id}")
+            raise NotFound(f"run {inside.run_id} not found")
         with self._transaction([SessionId(row.session_id)]) as transaction:
             run = read_run(transaction, inside.run_id)
             if active and not matches_fence(run, inside.fence):
                 self._telemetry.count("oah_writes_refused_total", write=write)
                 if run.status.active:
-                    raise Conflict("that attempt of the run is over", code="attempt_over")
+                    raise Conflict("this attempt of the run has ended", code="attempt_over")
                 raise Conflict(f"the run is {run.status}", code="run_not_active")
             yield transaction, run
 
@@ -233,7 +233,7 @@ def _require_unparked(transaction: Transaction, run: Run) -> None:
     c = session_owners.c
     statement = select(c.parked).where(c.session_id == run.session_id, c.claim_token == run.claim_token)
     if run.status is RunStatus.WAITING_TOOL and transaction.connection.execute(statement).scalar():
-        raise Conflict("the program of the run asks a question; it goes on by its answer", code="question_open")
+        raise Conflict("the run is waiting for an answer to its agent's question", code="question_open")
 
 
 def _resume(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> RunUpdateResult:
@@ -276,7 +276,7 @@ def read_run(transaction: Transaction, run_id: RunId) -> Run:
     """Return the run as seen by this transaction, or raise `NotFound`."""
     found = transaction.hot.read_runs([run_id])
     if run_id not in found:
-        raise NotFound(f"no run {run_id}")
+        raise NotFound(f"run {run_id} not found")
     return run_from_row(found[run_id])
 
 
@@ -287,7 +287,7 @@ def insert_step(
     last = select(func.coalesce(func.max(run_steps.c.number), 0)).where(run_steps.c.run_id == run.id)
     number = int(transaction.connection.execute(last).scalar_one()) + 1
     if bounded and number > MAX_STEPS_PER_RUN:
-        raise LimitReached(f"a run has at most {MAX_STEPS_PER_RUN} steps", code="too_many_steps")
+        raise LimitReached(f"a run may have at most {MAX_STEPS_PER_RUN} steps", code="too_many_steps")
     transaction.connection.execute(
         insert(run_steps).values(
             run_id=run.id,

@@ -122,7 +122,7 @@ class SubmitBatch:
         first_by_key: dict[tuple[str, str], int] = {}
         for index, item in enumerate(self._items):
             if self._find_session(item) is None:
-                self._results[index] = NotFound(f"no session {item.new.session_id}")
+                self._results[index] = NotFound(f"session {item.new.session_id} not found")
             elif item.key is not None:
                 first_by_key.setdefault(item.key, index)
         return first_by_key
@@ -260,14 +260,19 @@ class SubmitBatch:
         if state.session.state is not SessionState.OPEN:
             return Conflict(f"session {new.session_id} is {state.session.state}", code="session_closed")
         if new.on_busy is OnBusy.REJECT and (state.queued or new.session_id in busy):
-            return Conflict(f"session {new.session_id} has work", code="session_busy")
+            return Conflict(f"session {new.session_id} has queued or active runs", code="session_busy")
         if not queues:
             return None
         if state.queued >= self._limits.queued_per_session:
-            return LimitReached(f"session {new.session_id} has {state.queued} queued runs", hint="wait for some to end")
+            return LimitReached(
+                f"session {new.session_id} is full: it has {state.queued} queued runs",
+                hint="retry after some have finished",
+            )
         cap = self._limits.queued_per_workspace if state.workspace_cap is None else state.workspace_cap
         if self._queued_by_workspace[new.workspace_id] >= cap:
-            return LimitReached(f"workspace {new.workspace_id} has {cap} queued runs", code="quota_exceeded")
+            return LimitReached(
+                f"workspace {new.workspace_id} has reached its limit of {cap} queued runs", code="quota_exceeded"
+            )
         refused = None if new.parent is None else self._child_limits.try_admit(new.parent)
         return refused or self._rate_limiter.try_admit(new.workspace_id)
 
@@ -393,7 +398,7 @@ def _initial_wait_code(new: NewRun, state: SubmitSession, before: int) -> WaitCo
 
 def _run_waiting_conflict(active: ActiveRow) -> Conflict:
     return Conflict(
-        f"run {active.run_id} waits for an answer", code="run_waiting", hint=f"oah run input {active.run_id} TEXT"
+        f"run {active.run_id} is waiting for an answer", code="run_waiting", hint=f"oah run input {active.run_id} TEXT"
     )
 
 
@@ -406,7 +411,9 @@ def _check_stop_permission(new: NewRun, active: ActiveRow | None) -> Forbidden |
         or active.parent_run_id == new.parent.run_id
     ):
         return None
-    return Forbidden("what runs there is none of the run's children", code="not_its_child", hint="enqueue it")
+    return Forbidden(
+        "the session's active run is not a child of the calling run", code="not_its_child", hint="use on_busy=enqueue"
+    )
 
 
 def _key_conflict(key: str) -> Conflict:

@@ -41,14 +41,14 @@ class ScheduleRepository(Repository):
         with self._database.write() as connection:
             known = select(workspaces.c.id).where(workspaces.c.id == schedule.workspace_id)
             if connection.execute(known).first() is None:
-                raise NotFound(f"no workspace '{schedule.workspace_id}'")
+                raise NotFound(f"workspace '{schedule.workspace_id}' not found")
             _require_unused_name(connection, schedule.workspace_id, schedule.name)
             count_query = select(func.count()).where(schedules.c.workspace_id == schedule.workspace_id)
             if connection.execute(count_query).scalar_one() >= most:
                 raise Conflict(
-                    f"workspace '{schedule.workspace_id}' has {most} schedules",
+                    f"workspace '{schedule.workspace_id}' has reached its limit of {most} schedules",
                     code="too_many_schedules",
-                    hint="delete one that nobody needs",
+                    hint="delete an unused schedule",
                 )
             statement = insert(schedules).values(
                 id=schedule.id,
@@ -107,7 +107,7 @@ class ScheduleRepository(Repository):
     ) -> Schedule:
         """Update a schedule under its row lock."""
         if unknown := set(changes) - UPDATABLE_FIELDS:
-            raise InvalidRequest(f"a schedule has no {', '.join(sorted(unknown))} to change")
+            raise InvalidRequest(f"cannot update schedule fields: {', '.join(sorted(unknown))}")
         values = dict(changes)
         require_storable(by=by, **{name: values.get(name) for name in ("name", "cron", "timezone")})
         if "overlap" in values:
@@ -115,7 +115,7 @@ class ScheduleRepository(Repository):
         with self._database.write() as connection:
             before = _get_schedule(connection, schedule_id, workspace_id, lock=True)
             if seen is not None and before.updated_at != seen:
-                raise Conflict(f"schedule '{before.name}' was changed meanwhile", code="schedule_changed")
+                raise Conflict(f"schedule '{before.name}' was modified concurrently", code="schedule_changed")
             if values.get("name", before.name) != before.name:
                 _require_unused_name(connection, before.workspace_id, values["name"])
             statement = update(schedules).where(schedules.c.id == before.id).values(**values, updated_at=now())
@@ -152,9 +152,9 @@ def _get_schedule(
     if rows and rows[0]["id"] == named:
         return schedule_from_row(rows[0])
     if len(rows) > 1:
-        raise NotFound(f"several workspaces have a schedule '{named}'", hint="name it by its id")
+        raise NotFound(f"several workspaces have a schedule '{named}'", hint="use the schedule's id")
     if not rows:
-        raise NotFound(f"no schedule '{named}'")
+        raise NotFound(f"schedule '{named}' not found")
     return schedule_from_row(rows[0])
 
 
@@ -165,7 +165,7 @@ def _require_unused_name(connection: Connection, workspace_id: WorkspaceId, name
 
 
 def _name_conflict(name: str) -> Conflict:
-    return Conflict(f"there is a schedule '{name}' already", code="name_taken", hint="change that one, or name it else")
+    return Conflict(f"schedule '{name}' already exists", code="name_taken", hint="update it or choose another name")
 
 
 @row_decoder

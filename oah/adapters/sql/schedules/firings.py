@@ -97,7 +97,7 @@ class FiringRepository(Repository):
         with self._transaction() as transaction:
             found = select(schedules.c.id).where(schedules.c.id == schedule.id).with_for_update()
             if transaction.connection.execute(found).first() is None:
-                raise NotFound(f"no schedule '{schedule.name}'")
+                raise NotFound(f"schedule '{schedule.name}' not found")
             result = _submit_due_run(transaction, due, limits)
             if isinstance(result, RequestError):
                 raise result

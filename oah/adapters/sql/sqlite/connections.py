@@ -34,7 +34,8 @@ def database_path(url: str) -> Path:
     path = rest.partition("?")[0]
     if scheme not in ("sqlite", "sqlite+pysqlite") or not path.startswith("/") or path in ("/", "/:memory:"):
         raise InvalidRequest(
-            f"'{url}' names no SQLite file", hint="sqlite:///path/to/file.db; in memory is not offered"
+            f"'{url}' does not specify an SQLite file",
+            hint="use sqlite:///path/to/file.db; in-memory databases are not supported",
         )
     return Path(path[1:]).expanduser()
 
@@ -64,7 +65,7 @@ def check_file_system(path: Path, mounts: Path = Path("/proc/mounts")) -> None:
             best, kind = point, fields[2]
     if kind in NETWORK_FILE_SYSTEMS:
         raise InvalidRequest(
-            f"{path} lies on a network file system ({kind})",
+            f"{path} is on a network file system ({kind})",
             hint="SQLite needs a local disk; use PostgreSQL across hosts",
         )
 

@@ -135,7 +135,7 @@ class SqliteDatabase(Database):
         """Refresh owner rows on a dedicated connection, bypassing this process's queue for the writer."""
         deadline = time.monotonic() + timeout.total_seconds()
         if not self._mark_lock.acquire(timeout=timeout.total_seconds()):
-            raise Unavailable("the mark's connection is busy")
+            raise Unavailable("the database connection for lease renewal is busy")
         try:
             with translate_sql_errors():
                 if self._mark_connection is None:

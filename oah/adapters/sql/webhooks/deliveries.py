@@ -231,7 +231,7 @@ def requeue_delivery(transaction: Transaction, delivery_id: str, *, by: str) -> 
     statement = select(webhook_deliveries.c.webhook_id).where(webhook_deliveries.c.id == delivery_id)
     webhook_id = connection.execute(statement).scalar()
     if webhook_id is None:
-        raise NotFound(f"no delivery {delivery_id}")
+        raise NotFound(f"delivery {delivery_id} not found")
     webhook = _require_active(lock_webhook(connection, webhook_id, None))
     connection.execute(
         update(webhook_deliveries)
@@ -249,7 +249,7 @@ def _clear_backoff(connection: Connection, webhook_id: str) -> None:
 
 def _require_active(webhook: Webhook) -> Webhook:
     if not webhook.active:
-        raise Conflict(f"webhook {webhook.id} is switched off", code="webhook_inactive", hint="switch it on first")
+        raise Conflict(f"webhook {webhook.id} is disabled", code="webhook_inactive", hint="enable it first")
     return webhook
 
 
@@ -336,7 +336,7 @@ def _dead_letter_delivery(
         "session_id": session_id,
         "code": f"webhook_{given_up.code}",
         # Include only the host: webhook URLs often contain secrets that dead letter readers may not see.
-        "reason": f"{urlsplit(webhook.url).hostname} did not take it: {entry.get('error') or entry.get('status')}",
+        "reason": f"delivery to {urlsplit(webhook.url).hostname} failed: {entry.get('error') or entry.get('status')}",
         "payload": {"webhook_id": webhook.id, "type": row.type, "body": row.body},
         "attempts": row.attempts,
     }
@@ -401,7 +401,7 @@ def _get_delivery(connection: Connection, webhook_id: str, delivery_id: str) -> 
         )
     ).first()
     if row is None:
-        raise NotFound(f"no delivery {delivery_id}")
+        raise NotFound(f"delivery {delivery_id} not found")
     return delivery_from_row(row)
 
 

@@ -40,7 +40,7 @@ class WebhookRepository(Repository):
         with self._database.write() as connection:
             known = select(workspaces.c.id).where(workspaces.c.id == webhook.workspace_id)
             if connection.execute(known).first() is None:
-                raise NotFound(f"no workspace '{webhook.workspace_id}'")
+                raise NotFound(f"workspace '{webhook.workspace_id}' not found")
             connection.execute(
                 insert(webhooks).values(
                     id=webhook.id,
@@ -86,7 +86,7 @@ class WebhookRepository(Repository):
     ) -> Webhook:
         """Update a webhook. Reactivating it resets its failure state and makes its pending deliveries due."""
         if unknown := set(changes) - UPDATABLE_FIELDS:
-            raise InvalidRequest(f"a webhook has no {', '.join(sorted(unknown))} to change")
+            raise InvalidRequest(f"cannot update webhook fields: {', '.join(sorted(unknown))}")
         values = dict(changes)
         require_storable(by=by, **{name: values.get(name) for name in ("url", "description", "secret")})
         if "timeout" in values:
@@ -157,7 +157,7 @@ def _fetch_webhook(
 ) -> Webhook:
     row = connection.execute(statement.where(webhooks.c.id == webhook_id)).first()
     if row is None or (workspace_id is not None and row.workspace_id != workspace_id):
-        raise NotFound(f"no webhook {webhook_id}")
+        raise NotFound(f"webhook {webhook_id} not found")
     return webhook_from_row(row)
 
 

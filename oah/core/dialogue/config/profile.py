@@ -293,7 +293,7 @@ def _validate_profile(profile: Profile) -> None:
     if not profile.argv:
         raise _invalid(profile.source, "argv is missing")
     if profile.kind is Kind.MARKER and "{turn}" not in profile.inject:
-        raise _invalid(profile.source, "inject must contain {turn}: the marker that ends the turn has to name it")
+        raise _invalid(profile.source, "inject must contain {turn}, which identifies the turn in the end marker")
 
 
 def _invalid(source: str, reason: str) -> InvalidRequest:

@@ -134,12 +134,12 @@ def plan_injection(
     if not bracketed:
         clean = _prepare_unbracketed(clean, rules, canonical=canonical, one_line=one_line)
         if not rules.multiline and "\n" in clean:
-            return InputRejection("input_rejected", "the program takes one line at a time, and the text has more")
+            return InputRejection("input_rejected", "the program accepts one line at a time, but the input has several")
     body = clean.encode("utf-8", "replace")
     longest = max(len(line) for line in body.split(b"\n"))
     if canonical and longest > MAX_LINE_BYTES:
         return InputRejection(
-            "line_too_long", f"a line of {longest} bytes for a program that reads at most {MAX_LINE_BYTES}"
+            "line_too_long", f"an input line has {longest} bytes, but the program reads at most {MAX_LINE_BYTES}"
         )
     framed = PASTE_BEGIN + body + PASTE_END if bracketed else body.replace(b"\n", b"\r")
     pause = min(rules.pause + rules.pause_per_kib * (len(body) / 1024), rules.longest_pause)
@@ -153,9 +153,7 @@ def _prepare_unbracketed(clean: str, rules: InjectionRules, *, canonical: bool, 
 
 
 def _reject_command(what: str) -> InputRejection:
-    return InputRejection(
-        "command_refused", f"{what} is a command of this agent; a run may say that it is meant as one"
-    )
+    return InputRejection("command_refused", f"{what} is a command of this agent; set command: true to run it as one")
 
 
 def _is_command(clean: str, rules: InjectionRules) -> bool:
@@ -283,9 +281,7 @@ def _advance_staging(
     delivery: InjectionState, seen: ScreenObservation, *, now: float, rules: InjectionRules
 ) -> tuple[InjectionState, InjectionAction]:
     if seen.reading.condition in (ScreenState.ASKING, ScreenState.BLOCKED):
-        return delivery, InjectionEnded(
-            InjectionOutcome.FAILED, "a dialog came before the text was taken; it was not submitted"
-        )
+        return delivery, InjectionEnded(InjectionOutcome.FAILED, "the input was not submitted: a dialog opened first")
     staged = is_staged(delivery.plan.text, seen.reading.composer, rules) or (rules.blind and seen.shown)
     waited = now - delivery.at
     if staged and waited >= delivery.plan.pause.total_seconds():
@@ -295,7 +291,7 @@ def _advance_staging(
     if waited < rules.window.total_seconds():
         return delivery, Wait()
     return delivery, InjectionEnded(
-        InjectionOutcome.FAILED, "the text did not appear in the composer; it was not submitted"
+        InjectionOutcome.FAILED, "the input was not submitted: it did not appear in the input box"
     )
 
 
@@ -308,9 +304,11 @@ def _advance_submitting(
     if now - delivery.at >= rules.window.total_seconds():
         if staged:
             return delivery, InjectionEnded(
-                InjectionOutcome.FAILED, "the text stands in the composer, the submit key is not taken"
+                InjectionOutcome.FAILED, "the input is in the input box, but the agent ignored the submit key"
             )
-        return delivery, InjectionEnded(InjectionOutcome.UNVERIFIED, "the text was given, but not seen to be taken")
+        return delivery, InjectionEnded(
+            InjectionOutcome.UNVERIFIED, "the input was sent, but the agent did not confirm it"
+        )
     if staged and delivery.pressed < rules.submits and now - delivery.pressed_at >= rules.again.total_seconds():
         return replace(delivery, pressed=delivery.pressed + 1, pressed_at=now), Submit()
     return delivery, Wait()

@@ -72,7 +72,7 @@ def _parse_condition(text: str) -> PathCondition:
 def _parse_path(text: str) -> tuple[str, ...]:
     parts = tuple(text.strip().split("."))
     if not all(parts):
-        raise ValueError(f"path {text!r}: keys with dots between them")
+        raise ValueError(f"invalid path {text!r}: expected keys separated by dots")
     return parts
 
 

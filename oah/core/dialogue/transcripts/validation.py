@@ -84,12 +84,14 @@ def validate_transcript(data: bytes, rules: TranscriptRules, *, partial: bool = 
             documents.append((offset, document))
         elif index == len(lines) - 1:
             return _trim_dangling_calls(
-                documents, rules, end=offset, length=len(data), why="its last line is not whole"
+                documents, rules, end=offset, length=len(data), why="the transcript's last line is incomplete"
             )
         else:
-            return TranscriptValidation(TranscriptState.BROKEN, offset, "a line in its middle is not whole")
+            return TranscriptValidation(
+                TranscriptState.BROKEN, offset, "the transcript has a corrupt line before its end"
+            )
     if not documents:
-        return TranscriptValidation(TranscriptState.BROKEN, 0, "there is nothing in it")
+        return TranscriptValidation(TranscriptState.BROKEN, 0, "the transcript is empty")
     return _trim_dangling_calls(documents, rules, end=len(data), length=len(data), newline=not data.endswith(b"\n"))
 
 
@@ -116,14 +118,14 @@ def _trim_dangling_calls(
         dangling = [offset for offset, calls, _ in found if offset < keep and calls - answered]
         if not dangling:
             break
-        keep, why = dangling[0], "a call in it was never answered"
+        keep, why = dangling[0], "the transcript has a tool call without a result"
         if not rules.cut:
             return TranscriptValidation(TranscriptState.BROKEN, keep, why)
     if keep == 0 or not any(offset < keep for offset, _, _ in found):
-        return TranscriptValidation(TranscriptState.BROKEN, 0, why or "there is nothing in it")
+        return TranscriptValidation(TranscriptState.BROKEN, 0, why or "the transcript is empty")
     missing = newline and keep == length
     if keep < length or missing:
-        return TranscriptValidation(TranscriptState.CUT, keep, why or "its last line has no end", missing)
+        return TranscriptValidation(TranscriptState.CUT, keep, why or "the transcript lacks a final newline", missing)
     return TranscriptValidation(TranscriptState.SOUND, keep)
 
 

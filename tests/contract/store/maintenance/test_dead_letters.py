@@ -63,7 +63,7 @@ def test_poison_purge_is_audited_without_workspace(clerk: StoreDriver) -> None:
         letter(1, kind=DeadLetterKind.POISON, workspace_id=WorkspaceId(""), payload_bytes=b"x")
     )
     [refused] = clerk.store.dead_letters.redrive_chunk(["dl_1"], None, by="ops")
-    assert (refused.code, refused.hint) == ("not_redrivable", "look at it (oah dead-letter show), then purge it")
+    assert (refused.code, refused.hint) == ("not_redrivable", "inspect it with `oah dead-letter show`, then purge it")
     clerk.store.dead_letters.purge_chunk(["dl_1"], None, by="ops")
     quarantine(clerk, "a")
     clerk.store.dead_letters.purge_chunk(["dl_a.1"], None, by="ops")

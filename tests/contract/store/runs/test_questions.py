@@ -95,7 +95,7 @@ def test_stale_fence_cannot_ask(clerk: StoreDriver, wrong: str) -> None:
 def test_a_question_that_has_left_the_screen_is_withdrawn(clerk: StoreDriver) -> None:
     fence, _ = ask(clerk)
     assert clerk.store.questions.answer_question(inside(by=TERMINAL_ACTOR), 1, "") == W
-    with pytest.raises(Conflict, match="has left the program's screen") as caught:
+    with pytest.raises(Conflict, match="is no longer on screen") as caught:
         clerk.store.questions.answer_question(inside(), 1, "1")
     assert caught.value.code == "already_answered"
     resumed = clerk.store.questions.resume_answered(W, [(fence, 1)])[0]

@@ -42,7 +42,7 @@ def test_a_version_that_is_not_known_is_a_mismatch(tmp_path: Path) -> None:
 
 
 def test_a_missing_program_is_a_fault(tmp_path: Path) -> None:
-    assert VersionProbe(str(tmp_path)).probe(_profile("agent")).fault == "no program 'agent' on the PATH"
+    assert VersionProbe(str(tmp_path)).probe(_profile("agent")).fault == "program 'agent' not found on the PATH"
 
 
 def test_slow_or_failing_version_check_yields_no_version(tmp_path: Path) -> None:

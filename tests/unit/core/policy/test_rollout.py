@@ -147,10 +147,10 @@ def test_briefly_empty_registry_does_not_end_rollout() -> None:
     ("more", "why"),
     [
         ({"profiles": (), "withdrawn": {"shell": "no program"}}, "it does not serve shell (no program)"),
-        ({"cordoned": True}, "it takes no runs"),
+        ({"cordoned": True}, "it is not accepting runs"),
         ({"state": WorkerState.STARTING}, "it is starting"),
         ({"version": "1.9"}, "its version is 1.9, not 2.0"),
-        (None, "nobody has started it again"),
+        (None, "no replacement worker was started"),
     ],
 )
 def test_unhealthy_successor_fails_rollout_and_releases_batch(more: dict[str, object] | None, why: str) -> None:
@@ -164,7 +164,7 @@ def test_unhealthy_successor_fails_rollout_and_releases_batch(more: dict[str, ob
     assert w.after(59) == [Stage.STARTING, Stage.DRAINING, Stage.PENDING]
     assert w.after() == [Stage.FAILED, Stage.RELEASED, Stage.PENDING]
     assert w.rollout.state is RolloutState.FAILED
-    assert w.rollout.error == f"a on h: no healthy successor in time: {why}"
+    assert w.rollout.error == f"a on h: no replacement became healthy in time: {why}"
     assert w.told[-1] == ("uncordon", "b.1")
 
 
@@ -192,7 +192,7 @@ def test_crash_loop_is_detected_despite_stale_reports() -> None:
         w.after(6)
         if not w.rollout.state.is_active:
             break
-    assert w.rollout.error == "a on h: its successors do not last"
+    assert w.rollout.error == "a on h: replacement workers keep exiting"
     assert w.now < BEGIN + timedelta(seconds=80) and w.stages == [Stage.FAILED, Stage.PENDING]
 
 
@@ -239,7 +239,7 @@ def test_stuck_drain_fails_rollout_unless_unbounded() -> None:
     w.after()
     limit = 30 + policy.EXIT_GRACE.total_seconds()
     assert w.after(limit - 1) == [Stage.DRAINING]
-    assert w.after() == [Stage.FAILED] and w.rollout.error == "a on h: it does not end"
+    assert w.after() == [Stage.FAILED] and w.rollout.error == "a on h: the worker did not exit after its drain deadline"
     assert w.rollout.state is RolloutState.FAILED
     patient = make_simulation("a", drain=DrainOptions(timedelta(seconds=30), AtDeadline.WAIT))
     patient.after()
@@ -303,9 +303,9 @@ def test_embedded_draining_and_missing_workers_are_skipped() -> None:
     assert w.rollout.state is RolloutState.COMPLETED
     assert w.told == [("drain", "d.1")]
     assert {m.name: m.reason for m in w.rollout.members if m.reason} == {
-        "a": "it lives inside an API process, which does not end by a drain",
-        "b": "somebody else drains it",
-        "c": "it is gone",
+        "a": "the worker is embedded in an API process, which a drain does not restart",
+        "b": "the worker is already being drained",
+        "c": "the worker has exited",
     }
 
 

@@ -73,7 +73,7 @@ class AcpAgent(PtyAgent):
             self._launch()
         except BaseException:
             if not self.close(timedelta(0)):
-                raise AgentError("a failed start left processes", code="agent_unkillable") from None
+                raise AgentError("processes survived a failed agent start", code="agent_unkillable") from None
             raise
 
     def _launch(self) -> None:
@@ -107,9 +107,9 @@ class AcpAgent(PtyAgent):
         if notice is None:
             return
         if notice.cause in (ExitCause.DEADLINE, ExitCause.LATE):
-            raise LeaseError("the deadman killed the agent while it started", code="fenced")
+            raise LeaseError("the deadman timer killed the agent during startup", code="fenced")
         if notice.cause is ExitCause.HOST_LOST:
-            raise Unavailable("the PTY host was lost while the agent started", code="host_lost")
+            raise Unavailable("the PTY host was lost during agent startup", code="host_lost")
         raise AgentError(
             f"the program exited with status {notice.exit_code} during startup: {self._read_stderr()}",
             code="program_not_found" if notice.exit_code == _COMMAND_NOT_FOUND else "agent_not_ready",
