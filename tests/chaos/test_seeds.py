@@ -14,7 +14,7 @@ from tests.support.chaos.driver import run_seed
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(420)]
 
-SEED = int(os.environ.get("OAH_CHAOS_SEED", "3"))
+SEED = int(os.environ.get("OAH_CHAOS_SEED", "2"))  # Even seeds add PostgreSQL and Sentinel failovers.
 SECONDS = float(os.environ.get("OAH_CHAOS_SECONDS", "20"))
 
 
