@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from datetime import UTC, datetime
 
-# macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC advances during sleep.
-_BOOT = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+# Some Python builds omit the constant, which is 7 on Linux.
+_BOOT = getattr(time, "CLOCK_BOOTTIME", 7)
 
 
 class SystemClock:
@@ -21,5 +21,5 @@ class SystemClock:
         return time.monotonic()
 
     def boottime(self) -> float:
-        """Return CLOCK_BOOTTIME in seconds, or CLOCK_MONOTONIC on macOS. Both include time spent suspended."""
+        """Return CLOCK_BOOTTIME in seconds, which includes time spent suspended."""
         return time.clock_gettime(_BOOT)
