@@ -10,6 +10,7 @@ from oah.adapters.homes.directory import HomeDirectories
 from oah.adapters.homes.worktree import GitWorktrees
 from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.resources import ProcessResources
+from oah.bootstrap.sandbox import build_sandbox
 from oah.controller.config import build_retention_rules
 from oah.core.policy.retention import get_home_retention
 from oah.services.maintenance.home_cleanup import HomeCleanup
@@ -19,6 +20,7 @@ from oah.settings import Settings
 def build_home_directories(settings: Settings) -> HomeDirectories:
     """Build this host's directory configuration from settings."""
     section = settings.worker
+    sandbox = build_sandbox(settings)
     return HomeDirectories(
         own=settings.data_dir / "homes",
         work=settings.work_dir or settings.data_dir / "work",
@@ -28,12 +30,14 @@ def build_home_directories(settings: Settings) -> HomeDirectories:
         work_exclude=settings.work_exclude,
         uid=section.agent_uid,
         gid=section.agent_gid,
+        sandbox=sandbox,
         worktrees=GitWorktrees(
             allowed=section.repositories,
             path=agent_path(settings),
             timeout=timedelta(seconds=section.git_seconds),
             uid=section.agent_uid,
             gid=section.agent_gid,
+            sandbox=sandbox,
         ),
     )
 
@@ -48,6 +52,8 @@ def build_local_home_cleanup(resources: ProcessResources) -> Callable[[], int]:
 
 def build_shared_home_cleanup(resources: ProcessResources) -> HomeCleanup | None:
     """Build the cleanup service for shared directories, or return None if none are configured."""
+    if resources.settings.homes_dir is None:
+        return None  # without probing the sandbox
     directories = build_home_directories(resources.settings)
     if directories.shared is None or directories.shared_work is None:
         return None

@@ -13,6 +13,7 @@ from oah.adapters.websocket.files import RemoteDirectory
 from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.homes import build_home_directories
 from oah.bootstrap.resources import ProcessResources
+from oah.bootstrap.sandbox import list_hidden_paths
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.store.protocol import Store
@@ -40,7 +41,7 @@ def build_change_tracker(resources: ProcessResources) -> GitChanges:
         work=roots.work,
         private=_private_directories(settings),
         limit=settings.limits.diff_bytes,
-        user=AgentUser(roots.uid, roots.gid),
+        user=AgentUser(roots.uid, roots.gid, roots.sandbox),
         search_path=agent_path(settings),
         timeout=timedelta(seconds=settings.worker.git_seconds),
     )
@@ -58,5 +59,4 @@ def build_session_files(store: Store, registry: WorkerRegistry, blobs: Blobs, *,
 
 
 def _private_directories(settings: Settings) -> tuple[Path, ...]:
-    configured = (settings.data_dir, settings.blobs_dir, settings.work_dir, settings.homes_dir, settings.secrets_dir)
-    return tuple(filter(None, configured))
+    return tuple(map(Path, list_hidden_paths(settings)))

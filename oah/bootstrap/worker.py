@@ -35,6 +35,7 @@ from oah.bootstrap.resources import (
     require_redis_server,
     run_process,
 )
+from oah.bootstrap.sandbox import build_sandbox, prepare_isolation
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.bootstrap.webhooks import create_http_sender
 from oah.bootstrap.workdir import build_change_tracker, build_host_directories
@@ -70,6 +71,7 @@ def build_worker(
     """
     settings = resources.settings
     section = settings.worker
+    prepare_isolation(settings)
     identity = reserve_name(settings.data_dir, section.name or socket.gethostname(), exact=section.name is not None)
     harden_worker(settings, identity.directory)
     worker_id = identity.worker_id(resources.ids.nonce())
@@ -274,6 +276,7 @@ def _build_agent_factory(
         head_bytes=limits.recording_head_bytes,
         tail_bytes=limits.recording_tail_bytes,
         lives=lives,
+        sandbox=build_sandbox(resources.settings),
     )
     pty = PtyAgentFactory(catalogue, driver_context)
     pty.prepare()

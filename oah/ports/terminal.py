@@ -15,6 +15,8 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Protocol
 
+from oah.ports.sandbox import Confinement
+
 UNKILLABLE_AFTER = timedelta(seconds=30)
 """Time after which a process tree that survives being killed is reported as `agent_unkillable`."""
 
@@ -46,6 +48,7 @@ class SpawnSpec:
     gid: int | None = None
     limits: Mapping[str, int] = field(default_factory=dict)
     lossless: bool = False
+    confinement: Confinement | None = None
 
 
 class ExitCause(StrEnum):

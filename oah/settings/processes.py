@@ -107,6 +107,15 @@ class WorkerSettings(Section):
     """User ID that agents run as. Defaults to the worker's own."""
     agent_gid: int | None = None
     """Group ID that agents run as."""
+    isolation: Literal["auto", "required", "off"] = "auto"
+    """Hide OAH's data and other sessions from agents, as described in SECURITY.md.
+
+    If the host cannot do that, `auto` logs a warning and `required` keeps the worker from starting.
+    """
+    hidden_paths: tuple[AbsolutePath, ...] = ()
+    """Additional existing files and directories to hide from agents."""
+    shared_paths: tuple[AbsolutePath, ...] = ()
+    """Paths inside hidden directories that the agents of all workspaces can read and write."""
 
 
 class ControllerSettings(Section):

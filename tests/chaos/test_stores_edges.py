@@ -86,7 +86,9 @@ def test_processes_wait_for_stores_that_are_not_there(scene: OutageHarness) -> N
     ready = ask(f"{scene.fleet.url}/readyz")
     assert ready is not None and ready.status_code == 503
     assert "Redis" in ready.text and "PostgreSQL" not in ready.text
-    session = scene.client.create_session("ledger", env={"OAH_LEDGER": str(scene.fleet.data_dir / "early")})["id"]
+    session = scene.client.create_session("ledger", env={"OAH_LEDGER": str(scene.fleet.data_dir.parent / "early")})[
+        "id"
+    ]
     run = scene.client.submit(session, "0.1")["id"]  # Accepted without Redis.
 
     scene.heal()

@@ -166,7 +166,7 @@ class OutageHarness:
     def act(self) -> Iterator[RunTracker]:
         """Track one test's runs, check them afterwards and restore the fleet."""
         self.acts += 1
-        act = RunTracker(self, self.fleet.data_dir / f"ledger-{self.acts}")
+        act = RunTracker(self, self.fleet.data_dir.parent / f"ledger-{self.acts}")
         try:
             yield act
             act.judge()

@@ -25,6 +25,7 @@ from oah.core.model.session import Session
 from oah.errors import AgentError, OahError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
+from oah.ports.sandbox import Sandbox
 
 log = logging.getLogger(__name__)
 TRAVERSABLE_MODE = 0o711
@@ -54,6 +55,7 @@ class HomeDirectories:
     uid: int | None = None
     gid: int | None = None
     worktrees: GitWorktrees = field(default_factory=GitWorktrees)
+    sandbox: Sandbox | None = None
 
     @property
     def shared_work(self) -> Path | None:
@@ -195,6 +197,8 @@ class DirectoryHomes:
 
     def _prepare_cwd(self, session: Session, rules: HomeRules) -> tuple[str, bool]:
         if session.cwd is not None:
+            if self._directories.sandbox is not None:
+                self._directories.sandbox.authorize_cwd(session.cwd, session.workspace_id, session.id)
             return session.cwd, False
         shared = self._directories.shared_work if rules.mode is HomeMode.SHARED else None
         directory = (shared or self._directories.work) / session.id

@@ -21,6 +21,7 @@ from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.git import GIT, git_environment
 from oah.core.model.home import Worktree
 from oah.errors import AgentError
+from oah.ports.sandbox import Sandbox
 
 log = logging.getLogger(__name__)
 BRANCH = "oah/{session}"
@@ -51,6 +52,7 @@ class GitWorktrees:
     timeout: timedelta = timedelta(minutes=2)
     uid: int | None = None
     gid: int | None = None
+    sandbox: Sandbox | None = None
 
     def ensure(self, at: Path, session_id: str, worktree: Worktree) -> None:
         """Create the worktree unless it exists. A partial worktree is never used, and existing work is never discarded.
@@ -161,7 +163,7 @@ class GitWorktrees:
         add = ["worktree", "add", "--quiet", "--lock", "-f", "-f"]
         add += [str(at), branch] if base is None else ["--no-track", "-b", branch, str(at), base]
         try:
-            self._git(repo, *add)
+            self._git(repo, *add, creates=at)
         except _GitFailed as error:
             self._roll_back(at, repo, None if base is None else (branch, base))
             raise AgentError(f"no worktree of {repo}: {error}", code="worktree_failed") from error
@@ -215,11 +217,14 @@ class GitWorktrees:
 
     # Running git
 
-    def _git(self, at: Path, *words: str) -> str:
+    def _git(self, at: Path, *words: str, creates: Path | None = None) -> str:
         """Run git and return its stdout. Raises _GitFailed on failure or timeout."""
         env = git_environment(at, self.path)
+        worktree = creates or at
+        own = () if read_worktree_metadata(worktree) is None else (worktree.parent.resolve() / worktree.name,)
+        user = AgentUser(self.uid, self.gid, self.sandbox)
         try:
-            result = AgentUser(self.uid, self.gid).run((*GIT, *words), cwd=at, env=env, timeout=self.timeout)
+            result = user.run((*GIT, *words), cwd=at, env=env, timeout=self.timeout, own=own)
         except TimeoutError as error:
             raise _GitFailed(str(error)) from None
         except OSError as error:

@@ -18,7 +18,7 @@ from oah.cli.configuration import find_ignored_settings
 from oah.cli.connection import Connection, load_client_settings, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
 from oah.cli.doctor.consistency import check_consistency, check_epoch
-from oah.cli.doctor.execution import examine_blobs, examine_registry, examine_spawn
+from oah.cli.doctor.execution import examine_blobs, examine_isolation, examine_registry, examine_spawn
 from oah.cli.doctor.findings import (
     ClockReading,
     Finding,
@@ -61,6 +61,7 @@ def doctor(ctx: click.Context, connection: Connection, /, *, direct: bool, as_js
     settings = connection.settings = load_client_settings(warn=False)
     findings = [*check_settings(settings, list(find_ignored_settings().values())), *check_platform(settings)]
     findings += check_election(settings)
+    findings += run_check("isolation", lambda: examine_isolation(settings))
     findings += examine_stores(settings) + examine_cluster(settings) if direct else examine_api(connection)
     worst = Level.ERROR if any(finding.level is Level.ERROR for finding in findings) else Level.OK
     if as_json:

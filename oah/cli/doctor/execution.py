@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from oah.cli.doctor.findings import Finding, ok, warn
+from oah.cli.doctor.findings import Finding, fail, ok, warn
 
 if TYPE_CHECKING:
     from oah.ports.broker.protocol import Broker
@@ -40,3 +40,13 @@ def examine_registry(broker: Broker) -> Iterator[Finding]:
         yield ok("workers", f"{len(accepting)} accepting runs")
     else:
         yield warn("workers", "no worker accepts runs", "check `oah worker list`, and the workers' logs and /readyz")
+
+
+def examine_isolation(settings: Settings) -> Iterator[Finding]:
+    """Check whether a worker with these settings would isolate its agents on this host."""
+    from oah.bootstrap.sandbox import build_sandbox, find_isolation_gap
+
+    if gap := find_isolation_gap(settings):
+        yield (fail if settings.worker.isolation == "required" else warn)("isolation", *gap)
+    elif sandbox := build_sandbox(settings):
+        yield ok("isolation", f"agents on this host are isolated with {sandbox.mechanism}")

@@ -80,7 +80,7 @@ def _asked(model: MockModel, mark: str) -> list[ModelRequest]:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_killed_agent_resumes_elsewhere_or_reports_reason(arena: FleetHarness, model: MockModel, name: str) -> None:
-    env = environment(name, model.url, arena.fleet.data_dir)
+    env = environment(name, model.url, arena.fleet.data_dir.parent)
     sessions = {mode: arena.session(f"{name}-{mode}", env=env) for mode in MODES}
     words, marks = ({mode: secrets.token_hex(6) for mode in MODES} for _ in range(2))
     begun = [arena.submit(session, f"remember {words[mode]}") for mode, session in sessions.items()]

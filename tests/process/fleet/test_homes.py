@@ -227,7 +227,7 @@ def restarted(arena: FleetHarness) -> None:
 
 
 def test_a_conversation_that_is_forked_broken_or_refused_is_noticed(arena: FleetHarness) -> None:
-    session = arena.session("diary", cwd=str(arena.fleet.data_dir.parent / "w"))
+    session = arena.session("diary", cwd=str(arena.fleet.data_dir.parent))
 
     def asked(text: str) -> tuple[Row, str]:
         [row] = arena.wait_done(arena.submit(session, text), within=60)

@@ -28,6 +28,7 @@ KILLS = {
 @pytest.fixture(scope="module")
 def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_STALE_RUN_RECOVERY_MAX_ATTEMPTS": str(MOST)}
+    env["OAH_WORKER__ISOLATION"] = "off"  # isolated agents cannot signal their worker
     with open_fleet_harness(postgres_server, workers=WORKERS, slots=SLOTS, env=env) as opened:
         yield opened
 

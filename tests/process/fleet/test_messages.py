@@ -109,7 +109,7 @@ def test_message_resumes_conversation_of_dead_agent(fleet: Fleet) -> None:
 
 
 def test_message_burst_is_delivered_in_order_by_one_wake(fleet: Fleet) -> None:
-    submits = fleet.data_dir / "ten.jsonl"
+    submits = fleet.data_dir.parent / "ten.jsonl"
     agent = Agent(fleet, "inky", OAH_SUBMITS=str(submits))
     ids = [agent.send(f"text number {number}") for number in range(10)]
     for message in ids:
@@ -168,7 +168,7 @@ def test_a_lazy_session_is_given_its_messages_before_the_next_prompt(fleet: Flee
 
 
 def test_steered_into_the_live_turn(fleet: Fleet) -> None:
-    agent = Agent(fleet, "inky", wake="lazy", OAH_SUBMITS=str(fleet.data_dir / "steer.jsonl"))
+    agent = Agent(fleet, "inky", wake="lazy", OAH_SUBMITS=str(fleet.data_dir.parent / "steer.jsonl"))
     run = str(agent.client.submit(agent.session, "[[sleep 6]]\n[[say over]]")["id"])
     eventually(lambda: agent.client.run(run)["status"] == "running", within=30, what="it runs")
     sent = agent.client.send_to_session(agent.session, "hurry up", mode="steer")
@@ -179,7 +179,7 @@ def test_steered_into_the_live_turn(fleet: Fleet) -> None:
 
 def test_shell_never_executes_messages(fleet: Fleet) -> None:
     agent = Agent(fleet, "shell", wake="eager")
-    proof = fleet.data_dir / "executed"
+    proof = fleet.data_dir.parent / "executed"
     sent = agent.send(f"touch {proof}")
     done = agent.in_state(sent, "dead")
     assert done["reason"] == "agent_takes_no_messages"

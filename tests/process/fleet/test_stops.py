@@ -23,6 +23,7 @@ KILL_THE_WORKER = "kill -9 $(cut -d' ' -f4 /proc/$PPID/stat); sleep 30"
 def opened(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_WORKER__DRAIN_GRACE_SECONDS": f"{GRACE:g}"}
     patient = {"worker-2": {"OAH_WORKER__DRAIN_GRACE_SECONDS": "600"}}
+    env["OAH_WORKER__ISOLATION"] = "off"  # isolated agents cannot signal their worker
     with open_fleet_harness(postgres_server, workers=2, slots=4, env=env, own=lambda *_: patient) as arena:
         yield arena
 

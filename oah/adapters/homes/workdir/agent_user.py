@@ -12,6 +12,8 @@ from datetime import timedelta
 from pathlib import Path
 from typing import IO
 
+from oah.ports.sandbox import Sandbox
+
 
 @dataclass(frozen=True, slots=True)
 class AgentUser:
@@ -19,6 +21,7 @@ class AgentUser:
 
     uid: int | None = None
     gid: int | None = None
+    sandbox: Sandbox | None = None
 
     def run(
         self,
@@ -27,21 +30,27 @@ class AgentUser:
         cwd: Path,
         env: Mapping[str, str],
         timeout: timedelta,
+        own: Sequence[Path] = (),
         stdin: bytes = b"",
         stdout: IO[bytes] | None = None,
     ) -> subprocess.CompletedProcess[bytes]:
-        """Run a program to its end. Raises OSError, or TimeoutError after killing its process group."""
+        """Run a program to its end, in a sandbox that includes the resolved paths `own`.
+
+        Raises OSError, or TimeoutError after killing its process group.
+        """
+        wrapped = None if self.sandbox is None else self.sandbox.wrap(argv, cwd, own)
+        uid, gid = (None, None) if wrapped else (self.uid, self.gid)
         with subprocess.Popen(
-            argv,
+            wrapped or argv,
             cwd=cwd,
             env=env,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE if stdout is None else stdout,
             stderr=subprocess.PIPE,
             start_new_session=True,
-            user=self.uid,
-            group=self.gid,
-            extra_groups=() if self.uid is not None and os.getuid() == 0 else None,
+            user=uid,
+            group=gid,
+            extra_groups=() if uid is not None and os.getuid() == 0 else None,
             umask=0o022,
         ) as process:
             try:

@@ -76,7 +76,9 @@ class GitChanges:
         if top is None:
             return None
         self._write_identity(Path(place.home))
-        baseline = GitBaseline(self, top.resolve(), run)
+        sandbox = self.user.sandbox
+        own = () if sandbox is None else (sandbox.authorize_cwd(place.cwd, session.workspace_id, session.id),)
+        baseline = GitBaseline(self, top.resolve(), run, own)
         baseline.record(continues=continues)
         return baseline
 
@@ -92,10 +94,11 @@ class GitChanges:
 class GitBaseline:
     """Implements `Baseline`. Only the `git` subdirectory of its storage belongs to the agents' user."""
 
-    def __init__(self, config: GitChanges, top: Path, run: Run) -> None:
+    def __init__(self, config: GitChanges, top: Path, run: Run, own: tuple[Path, ...]) -> None:
         self._config, self._top, self._run = config, top, run
         self._directory = baseline_directory(config.work.resolve(), run.session_id)
         self._env = git_environment(top, config.search_path)
+        self._own = (*own, self._directory / "git", self._directory / "excludes")
         self._tree = ""
         self._summary = DiffSummary(since_attempt=run.attempt)
 
@@ -212,7 +215,9 @@ class GitBaseline:
     def _execute(
         self, argv: tuple[str, ...], env: dict[str, str], stdout: IO[bytes] | None = None
     ) -> CompletedProcess[bytes]:
-        return self._config.user.run(argv, cwd=self._top, env=env, timeout=self._config.timeout, stdout=stdout)
+        return self._config.user.run(
+            argv, cwd=self._top, env=env, timeout=self._config.timeout, own=self._own, stdout=stdout
+        )
 
 
 def _check(result: CompletedProcess[bytes], tolerate: int = 0) -> CompletedProcess[bytes]:

@@ -38,6 +38,7 @@ from oah.core.model.ids import SessionId
 from oah.errors import AgentError, Broken, Conflict, Unavailable
 from oah.ports.agent import AgentSpec, ResumeInfo, TurnControl, TurnRequest, TurnResult, TurnStatus
 from oah.ports.blobs import Blobs
+from oah.ports.sandbox import Confinement, Sandbox
 from oah.ports.store.commands import InputDelivery
 from oah.ports.terminal import ExitCause, SpawnSpec
 
@@ -62,6 +63,7 @@ class DriverContext:
     tail_bytes: int = TAIL_BYTES
     attendant: IdlePump = field(default_factory=IdlePump)
     lives: LiveViewRegistry = field(default_factory=LiveViewRegistry)
+    sandbox: Sandbox | None = None
 
 
 class PtyAgent:
@@ -158,6 +160,7 @@ class PtyAgent:
                 gid=spec.gid,
                 limits=parse_resource_limits(profile.tables),
                 lossless=lossless,
+                confinement=self._confinement(),
             )
         )
         self.process = process
@@ -174,6 +177,13 @@ class PtyAgent:
             self.live_view.bind_run(self._run, self._attempt)
         self.context.lives.add(self.live_view)
         return process
+
+    def _confinement(self) -> Confinement | None:
+        spec, sandbox = self.spec, self.context.sandbox
+        if sandbox is None:
+            return None
+        cwd = sandbox.authorize_cwd(spec.cwd, spec.workspace_id, spec.session_id)
+        return sandbox.confinement((cwd, Path(spec.home).resolve(), self.scratch.resolve()))
 
     # Recording
 

@@ -21,7 +21,7 @@ from oah.adapters.pty.host.connection import Connection, boottime
 from oah.adapters.pty.host.oom import prefer_as_oom_victim
 from oah.adapters.pty.host.process import PtyProcess
 from oah.adapters.pty.host.spawn_request import build_spawn_error, build_spawn_request
-from oah.adapters.pty.hostside import forking
+from oah.adapters.pty.hostside import libc
 from oah.adapters.pty.hostside.tree import TAG_BLOCK, Scanner, Tree, kill_round, read_process
 from oah.adapters.pty.terminal.io import BUFFER_BYTES, PtyTerminal, TerminalReader
 from oah.errors import AgentError, Unavailable
@@ -85,7 +85,7 @@ class PtyHostClient:
         """See ports.terminal.AgentHost."""
         self._on_lost = on_lost or self._on_lost
         self._on_frozen = on_frozen or self._on_frozen
-        forking.prctl(forking.PR_SET_CHILD_SUBREAPER, 1)
+        libc.prctl(libc.PR_SET_CHILD_SUBREAPER, 1)
         self._incarnation.begin()
         self._reader.start()
         self._connect()

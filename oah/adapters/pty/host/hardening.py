@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from oah.adapters.pty.hostside import forking
+from oah.adapters.pty.hostside import libc
 
 
 def make_undumpable() -> None:
@@ -11,4 +11,4 @@ def make_undumpable() -> None:
     The flag is reset by exec, so each process must call this itself, right after reading its settings. The same user
     can still send signals to the process.
     """
-    forking.prctl(forking.PR_SET_DUMPABLE, 0)
+    libc.prctl(libc.PR_SET_DUMPABLE, 0)

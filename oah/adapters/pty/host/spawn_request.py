@@ -53,6 +53,8 @@ def build_spawn_request(spec: SpawnSpec, tag: int) -> dict[str, object]:
         "deadline": spec.deadline_boottime,
         "tag": tag,
         "limits": dict(spec.limits),
+        "sandbox": spec.confinement and spec.confinement.mechanism,
+        "paths": spec.confinement and dict(spec.confinement.rules),
     }
 
 

@@ -10,8 +10,6 @@ ignore Ctrl-C.
 
 from __future__ import annotations
 
-import ctypes
-import errno
 import fcntl
 import marshal
 import os
@@ -20,23 +18,17 @@ import signal
 import struct
 import termios
 
+from oah.adapters.pty.hostside.confine import confine, execute
+from oah.adapters.pty.hostside.libc import PR_SET_PDEATHSIG, prctl
 from oah.adapters.pty.hostside.tree import RLIMIT_LOCKS
 
 TYPE_CHECKING = False  # not importing `typing` speeds up host startup
 if TYPE_CHECKING:
     from typing import Any
 
-PR_SET_PDEATHSIG, PR_SET_DUMPABLE, PR_SET_CHILD_SUBREAPER, PR_SET_NO_NEW_PRIVS = 1, 4, 36, 38
 IGNORED_BY_HOST = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP)
 _ALSO_RESET = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGCHLD, signal.SIGTTIN, signal.SIGTTOU, signal.SIGQUIT)
 _SIGNALS_TO_RESET = (*IGNORED_BY_HOST, *_ALSO_RESET)
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-def prctl(option: int, value: int) -> None:
-    """Call prctl(2). Raises OSError."""
-    if _libc.prctl(option, ctypes.c_ulong(value), 0, 0, 0) != 0:
-        raise OSError(ctypes.get_errno(), f"prctl({option})")
 
 
 class ForkedChild:
@@ -93,10 +85,10 @@ def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, writer: in
             signal.signal(signum, signal.SIG_DFL)
         _set_tag(tag)
         os.umask(0o022)
+        step = "sandbox" if spec.get("sandbox") else "user"
+        confine(spec.get("sandbox"), spec.get("paths") or {}, spec["uid"], spec["gid"])
         step = "limits"
         _apply_limits(spec.get("limits") or {})
-        step = "user"
-        _change_user(spec["uid"], spec["gid"])
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() != host:
             os._exit(127)
@@ -104,32 +96,13 @@ def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, writer: in
         step = "cwd"
         os.chdir(spec["cwd"])
         step = "exec"
-        _execute(spec["argv"], spec["env"])
+        execute(spec["argv"], spec["env"])
     except OSError as error:
         os.write(writer, marshal.dumps((step, error.errno or 0)))
     except BaseException:  # noqa: BLE001 - the child must never return into the host's loop
         os.write(writer, marshal.dumps((step, 0)))
     finally:
         os._exit(127)
-
-
-def _execute(argv: list[str], env: dict[str, str]) -> None:
-    """Search PATH and exec the program.
-
-    `os.execvpe` imports a module lazily, which fails if the agent's user cannot read the Python installation.
-    """
-    program = argv[0]
-    if "/" in program:
-        os.execve(program, argv, env)
-    failure: OSError = FileNotFoundError(errno.ENOENT, program)
-    for directory in env.get("PATH", os.defpath).split(":"):
-        try:
-            os.execve(os.path.join(directory or ".", program), argv, env)
-        except (FileNotFoundError, NotADirectoryError):
-            continue
-        except OSError as error:
-            failure = error
-    raise failure
 
 
 def _set_tag(tag: int) -> None:
@@ -164,15 +137,3 @@ def _apply_limits(limits: dict[str, int]) -> None:
         hard = resource.getrlimit(_LIMITS[name])[1]
         capped = value if hard == resource.RLIM_INFINITY else min(value, hard)
         resource.setrlimit(_LIMITS[name], (capped, capped))
-
-
-def _change_user(uid: int | None, gid: int | None) -> None:
-    if uid is None and gid is None:
-        return
-    if os.getuid() == 0:
-        os.setgroups([])
-    if gid is not None:
-        os.setresgid(gid, gid, gid)
-    if uid is not None:
-        os.setresuid(uid, uid, uid)
-    prctl(PR_SET_NO_NEW_PRIVS, 1)

@@ -38,7 +38,7 @@ import socket
 import sys
 import time
 
-from oah.adapters.pty.hostside import forking, tree
+from oah.adapters.pty.hostside import forking, libc, tree
 from oah.adapters.pty.hostside.deadman import Deadman
 from oah.adapters.pty.hostside.pidfd import open_pidfd_if_supported
 
@@ -353,12 +353,12 @@ def main(arguments: list[str]) -> None:
     The arguments are the socket descriptor, the worker's PID, the margin in seconds, and `on` or `off` for the deadman.
     """
     fd, worker, margin, enabled = int(arguments[0]), int(arguments[1]), float(arguments[2]), arguments[3] != "off"
-    forking.prctl(forking.PR_SET_DUMPABLE, 0)
+    libc.prctl(libc.PR_SET_DUMPABLE, 0)
     os.set_inheritable(fd, False)  # noqa: FBT003 - positional-only argument
     for signum in forking.IGNORED_BY_HOST:
         signal.signal(signum, signal.SIG_IGN)
     os.setsid()
-    forking.prctl(forking.PR_SET_CHILD_SUBREAPER, 1)
+    libc.prctl(libc.PR_SET_CHILD_SUBREAPER, 1)
     sock = socket.socket(fileno=fd)
     sock.settimeout(0)
     if not enabled and os.environ.get("OAH_TESTING_DEADMAN_OFF") != "1":

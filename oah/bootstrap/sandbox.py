@@ -1,0 +1,137 @@
+"""Configure the sandbox for agents from the settings and from what this host supports."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+import oah
+from oah.adapters.embedded.private import socket_path
+from oah.adapters.pty.hostside import landlock
+from oah.adapters.pty.sandbox import KernelSandbox, find_mechanism
+from oah.bootstrap.agent_path import agent_path
+from oah.bootstrap.resources import PROFILES_DIR
+from oah.core.policy.sandbox import PathPolicy, is_within
+from oah.errors import InvalidRequest
+from oah.settings import Settings
+
+_log = logging.getLogger(__name__)
+
+
+def build_sandbox(settings: Settings) -> KernelSandbox | None:
+    """Build the sandbox, or return None if isolation is turned off."""
+    section, data, shared = settings.worker, settings.data_dir, settings.homes_dir
+    if section.isolation == "off":
+        return None
+    mechanism = find_mechanism(section.agent_uid, section.agent_gid)
+    if mechanism == "Landlock" and _find_landlock_conflict(settings):
+        mechanism = None
+    tools = (sys.prefix, Path(oah.__file__).parent, *filter(os.path.isabs, agent_path(settings).split(os.pathsep)))
+    return KernelSandbox(
+        mechanism=mechanism,
+        policy=PathPolicy(
+            hidden=list_hidden_paths(settings),
+            # Git must see the same tracked and ignored files in the data directory as it does outside the sandbox.
+            readable=_resolve(data / ".gitignore", data / PROFILES_DIR, *tools),
+            writable=_resolve(*section.repositories, *section.shared_paths),
+        ),
+        homes=tuple(map(Path, _resolve(data / "homes", shared))),
+        work=tuple(map(Path, _resolve(settings.work_dir or data / "work", shared and shared / ".work"))),
+        uid=section.agent_uid,
+        gid=section.agent_gid,
+    )
+
+
+def prepare_isolation(settings: Settings) -> None:
+    """Prepare a worker for isolating agents. Raises InvalidRequest if that is required but not possible."""
+    for root in filter(None, (settings.work_dir, settings.homes_dir)):
+        with contextlib.suppress(OSError):
+            root.mkdir(parents=True, exist_ok=True)  # a mount can only cover a directory that exists
+    gap = find_isolation_gap(settings)
+    if gap is None:
+        return
+    problem, fix = gap
+    if settings.worker.isolation == "required":
+        raise InvalidRequest(f"OAH_WORKER__ISOLATION=required, but {problem}", code="isolation_unavailable", hint=fix)
+    _log.warning("%s (hint: %s)", problem, fix)
+
+
+def find_isolation_gap(settings: Settings) -> tuple[str, str] | None:
+    """Return why agents are not fully isolated on this host and how to fix it, or None if they are."""
+    section = settings.worker
+    if section.isolation == "off":
+        return "agents are not isolated: isolation is turned off", "unset OAH_WORKER__ISOLATION"
+    mechanism = find_mechanism(section.agent_uid, section.agent_gid)
+    if mechanism is None:
+        return (
+            "agents are not isolated: neither user namespaces nor Landlock work on this host",
+            "allow user namespaces, or use Linux 6.2 or later with Landlock enabled",
+        )
+    return _find_landlock_gap(settings) if mechanism == "Landlock" else None
+
+
+def list_hidden_paths(settings: Settings) -> tuple[str, ...]:
+    """Return the resolved paths that agents and file transfers must not reach."""
+    data = settings.data_dir
+    return _resolve(
+        data,
+        data / "homes",  # these may be links to another disk
+        data / "work",
+        settings.blobs,
+        settings.work_dir,
+        settings.homes_dir,
+        settings.secrets_dir,
+        *_database_files(settings),
+        *_redis_sockets(settings),
+        *settings.worker.hidden_paths,
+    )
+
+
+def _find_landlock_gap(settings: Settings) -> tuple[str, str] | None:
+    if conflict := _find_landlock_conflict(settings):
+        return (
+            f"agents are not isolated: Landlock cannot hide {conflict} inside a directory that agents write to",
+            "allow user namespaces, or keep OAH's data outside the project and the temporary directory",
+        )
+    abi = landlock.abi_version()
+    if abi < landlock.TRUNCATE_ABI:
+        return "agents can truncate hidden files", "allow user namespaces, or use Linux 6.2 or later"
+    if (
+        abi < landlock.SOCKETS_ABI
+        and settings.worker.agent_uid in (None, os.getuid())
+        and any(_redis_sockets(settings))
+    ):
+        return "agents can connect to the Redis socket", "allow user namespaces, or use Redis over TCP with a password"
+    return None
+
+
+def _find_landlock_conflict(settings: Settings) -> str | None:
+    """Return a hidden path that would make Landlock forbid new files in the project or the temporary directory."""
+    project = settings.data_dir.parent if settings.data_dir.name == ".oah" else None
+    needed = _resolve(tempfile.gettempdir(), project)
+    return next((path for path in list_hidden_paths(settings) if any(is_within(path, each) for each in needed)), None)
+
+
+def _database_files(settings: Settings) -> list[str]:
+    path = settings.database.partition(":///")[2].partition("?")[0]
+    if not settings.database.startswith("sqlite") or path in ("", ":memory:"):
+        return []
+    return [os.path.realpath(path) + suffix for suffix in ("", "-wal", "-shm")]
+
+
+def _redis_sockets(settings: Settings) -> Iterator[Path]:
+    for url in (settings.broker, settings.jobs_url):
+        if url.startswith("embedded:"):
+            yield socket_path(settings.data_dir.absolute() / "redis").parent
+        elif url.startswith("unix:"):
+            yield Path(unquote(urlsplit(url).path))
+
+
+def _resolve(*paths: Path | str | None) -> tuple[str, ...]:
+    return tuple(os.path.realpath(path) for path in paths if path)

@@ -1,0 +1,43 @@
+"""Decide which paths a session's programs can access. All paths are absolute and free of symbolic links."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Literal, TypeAlias
+
+Access: TypeAlias = Literal["hidden", "read", "write"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PathPolicy:
+    """Hidden paths and the exceptions inside them. The longest match applies, and `hidden` wins a tie."""
+
+    hidden: tuple[str, ...] = ()
+    readable: tuple[str, ...] = ()
+    writable: tuple[str, ...] = ()
+
+    def rules(self, own: Iterable[str] = ()) -> dict[str, Access]:
+        """Return the rules for a program that may also write to `own`: parents first, and none without effect."""
+        wanted: dict[str, Access] = dict.fromkeys(self.readable, "read")
+        wanted.update((path, "write") for path in (*self.writable, *own))
+        wanted.update((path, "hidden") for path in self.hidden)
+        rules: dict[str, Access] = {}
+        for path, access in sorted(wanted.items()):
+            inherited = _access(rules, path)
+            if access != inherited and (inherited, access) != ("write", "read"):
+                rules[path] = access
+        return rules
+
+    def hides(self, path: str) -> bool:
+        """Return whether the path is hidden from a session that does not own it."""
+        return _access(self.rules(), path) == "hidden"
+
+
+def is_within(path: str, root: str) -> bool:
+    """Return whether `path` is `root` or lies below it."""
+    return f"{path}/".startswith(f"{root.rstrip('/')}/")
+
+
+def _access(rules: dict[str, Access], path: str) -> Access:
+    return next((rules[root] for root in reversed(rules) if is_within(path, root)), "write")

@@ -1,0 +1,34 @@
+"""Isolation of a session's programs from OAH's data and from other sessions. See SECURITY.md."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal, Protocol, TypeAlias
+
+Mechanism: TypeAlias = Literal["root namespaces", "user namespaces", "Landlock"]
+
+
+@dataclass(frozen=True, slots=True)
+class Confinement:
+    """How to confine one program. `rules` is the result of `PathPolicy.rules`."""
+
+    mechanism: Mechanism
+    rules: Mapping[str, str]
+
+
+class Sandbox(Protocol):
+    """Confines the programs that run for sessions. Thread-safe."""
+
+    def authorize_cwd(self, cwd: str, workspace_id: str, session_id: str) -> Path:
+        """Return the directory that the session needs in order to work in `cwd`.
+
+        Raises AgentError `cwd_forbidden` if it belongs to OAH or to another workspace.
+        """
+
+    def confinement(self, own: Sequence[Path]) -> Confinement | None:
+        """Describe a sandbox that includes the resolved paths `own`. Return None if this host cannot isolate."""
+
+    def wrap(self, argv: Sequence[str], cwd: Path, own: Sequence[Path]) -> Sequence[str] | None:
+        """Return a command that runs `argv` in such a sandbox as the agents' user, or None likewise."""

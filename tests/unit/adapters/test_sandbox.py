@@ -1,0 +1,68 @@
+"""Sandbox rules, the working directory check, and hosts that cannot isolate."""
+
+import pytest
+
+from oah.bootstrap import sandbox
+from oah.cli.doctor.execution import examine_isolation
+from oah.cli.doctor.findings import Level
+from oah.core.policy.sandbox import PathPolicy
+from oah.errors import AgentError, InvalidRequest
+from oah.settings import Settings
+
+
+def test_rules_list_parents_first_and_omit_those_without_effect():
+    policy = PathPolicy(hidden=("/d/s/key", "/d", "/d/blobs"), readable=("/bin", "/d/bin"), writable=("/d/s", "/d2"))
+    assert list(policy.rules(["/", "/d", "/d/work/a"]).items()) == [
+        ("/d", "hidden"),
+        ("/d/bin", "read"),
+        ("/d/s", "write"),
+        ("/d/s/key", "hidden"),
+        ("/d/work/a", "write"),
+    ]
+
+
+@pytest.fixture
+def authorize(tmp_path):
+    for name in ("homes/a/sibling", "homes/b/foreign", "work/foreign", "work/sibling"):
+        (tmp_path / "d" / name).mkdir(parents=True)
+    (tmp_path / "d/work/sibling/link").symlink_to("../foreign")
+    built = sandbox.build_sandbox(Settings(data_dir=tmp_path / "d", worker={"shared_paths": [tmp_path / "d/cache"]}))
+    return lambda cwd: built.authorize_cwd(f"{tmp_path}/{cwd}", "a", "own")
+
+
+@pytest.mark.parametrize(
+    "cwd",
+    ["d", "d/work", "d/homes/a", "d/homes/b/foreign", "d/work/foreign", "d/work/own/../foreign", "d/work/sibling/link"],
+)
+def test_cwd_in_foreign_data_is_refused(authorize, cwd):
+    with pytest.raises(AgentError) as raised:
+        authorize(cwd)
+    assert raised.value.code == "cwd_forbidden"
+
+
+@pytest.mark.parametrize(
+    ("cwd", "needed"),
+    [("d/work/own", "d/work/own"), ("d/work/sibling/src", "d/work/sibling"), (".", "/"), ("d2", "/"), ("d/cache", "/")],
+)
+def test_permitted_cwd_exposes_at_most_one_session_directory(authorize, tmp_path, cwd, needed):
+    assert authorize(cwd) == tmp_path / needed
+
+
+def test_database_and_socket_outside_the_data_directory_are_hidden(tmp_path):
+    settings = Settings(database_url=f"sqlite:///{tmp_path}/a.db", redis_url=f"unix://{tmp_path}/r.sock?db=1")
+    assert {f"{tmp_path}/{name}" for name in ("a.db", "a.db-wal", "r.sock")} <= set(sandbox.list_hidden_paths(settings))
+
+
+@pytest.mark.parametrize("mechanism", [None, "Landlock"])
+def test_missing_isolation_warns_by_default_and_is_fatal_when_required(monkeypatch, caplog, mechanism):
+    monkeypatch.setattr(sandbox, "find_mechanism", lambda *_: mechanism)
+    default = Settings(data_dir="/project/.oah")
+    required = Settings(data_dir="/project/.oah", worker={"isolation": "required"})
+
+    sandbox.prepare_isolation(default)
+    with pytest.raises(InvalidRequest, match="agents are not isolated"):
+        sandbox.prepare_isolation(required)
+
+    assert "agents are not isolated" in caplog.text
+    assert sandbox.build_sandbox(default).confinement(()) is None
+    assert [next(examine_isolation(each)).level for each in (default, required)] == [Level.WARNING, Level.ERROR]
