@@ -30,6 +30,7 @@ def secure_data_dir(settings: Settings) -> None:
         # The default directory is often inside a repository, where an agent's `git add -A` would commit the admin key.
         with contextlib.suppress(OSError), (settings.data_dir / ".gitignore").open("x", encoding="ascii") as file:
             file.write("/*\n!/agents.d/\n")
+            os.fchmod(file.fileno(), 0o644)  # git may run as the agents' user
 
 
 SECRET_ENV_VARS = ("OAH_DATABASE_URL", "OAH_REDIS_URL", "OAH_JOBS_REDIS_URL", "OAH_BUS__URL", "OAH_API_KEY")
