@@ -10,6 +10,7 @@ from fastapi import FastAPI
 
 from oah.api import problems
 from oah.api.auth import AuthMiddleware
+from oah.api.console.site import install_console
 from oah.api.context import ApiContext
 from oah.api.middleware.body_limit import BodyLimit
 from oah.api.middleware.metrics import MetricsMiddleware
@@ -18,6 +19,7 @@ from oah.api.middleware.warnings import UnknownParameterWarnings
 from oah.api.openapi.browser import install_docs
 from oah.api.routes import (
     access,
+    activity,
     bus,
     dead_letters,
     events,
@@ -25,6 +27,7 @@ from oah.api.routes import (
     fleet,
     health,
     jobs,
+    logins,
     mailbox_subscriptions,
     mailboxes,
     messages,
@@ -54,6 +57,7 @@ ROUTERS = (
     steps.router,
     files.router,
     usage.router,
+    activity.router,
     events.router,
     terminal.router,
     fleet.router,
@@ -62,6 +66,7 @@ ROUTERS = (
     pauses.router,
     rollouts.router,
     access.router,
+    logins.router,
     jobs.router,
     schedules.router,
     bus.router,
@@ -95,6 +100,7 @@ def create_app(context: ApiContext) -> FastAPI:
     for router in ROUTERS:
         app.include_router(router)
     install_docs(app, ROUTERS, context.version)
+    install_console(app)
     # Middleware runs in reverse order of registration, so metrics and authentication come first.
     app.add_middleware(UnknownParameterWarnings)
     app.add_middleware(ShortIds, store=context.store.short_ids)

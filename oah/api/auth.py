@@ -26,7 +26,7 @@ from oah.core.model.workspace import Scope as KeyScope
 from oah.errors import Forbidden, NotFound, OahError, Unauthorized
 from oah.ports.store.protocol import RunFence
 from oah.services.access import api_keys as keys
-from oah.services.access import run_keys
+from oah.services.access import logins, run_keys
 from oah.settings import AuthMode
 
 KEY_CACHE_SECONDS = 2.0
@@ -47,7 +47,7 @@ class Principal:
     Attributes:
         key: The API key, or None for a run key or when authentication is off.
         fence: The attempt that a run key belongs to. A run key has no workspace access.
-        digest: Digest of the key's secret, used to revalidate it.
+        digest: Digest of the key or browser token, used to revalidate it.
     """
 
     key: ApiKey | None
@@ -92,7 +92,7 @@ class Keyring:
     def get_cached(self, secret: str) -> ApiKey | None:
         """Return the cached key, or None on a miss. Raises `Unauthorized` if the key has expired."""
         return (
-            self._get_cached_by_digest(keys.digest(secret))
+            self._get_cached_by_digest(logins.digest(secret))
             if len(secret) <= keys.MAX_KEY_LENGTH and secret.isascii()
             else None
         )
@@ -105,6 +105,8 @@ class Keyring:
 
     def look_up(self, secret: str) -> ApiKey:
         """Load a key from SQL and cache it. Raises `Unauthorized` or `Unavailable`."""
+        if logins.is_token(secret):
+            return self._load(logins.digest(secret))
         return self._cache_key(
             keys.digest(secret), keys.authenticate(self._context.store.access, self._context.clock, secret)
         )
@@ -112,7 +114,13 @@ class Keyring:
     def check(self, digest: str) -> None:
         """Check that a previously accepted key is still valid. Raises `Unauthorized` or `Unavailable`."""
         if self._get_cached_by_digest(digest) is None:
-            self._cache_key(digest, keys.authenticate_digest(self._context.store.access, self._context.clock, digest))
+            self._load(digest)
+
+    def _load(self, digest: str) -> ApiKey:
+        store, clock = self._context.store, self._context.clock
+        if logins.is_token(digest):
+            return self._cache_key(digest, logins.authenticate(store.logins, clock, digest))
+        return self._cache_key(digest, keys.authenticate_digest(store.access, clock, digest))
 
     def _cache_key(self, digest: str, key: ApiKey) -> ApiKey:
         with self._lock:
@@ -169,7 +177,7 @@ class AuthMiddleware:
         if kind.lower() != "bearer" or not secret:
             raise Unauthorized("an API key is required", hint="set OAH_API_KEY, or send 'Authorization: Bearer KEY'")
         key = self._keyring.get_cached(secret) or await run_in_threadpool(self._keyring.look_up, secret)
-        return Principal(key, digest=keys.digest(secret))
+        return Principal(key, digest=logins.digest(secret))
 
 
 def _read_auth_headers(scope: Scope) -> dict[bytes, bytes]:

@@ -13,6 +13,7 @@ from oah.cli.commands.audit import audit
 from oah.cli.commands.blobs import blobs
 from oah.cli.commands.bus import bus, relay_run
 from oah.cli.commands.completion import completion
+from oah.cli.commands.console import console
 from oah.cli.commands.controllers import controller as controller_group
 from oah.cli.commands.database import db
 from oah.cli.commands.dead_letters import dead_letter, quarantine
@@ -46,7 +47,7 @@ from oah.cli.environment import env_file_option
 from oah.cli.errors import OneLineErrors
 
 COMMAND_GROUPS = {
-    "Get started": "up exec doctor top",
+    "Get started": "up exec console doctor top",
     "Run agents": "session run agent schedule usage",
     "Messages and events": "mailbox message webhook bus gateway",
     "Handle failures": "requeue recovery quarantine dead-letter job",
@@ -99,6 +100,7 @@ def version() -> None:
 for command in (
     up,
     execute,
+    console,
     usage,
     session,
     run,

@@ -133,3 +133,19 @@ class AccessCalls(ClientBase):
             The revoked key.
         """
         return self._fetch(documents.ApiKey, "DELETE", f"/v1/keys/{quote_id(key_id)}")
+
+    def identity(self) -> documents.Identity:
+        """Describe this client's key.
+
+        Returns:
+            The key's name, workspace and scopes.
+        """
+        return self._fetch(documents.Identity, "GET", "/v1/identity")
+
+    def create_login_code(self) -> documents.LoginCode:
+        """Create a one-time code that signs a browser in to the console.
+
+        Returns:
+            The code, which grants this key's permissions.
+        """
+        return self._fetch(documents.LoginCode, "POST", "/v1/logins")

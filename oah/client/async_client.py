@@ -93,6 +93,8 @@ class AsyncClient:
     keys = awaitable(Client.keys)
     create_key = awaitable(Client.create_key)
     revoke_key = awaitable(Client.revoke_key)
+    identity = awaitable(Client.identity)
+    create_login_code = awaitable(Client.create_login_code)
 
     send_to_session = awaitable(Client.send_to_session)
     session_messages = awaitable(Client.session_messages)

@@ -14,6 +14,7 @@ from oah.adapters.sql.db.instrumented import InstrumentedDatabase
 from oah.adapters.sql.fleet.commands import CommandRepository
 from oah.adapters.sql.fleet.cordons import CordonRepository
 from oah.adapters.sql.fleet.rollouts import RolloutRepository
+from oah.adapters.sql.logins import LoginRepository
 from oah.adapters.sql.maintenance.dead_letters import DeadLetterRepository
 from oah.adapters.sql.maintenance.jobs import JobRepository
 from oah.adapters.sql.maintenance.requeue import RequeueRepository
@@ -27,6 +28,7 @@ from oah.adapters.sql.messaging.read import MessageReadRepository
 from oah.adapters.sql.messaging.send import MessageSendRepository
 from oah.adapters.sql.messaging.trace import MessageTraceRepository
 from oah.adapters.sql.migrate import migrate, read_schema_versions
+from oah.adapters.sql.monitoring.activity import ActivityRepository
 from oah.adapters.sql.monitoring.stats import StatsRepository
 from oah.adapters.sql.monitoring.wait_reasons import WaitReasonRepository
 from oah.adapters.sql.pauses import PauseRepository
@@ -84,9 +86,11 @@ class SqlStore:
         self.queues = QueueRepository(database, telemetry)
         self.recovery = RecoveryRepository(database, telemetry)
         self.access = AccessRepository(database, telemetry)
+        self.logins = LoginRepository(database, telemetry)
         self.audit_log = AuditRepository(database, telemetry)
         self.terminal_audit = TerminalAuditRepository(database, telemetry)
         self.stats = StatsRepository(database, telemetry)
+        self.activity = ActivityRepository(database, telemetry)
         self.wait_reasons = WaitReasonRepository(database, telemetry)
         self.commands = CommandRepository(database, telemetry)
         self.cordons = CordonRepository(database, telemetry)

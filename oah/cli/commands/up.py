@@ -146,6 +146,7 @@ def _print_ready_banner(stack: LocalStack, lines: LogOutput, bus_url: str) -> No
         f"key:   {key}" if key.exists() else "key:   use an existing key of this database (oah key list --direct)"
     )
     lines.log(f"in another terminal: {shell_hint(plan)} ; oah session create --agent shell")
+    lines.log(f"web:   {plan.url}/console (sign in with: oah console)")
     lines.log(f"bus:   {bus_url}")
     if plan.gateway_port is not None:
         lines.log(f"NATS:  nats://{plan.host}:{plan.gateway_port}")

@@ -8,6 +8,7 @@ The string in each field's `Annotated` is its description.
 
 from oah.core.documents.automation import Firing, NewWebhook, Schedule, SchedulePreview, Webhook, WebhookDelivery
 from oah.core.documents.bus import BusRedrive, BusStatus, BusTraceStep
+from oah.core.documents.console import Activity, ActivityBucket, Identity, LoginCode, Logout
 from oah.core.documents.fleet import (
     Agent,
     Cap,
@@ -116,13 +117,8 @@ from oah.core.documents.sessions import ApiKey, Hold, Home, NewApiKey, Screen, S
 from oah.core.documents.system import FieldError, Health, Problem, Readiness
 
 __all__ = [
-    "Budget",
-    "DiffSummary",
-    "DiscardedUploads",
-    "FileEntry",
-    "Usage",
-    "WorkspaceBudget",
-    "WorkspaceUsage",
+    "Activity",
+    "ActivityBucket",
     "Agent",
     "AgentMessage",
     "AgentMessageDetail",
@@ -132,10 +128,11 @@ __all__ = [
     "AuditRecord",
     "BatchEntry",
     "BatchResult",
-    "Cancellation",
+    "Budget",
     "BusRedrive",
     "BusStatus",
     "BusTraceStep",
+    "Cancellation",
     "Cap",
     "Choice",
     "Controller",
@@ -147,10 +144,13 @@ __all__ = [
     "DeadLetterResult",
     "Deletion",
     "Diagnosis",
+    "DiffSummary",
+    "DiscardedUploads",
     "EncodedLeasedMessage",
     "EncodedMessage",
     "Epoch",
     "FieldError",
+    "FileEntry",
     "Firing",
     "Group",
     "GroupDelivery",
@@ -158,6 +158,7 @@ __all__ = [
     "Hold",
     "Home",
     "Hop",
+    "Identity",
     "InputReceipt",
     "Job",
     "JobDetail",
@@ -168,6 +169,8 @@ __all__ = [
     "LeaseExtension",
     "LeaseSettlement",
     "ListedRun",
+    "LoginCode",
+    "Logout",
     "Mailbox",
     "MailboxPurge",
     "MessageCursors",
@@ -221,6 +224,7 @@ __all__ = [
     "SubmitReceipt",
     "Timestamp",
     "UnservedLane",
+    "Usage",
     "WaitReason",
     "WakeResult",
     "WakeState",
@@ -230,5 +234,7 @@ __all__ = [
     "WorkerCommand",
     "WorkerCordon",
     "Workspace",
+    "WorkspaceBudget",
+    "WorkspaceUsage",
     "Worktree",
 ]

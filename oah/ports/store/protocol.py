@@ -28,6 +28,7 @@ from oah.core.model.workspace import ApiKey, Scope, Workspace
 from oah.errors import RequestError
 from oah.ports.attach import TerminalAuditStore
 from oah.ports.blobs import Blobs
+from oah.ports.store.activity import ActivityStore
 from oah.ports.store.agent_messages import AgentMessageStore, MessageRecoveryStore
 from oah.ports.store.audit import AuditStore
 from oah.ports.store.bus import BusStore
@@ -36,6 +37,7 @@ from oah.ports.store.commands import CommandKind, CommandStore, WorkerCommand
 from oah.ports.store.cordons import CordonStore
 from oah.ports.store.dead_letters import DeadLetterStore
 from oah.ports.store.jobs import JobStore
+from oah.ports.store.logins import LoginStore
 from oah.ports.store.mailboxes import (
     MailboxStore,
     MessageExpiryStore,
@@ -429,6 +431,10 @@ class Store(Protocol):
     def recovery(self) -> RecoveryStore: ...
     @property
     def access(self) -> AccessStore: ...
+    @property
+    def logins(self) -> LoginStore: ...
+    @property
+    def activity(self) -> ActivityStore: ...
     @property
     def audit_log(self) -> AuditStore: ...
     @property

@@ -236,7 +236,7 @@ GUARDED = (
     (r"POST /v1/(jobs/|runs/requeue)", "operate"),
     (r"PATCH /v1/runs/|POST /v1/runs/\{run_id\}/requeue", "operate"),
     (r"(POST|DELETE) /v1/(dead-letters|bus)|\w+ /v1/webhooks", "operate"),
-    (r"GET |POST /v1/schedules:preview", "read"),
+    (r"GET |POST /v1/schedules:preview|\w+ /v1/logins", "read"),
     (r"(POST|PATCH|DELETE) /v1/(sessions|runs|mailboxes|schedules)", "run"),
 )
 

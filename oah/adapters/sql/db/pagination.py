@@ -38,7 +38,7 @@ def after_cursor(table: Table, cursor: str, *, by: str = "created_at") -> Column
     except (binascii.Error, ValueError, OverflowError) as error:
         raise InvalidRequest("this is no cursor of ours", hint="pass next_cursor of the page before") from error
     created = table.c[by]
-    return or_(created < created_at, and_(created == created_at, table.c.id < row_id))
+    return and_(created <= created_at, or_(created < created_at, table.c.id < row_id))  # `<=` bounds the index scan.
 
 
 def fetch_page(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sqlalchemy import ColumnElement, Connection, Table, exists, func, select
+from sqlalchemy import ColumnElement, Connection, Table, exists, func
 
 from oah.adapters.sql.schema.runs import sessions
 from oah.ports.store.types import ListFilter
@@ -14,7 +14,7 @@ def list_conditions(connection: Connection, table: Table, where: ListFilter) -> 
     if where.agent is not None:
         conditions.append(sessions.c.agent == where.agent)
     if conditions and table is not sessions:
-        conditions = [table.c.session_id.in_(select(sessions.c.id).where(*conditions))]
+        conditions = [exists().where(sessions.c.id == table.c.session_id, *conditions)]
     if where.since is not None:
         conditions.append(table.c.created_at >= where.since)
     if where.until is not None:

@@ -23,6 +23,7 @@ from oah.adapters.sql.db.rows import (
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.runs.list_filters import list_conditions
+from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
@@ -51,24 +52,28 @@ class RunRepository(Repository):
 
     def list_runs(self, where: RunFilter) -> Page[Run]:
         """List matching runs, newest first."""
-        statement = _select_runs(EXCERPT_COLUMNS)
-        for column, value in (
-            (runs.c.workspace_id, where.workspace_id),
+        equal = (
             (runs.c.session_id, where.session_id),
             (runs.c.parent_run_id, where.parent_run_id),
             (runs.c.error_code, where.error_code),
             (runs.c.recovery_state, where.recovery_state),
             (runs.c["class"], where.run_class),
-        ):
-            if value is not None:
-                statement = statement.where(column == value)
-        if where.status:
-            statement = statement.where(runs.c.status.in_(where.status))
+        )
+        conditions = [column == value for column, value in equal if value is not None]
         if where.created_after is not None:
-            statement = statement.where(runs.c.created_at > where.created_after)
+            conditions.append(runs.c.created_at > where.created_after)
         with self._database.read() as connection:
             if where.matching is not None:
-                statement = statement.where(*list_conditions(connection, runs, where.matching))
+                conditions += list_conditions(connection, runs, where.matching)
+            if where.session_id is None and where.parent_run_id is None:
+                candidates = PageCandidates(connection.dialect.name, where.workspace_id, where.cursor, where.limit)
+                conditions = [candidates.of_runs(where.status, conditions)]
+            else:
+                if where.status:
+                    conditions.append(runs.c.status.in_(where.status))
+                if where.workspace_id is not None:  # The concatenation keeps SQLite on the narrower index.
+                    conditions.append(runs.c.workspace_id.concat("") == where.workspace_id)
+            statement = _select_runs(EXCERPT_COLUMNS).where(*conditions)
             return fetch_page(
                 connection,
                 statement,

@@ -15,6 +15,7 @@ from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
 from oah.adapters.sql.runs.list_filters import list_conditions
+from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.schema.runs import idempotency_keys, sessions, workspaces
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.session import HoldReason, Session, SessionState
@@ -107,14 +108,12 @@ class SessionRepository(Repository):
         limit: int = 100,
     ) -> Page[Session]:
         """List sessions, newest first."""
-        statement = select(*pick_columns(sessions, SESSION_COLUMNS))
-        if workspace_id is not None:
-            statement = statement.where(sessions.c.workspace_id == workspace_id)
-        if state is not None:
-            statement = statement.where(sessions.c.state == state)
+        conditions = [] if state is None else [sessions.c.state == state]
         with self._database.read() as connection:
             if matching is not None:
-                statement = statement.where(*list_conditions(connection, sessions, matching))
+                conditions += list_conditions(connection, sessions, matching)
+            candidates = PageCandidates(connection.dialect.name, workspace_id, cursor, limit)
+            statement = select(*pick_columns(sessions, SESSION_COLUMNS)).where(candidates.of(sessions, conditions))
             return fetch_page(
                 connection,
                 statement,

@@ -251,6 +251,21 @@ Index("ix_runs_session_id_created_at", runs.c.session_id, runs.c.created_at)
 # Keep `id` out of these indexes: a plan made on an empty table could use them instead of the primary key.
 Index("ix_runs_workspace_id_created_at", runs.c.workspace_id, runs.c.created_at)
 Index("ix_runs_workspace_id_status", runs.c.workspace_id, runs.c.status)
+# Filtered lists. A run that succeeds on its first attempt never enters these indexes.
+UNSUCCESSFUL = "status IN ('failed', 'cancelled', 'timed_out')"
+for _column, _where in (
+    ("status", UNSUCCESSFUL),
+    ("error_code", "error_code IS NOT NULL"),
+    ("recovery_state", RECOVERED),
+):
+    Index(
+        f"ix_runs_list_by_{_column}",
+        runs.c.workspace_id,
+        runs.c[_column],
+        runs.c.created_at,
+        postgresql_where=text(_where),
+        sqlite_where=text(_where),
+    )
 
 run_attempts = Table(
     "run_attempts",
@@ -364,6 +379,16 @@ api_keys = Table(
     Column("created_at", Timestamp, nullable=False),
     Column("expires_at", Timestamp),
     Column("revoked_at", Timestamp),
+)
+
+# A console sign-in. `digest` is that of the one-time code until it is redeemed, and then that of the browser token.
+logins = Table(
+    "logins",
+    metadata,
+    Column("digest", Text, primary_key=True),
+    Column("key_id", Text, nullable=False),
+    Column("redeemed", Boolean, nullable=False),
+    Column("expires_at", Timestamp, nullable=False),
 )
 
 worker_commands = Table(

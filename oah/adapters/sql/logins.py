@@ -1,0 +1,54 @@
+"""Store the console's sign-in codes and browser tokens."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from sqlalchemy import delete, insert, select, update
+
+from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
+from oah.adapters.sql.db.rows import KEY_COLUMNS, api_key_from_row
+from oah.adapters.sql.db.transaction import Repository, pick_columns
+from oah.adapters.sql.schema.runs import api_keys, logins
+from oah.core.model.ids import KeyId
+from oah.core.model.workspace import ApiKey
+
+
+class LoginRepository(Repository):
+    """SQL implementation of `LoginStore`."""
+
+    def create_login(self, code_digest: str, key_id: KeyId, lifetime: timedelta) -> None:
+        """Store a one-time code, and delete expired codes and tokens."""
+        expires_at = now_plus_us(lifetime // MICROSECOND)
+        with self._database.write() as connection:
+            connection.execute(delete(logins).where(logins.c.expires_at <= now()))
+            connection.execute(
+                insert(logins).values(digest=code_digest, key_id=key_id, redeemed=False, expires_at=expires_at)
+            )
+
+    def redeem_login(self, code_digest: str, token_digest: str, lifetime: timedelta) -> bool:
+        """Replace a code with a token in one statement, so that only one caller can succeed."""
+        statement = (
+            update(logins)
+            .where(logins.c.digest == code_digest, ~logins.c.redeemed, logins.c.expires_at > now())
+            .values(digest=token_digest, redeemed=True, expires_at=now_plus_us(lifetime // MICROSECOND))
+        )
+        with self._database.write() as connection:
+            return connection.execute(statement).rowcount == 1
+
+    def get_login_key(self, token_digest: str) -> ApiKey | None:
+        """Return the key behind an unexpired token."""
+        statement = select(*pick_columns(api_keys, KEY_COLUMNS)).where(
+            api_keys.c.id == logins.c.key_id,
+            logins.c.digest == token_digest,
+            logins.c.redeemed,
+            logins.c.expires_at > now(),
+        )
+        with self._database.read() as connection:
+            row = connection.execute(statement).first()
+        return None if row is None else api_key_from_row(row)
+
+    def delete_login(self, token_digest: str) -> None:
+        """Delete a token if it exists."""
+        with self._database.write() as connection:
+            connection.execute(delete(logins).where(logins.c.digest == token_digest))

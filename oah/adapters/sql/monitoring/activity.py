@@ -1,0 +1,64 @@
+"""Summarize unfinished and recently finished runs without scanning older history."""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import timedelta
+
+from sqlalchemy import BigInteger, ColumnElement, Connection, cast, extract, func, select, text
+
+from oah.adapters.sql.columns import MICROSECOND, from_us, now, to_us
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.runs.listing import UNFINISHED, in_workspace
+from oah.adapters.sql.schema.runs import ENDED, runs
+from oah.core.model.ids import WorkspaceId
+from oah.ports.store.activity import Activity, ActivityBucket
+
+
+class ActivityRepository(Repository):
+    """SQL implementation of `ActivityStore`."""
+
+    def get_activity(self, workspace_id: WorkspaceId | None, interval: timedelta, buckets: int) -> Activity:
+        """Summarize the latest `buckets` intervals of one workspace or of all."""
+        unfinished = (
+            select(runs.c.status, func.count())
+            .where(in_workspace(workspace_id), runs.c.status.in_(UNFINISHED))
+            .group_by(runs.c.status)
+        )
+        with self._database.read() as connection:
+            counts = Counter({row[0]: row[1] for row in connection.execute(unfinished)})
+            finished = _read_buckets(connection, workspace_id, interval // MICROSECOND, buckets)
+        return Activity(counts["queued"], counts["running"], counts["waiting_tool"], finished)
+
+
+def _read_buckets(
+    connection: Connection, workspace_id: WorkspaceId | None, interval_us: int, count: int
+) -> list[ActivityBucket]:
+    first = to_us(connection.execute(select(now())).scalar_one()) // interval_us - count + 1
+    wait_us = _epoch_us(connection, "started_at") - _epoch_us(connection, "queued_at")
+    statement = (
+        select(
+            (_epoch_us(connection, "ended_at") // interval_us).label("bucket"),
+            func.count().filter(runs.c.status == "completed"),
+            func.count().filter(runs.c.status.in_(("failed", "timed_out"))),
+            func.avg(wait_us).filter(runs.c.started_at >= runs.c.queued_at),
+        )
+        .where(text(ENDED), runs.c.ended_at >= from_us(first * interval_us))
+        .group_by(text("bucket"))
+    )
+    if workspace_id is not None:
+        # The concatenation keeps SQLite on the `ended_at` index. A workspace index would cover the whole history.
+        statement = statement.where(runs.c.workspace_id.concat("") == workspace_id)
+    found = {
+        number: (completed, failed, None if wait is None else float(wait) / 1e6)
+        for number, completed, failed, wait in connection.execute(statement)
+    }
+    return [
+        ActivityBucket(from_us(number * interval_us), *found.get(number, (0, 0, None)))
+        for number in range(first, first + count)
+    ]
+
+
+def _epoch_us(connection: Connection, name: str) -> ColumnElement[int]:
+    column = runs.c[name]
+    return cast(extract("epoch", column) * 1_000_000 if connection.dialect.name == "postgresql" else column, BigInteger)

@@ -1,0 +1,125 @@
+// Batch actions: preview, confirm, then show a result for each item.
+import { get, post } from "../lib/api.js";
+import { count, isFinished, number, shortId, words } from "../lib/format.js";
+import { useAction, useResource } from "../lib/hooks.js";
+import { html } from "../lib/preact.js";
+import { Badge, Loaded, Meter } from "./basics.js";
+import { Dialog, openDialog } from "./dialog.js";
+import { Table } from "./table.js";
+
+const OUTCOMES = {
+  removed: "Cancelled",
+  signalled: "Stopping",
+  too_late: "Skipped: already finished",
+  invalid_status: "Skipped: not finished",
+  session_closed: "Skipped: session is closed",
+};
+
+const idsOf = (rows) => rows.map((row) => row.id);
+
+async function cancelEach(runs) {
+  const items = [];
+  for (const { id } of runs) {
+    const { result, error } = await post(`runs/${id}/cancel`).catch((error) => ({ error }));
+    items.push({ id, outcome: result, error });
+  }
+  return { items };
+}
+
+// `preview` and `apply` resolve to `{items: [{id, outcome, error}]}`. `apply` may return `{job}` instead.
+export const CANCEL = {
+  verb: "Cancel",
+  noun: "run",
+  success: "cancelled",
+  note: "Active runs are interrupted. Their unfinished child runs are cancelled too.",
+  preview: (runs) => ({
+    items: runs.map((run) => ({ id: run.id, outcome: isFinished(run) ? "too_late" : "cancelled" })),
+  }),
+  apply: cancelEach,
+};
+
+export const REQUEUE = {
+  verb: "Requeue",
+  noun: "run",
+  success: "requeued",
+  note: "Each run starts again at the end of its session's queue, and may repeat work that it already did.",
+  asksReason: true,
+  preview: (runs) => post("runs/requeue", { run_ids: idsOf(runs), dry_run: true }),
+  apply: (runs, reason) => post("runs/requeue", { run_ids: idsOf(runs), reason }),
+};
+
+export const requeueMatching = (filter) => ({
+  ...REQUEUE,
+  async preview() {
+    const { total, sample } = await post("runs/requeue", { filter, dry_run: true });
+    return { total, items: sample.map(({ id, input }) => ({ id, input, outcome: "requeued" })) };
+  },
+  apply: (_, reason) => post("runs/requeue", { filter, reason }),
+});
+
+export const REDRIVE = {
+  verb: "Redrive",
+  noun: "dead letter",
+  success: "redriven",
+  note: "Runs are requeued and messages are sent again.",
+  preview: (letters) => post("dead-letters/redrive", { ids: idsOf(letters), dry_run: true }),
+  apply: (letters) => post("dead-letters/redrive", { ids: idsOf(letters) }),
+};
+
+function Outcomes({ items, rows = [], planned }) {
+  const describe = (item) => {
+    const row = rows.find(({ id }) => id === item.id) ?? item;
+    return html`<span class="clip"><span class="id">${shortId(row.subject ?? row.id)}</span> ${row.input}</span>`;
+  };
+  const outcome = ({ outcome, error }) => {
+    if (error) return error.message ?? error.detail;
+    return outcome === planned ? `Will be ${planned}` : (OUTCOMES[outcome] ?? words(outcome));
+  };
+  const columns = { Item: describe, [planned ? "Preview" : "Result"]: outcome };
+  return html`<div class="card"><${Table} rows=${items} columns=${columns} empty="No items" /></div>`;
+}
+
+function JobProgress({ id }) {
+  const load = async () => [await get(`jobs/${id}`), await get(`jobs/${id}/items`, { limit: 500 })];
+  return html`<${Loaded} resource=${useResource(id, load)}>
+    ${([job, { items, next_cursor }]) => html`
+      <div class="row">
+        <${Badge} state=${job.state} />
+        <${Meter} value=${job.done} max=${job.total} label="${number(job.done)} of ${number(job.total)}" />
+        ${job.error}
+      </div>
+      <${Outcomes} items=${items} />
+      ${next_cursor && html`<p>List all results with <code>oah job show ${id} --items</code>.</p>`}
+    `}
+  <//>`;
+}
+
+function BatchDialog({ operation, rows, onDone }) {
+  const { verb, noun, success } = operation;
+  const preview = useResource("preview", () => operation.preview(rows), 0);
+  const action = useAction(async ({ reason }) => {
+    const result = await operation.apply(rows, reason || null);
+    onDone?.();
+    return result;
+  });
+  if (action.result) {
+    const { job, items } = action.result;
+    return html`<${Dialog} title="${verb} results">
+      ${job ? html`<${JobProgress} id=${job.id} />` : html`<${Outcomes} items=${items} rows=${rows} />`}
+    <//>`;
+  }
+  const items = preview.data?.items ?? [];
+  const total = preview.data?.total ?? items.filter((item) => item.outcome === success).length;
+  return html`<${Dialog} title="${verb} ${noun}s" confirm="${verb} ${count(total, noun)}" action=${action} disabled=${!total}>
+    <p class="muted">${operation.note}</p>
+    <${Loaded} resource=${preview}>${() => html`<${Outcomes} items=${items} rows=${rows} planned=${success} />`}<//>
+    ${total > items.length && html`<p class="muted">And ${number(total - items.length)} more.</p>`}
+    ${operation.asksReason && html`<label class="field">Reason for the audit log (optional)<input name="reason" /></label>`}
+  <//>`;
+}
+
+/** Apply an operation to `rows` or to a table's `selection`. */
+export function BatchButton({ operation, selection, rows = selection?.rows, label = operation.verb }) {
+  const dialog = html`<${BatchDialog} operation=${operation} rows=${rows} onDone=${() => selection?.setAll(false)} />`;
+  return html`<button disabled=${rows?.length === 0} onClick=${() => openDialog(dialog)}>${label}</button>`;
+}

@@ -1,0 +1,72 @@
+// The frame around every page: navigation, the connection banner and keyboard shortcuts.
+import { can, signOut, workspaceName } from "../lib/auth.js";
+import { useApi, useWindowEvent } from "../lib/hooks.js";
+import { html, useErrorBoundary, useLayoutEffect, useRef } from "../lib/preact.js";
+import { href } from "../lib/router.js";
+import { toggleTheme } from "../lib/theme.js";
+import { Empty, ErrorNotice, Notice } from "./basics.js";
+import { DialogHost } from "./dialog.js";
+import { Icon } from "./icon.js";
+import { needsAnswer } from "./reply.js";
+
+function focusFilters(event) {
+  const filter = document.querySelector(".filters :is(input, select)");
+  if (event.key !== "/" || !filter || event.target.closest("input, select, textarea, dialog")) return;
+  event.preventDefault();
+  filter.focus();
+}
+
+function Page({ section, route }) {
+  const [error] = useErrorBoundary((error) => reportError(error));
+  const page = route.id ? section?.detail : section?.page;
+  if (error) return html`<${ErrorNotice} error=${error} />`;
+  if (!page) return html`<${Empty} title="Page not found" hint="Check the address, or choose a page from the menu." />`;
+  return html`<${page} id=${route.id} query=${route.query} />`;
+}
+
+function Account({ identity }) {
+  const button = (label, icon, onClick) =>
+    html`<button class="quiet" aria-label=${label} title=${label} onClick=${onClick}><${Icon} name=${icon} /></button>`;
+  return html`<div class="account">
+    <div>
+      <span class="clip" title=${identity.name}>${identity.name ?? "Local user"}</span>
+      <small class="clip">${can("run") ? "" : "Read-only · "}${workspaceName(identity.workspace_id) ?? "All workspaces"}</small>
+    </div>
+    ${button("Switch theme", "theme", toggleTheme)} ${identity.name && button("Sign out", "exit", signOut)}
+  </div>`;
+}
+
+export function Shell({ sections, route, identity }) {
+  const main = useRef();
+  const { data, error } = useApi("runs", { status: "waiting_tool", limit: 99 });
+  const approvals = data?.items.filter(needsAnswer).length;
+  useWindowEvent("keydown", focusFilters);
+  useLayoutEffect(() => {
+    main.current.focus({ preventScroll: true });
+    document.querySelector(".sidebar [aria-current=page]")?.scrollIntoView({ block: "nearest", inline: "center" });
+    scrollTo(0, 0);
+  }, [route.path, route.query.cursor]);
+  const link = ([name, { title, scope = "read" }]) =>
+    can(scope) &&
+    html`<a href=${href(name)} aria-current=${name === route.section && "page"}>
+      <${Icon} name=${name} />${title}
+      ${name === "approvals" && approvals > 0 && html`<span class="count warn">${approvals}${data.next_cursor && "+"}</span>`}
+    </a>`;
+  return html`<div class="shell">
+    <aside class="sidebar">
+      <a class="brand" href="#/"><img src="logo.svg" alt="" />OAH</a>
+      <nav aria-label="Main">${Object.entries(sections).map(link)}</nav>
+      <${Account} identity=${identity} />
+    </aside>
+    <main class="stack" tabindex="-1" ref=${main}>
+      ${
+        error?.disconnected &&
+        html`<div class="banner">
+        <${Notice} tone="warn" title="Disconnected">This page may be out of date. Reconnecting…<//>
+      </div>`
+      }
+      <${Page} key=${route.path} section=${sections[route.section]} route=${route} />
+    </main>
+    <${DialogHost} />
+  </div>`;
+}

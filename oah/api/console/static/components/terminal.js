@@ -1,0 +1,129 @@
+// A run's live terminal. The frame format is described in oah/core/dialogue/frames.py.
+import { apiUrl, token } from "../lib/api.js";
+import { can } from "../lib/auth.js";
+import { isFinished, sentence } from "../lib/format.js";
+import { useResource } from "../lib/hooks.js";
+import { html, useEffect, useRef, useState } from "../lib/preact.js";
+import { Badge, Card, Empty, Loaded } from "./basics.js";
+
+const HEADER_BYTES = 9;
+const SNAPSHOT = "S".charCodeAt(0);
+const INPUT_BYTES = 64 * 1024;
+const FINAL_CLOSE_CODES = [1000, 4401, 4404];
+const RECONNECT_MS = 2000;
+
+function openTerminal(Terminal, element) {
+  const style = getComputedStyle(element);
+  const terminal = new Terminal({
+    fontFamily: style.fontFamily,
+    fontSize: 12,
+    minimumContrastRatio: 4.5,
+    theme: { background: style.backgroundColor, foreground: style.color },
+  });
+  // The worker answers the program's terminal queries. A second answer would arrive as typed input.
+  const ignore = () => true;
+  for (const prefix of ["", "?", ">"]) {
+    for (const query of [{ final: "c" }, { final: "n" }, { intermediates: "$", final: "p" }]) {
+      terminal.parser.registerCsiHandler({ prefix, ...query }, ignore);
+    }
+  }
+  terminal.parser.registerDcsHandler({ intermediates: "$", final: "q" }, ignore);
+  for (const colourOrLink of [4, 8, 10, 11, 12]) terminal.parser.registerOscHandler(colourOrLink, ignore);
+  terminal.open(element);
+  return terminal;
+}
+
+/** Connect a terminal to a run, and return a function that disconnects it. */
+function connect(terminal, runId, { write, onStatus, onControlLost }) {
+  const url = apiUrl(`runs/${runId}/terminal`, { write, takeover: write });
+  url.protocol = url.protocol.replace("http", "ws");
+  let socket, timer;
+
+  function onNote(note) {
+    if (note.type === "size") terminal.resize(note.cols, note.rows);
+    if (note.type === "waiting") onStatus({ state: "connecting", text: "Waiting for the agent's terminal." });
+    if (note.type === "end") onStatus({ state: "ended", text: `${sentence(note.reason)}.` });
+    if (note.type === "taken_over") onControlLost();
+    if (note.type === "granted") {
+      terminal.options.disableStdin = false;
+      terminal.focus();
+      onStatus({ state: "in_control", text: "Your keys go to the agent. Press Ctrl+] to release control." });
+    }
+  }
+
+  function onFrame(bytes) {
+    if (bytes[0] === SNAPSHOT) {
+      terminal.write("\x1bc");
+      if (!write) onStatus({ state: "live", text: "Read-only." });
+    }
+    terminal.write(bytes.subarray(HEADER_BYTES));
+  }
+
+  function open() {
+    socket = new WebSocket(url, ["oah.terminal.v1", ...(token.get() ? [`bearer.${token.get()}`] : [])]);
+    socket.binaryType = "arraybuffer";
+    socket.onmessage = ({ data }) =>
+      typeof data === "string" ? onNote(JSON.parse(data)) : onFrame(new Uint8Array(data));
+    socket.onclose = ({ code }) => {
+      terminal.options.disableStdin = true;
+      if (FINAL_CLOSE_CODES.includes(code)) return;
+      onStatus({ state: "reconnecting", text: "The connection was lost." });
+      timer = setTimeout(write ? onControlLost : open, RECONNECT_MS); // Reconnecting must not displace a writer.
+    };
+  }
+
+  terminal.options.disableStdin = true;
+  terminal.attachCustomKeyEventHandler((event) => {
+    const release = event.ctrlKey && event.key === "]";
+    if (release) onControlLost();
+    return !release && !terminal.options.disableStdin;
+  });
+  const input = terminal.onData((text) => {
+    const bytes = new TextEncoder().encode(text);
+    for (let at = 0; at < bytes.length; at += INPUT_BYTES) socket.send(bytes.subarray(at, at + INPUT_BYTES));
+  });
+  open();
+  return () => {
+    clearTimeout(timer);
+    input.dispose();
+    socket.onmessage = socket.onclose = null;
+    socket.close();
+  };
+}
+
+function Screen({ Terminal, run }) {
+  const element = useRef();
+  const terminal = useRef();
+  const [write, setWrite] = useState(false);
+  const [status, setStatus] = useState({ state: "connecting" });
+  const finished = isFinished(run);
+  useEffect(() => {
+    terminal.current = openTerminal(Terminal, element.current);
+    return () => terminal.current.dispose();
+  }, []);
+  useEffect(() => {
+    if (!finished)
+      return connect(terminal.current, run.id, { write, onStatus: setStatus, onControlLost: () => setWrite(false) });
+    setWrite(false);
+    setStatus({ state: "ended", text: "The run has finished. Its reply and recording are in the other tabs." });
+  }, [write, finished]);
+  const actions = html`<${Badge} state=${status.state} />
+    ${
+      can("run") &&
+      status.state !== "ended" &&
+      html`<button onClick=${() => setWrite(!write)}>${write ? "Release control" : "Take over"}</button>`
+    }`;
+  return html`<${Card} title="Terminal" actions=${actions}>
+    <div class="screen" ref=${element}></div>
+    <footer class="muted" role="status">${status.text}</footer>
+  <//>`;
+}
+
+export function LiveTerminal({ run }) {
+  const library = useResource("xterm", () => import("../vendor/xterm/xterm.mjs"), 0);
+  const watched = useRef(false); // The last screen stays visible when the run ends.
+  watched.current ||= !isFinished(run);
+  if (!watched.current)
+    return html`<${Card}><${Empty} title="This run has finished" hint="Watch it under Playback." /><//>`;
+  return html`<${Loaded} resource=${library}>${({ Terminal }) => html`<${Screen} Terminal=${Terminal} run=${run} />`}<//>`;
+}

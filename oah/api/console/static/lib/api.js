@@ -1,0 +1,60 @@
+// HTTP client. The token travels in a header, so there is no cookie for another site to use.
+const TOKEN = "oah.token";
+
+export const token = {
+  storageKey: TOKEN,
+  get: () => localStorage.getItem(TOKEN),
+  set: (value) => localStorage.setItem(TOKEN, value),
+  clear: () => localStorage.removeItem(TOKEN),
+};
+
+/** A problem document from the API. `status` is 0 if there was no response. */
+export class ApiError extends Error {
+  constructor(status, problem) {
+    super(problem.detail ?? `The API responded with status ${status}.`);
+    Object.assign(this, { status, code: problem.code, hint: problem.hint });
+  }
+
+  get disconnected() {
+    return [0, 502, 503, 504].includes(this.status);
+  }
+}
+
+/** Encode query parameters, leaving out empty ones. */
+export const encodeQuery = (query) => String(new URLSearchParams(Object.entries(query).filter(([, value]) => value)));
+
+export function apiUrl(path, query = {}) {
+  const url = new URL(`../v1/${path}`, location.href);
+  url.search = encodeQuery(query);
+  return url;
+}
+
+export async function request(method, url, { body, headers, secret = token.get() } = {}) {
+  const response = await fetch(url, {
+    method,
+    body: body && JSON.stringify(body),
+    headers: { "content-type": "application/json", ...(secret && { authorization: `Bearer ${secret}` }), ...headers },
+    cache: "no-store",
+    signal: AbortSignal.timeout(60_000),
+  }).catch(() => {
+    throw new ApiError(0, { detail: "The API cannot be reached." });
+  });
+  if (response.ok) return response;
+  const error = new ApiError(response.status, await response.json().catch(() => ({})));
+  if (error.status === 401 && secret === token.get()) {
+    dispatchEvent(new CustomEvent("oah:unauthorized", { detail: secret ? error : null }));
+  }
+  throw error;
+}
+
+export const get = async (path, query) => (await request("GET", apiUrl(path, query))).json();
+export const getText = async (path, query) => (await request("GET", apiUrl(path, query))).text();
+export const post = async (path, body = {}, headers) => (await request("POST", apiUrl(path), { body, headers })).json();
+export const remove = (path) => request("DELETE", apiUrl(path));
+
+/** Save a response as a file. A plain link could not send the token. */
+export async function download(path, name, query) {
+  const href = URL.createObjectURL(await (await request("GET", apiUrl(path, query))).blob());
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  URL.revokeObjectURL(href);
+}

@@ -1,0 +1,34 @@
+// Signing in and out. Scopes only decide which controls appear; the API enforces them.
+import { apiUrl, get, remove, request, token } from "./api.js";
+
+let current = { scopes: [], workspaces: [] };
+
+export const can = (scope) => current.scopes.includes(scope);
+export const workspaces = () => current.workspaces;
+export const workspaceName = (id) => current.workspaces.find((each) => each.id === id)?.name ?? id;
+
+export async function loadIdentity() {
+  current = { ...(await get("identity")), workspaces: (await get("workspaces")).items };
+  return current;
+}
+
+export async function redeemCode(code) {
+  const response = await request("POST", "login", { body: { code }, secret: "" });
+  token.set((await response.json()).token);
+}
+
+/** Exchange an API key for a browser token, so that the key itself is never stored. */
+export async function signIn(key) {
+  if (!/^[!-~]+$/.test(key)) throw new Error("This is not an API key. Keys start with oahk_.");
+  const response = await request("POST", apiUrl("logins"), { secret: key });
+  await redeemCode((await response.json()).code);
+}
+
+export async function signOut() {
+  try {
+    await remove("logins/current");
+  } finally {
+    token.clear();
+    location.reload();
+  }
+}

@@ -1,0 +1,94 @@
+// Hooks for loading data and running actions.
+import { get } from "./api.js";
+import { useEffect, useLayoutEffect, useState } from "./preact.js";
+
+const POLL_MS = 2500;
+
+export function useWindowEvent(name, listener) {
+  useLayoutEffect(() => {
+    addEventListener(name, listener);
+    return () => removeEventListener(name, listener);
+  });
+}
+
+/**
+ * Return `{data, error}` from `load`, starting over when `key` changes.
+ *
+ * While the tab is visible, reloads every `every` ms and after each action. With `every` 0, loads until the API has
+ * answered. An error keeps the last data.
+ */
+export function useResource(key, load, every = POLL_MS) {
+  const [state, setState] = useState({});
+  useEffect(() => {
+    const unmounted = new AbortController();
+    let timer, data;
+    let latest = 0;
+
+    async function poll() {
+      clearTimeout(timer);
+      if (document.hidden && data) return;
+      const [number, started] = [++latest, performance.now()];
+      const { value, error } = await Promise.resolve(load()).then(
+        (value) => ({ value }),
+        (error) => ({ error }),
+      );
+      if (unmounted.signal.aborted || number !== latest) return;
+      data = value ?? data;
+      setState({ key, data, error });
+      // Slow requests are repeated less often, which limits the load on a busy server.
+      const pause = Math.max(every || POLL_MS, 2 * (performance.now() - started));
+      if (every || error?.disconnected) timer = setTimeout(poll, pause);
+    }
+
+    if (every) {
+      for (const name of ["oah:changed", "visibilitychange"])
+        addEventListener(name, poll, { signal: unmounted.signal });
+    }
+    poll();
+    return () => {
+      unmounted.abort();
+      clearTimeout(timer);
+    };
+  }, [key, every]);
+  return state.key === key ? state : {};
+}
+
+/** Poll an API route. A falsy path loads nothing. */
+export const useApi = (path, query, every) =>
+  useResource(JSON.stringify([path, query]), () => (path ? get(path, query) : null), path ? every : 0);
+
+/** Load the page of a list that the URL's parameters select. */
+export const useList = (path, query) => useApi(path, { limit: 50, ...query, tab: null });
+
+/** Return `{run, busy, error, result}` for an action. Polled data reloads after it. */
+export function useAction(action) {
+  const [state, setState] = useState({});
+  async function run(...args) {
+    if (state.busy) return;
+    setState({ busy: true });
+    try {
+      setState({ result: await action(...args) });
+    } catch (error) {
+      setState({ error });
+    }
+    dispatchEvent(new Event("oah:changed"));
+  }
+  return { ...state, run };
+}
+
+/** Build a submit listener that passes the form's values to `handler`. */
+export const withValues = (handler) => (event) => {
+  event.preventDefault();
+  handler(Object.fromEntries(new FormData(event.currentTarget)));
+};
+
+/** Track selected rows. Only rows that are still listed count. */
+export function useSelection(rows = []) {
+  const [ids, setIds] = useState([]);
+  return {
+    rows: rows.filter((row) => ids.includes(row.id)),
+    has: (row) => ids.includes(row.id),
+    toggle: ({ id }) => setIds(ids.includes(id) ? ids.filter((each) => each !== id) : [...ids, id]),
+    setAll: (selected) => setIds(selected ? rows.map((row) => row.id) : []),
+  };
+}

@@ -1,0 +1,85 @@
+// Fleet: pools, workers and scaling decisions.
+import { Badge, Card, Json, Meter, PageHeader, Time } from "../components/basics.js";
+import { ConfirmButton, Dialog, openDialog } from "../components/dialog.js";
+import { PagedTable } from "../components/table.js";
+import { post } from "../lib/api.js";
+import { can } from "../lib/auth.js";
+import { duration, number, words } from "../lib/format.js";
+import { useApi, useList } from "../lib/hooks.js";
+import { html } from "../lib/preact.js";
+
+const EFFECTS = {
+  cordon: "No new runs start there. Active runs continue.",
+  uncordon: "New runs can start there again.",
+  drain: "No new runs start there. Each worker exits when its runs have finished or its drain deadline has passed.",
+};
+
+function commands(kind, id, name, offered) {
+  const button = (command) => html`<${ConfirmButton} label=${words(command)} title="${words(command)} ${kind} ${name}?"
+    text=${EFFECTS[command]} action=${() => post(`${kind}s/${encodeURIComponent(id)}/${command}`)} />`;
+  return html`<div class="actions">${Object.keys(offered)
+    .filter((command) => offered[command])
+    .map(button)}</div>`;
+}
+
+const slots = (used, total) => html`<${Meter} value=${used} max=${total} label="${used} / ${total}" />`;
+
+function Pools() {
+  const actions = ({ pool, workers, cordoned }) =>
+    commands("pool", pool, pool, { cordon: cordoned < workers, uncordon: cordoned, drain: workers });
+  const columns = {
+    Pool: (row) => html`<strong>${row.pool}</strong>`,
+    Workers: (row) => number(row.workers),
+    Desired: (row) => row.desired,
+    Slots: (row) => slots(row.slots - row.idle_slots, row.slots),
+    "Ready sessions": (row) => number(row.ready),
+    "Oldest wait": (row) => duration(row.oldest_wait_seconds),
+    "Wait p95": (row) => duration(row.wait_p95_seconds),
+    Actions: can("admin") && actions,
+  };
+  return html`<${Card} title="Pools"><${PagedTable} resource=${useApi("pools")} columns=${columns} empty="No pools" /><//>`;
+}
+
+function workerState(worker) {
+  return html`<${Badge} state=${["draining", "cordoned"].find((flag) => worker[flag]) ?? worker.state} />
+    ${worker.pressure.length > 0 && html`<br /><small>High ${worker.pressure.join(", ")}</small>`}`;
+}
+
+function Workers() {
+  const actions = ({ id, name, cordoned, draining }) =>
+    commands("worker", id, name, { cordon: !cordoned, uncordon: cordoned, drain: !draining });
+  const columns = {
+    Worker: (row) => html`<strong>${row.name}</strong><br /><small>${row.host}</small>`,
+    State: workerState,
+    Pool: (row) => row.pool,
+    Slots: (row) => slots(row.weight, row.slots),
+    Agents: (row) =>
+      html`<div class="wrap">${row.profiles.map((name) => html`<span class="chip">${name}</span>`)}</div>`,
+    Version: (row) => row.version,
+    Started: (row) => html`<${Time} at=${row.started_at} />`,
+    Actions: can("admin") && actions,
+  };
+  return html`<${Card} title="Workers">
+    <${PagedTable} resource=${useApi("workers")} columns=${columns} empty="No workers" hint="Start one with oah-worker." />
+  <//>`;
+}
+
+function Decisions({ cursor }) {
+  const view = (row) => openDialog(html`<${Dialog} title="Scaling decision"><${Json} value=${row} /><//>`);
+  const columns = {
+    Time: (row) => html`<${Time} at=${row.at} />`,
+    Pool: (row) => row.pool,
+    Size: (row) => `${row.current} → ${row.desired}`,
+    Reason: (row) => html`<div class="wrap">${words(row.reason)}</div>`,
+    Outcome: (row) => html`<${Badge} state=${row.outcome} />`,
+    Inputs: (row) => html`<button onClick=${() => view(row)}>View</button>`,
+  };
+  return html`<${Card} title="Scaling decisions">
+    <${PagedTable} resource=${useList("controller/decisions", { cursor, limit: 20 })} columns=${columns}
+      empty="No scaling decisions" hint="The controller records its decisions here when autoscaling is on." />
+  <//>`;
+}
+
+export const Fleet = ({ query }) =>
+  html`<${PageHeader} title="Fleet" description="Pools, workers and autoscaling." />
+    <${Pools} /><${Workers} /><${Decisions} cursor=${query.cursor} />`;

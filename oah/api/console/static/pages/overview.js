@@ -1,0 +1,154 @@
+// Overview: load, throughput, usage and problems.
+import { Card, Empty, Loaded, Meter, PageHeader, Stat } from "../components/basics.js";
+import { Chart } from "../components/chart.js";
+import { NewSessionButton } from "../components/new-session.js";
+import { needsAnswer } from "../components/reply.js";
+import { RUN_COLUMNS } from "../components/run-columns.js";
+import { Table } from "../components/table.js";
+import { get } from "../lib/api.js";
+import { can, workspaceName, workspaces } from "../lib/auth.js";
+import { count, dollars, duration, number, shortId, sum, tokens, words } from "../lib/format.js";
+import { useApi, useResource } from "../lib/hooks.js";
+import { html } from "../lib/preact.js";
+import { href, navigate, withQuery } from "../lib/router.js";
+
+const PERIODS = { 5: "Last 5 minutes", 60: "Last hour", 1440: "Last 24 hours" };
+const THROUGHPUT = [
+  { label: "Completed", field: "completed", tone: "good" },
+  { label: "Failed", field: "failed", tone: "bad" },
+];
+const WAIT = [{ label: "Mean wait", field: "mean_wait_seconds", tone: "accent" }];
+const STALLED = {
+  silent: "has an unresponsive worker",
+  unheeded: "has an overdue cancellation",
+  unkillable: "has a process that could not be killed",
+  undelivered: "has undelivered messages",
+};
+
+function Slots() {
+  const workers = useApi("workers").data?.items;
+  const value = workers
+    ? `${sum(workers, (each) => each.weight)} / ${sum(workers, (each) => each.slots)}`
+    : number(null);
+  return html`<${Stat} label="Slots in use" value=${value} note=${workers && `on ${count(workers.length, "worker")}`} to="#/fleet" />`;
+}
+
+function Activity({ activity: { queued, running, waiting, buckets }, minutes }) {
+  const runs = (status) => href("runs", { status });
+  const total = (field) => number(sum(buckets, (bucket) => bucket[field]));
+  const period = PERIODS[minutes].toLowerCase();
+  const interval = html`<small>Runs per ${duration((minutes * 60) / buckets.length).split(" ")[0]}</small>`;
+  return html`<div class="stats">
+      <${Stat} label="Queued" value=${number(queued)} note="including delayed runs" to=${runs("queued")} />
+      <${Stat} label="Running" value=${number(running)} note="${number(waiting)} more waiting" to=${runs("running")} />
+      ${can("operate") && html`<${Slots} />`}
+      <${Stat} label="Completed" value=${total("completed")} note=${period} to=${runs("completed")} />
+      <${Stat} label="Failed" value=${total("failed")} note=${period} to=${runs("failed,timed_out")} />
+    </div>
+    <div class="columns">
+      <${Card} title="Throughput" actions=${interval}>
+        <${Chart} label="Finished runs over time" rows=${buckets} series=${THROUGHPUT} format=${number} whole />
+      <//>
+      <${Card} title="Wait time" actions=${html`<small>From queued to started</small>`}>
+        <${Chart} label="Mean wait of finished runs over time" rows=${buckets} series=${WAIT} format=${duration} />
+      <//>
+    </div>`;
+}
+
+/** Return `[tone, text, link]` for each problem. */
+async function findProblems() {
+  const [diagnosis, recovery, waiting, letters, pauses] = await Promise.all([
+    get("diagnosis"),
+    get("recovery"),
+    get("runs", { status: "waiting_tool" }),
+    get("dead-letters", { state: "dead" }),
+    can("operate") ? get("pauses") : { items: [] },
+  ]);
+  const approvals = waiting.items.filter(needsAnswer).length;
+  const over = (page) => (page.next_cursor ? "At least " : "");
+  const queued = "runs?status=queued";
+  return [
+    diagnosis.broker_away && ["bad", "Redis is unavailable, so no run can start", queued],
+    !diagnosis.leader && ["bad", "No leader is elected, so recovery and schedules are stopped", queued],
+    approvals && ["warn", `${over(waiting)}${count(approvals, "run")} waiting for an answer`, "approvals"],
+    recovery.counts.quarantined && ["bad", `${count(recovery.counts.quarantined, "run")} in quarantine`, "recovery"],
+    letters.items.length && [
+      "bad",
+      over(letters) + count(letters.items.length, "dead letter"),
+      "recovery?tab=dead_letters",
+    ],
+    ...pauses.items.map(({ kind, name }) => [
+      "warn",
+      `Paused: ${name ? `${kind} ${workspaceName(name)}` : "all runs"}`,
+      queued,
+    ]),
+    ...diagnosis.unserved_lanes.map(({ lane }) => ["warn", `No worker serves ${lane}`, "fleet"]),
+    ...Object.entries(diagnosis.waiting_reasons).map(([reason, runs]) => [
+      "warn",
+      `${words(reason)}: ${count(runs, "run")} overdue`,
+      queued,
+    ]),
+    ...Object.entries(STALLED).flatMap(([kind, text]) =>
+      diagnosis[kind].map(({ session_id: id }) => ["bad", `Session ${shortId(id)} ${text}`, `sessions/${id}`]),
+    ),
+  ].filter(Boolean);
+}
+
+function Attention() {
+  const item = ([tone, text, path]) => html`<a class="problem" href=${href(path)}><i class=${tone}></i>${text}</a>`;
+  return html`<${Card} title="Needs attention">
+    <${Loaded} resource=${useResource("problems", findProblems, 5000)}>
+      ${(problems) => (problems.length ? problems.map(item) : html`<${Empty} title="Nothing needs attention" />`)}
+    <//>
+  <//>`;
+}
+
+function budgetUse({ budget }) {
+  if (!budget) return null;
+  const { used, max_tokens, max_cost_usd } = budget;
+  const share = Math.max(
+    (used.input_tokens + used.output_tokens) / (max_tokens ?? Infinity),
+    used.cost_usd / (max_cost_usd ?? Infinity),
+  );
+  return html`<${Meter} value=${share} label="${Math.floor(100 * share)}% of ${budget.period}" />`;
+}
+
+async function loadUsage() {
+  const since = new Date().toISOString().slice(0, 10);
+  const rows = [];
+  for (const { id } of workspaces()) rows.push(await get(`workspaces/${id}/usage`, { since }));
+  return rows.filter((row) => row.budget || Object.values(row.usage).some(Boolean));
+}
+
+function Usage() {
+  const columns = {
+    Workspace: (row) => workspaceName(row.workspace_id),
+    Tokens: (row) => tokens(row.usage),
+    Cost: (row) => dollars(row.usage.cost_usd),
+    Budget: budgetUse,
+  };
+  return html`<${Card} title="Usage today" actions=${html`<small>UTC</small>`}>
+    <${Loaded} resource=${useResource("usage", loadUsage, 15_000)}>
+      ${(rows) => html`<${Table} rows=${rows} columns=${columns} empty="No tokens used today" />`}
+    <//>
+  <//>`;
+}
+
+export function Overview({ query }) {
+  const minutes = Object.hasOwn(PERIODS, query.minutes) ? query.minutes : 60;
+  return html`<${PageHeader} title="Overview" description="Live state of the queue and its workers.">
+      <select aria-label="Period" value=${minutes} onChange=${(event) => navigate(withQuery({ minutes: event.target.value }))}>
+        ${Object.entries(PERIODS).map(([value, text]) => html`<option value=${value}>${text}</option>`)}
+      </select>
+      <${NewSessionButton} />
+    <//>
+    <${Loaded} resource=${useApi("activity", { minutes })}>
+      ${(activity) => html`<${Activity} activity=${activity} minutes=${minutes} />`}
+    <//>
+    <div class="columns"><${Attention} /><${Usage} /></div>
+    <${Card} title="Latest runs" actions=${html`<a href="#/runs">View all</a>`}>
+      <${Loaded} resource=${useApi("runs", { limit: 5 })}>
+        ${({ items }) => html`<${Table} rows=${items} columns=${RUN_COLUMNS} empty="No runs yet" hint="Create a session and send it a prompt." />`}
+      <//>
+    <//>`;
+}

@@ -1,0 +1,132 @@
+// Recovery: quarantined runs, dead letters and the audit log.
+import {
+  Badge,
+  Card,
+  Facts,
+  Json,
+  Labels,
+  Loaded,
+  Meter,
+  PageHeader,
+  RunLink,
+  Stat,
+  Tabs,
+  Time,
+} from "../components/basics.js";
+import { BatchButton, REDRIVE, REQUEUE, requeueMatching } from "../components/batch.js";
+import { Dialog, openDialog } from "../components/dialog.js";
+import { RUN_COLUMNS } from "../components/run-columns.js";
+import { Filters, PagedTable, stateOptions, workspaceFilter } from "../components/table.js";
+import { can } from "../lib/auth.js";
+import { number, shortId, words, workerName } from "../lib/format.js";
+import { useApi, useList, useSelection } from "../lib/hooks.js";
+import { html } from "../lib/preact.js";
+
+const QUARANTINED = { recovery_state: "quarantined" };
+
+function Summary({ counts, reasons, ...times }) {
+  const stat = (state, note) =>
+    html`<${Stat} label=${words(state)} value=${number(counts[state] ?? 0)} note=${note} to="#/runs?recovery_state=${state}" />`;
+  const bar = ({ reason, count }) =>
+    html`<div class="row spread">${words(reason)}<${Meter} value=${count} max=${reasons[0].count} label=${number(count)} /></div>`;
+  const latest = {
+    "Newest in quarantine": html`<${Time} at=${times.newest_quarantined_at} />`,
+    "Oldest in quarantine": html`<${Time} at=${times.oldest_quarantined_at} />`,
+    "Latest recovery": html`<${Time} at=${times.newest_recovered_at} />`,
+  };
+  return html`<div class="stats">
+      ${stat("quarantined", "need an operator's decision")} ${stat("requeued", "returned to the queue")}
+      ${stat("failed", "not repeated, by policy")}
+    </div>
+    ${
+      reasons.length > 0 &&
+      html`<div class="columns">
+      <${Card} title="Main reasons" padded>${reasons.map(bar)}<//>
+      <${Card} title="Times" padded><${Facts} items=${latest} /><//>
+    </div>`
+    }`;
+}
+
+function Quarantine({ query }) {
+  const runs = useList("runs", { cursor: query.cursor, ...QUARANTINED });
+  const selection = useSelection(runs.data?.items);
+  const { Run, Prompt, Agent } = RUN_COLUMNS;
+  const columns = {
+    Run,
+    Reason: (run) => words(run.recovery?.reason ?? "unknown"),
+    Prompt,
+    Agent,
+    Recoveries: (run) => run.recovery_attempts,
+    Note: (run) => run.note && html`<div class="wrap">${run.note}</div>`,
+    Quarantined: (run) => html`<${Time} at=${run.ended_at} />`,
+  };
+  const actions = html`<${BatchButton} label="Requeue selected" operation=${REQUEUE} selection=${selection} />
+    <${BatchButton} label="Requeue all" operation=${requeueMatching(QUARANTINED)} rows=${runs.data?.items ?? []} />`;
+  return html`<${Loaded} resource=${useApi("recovery")}>${Summary}<//>
+    <${Card} title="Quarantined runs" actions=${can("operate") && actions}>
+      <${PagedTable} resource=${runs} columns=${columns} selection=${can("operate") && selection}
+        empty="No runs in quarantine" hint="Runs that cannot be recovered automatically appear here." />
+    <//>`;
+}
+
+const LetterDialog = ({ id }) =>
+  html`<${Dialog} title="Dead letter">
+    <${Loaded} resource=${useApi(`dead-letters/${encodeURIComponent(id)}`, {}, 0)}>${(letter) => html`<${Json} value=${letter} />`}<//>
+  <//>`;
+
+function DeadLetters({ query }) {
+  const letters = useList("dead-letters", { state: "dead", ...query });
+  const selection = useSelection(letters.data?.items);
+  const fields = {
+    state: { label: "State", placeholder: "Dead", options: stateOptions("redriven") },
+    kind: { label: "Kind", options: stateOptions("run", "message", "outbox", "poison") },
+    code: { label: "Error code" },
+    workspace: workspaceFilter(),
+  };
+  const columns = {
+    Subject: ({ kind, subject }) => (kind === "run" ? html`<${RunLink} id=${subject} />` : shortId(subject)),
+    Kind: (row) => words(row.kind),
+    State: (row) => html`<${Badge} state=${row.state} />`,
+    "Error code": (row) => html`<code>${row.code}</code>`,
+    Reason: (row) => html`<span class="clip" title=${row.reason}>${row.reason}</span>`,
+    Attempts: (row) => row.attempts,
+    "Last failure": (row) => html`<${Time} at=${row.last_at} />`,
+    Payload: ({ id }) => html`<button onClick=${() => openDialog(html`<${LetterDialog} id=${id} />`)}>View</button>`,
+  };
+  const actions = html`<${BatchButton} label="Redrive selected" operation=${REDRIVE} selection=${selection} />`;
+  return html`<${Card} title="Dead letters" actions=${can("operate") && actions}>
+    <${Filters} fields=${fields} />
+    <${PagedTable} resource=${letters} columns=${columns} selection=${can("operate") && selection}
+      empty="No dead letters" hint="Runs and messages that used all their attempts appear here." />
+  <//>`;
+}
+
+function AuditLog({ query }) {
+  const keys = useApi(can("admin") && "keys", {}, 0).data?.items ?? [];
+  const fields = {
+    action: { label: "Action" },
+    actor: { label: "Actor" },
+    subject: { label: "Subject" },
+    workspace: workspaceFilter(),
+  };
+  const columns = {
+    Time: (row) => html`<${Time} at=${row.at} />`,
+    Action: (row) => html`<code>${row.action}</code>`,
+    Actor: ({ actor }) =>
+      html`<span title=${actor}>${keys.find(({ id }) => actor === `key:${id}`)?.name ?? workerName(actor)}</span>`,
+    Subject: ({ subject }) =>
+      subject.startsWith("run_")
+        ? html`<${RunLink} id=${subject} />`
+        : html`<span class="id">${workerName(subject)}</span>`,
+    Details: (row) => html`<div class="wrap"><${Labels} values=${row.data} /></div>`,
+  };
+  return html`<${Card}>
+    <${Filters} fields=${fields} />
+    <${PagedTable} resource=${useList("audit", query)} columns=${columns} empty="No audit records found" />
+  <//>`;
+}
+
+export function Recovery() {
+  const tabs = { quarantine: Quarantine, dead_letters: DeadLetters, ...(can("operate") && { audit_log: AuditLog }) };
+  return html`<${PageHeader} title="Recovery" description="Work that failed, and the actions taken on it." /><${Tabs} tabs=${tabs} />`;
+}

@@ -1,0 +1,76 @@
+// One run: its reply, timeline, diff, terminal and recording.
+import {
+  Badge,
+  Card,
+  Facts,
+  Labels,
+  Loaded,
+  PageHeader,
+  RunLink,
+  SessionLink,
+  Tabs,
+  Time,
+} from "../components/basics.js";
+import { BatchButton, CANCEL, REQUEUE } from "../components/batch.js";
+import { Diff } from "../components/diff.js";
+import { Playback } from "../components/playback.js";
+import { Reply, RunNotices } from "../components/reply.js";
+import { LiveTerminal } from "../components/terminal.js";
+import { Timeline } from "../components/timeline.js";
+import { can, workspaceName } from "../lib/auth.js";
+import { dollars, isFinished, number, shortId, words, workerName } from "../lib/format.js";
+import { useApi } from "../lib/hooks.js";
+import { html } from "../lib/preact.js";
+
+function Summary({ run }) {
+  const session = useApi(`sessions/${run.session_id}`, {}, 0).data;
+  const facts = {
+    Session: html`<${SessionLink} id=${run.session_id} />`,
+    Parent: run.parent_run_id && html`<${RunLink} id=${run.parent_run_id} />`,
+    Agent: session?.agent,
+    Workspace: workspaceName(run.workspace_id),
+    Class: words(run.class),
+    Worker: workerName(run.worker_id),
+    Attempts: run.attempt,
+    "Exit code": run.exit_code,
+    "Error code": run.error?.code,
+    Recovery: run.recovery?.state && html`<${Badge} state=${run.recovery.state} />`,
+    Created: Time({ at: run.created_at }),
+    Ended: Time({ at: run.ended_at }),
+    Note: run.note,
+    Metadata: Labels({ values: run.metadata }),
+  };
+  const usage = {
+    "Input tokens": number(run.usage.input_tokens),
+    Cached: number(run.usage.cached_tokens),
+    "Output tokens": number(run.usage.output_tokens),
+    Cost: dollars(run.usage.cost_usd),
+  };
+  const reported = Object.values(run.usage).some((value) => value != null);
+  return html`<div class="detail">
+    <div class="stack">
+      <${Card} title="Prompt" padded><p class="text">${run.input}</p><//>
+      <${Card} title="Reply" padded><${Reply} run=${run} /><//>
+      <${Timeline} run=${run} />
+    </div>
+    <div class="stack">
+      <${Card} title="Details" padded><${Facts} items=${facts} /><//>
+      <${Card} title="Usage" padded>${reported ? html`<${Facts} items=${usage} />` : html`<p class="muted">None reported.</p>`}<//>
+    </div>
+  </div>`;
+}
+
+const TABS = { summary: Summary, diff: Diff, terminal: LiveTerminal, playback: Playback };
+
+function RunView({ run }) {
+  const [operation, scope] = isFinished(run) ? [REQUEUE, "operate"] : [CANCEL, "run"];
+  return html`<${PageHeader} title="Run ${shortId(run.id)}" state=${run.status} description=${html`<span class="id">${run.id}</span>`}>
+      <a class="button" href="#/sessions/${run.session_id}">Open session</a>
+      ${can(scope) && html`<${BatchButton} operation=${operation} rows=${[run]} />`}
+    <//>
+    <${RunNotices} run=${run} />
+    <${Tabs} tabs=${TABS} run=${run} />`;
+}
+
+export const Run = ({ id }) =>
+  html`<${Loaded} resource=${useApi(`runs/${id}`)}>${(run) => html`<${RunView} run=${run} />`}<//>`;

@@ -1,0 +1,38 @@
+// The list of runs, with filters and batch actions.
+import { Card, PageHeader } from "../components/basics.js";
+import { BatchButton, CANCEL, REQUEUE } from "../components/batch.js";
+import { RUN_COLUMNS } from "../components/run-columns.js";
+import { Filters, PagedTable, SINCE, stateOptions, workspaceFilter } from "../components/table.js";
+import { can } from "../lib/auth.js";
+import { useList, useSelection } from "../lib/hooks.js";
+import { html } from "../lib/preact.js";
+
+const STATUSES = {
+  ...stateOptions("queued", "running", "waiting_tool", "completed", "failed", "timed_out", "cancelled"),
+  "failed,timed_out": "Failed or timed out",
+};
+
+export function Runs({ query }) {
+  const runs = useList("runs", query);
+  const selection = useSelection(runs.data?.items);
+  const fields = {
+    status: { label: "Status", options: STATUSES },
+    recovery_state: { label: "Recovery", options: stateOptions("quarantined", "requeued", "failed") },
+    error_code: { label: "Error code" },
+    agent: { label: "Agent" },
+    label: { label: "Label", placeholder: "key=value" },
+    session: query.session && { label: "Session" },
+    workspace: workspaceFilter(),
+    since: SINCE,
+  };
+  return html`<${PageHeader} title="Runs" description="Every prompt and command, newest first.">
+      ${selection.rows.length > 0 && html`<span class="muted" role="status">${selection.rows.length} selected</span>`}
+      ${can("run") && html`<${BatchButton} operation=${CANCEL} selection=${selection} />`}
+      ${can("operate") && html`<${BatchButton} operation=${REQUEUE} selection=${selection} />`}
+    <//>
+    <${Card}>
+      <${Filters} fields=${fields} />
+      <${PagedTable} resource=${runs} columns=${RUN_COLUMNS} selection=${can("run") && selection}
+        empty="No runs found" hint="Change the filters, or send a prompt to a session." />
+    <//>`;
+}

@@ -1,0 +1,44 @@
+"""Response documents for signing in and for the activity overview."""
+
+from typing import Annotated, TypedDict
+
+from oah.core.documents.scalars import Timestamp
+
+
+class Identity(TypedDict):
+    """The caller and its permissions."""
+
+    name: Annotated[str | None, "Name of the API key, or null if authentication is off."]
+    workspace_id: Annotated[str | None, "ID of the key's workspace, or null if it can access all workspaces."]
+    scopes: Annotated[list[str], "Scopes of the caller, including implied ones."]
+
+
+class LoginCode(TypedDict):
+    """A one-time code that signs a browser in at `/console/#/login?code=CODE`."""
+
+    code: Annotated[str | None, "The code, or null if authentication is off."]
+    expires_in_seconds: Annotated[float, "Time for which the code is valid."]
+
+
+class Logout(TypedDict):
+    """The result of signing out."""
+
+    signed_out: Annotated[bool, "Whether the caller used a browser token. API keys stay valid."]
+
+
+class ActivityBucket(TypedDict):
+    """The runs that ended in one interval."""
+
+    at: Annotated[Timestamp, "Start of the interval."]
+    completed: Annotated[int, "Number of runs that completed."]
+    failed: Annotated[int, "Number of runs that failed or timed out."]
+    mean_wait_seconds: Annotated[float | None, "Mean time from queueing to start, or null if none had started."]
+
+
+class Activity(TypedDict):
+    """Unfinished runs and recent throughput."""
+
+    queued: Annotated[int, "Number of queued runs, including delayed ones."]
+    running: Annotated[int, "Number of running runs."]
+    waiting: Annotated[int, "Number of runs that wait for a person or a tool."]
+    buckets: Annotated[list[ActivityBucket], "Equal intervals, oldest first. The last one is still in progress."]
