@@ -28,6 +28,8 @@ class ServerState:
     ) -> None:
         self.mail, self.auth, self.rules = mail, access, rules
         self.telemetry, self.loop, self.now = mail.telemetry, mail.loop, mail.now
+        self.telemetry.gauge("oah_gateway_connections", 0)
+        self.telemetry.gauge("oah_gateway_subscriptions", 0)
         self.name = f"{rules.name}.{ids.nonce()[:12]}"
         self.connections: set[Connection] = set()
         self.watchlist: ClientWatchlist[Connection] = ClientWatchlist()

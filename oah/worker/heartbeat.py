@@ -34,6 +34,12 @@ def send_heartbeat(
     telemetry.gauge("oah_worker_slots_weight", slots.used)
     telemetry.gauge("oah_worker_slots_busy", slots.busy)
     telemetry.gauge("oah_worker_cordoned", int(cordoned))
+    telemetry.gauge("oah_worker_parked", parked)
+    for lane in context.lanes:
+        # increase() ignores a series' first value, so usage counters must exist before the first run.
+        telemetry.count("oah_cost_usd_total", 0, agent=lane.profile)
+        for kind in ("input", "output", "cached"):
+            telemetry.count("oah_tokens_total", 0, agent=lane.profile, kind=kind)
     report = WorkerReport(
         id=context.worker_id,
         name=context.name,

@@ -13,6 +13,7 @@ import threading
 from collections.abc import Iterable, Mapping
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
+from prometheus_client import Metric as MetricFamily
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
 from oah.adapters.prometheus.metrics import MAX_OPEN_LABEL_VALUES, METRICS, OTHER, Kind, Metric
@@ -24,11 +25,25 @@ _MAX_INITIAL_SERIES = 128
 """Maximum number of label combinations for which a counter is initialised to zero."""
 
 
+class _Registry(CollectorRegistry):
+    """Registry that adapts the library's output to the Prometheus text format."""
+
+    def collect(self) -> Iterable[MetricFamily]:
+        for family in super().collect():
+            # Prometheus would store every creation time as a series of its own.
+            created = f"{family.name}_created"
+            family.samples = [sample for sample in family.samples if sample.name != created]
+            # The format reserves this label for summaries, but allows it on untyped metrics. Queries are unaffected.
+            if family.samples and "quantile" in family.samples[0].labels:
+                family.type = "unknown"
+            yield family
+
+
 class PrometheusTelemetry:
     """`Telemetry` backed by one registry. `exposition` produces the `/metrics` response."""
 
     def __init__(self, *, process: str, version: str, metrics: Iterable[Metric] = METRICS) -> None:
-        self._registry = CollectorRegistry(auto_describe=False)
+        self._registry = _Registry(auto_describe=False)
         self._lock = threading.Lock()
         self._definitions: dict[str, Metric] = {}
         self._counters: dict[str, Counter] = {}

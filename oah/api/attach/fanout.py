@@ -125,6 +125,8 @@ class FanoutRegistry:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._viewers = {"read": 0, "write": 0}
         self.closing = False
+        for kind in self._viewers:
+            context.telemetry.gauge("oah_viewers", 0, kind=kind)
 
     def attach(self, loop: asyncio.AbstractEventLoop) -> None:
         """Set the event loop that fanouts run in."""

@@ -91,6 +91,7 @@ class MailboxNotifier:
         self._readers: dict[str, int] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self.closing = False
+        telemetry.gauge("oah_mail_readers", 0)
 
     def attach(self, loop: asyncio.AbstractEventLoop) -> None:
         """Set the event loop that readers run in."""

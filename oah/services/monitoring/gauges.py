@@ -28,6 +28,7 @@ _LEADER_GAUGES = (
     "oah_stale_ready_sessions",
     "oah_running_runs_without_heartbeat",
     "oah_recovery_on_hold",
+    "oah_clock_step_seconds",
     "oah_active_runs",
     "oah_workers_active",
     "oah_ready_sessions",

@@ -79,8 +79,8 @@ class ClockMonitor:
         reading = clocks.ClockSample(before, timestamp, self._clock.boottime())
         previous = self._watches[name]
         updated = clocks.record_clock_sample(previous, reading, self._rules)
+        self._telemetry.gauge("oah_clock_step_seconds", updated.last_step, clock=name)
         if updated.last_step != previous.last_step:
-            self._telemetry.gauge("oah_clock_step_seconds", updated.last_step, clock=name)
             self._decisions.record("clock", name, "recovery_on_hold", f"stepped by {updated.last_step:.3f} s")
         self._watches[name] = updated
 

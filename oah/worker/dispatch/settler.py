@@ -90,6 +90,7 @@ class Settler:
         self._stepping = False
         self._retry_at = 0.0
         self._backoff = 0.0
+        context.telemetry.gauge("oah_outcomes_unsettled", 0)
         self.on_work_ready = on_work_ready
         """Called when a newly parked session already has more work."""
         self.on_events = on_events
@@ -177,13 +178,15 @@ class Settler:
             self._batch = batch
         if self._trying_since is None:
             self._trying_since = self._context.clock.monotonic()
-        self._context.telemetry.gauge("oah_outcomes_unsettled", len(batch) + self.unsettled)
         try:
             self._record(chunks, batch)
             self._place()
         except Unavailable as error:
             self._schedule_retry(error)
+            self._context.telemetry.gauge("oah_outcomes_unsettled", self.unsettled)
         else:
+            if self._backoff:
+                self._context.telemetry.gauge("oah_outcomes_unsettled", 0)
             self._backoff, self._trying_since = 0.0, None
             self.on_batch_settled()
         finally:
@@ -316,6 +319,8 @@ class Settler:
         replies = self._service.release([item.fence for item in items])
         for item, after in zip(items, replies, strict=True):
             if after.applied:
+                if after.status is RunStatus.CANCELLED:
+                    self._context.telemetry.count("oah_runs_settled_total", status="cancelled", class_=item.ready_class)
                 self._unplaced.append(SettledSession(item.fence.session_id, item.fence.token, after))
             else:
                 self._table.drop(item.fence.session_id, item.fence.token)

@@ -32,6 +32,7 @@ class HealthMonitor:
         self._context = context
         self._lock = threading.Lock()
         self._requested_at: dict[str, float] = {}
+        self._unconfirmed_since: dict[str, float] = {}
         self._progress_at = context.clock.boottime()
         self.stopped = False
 
@@ -39,12 +40,19 @@ class HealthMonitor:
         """Record that the main loop is making progress."""
         self._progress_at = self._context.clock.boottime()
 
+    def report_confirmed(self, witness: str) -> None:
+        """Record that a renewal or mark succeeded, or that there was nothing to confirm."""
+        self._unconfirmed_since.pop(witness, None)
+        self._context.telemetry.gauge("oah_witness_age_seconds", 0.0, witness=witness)
+
     def check(self, witness: str) -> bool:
         """Check health before a renewal or mark. Return False if it must be skipped.
 
         Passes can run back to back, so the host gets one full period from the first unacknowledged request.
         """
         now = self._context.clock.boottime()
+        age = now - self._unconfirmed_since.setdefault(witness, now)
+        self._context.telemetry.gauge("oah_witness_age_seconds", age, witness=witness)
         rules, host = self._context.rules, self._context.agent_host
         if now - self._progress_at > rules.lease.total_seconds() / 2:
             if host.live_agent_ids():
@@ -93,6 +101,7 @@ class LeaseRenewer:
         self._passes += 1
         has_work = held or pending or self._unknown_sessions or drop_count != self._synced_drop_count
         if not has_work and self._passes % _IDLE_PASSES:
+            self._health.report_confirmed("renew")
             return
         sent_at = self._context.clock.boottime()
         try:
@@ -137,7 +146,7 @@ class LeaseRenewer:
             self._table.flag_unconfirmed(by_state[RenewalStatus.LOST])
             self._mark_now()
         self._context.agent_host.extend(self._table.deadlines())
-        self._context.telemetry.gauge("oah_witness_age_seconds", 0.0, witness="renew")
+        self._health.report_confirmed("renew")
 
     def _restore(self) -> None:
         with self._lock:
@@ -199,6 +208,7 @@ class LivenessMarker:
         view = self._table.mark_view()
         begun_at = self._context.clock.boottime()
         if not view:
+            self._health.report_confirmed("mark")
             return
         try:
             reply = self._context.store.attempts.mark(
@@ -213,7 +223,7 @@ class LivenessMarker:
         self._context.agent_host.extend(self._table.deadlines())
         self._context.agent_host.confirm_mark(begun_boottime=begun_at)
         self._context.telemetry.count("oah_marks_total", len(reply.confirmed), outcome="kept")
-        self._context.telemetry.gauge("oah_witness_age_seconds", 0.0, witness="mark")
+        self._health.report_confirmed("mark")
         if to_restore:
             self._renewer.restore(to_restore)
         if lost:

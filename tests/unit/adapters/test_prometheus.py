@@ -146,7 +146,7 @@ def test_exposed_names_cover_exposition(telemetry: PrometheusTelemetry) -> None:
         for line in telemetry.exposition()[0].splitlines()
         if line[:1] != b"#"
     }
-    assert {name for name in names if not name.endswith("_created")} <= exposed_names()
+    assert names <= exposed_names()
     assert {"oah_script_seconds_bucket", "oah_leader", "oah_claims_total"} <= names
 
 

@@ -48,6 +48,8 @@ class Repository:
             transaction.write_counts()
         for (kind, action), count in transaction.dead_letter_counts.items():
             self._telemetry.count("oah_dead_letters_total", count, kind=kind, what=action)
+        for status, run_class in transaction.ended_runs:
+            self._telemetry.count("oah_runs_settled_total", status=status, class_=run_class)
 
 
 class Transaction:
@@ -62,6 +64,8 @@ class Transaction:
         """Locked session rows by ID, with values in `SESSION_COLUMNS` order."""
         self.dead_letter_counts: Counter[tuple[str, str]] = Counter()
         """Dead letter counts by kind and action, reported to telemetry after the commit."""
+        self.ended_runs: list[tuple[RunStatus, str]] = []
+        """Status and class of the runs ended by a cancel or a recovery, reported to telemetry after the commit."""
         self.queued_deltas: Counter[WorkspaceId] = Counter()
         """Changes to the workspaces' queued-run counters, written just before the commit."""
 
@@ -171,6 +175,7 @@ class Savepoint:
             transaction.queued_deltas.copy(),
             transaction.dead_letter_counts.copy(),
         )
+        self._ended_count = len(transaction.ended_runs)
         self._nested = transaction.connection.begin_nested()
 
     def commit(self) -> None:
@@ -180,6 +185,7 @@ class Savepoint:
     def rollback(self) -> None:
         """Undo the row and counter changes made since the savepoint."""
         self._nested.rollback()
+        del self._transaction.ended_runs[self._ended_count :]
         self._transaction.queued_deltas, self._transaction.dead_letter_counts = (
             self._queued_deltas,
             self._dead_letter_counts,

@@ -148,6 +148,8 @@ def _apply(transaction: Transaction, write: RecoveryWrite) -> tuple[RunStatus | 
     transaction.connection.execute(update(runs).where(runs.c.id == run.id).values(**change))
     number = _append_recovery_events(transaction, run, write, action, change.get("recovery") or {})
     transaction.close_if_empty(owner.session_id)
+    if _STATUS[action].terminal:
+        transaction.ended_runs.append((_STATUS[action], run.run_class))
     return _STATUS[action], number
 
 
