@@ -12,6 +12,7 @@ from typing import Any
 
 from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Message, Priority
+from oah.core.parsing.validation import validate
 from oah.errors import InvalidRequest, NotFound, RequestError
 from oah.gateway.auth import Identity
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
@@ -37,29 +38,31 @@ class AgentRegistry:
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
     ) -> answers.ResponseBody:
         """Store an agent's card, replacing any card with the same name."""
-        await self._put(identity, CARDS_ADDRESS, self._require_name(body), body)
+        await self._put(identity, CARDS_ADDRESS, validate(bodies.AgentCard, body).name, body)
         return answers.build_success(ProtocolVersion.PULL)
 
     async def report(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
     ) -> answers.ResponseBody:
         """Store an agent's latest report, which DISCOVER returns with its card."""
-        await self._put(identity, REPORTS_ADDRESS, self._require_name(body), body)
+        await self._put(identity, REPORTS_ADDRESS, validate(bodies.AgentCard, body).name, body)
         return answers.build_success(ProtocolVersion.PULL)
 
     async def unregister(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
     ) -> answers.ResponseBody:
         """Remove an agent's card and report, by name or by mailbox address."""
-        name, address = bodies.get_string(body, "name"), bodies.get_string(body, "mailbox")
+        request = validate(bodies.UnregisterRequest, body)
+        name, address = request.name, request.mailbox
         if name is None and address is None:
             raise InvalidRequest("'name' or 'mailbox' is missing")
         deleted = 0
         for message in await self._read_all(identity, CARDS_ADDRESS):
-            card = _parse_card(message)
-            if message.key == name or (card is not None and address is not None and card.get("mailbox") == address):
+            card = _parse_card(message) or {}
+            if (name is not None and message.key == name) or (address is not None and card.get("mailbox") == address):
                 deleted += await self._mail.call(self._mail.service.delete, message.mailbox_id, message.seq)
-                await self._delete_reports(identity, message.key)
+                if message.key is not None:
+                    await self._delete_reports(identity, message.key)
         if not deleted:
             raise NotFound("agent not found")
         return answers.build_success(ProtocolVersion.PULL)
@@ -68,10 +71,9 @@ class AgentRegistry:
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
     ) -> answers.ResponseBody:
         """Search the cards. `text` requires every word, while `semantic` ranks by the number of matching words."""
-        words = (bodies.get_string(body, "text", most=4_096) or "").lower().split()
-        semantic_words = (bodies.get_string(body, "semantic", most=4_096) or "").lower().split()
-        limit = bodies.get_int(body, "limit", otherwise=20, least=1, most=200)
-        page = bodies.get_int(body, "page", otherwise=1, least=1, most=10**6)
+        request = validate(bodies.DiscoverRequest, body)
+        words, semantic_words = request.text.lower().split(), request.semantic.lower().split()
+        limit, page = request.limit, request.page
         cards = [
             card
             for message in await self._read_all(identity, CARDS_ADDRESS)
@@ -82,13 +84,6 @@ class AgentRegistry:
         results = [_with_report(card, reports.get(card.get("name"))) for card in found]
         items, _ = answers.fit_items(results, self._max_item_bytes)
         return answers.build_success(ProtocolVersion.PULL, agents=list(items))
-
-    @staticmethod
-    def _require_name(body: Mapping[str, Any]) -> str:
-        name = bodies.get_string(body, "name", most=128)
-        if name is None:
-            raise InvalidRequest("'name' is missing")
-        return name
 
     async def _put(self, identity: Identity, address: str, name: str, body: Mapping[str, Any]) -> None:
         await self._mail.call(self._mail.ensure_permanent_mailbox, identity.workspace_id, address)
@@ -110,7 +105,7 @@ class AgentRegistry:
             return []
         return await self._mail.read(mailbox.id, Watermarks(), MAX_SCANNED_CARDS, tuple(Priority), MAX_READ_BYTES)
 
-    async def _delete_reports(self, identity: Identity, name: str | None) -> None:
+    async def _delete_reports(self, identity: Identity, name: str) -> None:
         for message in await self._read_all(identity, REPORTS_ADDRESS):
             if message.key == name:
                 await self._mail.call(self._mail.service.delete, message.mailbox_id, message.seq)

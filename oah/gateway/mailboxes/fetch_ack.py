@@ -8,7 +8,7 @@ other members are still processing.
 from __future__ import annotations
 
 from collections import OrderedDict
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 
 from oah.core.model.ids import MailboxId
 from oah.core.model.mailbox import Mailbox
@@ -33,14 +33,16 @@ class FetchHandler:
         self._max_item_bytes = most_bytes - answers.ENVELOPE_BYTES
         self._leases: OrderedDict[tuple[MailboxId, str, int], str] = OrderedDict()
 
-    async def fetch(self, connection: ClientConnection, mailbox: Mailbox, wanted: FetchRequest) -> answers.ResponseBody:
+    async def fetch(
+        self, connection: ClientConnection, mailbox: Mailbox, request: FetchRequest
+    ) -> answers.ResponseBody:
         """Wait for messages up to the requested timeout. Raises `NotFound` if the mailbox is removed."""
         changes = self._mail.create_change_event(mailbox.id)
         try:
-            until = self._mail.now() + wanted.wait.total_seconds()
+            until = self._mail.now() + request.config.max_wait_ms / 1000
             while True:
                 changes.clear()
-                found = await self._poll(connection, mailbox, wanted)
+                found = await self._poll(connection, mailbox, request)
                 left = until - self._mail.now()
                 if found or left <= 0 or connection.close_reason is not None:
                     return answers.build_success(ProtocolVersion.PULL, messages=found)
@@ -59,23 +61,23 @@ class FetchHandler:
             raise NotFound("message not found", hint="its lease has expired or it was already acknowledged")
 
     async def _poll(
-        self, connection: ClientConnection, mailbox: Mailbox, wanted: FetchRequest
+        self, connection: ClientConnection, mailbox: Mailbox, request: FetchRequest
     ) -> list[answers.ResponseBody]:
         budget = self._max_item_bytes
         most_bytes = budget * 3 // 5  # leave room for base64 expansion
-        if wanted.group is None:
-            return self._serialize_within(await self._read_unleased(mailbox, wanted, most_bytes), budget)
+        if request.group_name is None:
+            return self._serialize_within(await self._read_unleased(mailbox, request, most_bytes), budget)
         leased = await self._mail.lease(
             connection,
             connection.name + FETCH_HOLDER_SUFFIX,
             mailbox.id,
-            wanted.group,
-            limit=wanted.limit,
+            request.group_name,
+            limit=request.config.num_msgs,
             priorities=tuple(Priority),
             most_bytes=most_bytes,
         )
         for each in leased:
-            self._track_lease(mailbox.id, wanted.group, each)
+            self._track_lease(mailbox.id, request.group_name, each)
         items = [answers.serialize_message(each.message, attempt=each.attempt) for each in leased]
         fitting, complete = answers.fit_items(items, budget, least=1)
         if not complete:
@@ -86,17 +88,28 @@ class FetchHandler:
     def _serialize_within(messages: list[Message], budget: int) -> list[answers.ResponseBody]:
         return list(answers.fit_items(map(answers.serialize_message, messages), budget, least=1)[0])
 
-    async def _read_unleased(self, mailbox: Mailbox, wanted: FetchRequest, most_bytes: int) -> list[Message]:
+    async def _read_unleased(self, mailbox: Mailbox, request: FetchRequest, most_bytes: int) -> list[Message]:
         """Read messages without leasing them, for a FETCH that names no group."""
         watermarks = Watermarks()
-        if wanted.deliver == "from_id":
-            watermarks = Watermarks(dict.fromkeys(Priority, wanted.from_id - 1))
-        if wanted.deliver == "latest":
+        if request.deliver == "from_id":
+            watermarks = Watermarks(dict.fromkeys(Priority, request.from_id - 1))
+        if request.deliver == "latest":
             watermarks = Watermarks(dict.fromkeys(Priority, await self._get_last_seq(mailbox) - 1))
-        found = await self._mail.read(mailbox.id, watermarks, wanted.limit, tuple(Priority), most_bytes)
-        return [
-            each for each in found if _was_sent_since(each, wanted.from_time if wanted.deliver == "from_time" else None)
-        ]
+        if request.deliver == "from_time" and request.from_time is not None:
+            return await self._read_since(
+                mailbox, datetime.fromtimestamp(request.from_time, UTC), request.config.num_msgs, most_bytes
+            )
+        return await self._mail.read(mailbox.id, watermarks, request.config.num_msgs, tuple(Priority), most_bytes)
+
+    async def _read_since(self, mailbox: Mailbox, cutoff: datetime, limit: int, max_bytes: int) -> list[Message]:
+        """Read the first messages that were sent at or after `cutoff`."""
+        # The listing has no payloads and its bound is exclusive. It shows where to start reading each priority.
+        since = cutoff - timedelta(microseconds=1)
+        page = await self._mail.call(self._mail.service.list_messages, mailbox.id, limit=limit, since=since)
+        starts = {message.priority: message.seq - 1 for message in reversed(page.items)}
+        found = await self._mail.read(mailbox.id, Watermarks(starts), limit, tuple(starts), max_bytes) if starts else []
+        # A delayed message may have been sent earlier than the messages before it.
+        return [message for message in found if message.sent_at >= cutoff]
 
     async def _get_last_seq(self, mailbox: Mailbox) -> int:
         """Return the newest sequence number, where the `latest` policy starts."""
@@ -107,7 +120,3 @@ class FetchHandler:
         self._leases[(mailbox_id, group, leased.message.seq)] = leased.lease_id
         while len(self._leases) > MAX_TRACKED_LEASES:
             self._leases.popitem(last=False)
-
-
-def _was_sent_since(message: Message, cutoff: datetime | None) -> bool:
-    return cutoff is None or message.sent_at >= cutoff

@@ -6,11 +6,12 @@ Errors propagate to `MailboxHandler`, which converts them to responses.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from oah.core.model.ids import MailboxId
 from oah.core.model.mailbox import Mailbox
+from oah.core.parsing.validation import validate
 from oah.errors import InvalidRequest, NotFound
 from oah.gateway.auth import Identity
 from oah.gateway.mailboxes.agent_registry import AgentRegistry
@@ -22,8 +23,6 @@ from oah.gateway.protocol.subjects import ProtocolVersion, RequestSubject, Verb
 from oah.gateway.subscription import ClientConnection
 
 LIST_PAGE_SIZE = 1_000
-MAX_QUERY_RESULTS = 100
-MAX_INTEGER = 2**62
 
 
 class MailboxRequests:
@@ -60,7 +59,7 @@ class MailboxRequests:
         body = bodies.parse_body(payload)
         if asked.verb is Verb.FETCH:
             mailbox = await self._get_mailbox(identity, asked.address)
-            return await self._fetches.fetch(connection, mailbox, bodies.parse_fetch_request(body))
+            return await self._fetches.fetch(connection, mailbox, validate(bodies.FetchRequest, body))
         return await self._handlers[asked.verb](identity, asked, body)
 
     async def _get_mailbox(self, identity: Identity, address: str) -> Mailbox:
@@ -69,10 +68,11 @@ class MailboxRequests:
     async def _create(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
     ) -> answers.ResponseBody:
-        name = bodies.get_string(body, "name")
-        if bodies.get_bool(body, "public") and name is None:
+        request = validate(bodies.CreateRequest, body)
+        name = request.name
+        if request.public and name is None:
             raise InvalidRequest("a public mailbox requires a name")
-        ttl = bodies.get_duration(body, "ttl")
+        ttl = None if request.ttl is None else timedelta(seconds=request.ttl)
         rules = self._mail.service.rules
         if ttl == timedelta(0) and rules.default_ttl is not None:
             ttl = rules.max_ttl  # 0 means unlimited, so use the longest allowed TTL
@@ -82,14 +82,14 @@ class MailboxRequests:
             address=name,
             public=name is not None,
             ttl=ttl,
-            description=bodies.get_string(body, "desc", most=2_000) or "",
+            description=request.desc,
         )
         return answers.build_create_response(created.mailbox, new=created.new)
 
     async def _list(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> answers.ResponseBody:
         mailbox = await self._get_mailbox(identity, asked.address)
-        cursor = bodies.get_string(body, "cursor")
-        limit = bodies.get_int(body, "limit", otherwise=MAX_INTEGER, least=1, most=MAX_INTEGER)
+        request = validate(bodies.ListRequest, body)
+        cursor, limit = request.cursor, request.limit
         budget = self._max_item_bytes
         found: list[answers.ResponseBody] = []
         while True:
@@ -99,11 +99,16 @@ class MailboxRequests:
                 cursor=cursor,
                 limit=min(LIST_PAGE_SIZE, limit - len(found)),
             )
-            items, complete = answers.fit_items(map(answers.serialize_metadata, page.items), budget)
-            budget -= sum(len(answers.encode_response(item)) + 1 for item in items)
+            items, complete = answers.fit_items(
+                map(answers.serialize_metadata, page.items), budget, least=0 if found else 1
+            )
+            if not items and not complete:
+                break
             if not complete:
-                # Cursors point to page boundaries, so the next request rereads this page.
-                return answers.build_success(asked.era, mail_id=mailbox.address, messages=found, next_cursor=cursor)
+                # Cursors point to page boundaries, so reread a page that ends with the last item that fits.
+                limit = len(found) + len(items)
+                continue
+            budget -= sum(len(answers.encode_response(item)) + 1 for item in items)
             found += items
             cursor = page.next_cursor
             if cursor is None or len(found) >= limit:
@@ -122,22 +127,31 @@ class MailboxRequests:
 
     async def _query(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> answers.ResponseBody:
         mailbox = await self._get_mailbox(identity, asked.address)
-        tags = bodies.get_tags(body)
-        page = await self._mail.call(
-            self._mail.service.list_messages,
-            mailbox.id,
-            limit=bodies.get_int(body, "limit", otherwise=MAX_QUERY_RESULTS, least=1, most=MAX_QUERY_RESULTS),
-            key=bodies.get_string(body, "key"),
-            tag=tags[0] if tags else None,
-            since=bodies.get_timestamp(body, "since"),
-        )
         items = []
-        for message in page.items:
-            if set(tags) <= set(message.tags):
-                item = await self._load_message(mailbox.id, message.seq)
-                items += [] if item is None else [item]
+        for seq in await self._find_messages(mailbox.id, validate(bodies.QueryRequest, body)):
+            if (item := await self._load_message(mailbox.id, seq)) is not None:
+                items.append(item)
         fitting, _ = answers.fit_items(items, self._max_item_bytes, least=1)
         return answers.build_success(ProtocolVersion.PULL, messages=fitting)
+
+    async def _find_messages(self, mailbox_id: MailboxId, query: bodies.QueryRequest) -> list[int]:
+        """Return the sequence numbers that match. The store filters by one tag, so the others are checked here."""
+        found: list[int] = []
+        cursor = None
+        while True:
+            page = await self._mail.call(
+                self._mail.service.list_messages,
+                mailbox_id,
+                cursor=cursor,
+                limit=LIST_PAGE_SIZE if len(query.tags) > 1 else query.limit,
+                key=query.key,
+                tag=query.tags[0] if query.tags else None,
+                since=None if query.since is None else datetime.fromtimestamp(query.since, UTC),
+            )
+            found += [message.seq for message in page.items if set(query.tags) <= set(message.tags)]
+            cursor = page.next_cursor
+            if cursor is None or len(found) >= query.limit:
+                return found[: query.limit]
 
     async def _load_message(self, mailbox_id: MailboxId, seq: int) -> answers.ResponseBody | None:
         try:
@@ -147,9 +161,6 @@ class MailboxRequests:
 
     async def _ack(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> answers.ResponseBody:
         mailbox = await self._get_mailbox(identity, asked.address)
-        group = bodies.get_string(body, "group_name", most=128)
-        if group is None:
-            raise InvalidRequest("'group_name' is missing")
-        seq = bodies.get_int(body, "msg_id", otherwise=0, least=1, most=MAX_INTEGER)
-        await self._fetches.ack(mailbox, group, seq)
+        request = validate(bodies.AckRequest, body)
+        await self._fetches.ack(mailbox, request.group_name, request.msg_id)
         return answers.build_success(ProtocolVersion.PULL)

@@ -3,134 +3,148 @@
 from __future__ import annotations
 
 import json
-import math
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
-from typing import Any
+from collections.abc import Mapping
+from typing import Annotated, Any, Literal
 
+from pydantic import AfterValidator, ConfigDict, Field, field_validator, model_validator
+
+from oah.core.parsing.validation import Schema
 from oah.errors import InvalidRequest
 
 MAX_BODY_BYTES = 65_536
 """Maximum size of a request body. This does not apply to message payloads."""
 MAX_TIMESTAMP = 253_402_300_799
 """The largest Unix timestamp that `datetime` can represent."""
+MAX_INTEGER = 2**62
+MAX_FETCH_MESSAGES = 1_000
+MAX_QUERY_RESULTS = 100
+MAX_WAIT_MS = 60_000
 
 
 def parse_body(payload: bytes) -> Mapping[str, Any]:
     """Parse a JSON object. An empty payload, an empty JSON string and null all count as an empty object."""
     if len(payload) > MAX_BODY_BYTES:
-        raise InvalidRequest(f"a request has at most {MAX_BODY_BYTES} bytes")
+        raise InvalidRequest(f"the request body exceeds {MAX_BODY_BYTES} bytes")
     if not payload.strip():
         return {}
     try:
         found = json.loads(payload)
     except (ValueError, RecursionError):
-        raise InvalidRequest("the request is no JSON") from None
+        raise InvalidRequest("the request body is not valid JSON") from None
     if found in ("", None):
         return {}
     if not isinstance(found, dict):
-        raise InvalidRequest("the request is no JSON object")
+        raise InvalidRequest("the request body must be a JSON object")
     return found
 
 
-def get_string(body: Mapping[str, Any], name: str, *, most: int = 1_024) -> str | None:
-    """Return a string field, or None if it is missing or empty."""
-    value = body.get(name)
-    if value is None or value == "":
-        return None
-    if not isinstance(value, str) or len(value) > most:
-        raise InvalidRequest(f"'{name}' is no text of at most {most} characters")
-    try:
-        value.encode()
-    except UnicodeEncodeError:
-        raise InvalidRequest(f"'{name}' is no valid text") from None
-    return value
+def _max_characters(limit: int) -> Any:
+    return Field(max_length=limit, description=f"a string of at most {limit} characters")
 
 
-def get_bool(body: Mapping[str, Any], name: str) -> bool:
-    """Return a boolean field, defaulting to False."""
-    value = body.get(name, False)
-    if not isinstance(value, bool):
-        raise InvalidRequest(f"'{name}' is true or false")
-    return value
+def _clamp_to(limit: int) -> AfterValidator:
+    return AfterValidator(lambda value: min(value, limit))
 
 
-def get_int(body: Mapping[str, Any], name: str, *, otherwise: int, least: int, most: int) -> int:
-    """Return an integer field. Values above the maximum are clamped, and values below the minimum are rejected."""
-    value = body.get(name)
-    if value is None:
-        return otherwise
-    if isinstance(value, bool) or not isinstance(value, int) or value < least:
-        raise InvalidRequest(f"'{name}' is no number from {least} on")
-    return min(value, most)
+_Text = Annotated[str | None, _max_characters(1_024)]
+_Positive = Annotated[int, Field(ge=1, description="an integer, 1 or more")]
+_NonNegative = Annotated[int, Field(ge=0, description="an integer, 0 or more")]
+_UnixTime = Annotated[float | None, Field(ge=0, le=MAX_TIMESTAMP, description="a Unix timestamp in seconds")]
 
 
-def get_duration(body: Mapping[str, Any], name: str) -> timedelta | None:
-    """Return a field in seconds as a duration, or None if it is missing. Zero is allowed."""
-    value = body.get(name)
-    if value is None:
-        return None
-    if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value) or value < 0:
-        raise InvalidRequest(f"'{name}' is no number of seconds")
-    if value > 10**9:
-        raise InvalidRequest(f"'{name}' is too long")
-    return timedelta(seconds=value)
+class RequestBody(Schema):
+    """A request body. Unknown fields are ignored, and null or an empty string selects a field's default."""
+
+    model_config = ConfigDict(extra="ignore")
+
+    @model_validator(mode="before")
+    @classmethod
+    def _drop_empty_fields(cls, body: object) -> object:
+        if isinstance(body, Mapping):
+            return {name: value for name, value in body.items() if value not in (None, "")}
+        return body or {}
 
 
-def get_timestamp(body: Mapping[str, Any], name: str) -> datetime | None:
-    """Return a field in Unix seconds as a UTC datetime, or None if it is missing."""
-    value = body.get(name)
-    if value is None:
-        return None
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= MAX_TIMESTAMP:
-        raise InvalidRequest(f"'{name}' is no moment (seconds since 1970)")
-    return datetime.fromtimestamp(value, UTC)
+class CreateRequest(RequestBody):
+    """The body of CREATE."""
+
+    name: _Text = None
+    public: bool = Field(default=False, description="true or false")
+    ttl: float | None = Field(default=None, ge=0, le=10**9, description=f"0 to {10**9} seconds")
+    desc: Annotated[str, _max_characters(2_000)] = ""
 
 
-@dataclass(frozen=True, slots=True)
-class FetchRequest:
-    """The parameters of a FETCH request."""
+class ListRequest(RequestBody):
+    """The body of LIST."""
 
-    group: str | None
-    deliver: str
-    from_id: int
-    from_time: datetime | None
-    limit: int
-    wait: timedelta
+    cursor: _Text = None
+    limit: _Positive = MAX_INTEGER
 
 
-DELIVER_POLICIES = ("latest", "earliest", "from_time", "from_id")
-MAX_FETCH_MESSAGES = 1_000
-MAX_WAIT_MS = 60_000
+class QueryRequest(RequestBody):
+    """The body of QUERY."""
 
-
-def parse_fetch_request(body: Mapping[str, Any]) -> FetchRequest:
-    """Parse and validate the body of a FETCH request."""
-    config = body.get("config") or {}
-    if not isinstance(config, dict):
-        raise InvalidRequest("'config' is no JSON object")
-    deliver = get_string(body, "deliver") or "latest"
-    if deliver not in DELIVER_POLICIES:
-        raise InvalidRequest(f"'deliver' is one of {', '.join(DELIVER_POLICIES)}")
-    wait = get_int(config, "max_wait_ms", otherwise=500, least=0, most=MAX_WAIT_MS)
-    return FetchRequest(
-        group=get_string(body, "group_name", most=128),
-        deliver=deliver,
-        from_id=get_int(body, "from_id", otherwise=0, least=0, most=2**62),
-        from_time=get_timestamp(body, "from_time"),
-        limit=get_int(config, "num_msgs", otherwise=100, least=1, most=MAX_FETCH_MESSAGES),
-        wait=timedelta(milliseconds=wait),
+    key: _Text = None
+    tags: list[Annotated[str, Field(max_length=MAX_BODY_BYTES)]] = Field(
+        default=[], description="a list of strings or a comma-separated string"
     )
+    since: _UnixTime = None
+    limit: Annotated[_Positive, _clamp_to(MAX_QUERY_RESULTS)] = MAX_QUERY_RESULTS
+
+    @field_validator("tags", mode="before")
+    @classmethod
+    def _split_tags(cls, tags: object) -> object:
+        return tags.split(",") if isinstance(tags, str) else tags
+
+    @field_validator("tags")
+    @classmethod
+    def _strip_tags(cls, tags: list[str]) -> list[str]:
+        return [tag.strip() for tag in tags if tag.strip()]
 
 
-def get_tags(body: Mapping[str, Any]) -> Sequence[str]:
-    """Return the tags of a QUERY, given as a list or a comma-separated string."""
-    value = body.get("tags")
-    if value is None:
-        return ()
-    if isinstance(value, str):
-        value = value.split(",")
-    if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
-        raise InvalidRequest("'tags' is a list of texts")
-    return [each.strip() for each in value if each.strip()]
+class FetchConfig(RequestBody):
+    """The batch size and timeout of a FETCH."""
+
+    num_msgs: Annotated[_Positive, _clamp_to(MAX_FETCH_MESSAGES)] = 100
+    max_wait_ms: Annotated[_NonNegative, _clamp_to(MAX_WAIT_MS)] = 500
+
+
+class FetchRequest(RequestBody):
+    """The body of FETCH."""
+
+    group_name: Annotated[str | None, _max_characters(128)] = None
+    deliver: Literal["latest", "earliest", "from_time", "from_id"] = Field(
+        default="latest", description="one of latest, earliest, from_time, from_id"
+    )
+    from_id: Annotated[_NonNegative, _clamp_to(MAX_INTEGER)] = 0
+    from_time: _UnixTime = None
+    config: FetchConfig = Field(default_factory=FetchConfig)
+
+
+class AckRequest(RequestBody):
+    """The body of ACK."""
+
+    group_name: Annotated[str, _max_characters(128)]
+    msg_id: _Positive = 0
+
+
+class AgentCard(RequestBody):
+    """The body of REGISTER and REPORT. Its other fields are stored unchanged."""
+
+    name: Annotated[str, _max_characters(128)]
+
+
+class UnregisterRequest(RequestBody):
+    """The body of UNREGISTER."""
+
+    name: _Text = None
+    mailbox: _Text = None
+
+
+class DiscoverRequest(RequestBody):
+    """The body of DISCOVER."""
+
+    text: Annotated[str, _max_characters(4_096)] = ""
+    semantic: Annotated[str, _max_characters(4_096)] = ""
+    limit: Annotated[_Positive, _clamp_to(200)] = 20
+    page: _Positive = 1

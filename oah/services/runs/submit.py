@@ -13,7 +13,7 @@ from datetime import datetime
 from typing import Any
 
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
-from oah.core.model.retry import parse_retry_options
+from oah.core.model.retry_schema import parse_retry_options
 from oah.core.model.run import COMMAND_METADATA_KEY, OnBusy, OrderMode, RunClass
 from oah.core.policy import admission
 from oah.errors import EpochMismatch, InvalidRequest, RequestError

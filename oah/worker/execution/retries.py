@@ -11,7 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions, parse_retry_options
+from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions
+from oah.core.model.retry_schema import parse_retry_options
 from oah.core.model.run import Run
 from oah.core.policy.retry import GiveUp, Retry, Rules, View, apply_retry_options, decide
 from oah.errors import InvalidRequest

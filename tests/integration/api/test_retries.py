@@ -62,7 +62,7 @@ def test_omitted_retry_options_stay_unset(api):
         ({"retry": {"initial_seconds": 1e9}}, 400, "initial_seconds"),
         ({"retry": {"jitter": 2}}, 422, "jitter"),
         ({"retry": {"on": ["deadline_exceeded"]}}, 400, "deadline_exceeded is never retried"),
-        ({"retry": {"on": ["No Code"]}}, 400, "no error code"),
+        ({"retry": {"on": ["No Code"]}}, 400, "not a valid error code"),
         ({"retry": {"tries": 3}}, 422, "tries"),
         ({"order": "any"}, 422, "order"),
     ],

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from oah.core.model.message import Priority
+from oah.core.model.message import Message, Priority
 from oah.ports.store.mailboxes import OutgoingMessage
 from oah.services.messaging.mailboxes import MailRules
 from tests.support.gateway import Gateway, MakeGateway, RawNatsClient, subject
@@ -410,3 +410,47 @@ def test_reconnected_reader_replays_mailbox(gateway: Gateway, cut: bool) -> None
         read(reader, subject(box))
         assert reader.message().number == 1
         reader.reset() if cut else reader.close()
+
+
+def test_query_applies_every_tag_before_the_limit(gateway: Gateway) -> None:
+    line, box = gateway.line(headers=True), gateway.box()
+    for tags in ("billing", "billing", "billing,vip", "billing,vip"):
+        line.publish(f"$mq9.AI.MSG.SEND.{box}", b"x", mq9_tags=tags)
+    found = line.ask(f"$mq9.AI.MSG.QUERY.{box}", {"tags": "billing,vip", "limit": 1})["messages"]
+    assert [each["msg_id"] for each in found] == [3]
+
+
+def test_fetch_from_time_skips_older_messages_before_the_limit(gateway: Gateway) -> None:
+    line, box = gateway.line(), gateway.box()
+    message = OutgoingMessage(workspace_id=gateway.rules.workspace, address=box, payload=b"x")
+    mailbox = gateway.post.mailbox(gateway.rules.workspace, box)
+    gateway.post.send([message] * 3)
+
+    def send_later_message() -> Message | None:
+        gateway.post.send([message])
+        *_, previous, last = gateway.post.list_messages(mailbox.id).items
+        return last if last.sent_at > previous.sent_at else None
+
+    later = eventually(send_later_message, what="a message has a later timestamp")
+    body = {"deliver": "from_time", "from_time": later.sent_at.timestamp(), "config": {"num_msgs": 2}}
+    assert [each["msg_id"] for each in line.ask(f"$mq9.AI.MSG.FETCH.{box}", body)["messages"]] == [later.seq]
+
+
+def test_list_advances_when_a_page_exceeds_the_response_size(make_gateway: MakeGateway) -> None:
+    gateway = make_gateway(max_payload=2_048)
+    line, box = gateway.line(), gateway.box()
+    gateway.post.send([OutgoingMessage(workspace_id=gateway.rules.workspace, address=box, payload=b"x")] * 400)
+    pages = [line.ask(LIST + box)]
+    while cursor := pages[-1].get("next_cursor"):
+        pages.append(line.ask(LIST + box, {"cursor": cursor}))
+    assert len(pages) > 1
+    assert [int(each["msg_id"]) for page in pages for each in page["messages"]] == list(range(1, 401))
+
+
+def test_unregister_by_mailbox_keeps_messages_without_a_key(make_gateway: MakeGateway) -> None:
+    gateway = make_gateway()
+    line = gateway.line()
+    line.ask("$mq9.AI.AGENT.REGISTER", {"name": "reviewer", "mailbox": "box.reviewer"})
+    gateway.post.send([OutgoingMessage(workspace_id=gateway.rules.workspace, address="mq9.agents", payload=b"note")])
+    assert line.ask("$mq9.AI.AGENT.UNREGISTER", {"mailbox": "box.reviewer"}) == {"error": ""}
+    assert numbers(gateway, line, "mq9.agents") == [2]

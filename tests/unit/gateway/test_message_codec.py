@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from oah.core.model.ids import MailboxId, MessageId, WorkspaceId
 from oah.core.model.message import Message, Priority
+from oah.core.parsing.validation import validate
 from oah.errors import (
     Conflict,
     Forbidden,
@@ -183,15 +184,27 @@ def test_invalid_body_is_rejected(payload: bytes) -> None:
 )
 def test_arbitrary_fetch_body_is_parsed_or_rejected(body: dict[str, Any]) -> None:
     try:
-        wanted = bodies.parse_fetch_request(body)
+        wanted = validate(bodies.FetchRequest, body)
     except InvalidRequest:
         return
-    assert 1 <= wanted.limit <= bodies.MAX_FETCH_MESSAGES
+    assert 1 <= wanted.config.num_msgs <= bodies.MAX_FETCH_MESSAGES
 
 
 @pytest.mark.parametrize("value", [True, "x", -1, float("nan"), float("inf"), 1e12])
 def test_invalid_durations_and_timestamps_are_rejected(value: Any) -> None:
     with pytest.raises(InvalidRequest):
-        bodies.get_duration({"ttl": value}, "ttl")
+        validate(bodies.CreateRequest, {"ttl": value})
     with pytest.raises(InvalidRequest):
-        bodies.get_timestamp({"since": value if value != 1e12 else 1e30}, "since")
+        validate(bodies.QueryRequest, {"since": value if value != 1e12 else 1e30})
+
+
+def test_fetch_limits_are_clamped_and_empty_fields_use_defaults() -> None:
+    body = {"group_name": "", "deliver": None, "config": {"num_msgs": 10**30}, "unknown": 1}
+    request = validate(bodies.FetchRequest, body)
+    assert (request.group_name, request.deliver, request.config.num_msgs) == (None, "latest", 1_000)
+
+
+@pytest.mark.parametrize("body", [{"key": "\ud800"}, {"tags": ["\ud800"]}, {"limit": 0}, {"since": 10**400}])
+def test_invalid_query_error_names_the_field(body: dict[str, Any]) -> None:
+    with pytest.raises(InvalidRequest, match=f"{next(iter(body))} must be a"):
+        validate(bodies.QueryRequest, body)

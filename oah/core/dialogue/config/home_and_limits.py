@@ -13,12 +13,46 @@ limits are inherited from the worker.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Annotated, Any
+
+from pydantic import Field, field_validator
 
 from oah.core.model.home import HomeMode, HomeRules, is_valid_git_ref, worktree_from_dict
-from oah.errors import InvalidRequest
+from oah.core.parsing.validation import Schema
 
-LIMITS = ("open_files", "processes", "memory_bytes", "file_bytes", "cpu_seconds", "core_bytes")
+_Limit = Annotated[int, Field(ge=0, lt=2**62, description="a whole number, 0 or more")]
+
+
+class HomeTable(Schema):
+    """The `[home]` table."""
+
+    mode: HomeMode = Field(default=HomeMode.LOCAL, strict=False, description=f"one of {', '.join(HomeMode)}")
+    exclude: list[str] = Field(default=[], description="a list of strings")
+
+
+class WorktreeTable(Schema):
+    """The `[worktree]` table."""
+
+    repo: str = Field(pattern=r"^/[^\x00]*$", description="an absolute path")
+    ref: str = Field(default="HEAD", description="a string")
+
+    @field_validator("ref")
+    @classmethod
+    def _check_ref(cls, ref: str) -> str:
+        if not is_valid_git_ref(ref):
+            raise ValueError("expected a branch, tag or commit")
+        return ref
+
+
+class LimitsTable(Schema):
+    """The `[limits]` table. Only the keys that a profile sets are applied; see `parse_resource_limits`."""
+
+    open_files: _Limit = 0
+    processes: _Limit = 0
+    memory_bytes: _Limit = 0
+    file_bytes: _Limit = 0
+    cpu_seconds: _Limit = 0
+    core_bytes: _Limit = 0
 
 
 def parse_home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:
@@ -35,42 +69,3 @@ def parse_home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:
 def parse_resource_limits(table: Mapping[str, Any]) -> dict[str, int]:
     """Return the profile's resource limits by name."""
     return {"core_bytes": 0, **table.get("limits", {})}
-
-
-def validate_home_and_limits(table: Mapping[str, Any], *, source: str) -> None:
-    """Validate the `[home]`, `[worktree]` and `[limits]` tables.
-
-    Raises:
-        InvalidRequest: With code `invalid_profile`, naming the file and key.
-    """
-    section = table.get("home", {})
-    unknown = sorted(set(section) - {"mode", "exclude"})
-    if unknown:
-        raise _invalid(source, f"unknown key 'home.{unknown[0]}'")
-    mode, exclude = section.get("mode", HomeMode.LOCAL), section.get("exclude", [])
-    if mode not in set(HomeMode):
-        raise _invalid(source, f"home.mode {mode!r}: one of {', '.join(HomeMode)}")
-    if not isinstance(exclude, list) or not all(isinstance(each, str) for each in exclude):
-        raise _invalid(source, "home.exclude must be a list of strings")
-    _check_worktree(table.get("worktree"), source)
-    for name, value in table.get("limits", {}).items():
-        if name not in LIMITS:
-            raise _invalid(source, f"unknown key 'limits.{name}'")
-        if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value < 2**62:
-            raise _invalid(source, f"limits.{name} must be a whole number")
-
-
-def _check_worktree(section: object, source: str) -> None:
-    if section is None:
-        return
-    if not isinstance(section, Mapping) or not set(section) <= {"repo", "ref"}:
-        raise _invalid(source, "worktree must be a table of repo and ref")
-    repo, ref = section.get("repo"), section.get("ref", "HEAD")
-    if not isinstance(repo, str) or not repo.startswith("/") or "\0" in repo:
-        raise _invalid(source, "worktree.repo must be an absolute path")
-    if not isinstance(ref, str) or not is_valid_git_ref(ref):
-        raise _invalid(source, "worktree.ref must name a branch, tag or commit")
-
-
-def _invalid(source: str, reason: str) -> InvalidRequest:
-    return InvalidRequest(f"profile {source}: {reason}", code="invalid_profile")

@@ -43,23 +43,23 @@ An interrupted turn must end with a nonzero status. Status 0 means that it finis
 
 from __future__ import annotations
 
-import re
 import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from enum import StrEnum
-from typing import Any
+from typing import Annotated, Any, Self
 
-from oah.core.dialogue.config.home_and_limits import validate_home_and_limits
+from pydantic import Field, model_validator
+
+from oah.core.dialogue.config.home_and_limits import HomeTable, LimitsTable, WorktreeTable
 from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.model.hook import Hook
-from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions, parse_retry_options
+from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions
+from oah.core.model.retry_schema import RetryTable
 from oah.core.model.run import RecoveryStrategy
+from oah.core.parsing.validation import Schema, validate
 from oah.errors import InvalidRequest
-
-_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}\Z")
-
 
 HEADLESS_SUFFIX = "-headless"
 """Name suffix of a profile's headless variant."""
@@ -114,106 +114,13 @@ class Profile:
         return self.kind not in (Kind.MARKER, Kind.COMMAND) if self.messages is None else self.messages
 
 
-def parse_profile(text: str, *, source: str) -> Profile:
-    """Parse a profile from TOML text.
+_String = Annotated[str, Field(description="a string")]
+_Flag = Annotated[bool, Field(description="true or false")]
+_Table = Annotated[dict[str, Any] | None, Field(description="a table")]
+_Tables = Annotated[list[dict[str, Any]] | None, Field(description="a list of tables")]
+_POSITIVE = Field(gt=0, lt=timedelta.max.total_seconds(), description="a number greater than 0")
 
-    Raises:
-        InvalidRequest: With code `invalid_profile`, naming the file and key.
-    """
-    try:
-        table = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise _invalid(source, str(error)) from None
-    return profile_from_table(table, source=source)
-
-
-def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
-    """Build and validate a profile from a decoded TOML file or a section of `oah.toml`."""
-    unknown = sorted(set(table) - set(_TYPES))
-    if unknown:
-        raise _invalid(source, f"unknown key {unknown[0]!r}")
-    for key, value in table.items():
-        if not _has_type(value, _TYPES[key]):
-            raise _invalid(source, f"{key} must be a {_TYPES[key]}")
-    name, kind = table.get("name", ""), table.get("kind", "")
-    if not _NAME.match(name):
-        raise _invalid(source, f"name {name!r}: lower case letters, digits, '.', '_', '-', at most 64")
-    if kind not in set(Kind):
-        raise _invalid(source, f"kind {kind!r}: one of {', '.join(Kind)}")
-    plain = {
-        key: table[key]
-        for key in (
-            "boot",
-            "inject",
-            "interrupt_key",
-            "quit",
-            "rows",
-            "cols",
-            "failed_code",
-            "cpu_is_progress",
-            "steer",
-            "messages",
-            "slot_weight",
-        )
-        if key in table
-    }
-    strategy, max_attempts = _parse_recovery(table.get("recovery", {}), source=source)
-    profile = Profile(
-        name=name,
-        kind=Kind(kind),
-        argv=tuple(table.get("argv", ())),
-        env=dict(table.get("env", {})),
-        ready=timedelta(seconds=table.get("ready_seconds", 30)),
-        hooks=parse_hooks(table.get("hooks", ()), source=f"profile {source}"),
-        idle=_get_duration(table, "idle_timeout_seconds"),
-        interrupt_again=_get_duration(table, "interrupt_again_seconds"),
-        answers=tuple(table.get("answers", ())),
-        wait=_get_duration(table, "wait_timeout_seconds"),
-        recovery_strategy=strategy,
-        recovery_max_attempts=max_attempts,
-        retry=_parse_retry(table.get("retry", {}), source=source),
-        tables={key: table[key] for key in _SCREEN_TABLES if key in table},
-        source=source,
-        **plain,
-    )
-    _validate_profile(profile)
-    return profile
-
-
-def _get_duration(table: Mapping[str, Any], key: str) -> timedelta | None:
-    return timedelta(seconds=table[key]) if key in table else None
-
-
-def derive_headless_profile(profile: Profile) -> Profile | None:
-    """Return the headless variant of a screen profile, or None if it has no `[headless]` table."""
-    section = profile.tables.get("headless")
-    if profile.kind is not Kind.SCREEN or not isinstance(section, Mapping):
-        return None
-    return replace(profile, name=profile.name + HEADLESS_SUFFIX, kind=Kind.HEADLESS, quit="", steer=False)
-
-
-def _parse_recovery(section: Mapping[str, Any], *, source: str) -> tuple[RecoveryStrategy | None, int | None]:
-    """Parse the `[recovery]` table."""
-    unknown = sorted(set(section) - {"strategy", "max_attempts"})
-    if unknown:
-        raise _invalid(source, f"unknown key 'recovery.{unknown[0]}'")
-    strategy, attempts = section.get("strategy"), section.get("max_attempts")
-    if strategy is not None and strategy not in set(RecoveryStrategy):
-        raise _invalid(source, f"recovery.strategy {strategy!r}: one of {', '.join(RecoveryStrategy)}")
-    if attempts is not None and (not isinstance(attempts, int) or isinstance(attempts, bool) or attempts < 0):
-        raise _invalid(source, "recovery.max_attempts must be a whole number, 0 for never again")
-    return None if strategy is None else RecoveryStrategy(strategy), attempts
-
-
-def _parse_retry(section: Mapping[str, Any], *, source: str) -> RetryOptions:
-    """Parse the `[retry]` table."""
-    try:
-        return parse_retry_options(section)
-    except InvalidRequest as error:
-        raise _invalid(source, error.message) from None
-
-
-_SCREEN_TABLES = (
+_RAW_TABLES = (
     "screen",
     "acp",
     "files",
@@ -227,74 +134,122 @@ _SCREEN_TABLES = (
     "limits",
     "worktree",
 )
-_TYPES = {
-    "name": "string",
-    "kind": "string",
-    "argv": "list of strings",
-    "boot": "string",
-    "inject": "string",
-    "interrupt_key": "string",
-    "interrupt_again_seconds": "number",
-    "quit": "string",
-    "ready_seconds": "number",
-    "env": "table of strings",
-    "rows": "number",
-    "cols": "number",
-    "failed_code": "string",
-    "idle_timeout_seconds": "number",
-    "cpu_is_progress": "boolean",
-    "hooks": "list of tables",
-    "answers": "list of tables",
-    "wait_timeout_seconds": "number",
-    "steer": "boolean",
-    "slot_weight": "whole number",
-    "messages": "boolean",
-    "recovery": "table",
-    "retry": "table",
-    "screen": "table",
-    "acp": "table",
-    "resume": "table",
-    "record": "table",
-    "signals": "table",
-    "check": "table",
-    "home": "table",
-    "worktree": "table",
-    "limits": "table",
-    "headless": "table",
-    "version": "table",
-    "files": "list of tables",
-}
+"""The keys that are passed on unchanged in `Profile.tables`."""
 
 
-def _has_type(value: object, kind: str) -> bool:
-    match kind:
-        case "list of strings":
-            return isinstance(value, list) and all(isinstance(entry, str) for entry in value)
-        case "table of strings":
-            return isinstance(value, dict) and all(isinstance(entry, str) for entry in value.values())
-        case "table":
-            return isinstance(value, dict)
-        case "list of tables":
-            return isinstance(value, list) and all(isinstance(entry, dict) for entry in value)
-        case "boolean":
-            return isinstance(value, bool)
-        case "whole number":
-            return isinstance(value, int) and not isinstance(value, bool) and value > 0
-        case "number":
-            return isinstance(value, int | float) and not isinstance(value, bool) and value > 0
-        case _:
-            return isinstance(value, str)
+class RecoveryTable(Schema):
+    """The `[recovery]` table."""
+
+    strategy: Annotated[RecoveryStrategy, Field(strict=False)] | None = Field(
+        default=None, description=f"one of {', '.join(RecoveryStrategy)}"
+    )
+    max_attempts: int | None = Field(default=None, ge=0, description="a whole number; 0 disables recovery")
 
 
-def _validate_profile(profile: Profile) -> None:
-    validate_home_and_limits(profile.tables, source=profile.source)
-    if profile.kind is Kind.NOOP:
-        return
-    if not profile.argv:
-        raise _invalid(profile.source, "argv is missing")
-    if profile.kind is Kind.MARKER and "{turn}" not in profile.inject:
-        raise _invalid(profile.source, "inject must contain {turn}, which identifies the turn in the end marker")
+class ProfileTable(Schema):
+    """The top level of a profile file. Each driver validates the contents of its own tables."""
+
+    name: str = Field(
+        pattern=r"^[a-z0-9][a-z0-9._-]{0,63}$", description="1 to 64 lower case letters, digits, '.', '_' or '-'"
+    )
+    kind: Kind = Field(strict=False, description=f"one of {', '.join(Kind)}")
+    argv: list[str] = Field(default=[], description="a list of strings")
+    env: dict[str, str] = Field(default={}, description="a table of strings")
+    boot: _String = ""
+    inject: _String = ""
+    interrupt_key: _String = "\x03"
+    quit: _String = ""
+    failed_code: _String = "exit_nonzero"
+    rows: Annotated[float, _POSITIVE] = 40
+    cols: Annotated[float, _POSITIVE] = 100
+    ready_seconds: Annotated[float, _POSITIVE] = 30
+    interrupt_again_seconds: Annotated[float | None, _POSITIVE] = None
+    idle_timeout_seconds: Annotated[float | None, _POSITIVE] = None
+    wait_timeout_seconds: Annotated[float | None, _POSITIVE] = None
+    cpu_is_progress: _Flag = False
+    steer: _Flag = False
+    messages: bool | None = Field(default=None, description="true or false")
+    slot_weight: int = Field(default=1, gt=0, description="a whole number greater than 0")
+    recovery: RecoveryTable = Field(default_factory=RecoveryTable)
+    retry: RetryTable = Field(default_factory=RetryTable)
+    home: HomeTable | None = None
+    worktree: WorktreeTable | None = None
+    limits: LimitsTable | None = None
+    hooks: _Tables = None
+    answers: _Tables = None
+    files: _Tables = None
+    screen: _Table = None
+    acp: _Table = None
+    resume: _Table = None
+    record: _Table = None
+    signals: _Table = None
+    check: _Table = None
+    headless: _Table = None
+    version: _Table = None
+
+    @model_validator(mode="after")
+    def _check_keys_of_kind(self) -> Self:
+        if self.kind is not Kind.NOOP and not self.argv:
+            raise ValueError("argv is missing")
+        if self.kind is Kind.MARKER and "{turn}" not in self.inject:
+            raise ValueError("inject must contain {turn}, which identifies the turn in the end marker")
+        return self
 
 
-def _invalid(source: str, reason: str) -> InvalidRequest:
-    return InvalidRequest(f"profile {source}: {reason}", code="invalid_profile")
+def parse_profile(text: str, *, source: str) -> Profile:
+    """Parse a profile from TOML text.
+
+    Raises:
+        InvalidRequest: With code `invalid_profile`, naming the file and key.
+    """
+    try:
+        table = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise InvalidRequest(f"profile {source}: {error}", code="invalid_profile") from None
+    return profile_from_table(table, source=source)
+
+
+def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
+    """Build and validate a profile from a decoded TOML file or a section of `oah.toml`."""
+    where = f"profile {source}"
+    parsed = validate(ProfileTable, dict(table), where=where, code="invalid_profile")
+    return Profile(
+        name=parsed.name,
+        kind=parsed.kind,
+        env=parsed.env,
+        boot=parsed.boot,
+        inject=parsed.inject,
+        interrupt_key=parsed.interrupt_key,
+        quit=parsed.quit,
+        failed_code=parsed.failed_code,
+        cpu_is_progress=parsed.cpu_is_progress,
+        steer=parsed.steer,
+        messages=parsed.messages,
+        slot_weight=parsed.slot_weight,
+        argv=tuple(parsed.argv),
+        rows=int(parsed.rows),
+        cols=int(parsed.cols),
+        ready=timedelta(seconds=parsed.ready_seconds),
+        idle=_to_duration(parsed.idle_timeout_seconds),
+        interrupt_again=_to_duration(parsed.interrupt_again_seconds),
+        wait=_to_duration(parsed.wait_timeout_seconds),
+        hooks=parse_hooks(parsed.hooks or (), source=where),
+        answers=tuple(parsed.answers or ()),
+        recovery_strategy=parsed.recovery.strategy,
+        recovery_max_attempts=parsed.recovery.max_attempts,
+        retry=parsed.retry.to_options(),
+        tables={key: table[key] for key in _RAW_TABLES if table.get(key) is not None},
+        source=source,
+    )
+
+
+def _to_duration(seconds: float | None) -> timedelta | None:
+    return None if seconds is None else timedelta(seconds=seconds)
+
+
+def derive_headless_profile(profile: Profile) -> Profile | None:
+    """Return the headless variant of a screen profile, or None if it has no `[headless]` table."""
+    section = profile.tables.get("headless")
+    if profile.kind is not Kind.SCREEN or not isinstance(section, Mapping):
+        return None
+    return replace(profile, name=profile.name + HEADLESS_SUFFIX, kind=Kind.HEADLESS, quit="", steer=False)

@@ -15,8 +15,8 @@ from oah.core.model.retry import (
     NO_RETRY_OVERRIDES,
     NON_RETRYABLE_CODES,
     RetryOptions,
-    parse_retry_options,
 )
+from oah.core.model.retry_schema import parse_retry_options
 from oah.core.model.run import RunStatus
 from oah.core.model.timeout import TimeoutReason
 from oah.core.policy.retry import (
