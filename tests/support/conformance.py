@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import secrets
 import subprocess
@@ -19,6 +20,8 @@ from tests.support.real_agents import PACKAGES, PROGRAMS, chosen, environment, p
 from tests.support.waiting import eventually
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "conformance.md"
+PASSED = Path(__file__).parents[1] / "system" / "agents" / "passed.json"
+"""The behaviours that each agent passed when they were last recorded."""
 SECONDS = 100
 DRIVERS = {"Screen": "", "Headless": "-headless", "ACP": "-acp"}
 
@@ -109,11 +112,22 @@ def selected_cells() -> list[tuple[str, str]]:
     ]
 
 
+def record_result(agent: str, behaviour: str, *, passed: bool) -> None:
+    """Update the recorded results and the page if OAH_TEST_RECORD is set."""
+    if os.environ.get("OAH_TEST_RECORD"):
+        results = json.loads(PASSED.read_text())
+        others = set(results.get(agent, "").split()) - {behaviour}
+        results[agent] = " ".join(sorted(others | {behaviour} if passed else others))
+        PASSED.write_text(json.dumps(results, indent=2, sort_keys=True) + "\n")
+        PAGE.write_text(render_page(), encoding="utf-8")
+
+
 def render_page() -> str:
     lines = [
         "# Agent conformance",
         "",
-        "Each ✓ is a test that drives the real program through the API, against a mock model.",
+        "Each ✓ is a passed test that drives the real program through the API, against a mock model.",
+        "A ? is a test with no recorded pass. `OAH_TEST_RECORD=1 make test-agents` records the results.",
         "A number refers to a [limit](#limits). `python -m tests.support.conformance` generates this page.",
         "See [Run coding agents](../how-to/drive-real-agents.md) for the configuration and for running the suite.",
     ]
@@ -136,6 +150,8 @@ def render_page() -> str:
 def _cell(agent: str, behaviour: str) -> str:
     if limit := limit_of(agent, behaviour):
         return f"({limit})"
+    if behaviour not in json.loads(PASSED.read_text()).get(agent, "").split():
+        return "?"
     return "✓†" if behaviour in ("rollback", "recovery") and matches(agent, NO_REWIND) else "✓"
 
 

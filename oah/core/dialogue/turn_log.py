@@ -64,6 +64,11 @@ class TurnLog:
         """Whether the model called a tool."""
         return bool(self._tools)
 
+    @property
+    def awaits_tool(self) -> bool:
+        """Whether the turn is waiting for a tool's result."""
+        return bool(self._running_tools) and not self.ended
+
     def apply(self, signal: Signal) -> None:
         """Apply the next event."""
         if handler := _HANDLERS.get(signal.event):

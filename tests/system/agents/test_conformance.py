@@ -20,9 +20,19 @@ import pytest
 
 from oah.errors import OahError
 from oah.testing.fleet import Fleet
-from tests.support.conformance import ALLOW_TOOLS, NO_REWIND, SECONDS, AgentSession, matches, selected_cells, unique
+from tests.support.conformance import (
+    ALLOW_TOOLS,
+    NO_REWIND,
+    SECONDS,
+    AgentSession,
+    matches,
+    record_result,
+    selected_cells,
+    unique,
+)
 from tests.support.mock_llm import TOKENS, WRONG_KEY, MockModel, mock_model
 from tests.support.real_agents import chosen, chosen_adapters, path
+from tests.support.viewers import Watcher
 from tests.support.waiting import eventually
 from tests.support.warm import warm
 
@@ -83,7 +93,9 @@ def test_conformance(stack: Stack, agent: str, behaviour: str) -> None:
     assert any(each["name"] == agent and each["workers"] for each in stack.fleet.client.agents())
     try:
         globals()[f"verify_{behaviour}"](stack, agent)
+        record_result(agent, behaviour, passed=True)
     except BaseException:
+        record_result(agent, behaviour, passed=False)
         stack.discard_shared()
         for session in stack.temporary:
             with suppress(OahError):
@@ -134,6 +146,7 @@ def verify_attach(stack: Stack, agent: str) -> None:
 
     eventually(lambda: word in screen(), within=SECONDS, what="the turn is on screen")
     with session.client.attach(session_id=session.id, write=True) as terminal:
+        Watcher(terminal).hears("granted")
         terminal.type(typed.encode())
         eventually(lambda: typed in screen(), within=SECONDS, what="the keys are on screen")
         terminal.type(b"\x15")

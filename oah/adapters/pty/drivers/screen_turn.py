@@ -46,7 +46,7 @@ MAX_AUTO_ANSWERS = 100
 """Maximum questions per turn that a policy may answer. Further questions go to a user."""
 
 _DIALOG_STATES = (InputReadiness.ASKS, InputReadiness.BLOCKED, InputReadiness.UNKNOWN)
-_QUEUED_FACTOR = 3
+_PATIENCE_FACTOR = 3
 _STATUS_LINES = 4
 _KEY_PAUSE = timedelta(seconds=0.1)
 
@@ -296,9 +296,9 @@ class ScreenTurn:
     def _is_over(self, signals: SignalReader, reading: ScreenClassification) -> bool:
         # Programs do not reliably log the end of an interrupted turn or of a command.
         unlogged = self.monitor.cancelled or (self.request.command and reading.condition is ScreenState.READY)
-        # A program that is still initialising queues the prompt and looks idle.
-        may_be_queued = not (signals.log.started or self._state.worked or unlogged)
-        if may_be_queued and self.screen.quiet_seconds < _QUEUED_FACTOR * self.screen.rules.turn.unseen.total_seconds():
+        # A program can look idle while it initialises with the prompt queued, or blocks on a tool.
+        may_be_busy = not unlogged and (signals.log.awaits_tool or not (signals.log.started or self._state.worked))
+        if may_be_busy and self.screen.quiet_seconds < _PATIENCE_FACTOR * self.screen.rules.turn.unseen.total_seconds():
             return False
         return turn.is_logged_turn_over(
             reading.condition,
@@ -484,6 +484,9 @@ class ScreenTurn:
             return False
         self._read_log(self.signals, force=True)
         log = self.signals.log
+        if self.completed and log.awaits_tool:
+            self.failure = "no_reply", "the agent became idle in the middle of a tool call"
+            return True
         if log.reply or log.error or log.denied or (log.ended and log.used_tools):
             self.source, self.failure = ResultSource.TRANSCRIPT, log.error
             self.collector.append_result(log.reply)
