@@ -1,5 +1,1 @@
-"""Benchmarks that print JSON: `python -m benchmarks [NAME ...] [--quick] [--out FILE]`.
-
-Results state what was measured, the servers and the durability settings. Compare ratios within one run, because
-absolute numbers vary between machines.
-"""
+"""Benchmarks. See docs/explanation/performance.md for the commands, methods and results."""

@@ -1,32 +1,24 @@
-"""Command-line entry point: `python -m benchmarks [NAME ...]`."""
+"""Command-line entry point: `python -m benchmarks [compare|density|growth] [--quick]`."""
 
 from __future__ import annotations
 
-import json
-import platform
-import sys
-from pathlib import Path
-
 import click
 
-from benchmarks.figures import ALL
+from benchmarks import compare, density, growth
+from benchmarks.report import publish
+
+BENCHMARKS = {"compare": compare.measure, "density": density.measure, "growth": growth.measure}
 
 
 @click.command()
-@click.argument("names", nargs=-1, type=click.Choice(sorted(ALL)))
-@click.option("--quick", is_flag=True, help="Fewer runs: to see that it works, not for figures.")
-@click.option("--out", type=click.Path(dir_okay=False, path_type=Path), help="Also write the JSON to this file.")
-def main(names: tuple[str, ...], *, quick: bool, out: Path | None) -> None:
-    """Run the named benchmarks (default: all) and print JSON."""
-    document = {"python": platform.python_version(), "machine": platform.machine(), "quick": quick, "figures": {}}
-    for name in names or tuple(ALL):
-        click.echo(f"measuring {name} …", err=True)
-        document["figures"][name] = ALL[name](quick=quick)  # type: ignore[index]
-    text = json.dumps(document, indent=2)
-    click.echo(text)
-    if out is not None:
-        out.write_text(text + "\n", encoding="utf-8")
-    sys.exit(0)
+@click.argument("name", type=click.Choice(list(BENCHMARKS)), default="compare")
+@click.option("--quick", is_flag=True, help="Check the benchmark with a small workload, and leave the docs unchanged.")
+def main(name: str, *, quick: bool) -> None:
+    """Run a benchmark and write its section of docs/explanation/performance.md."""
+    report = BENCHMARKS[name](quick=quick)
+    click.echo(report.text)
+    if not quick:
+        publish(name, report)
 
 
 if __name__ == "__main__":

@@ -197,11 +197,6 @@ def measure(broker: Broker, *, sessions: int) -> dict[str, Any]:
     }
 
 
-def fairness(*, quick: bool) -> dict[str, Any]:
-    """Run the fairness benchmark on a private server."""
-    return _measured(5_000 if quick else 100_000)
-
-
 def _measured(sessions: int) -> dict[str, Any]:
     with tempfile.TemporaryDirectory() as directory:
         server = open_server("embedded://", data_dir=Path(directory))

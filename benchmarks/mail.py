@@ -1,7 +1,9 @@
-"""Benchmark mailbox group commit throughput and notification latency."""
+"""Benchmark mailbox group commit throughput and notification latency: `python -m benchmarks.mail [--quick]`."""
 
 from __future__ import annotations
 
+import json
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -103,3 +105,7 @@ def _notification_latency(w: BenchmarkEnv, post: MailboxService, box: MailboxId,
         "told_p50_ms": round(median(calls) * 1e3, 2),
         "told_p95_ms": round(quantiles(calls, n=20)[-1] * 1e3, 2),
     }
+
+
+if __name__ == "__main__":
+    print(json.dumps(mail(quick="--quick" in sys.argv), indent=2))

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -27,14 +27,13 @@ from oah.adapters.redis.factory import open_broker
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
-from oah.core.model.ids import EpochId, RunId, SessionId
+from oah.core.model.ids import EpochId, SessionId
 from oah.core.model.lane import Lane
 from oah.core.model.session import Session, SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.errors import OahError, RequestError
+from oah.errors import OahError
 from oah.ports.broker.protocol import Broker
-from oah.ports.broker.types import EnqueueRequest
-from oah.ports.store.protocol import AcceptedRun, NewRun, Store, SubmitLimits
+from oah.ports.store.protocol import Store
 
 POSTGRES = """
 max_connections = 200
@@ -45,7 +44,6 @@ shared_buffers = 512MB
 log_min_messages = fatal
 """
 LANE = Lane("default", "noop")
-LIMITS = SubmitLimits(queued_per_session=10_000_000, queued_per_workspace=100_000_000)
 
 
 @dataclass
@@ -120,17 +118,6 @@ class BenchmarkEnv:
             self.store.sessions.create_session(Session(session_id, DEFAULT_WORKSPACE, LANE, SessionState.OPEN, now))
         return made
 
-    def run(self, session_id: SessionId, text: str = "x" * 190) -> NewRun:
-        """Build a run to submit."""
-        return NewRun(RunId(self.ids.new("run")), DEFAULT_WORKSPACE, session_id, text)
-
-    def submit(self, runs: Sequence[NewRun], epoch: EpochId | None) -> None:
-        """Commit a batch and enqueue it unless `epoch` is None."""
-        replies = self.store.submissions.submit(runs, limits=LIMITS)
-        if epoch is not None:
-            placed = self.broker.enqueue(epoch, [to_enqueue_request(reply) for reply in replies])
-            self.broker.notify_workers({each.owner for each in placed if each.owner is not None})  # notify owners
-
     def query(self, text: str) -> list[tuple[Any, ...]]:
         """Query the database directly, bypassing the store."""
         if self.postgres:
@@ -155,16 +142,8 @@ class BenchmarkEnv:
             time.sleep(0.25)
 
 
-def to_enqueue_request(reply: AcceptedRun | RequestError) -> EnqueueRequest:
-    """Build the broker's enqueue request for an accepted run."""
-    if isinstance(reply, RequestError):
-        raise reply
-    run = reply.run
-    return EnqueueRequest(run.session_id, run.id, reply.lane, run.workspace_id, reply.ready_class, due_in=reply.due_in)
-
-
 @contextmanager
-def benchmark_env(database: str, *, env: Mapping[str, str] | None = None) -> Iterator[BenchmarkEnv]:
+def benchmark_env(database: str) -> Iterator[BenchmarkEnv]:
     """Start the servers for one benchmark. `database` is `postgresql` or `sqlite`."""
     directory = Path(tempfile.mkdtemp(prefix="oah-bench-"))
     directory.chmod(0o755)
@@ -226,7 +205,7 @@ def postgres(directory: Path) -> tuple[Any, str]:
 
 
 def cpu_seconds(pids: Sequence[int]) -> float:
-    """Return the total user and system CPU seconds of the processes and their live descendants."""
+    """Return the total user and system CPU seconds of the processes and their descendants."""
     import psutil
 
     total = 0.0
@@ -236,5 +215,5 @@ def cpu_seconds(pids: Sequence[int]) -> float:
             for each in (parent, *parent.children(recursive=True)):
                 with suppress(psutil.Error):
                     times = each.cpu_times()
-                    total += times.user + times.system
+                    total += times.user + times.system + times.children_user + times.children_system
     return total

@@ -1,0 +1,1 @@
+"""Programs that OAH is compared with."""

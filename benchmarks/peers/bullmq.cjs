@@ -1,0 +1,33 @@
+// Measure BullMQ and print JSON. Usage: node bullmq.cjs SOCKET JOBS SLOTS BATCH_SIZE PAYLOAD
+const { Queue, Worker } = require("bullmq");
+
+const [path, jobs, slots, batchSize, text] = process.argv.slice(2);
+const connection = { path };
+const rateSince = (began, count) => (count * 1000) / (performance.now() - began);
+
+async function main() {
+  const queue = new Queue("bench", { connection });
+  await queue.waitUntilReady();
+
+  let began = performance.now();
+  for (let sent = 0; sent < jobs; sent += Number(batchSize)) {
+    const length = Math.min(batchSize, jobs - sent);
+    await queue.addBulk(Array.from({ length }, () => ({ name: "noop", data: { text } })));
+  }
+  const batch = rateSince(began, jobs);
+
+  let firstStart;
+  let completed = 0;
+  const noop = async () => void (firstStart ??= performance.now());
+  const worker = new Worker("bench", noop, { connection, concurrency: Number(slots) });
+  await new Promise((resolve) => worker.on("completed", () => ++completed >= jobs && resolve()));
+  const drain = rateSince(firstStart, jobs);
+  await worker.close();
+
+  began = performance.now();
+  for (let sent = 0; sent < jobs; sent++) await queue.add("noop", { text });
+  console.log(JSON.stringify({ batch, drain, submit: rateSince(began, jobs) }));
+  await queue.close();
+}
+
+main();

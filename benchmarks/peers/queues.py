@@ -1,0 +1,126 @@
+"""Measure one Python queue and print JSON. Runs in the peers' environment, without OAH.
+
+Usage: `python -m benchmarks.peers.queues NAME URL JOBS SLOTS`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import multiprocessing
+import sys
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from statistics import median
+from typing import Any
+
+from benchmarks.peers.task import STARTED_AT, noop
+from benchmarks.workload import IDLE_GAP_SECONDS, PAYLOAD, RUNS_PER_SESSION
+
+
+def measure_dramatiq(url: str, jobs: int, slots: int) -> dict[str, float]:
+    """Drain a queue with one process of `slots` threads."""
+    import dramatiq
+    from dramatiq.brokers.redis import RedisBroker
+
+    broker = RedisBroker(url=url)
+    dramatiq.set_broker(broker)
+    actor = dramatiq.actor(noop)
+    submits = _submit_rate(jobs, lambda number: actor.send(number, PAYLOAD))
+    worker = dramatiq.Worker(broker, worker_threads=slots)
+    worker.start()
+    broker.join(actor.queue_name)
+    worker.stop()
+    return {"submit": submits, "drain": _drain_rate(jobs)}
+
+
+def measure_rq(url: str, jobs: int, slots: int) -> dict[str, float]:
+    """Drain a queue with `slots` processes that do not fork per job."""
+    from redis import Redis
+    from rq import Queue, SimpleWorker
+
+    def work() -> None:
+        SimpleWorker(["default"], connection=Redis.from_url(url)).work(burst=True, logging_level="WARNING")
+
+    queue = Queue(connection=Redis.from_url(url))
+    submits = _submit_rate(jobs, lambda number: queue.enqueue(noop, number, PAYLOAD))
+    workers = [multiprocessing.get_context("fork").Process(target=work) for _ in range(slots)]
+    for worker in workers:
+        worker.start()
+    for worker in workers:
+        worker.join()
+    return {"submit": submits, "drain": _drain_rate(jobs)}
+
+
+@asynccontextmanager
+async def _procrastinate(url: str) -> AsyncIterator[tuple[Any, Callable[..., Any]]]:
+    """Yield an application and a function that submits a job with a session's lock."""
+    import procrastinate
+
+    async def job(number: int, text: str) -> None:
+        noop(number, text)
+
+    app = procrastinate.App(connector=procrastinate.PsycopgConnector(conninfo=url))
+    task = app.task(name="noop")(job)
+    async with app.open_async():
+        if not await app.check_connection_async():
+            await app.schema_manager.apply_schema_async()
+        yield app, lambda number, session: task.configure(lock=str(session)).defer_async(number=number, text=PAYLOAD)
+
+
+async def measure_procrastinate(url: str, jobs: int, slots: int) -> dict[str, float]:
+    """Drain a queue with one process of `slots` coroutines."""
+    async with _procrastinate(url) as (app, submit):
+        began = time.monotonic()
+        for number in range(jobs):
+            await submit(number, number % (jobs // RUNS_PER_SESSION))
+        submits = jobs / (time.monotonic() - began)
+        await app.connector.execute_query_async("ANALYZE procrastinate_jobs")
+        while not all(STARTED_AT[:jobs]):  # A worker also stops when all remaining jobs are locked.
+            await app.run_worker_async(concurrency=slots, wait=False)
+    return {"submit": submits, "drain": _drain_rate(jobs)}
+
+
+async def measure_procrastinate_latency(url: str, jobs: int, slots: int) -> dict[str, float]:
+    """Time single jobs from the submit call to their start on an idle worker."""
+    async with _procrastinate(url) as (app, submit):
+        worker = asyncio.create_task(app.run_worker_async(concurrency=slots, install_signal_handlers=False))
+        waits = []
+        for number in range(jobs):
+            began = time.monotonic()
+            await submit(number, number)
+            while True:
+                await asyncio.sleep(IDLE_GAP_SECONDS)
+                if STARTED_AT[number]:
+                    break
+            waits.append(STARTED_AT[number] - began)
+        worker.cancel()
+        await asyncio.wait([worker])
+    return {"start": median(waits) * 1e3}
+
+
+def _submit_rate(jobs: int, submit: Callable[[int], object]) -> float:
+    began = time.monotonic()
+    for number in range(jobs):
+        submit(number)
+    return jobs / (time.monotonic() - began)
+
+
+def _drain_rate(jobs: int) -> float:
+    times: list[float] = STARTED_AT[:jobs]
+    if not all(times):
+        raise RuntimeError(f"{times.count(0)} of {jobs} jobs did not run")
+    return (jobs - 1) / (max(times) - min(times))
+
+
+MEASUREMENTS: dict[str, Callable[[str, int, int], Any]] = {
+    "dramatiq": measure_dramatiq,
+    "rq": measure_rq,
+    "procrastinate": measure_procrastinate,
+    "procrastinate-latency": measure_procrastinate_latency,
+}
+
+if __name__ == "__main__":
+    result = MEASUREMENTS[sys.argv[1]](sys.argv[2], int(sys.argv[3]), int(sys.argv[4]))
+    print(json.dumps(asyncio.run(result) if asyncio.iscoroutine(result) else result))

@@ -1,0 +1,92 @@
+"""Format benchmark results and write them into the documentation."""
+
+from __future__ import annotations
+
+import os
+import platform
+import re
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import psutil
+
+PAGE = Path(__file__).parents[1] / "docs" / "explanation" / "performance.md"
+PLOT_NAME = "throughput.svg"
+_LOAD_AT_START = os.getloadavg()[0]
+
+
+@dataclass(frozen=True)
+class Report:
+    """A Markdown section and, optionally, the SVG that it shows."""
+
+    text: str
+    plot: str | None = None
+
+
+def progress(step: str) -> None:
+    """Print the current step to standard error."""
+    print(f"measuring {step}", file=sys.stderr, flush=True)
+
+
+def format_value(value: str | float | None) -> str:
+    """Format a table cell. Numbers below 100 get three significant digits."""
+    if value is None or isinstance(value, str):
+        return value or ""
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def table(header: Sequence[str], rows: Iterable[Sequence[str | float | None]]) -> str:
+    """Return a Markdown table."""
+    lines = [header, ["---"] * len(header), *rows]
+    return "\n".join(f"| {' | '.join(map(format_value, line))} |" for line in lines)
+
+
+def at_least(value: float, target: float, unit: str) -> str:
+    """Describe a value against its lower bound."""
+    return f"{value:.2f} {unit} (≥ {target:g}: {'met' if value >= target else 'missed'})"
+
+
+def at_most(value: float, target: float, unit: str) -> str:
+    """Describe a value against its upper bound."""
+    return f"{value:.2f} {unit} (≤ {target:g}: {'met' if value <= target else 'missed'})"
+
+
+def describe_machine() -> str:
+    """Describe the hardware, and how busy it was before the benchmark."""
+    model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    return (
+        f"Measured on {len(os.sched_getaffinity(0))} cores ({model[1] if model else platform.machine()}) "
+        f"with {psutil.virtual_memory().total / 2**30:.0f} GiB and Python {platform.python_version()}. "
+        f"The load average at the start was {_LOAD_AT_START:.1f}."
+    )
+
+
+def bar_chart(title: str, values: Mapping[str, float]) -> str:
+    """Return an SVG with one bar per value, longest first. OAH's bars are highlighted."""
+    parts = [
+        '<rect width="100%" height="100%" fill="white"/>',
+        f'<text x="12" y="24" font-weight="bold">{title}</text>',
+    ]
+    for row, (name, value) in enumerate(sorted(values.items(), key=lambda item: -item[1])):
+        top, width = 40 + 28 * row, round(380 * value / max(values.values()))
+        color = "#1f6feb" if name.startswith("OAH") else "#9aa4af"
+        parts += [
+            f'<text x="190" y="{top + 15}" text-anchor="end">{name}</text>',
+            f'<rect x="198" y="{top}" width="{width}" height="20" fill="{color}"/>',
+            f'<text x="{204 + width}" y="{top + 15}">{format_value(value)}</text>',
+        ]
+    attributes = f'width="640" height="{48 + 28 * len(values)}" font-family="sans-serif" font-size="13"'
+    return "\n".join([f'<svg xmlns="http://www.w3.org/2000/svg" {attributes}>', *parts, "</svg>\n"])
+
+
+def publish(name: str, report: Report, page: Path = PAGE) -> None:
+    """Replace the text between the page's `<!-- NAME -->` and `<!-- /NAME -->` lines."""
+    before, opening, rest = page.read_text(encoding="utf-8").partition(f"<!-- {name} -->\n")
+    _, closing, after = rest.partition(f"<!-- /{name} -->")
+    if not closing:
+        raise ValueError(f"{page} has no markers for the section '{name}'")
+    page.write_text(f"{before}{opening}\n{report.text}\n\n{closing}{after}", encoding="utf-8")
+    if report.plot is not None:
+        page.with_name(PLOT_NAME).write_text(report.plot, encoding="utf-8")
