@@ -131,6 +131,7 @@ class Worker(ThreadComponent):
             shares=self.slot_scaler.shares,
             on_full=self._scaler_loop.wake,
             on_due=self._on_due,
+            on_caught_up=self._on_caught_up,
             may_open=lambda: self.slot_scaler.may_open,
             unsettled=lambda: self._settler.unsettled,
             report_progress=claim_loop.report_progress,
@@ -317,6 +318,9 @@ class Worker(ThreadComponent):
     def _on_due(self, due_in: timedelta) -> None:
         self._listener.wake_within(due_in)
 
+    def _on_caught_up(self) -> None:
+        self._claim_gate.use_spare_capacity()
+
     def _on_control(self) -> None:
         """Poll SQL for stop requests, answers and commands after a control notification."""
         self._mark_loop.wake()
@@ -378,7 +382,7 @@ class Worker(ThreadComponent):
 
     def _on_batch_settled(self) -> None:
         self._dispatch_loops[-1].wake()
-        self._claim_gate.on_settled()
+        self._claim_gate.use_spare_capacity()
 
     def _on_slot_freed(self) -> None:
         self._claim_gate.on_slot_freed()

@@ -43,11 +43,16 @@ class ClaimGate:
     def on_slot_freed(self) -> None:
         """Check for work after a slot becomes idle."""
         self._claimer.slot_freed(deaf=self._listener.skipping_lanes)
-        self._listener.resume_lanes()
+        if not self._claimer.has_backlog:
+            self._listener.resume_lanes()
 
-    def on_settled(self) -> None:
-        """Resume listening if settling outcomes has freed claim capacity."""
-        if self._listener.skipping_lanes and self._claimer.new_run_capacity() > 0:
+    def use_spare_capacity(self) -> None:
+        """Claim from a known backlog, or else resume listening, which costs Redis round trips."""
+        if not self._listener.skipping_lanes or self._claimer.new_run_capacity() <= 0:
+            return
+        if self._claimer.has_backlog:
+            self._claimer.notify_work()
+        else:
             self._listener.resume_lanes()
 
     def _notify_change(self) -> None:

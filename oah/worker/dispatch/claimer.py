@@ -56,6 +56,7 @@ class Claimer:
         shares: LaneShares,
         on_full: Callable[[], None],
         on_due: Callable[[timedelta], None],
+        on_caught_up: Callable[[], None],
         may_open: Callable[[], bool],
         unsettled: Callable[[], int],
         report_progress: Callable[[], None],
@@ -98,6 +99,7 @@ class Claimer:
         self.tick_stale = False
         self._due_at: float | None = None
         self._on_due = on_due
+        self._on_caught_up = on_caught_up
         self.unsettled = unsettled
 
     @property
@@ -105,6 +107,11 @@ class Claimer:
         """Time left until the next delayed run or retry is due, as far as the last claim revealed."""
         due_at = self._due_at
         return None if due_at is None else timedelta(seconds=max(due_at - self._context.clock.monotonic(), 0))
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether the last claim left sessions that fit any slot, so that the next claim needs no wake token."""
+        return self._more and not self._shares.mixed
 
     def max_idle_slots(self) -> int:
         """Return the most slots that could be idle at once."""
@@ -268,6 +275,8 @@ class Claimer:
         if due_in is not None:
             self._on_due(due_in)
         self._schedule_next_claim(reply, self.claim_capacity())
+        if not (self._more or self._shares.mixed):
+            self._on_caught_up()
 
     def _schedule_next_claim(self, reply: ClaimReply, capacity: int) -> None:
         if reply.more_left and capacity > 0:
