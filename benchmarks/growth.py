@@ -36,7 +36,7 @@ def measure(*, quick: bool) -> Report:
     rows = [(name, before[name], after[name], at_most(after[name] / before[name], 1.5, "×")) for name in before]
     sections = (
         table(["Milliseconds", f"{small:,} queued", f"{large:,} queued", "Ratio and target"], rows),
-        f"A queued run took {sql:,.0f} bytes in PostgreSQL and {redis:,.0f} in Valkey.\n"
+        f"A queued run took {sql:,.0f} bytes in PostgreSQL and {redis:,.0f} in Valkey.",
         f"While another client held an old snapshot, claim, start and settle took {with_snapshot:.2f} ms per run.",
         describe_machine(),
     )

@@ -48,6 +48,8 @@ class Argument:
 
     def encode(self, value: Value) -> str:
         """Encode a value for Redis. Raises `Broken` on a type mismatch, which is a bug in the adapter."""
+        if self.type == "text" and isinstance(value, str):
+            return value
         if value is None and self.type.endswith("?"):
             return ""
         kind = self.type.rstrip("?")
@@ -55,7 +57,7 @@ class Argument:
             return "1" if value else "0"
         if kind == "int" and isinstance(value, int) and not isinstance(value, bool):
             return str(value)
-        if kind == "text" and isinstance(value, str) and (value or not self.type.endswith("?")):
+        if kind == "text" and isinstance(value, str) and value:
             return value
         raise Broken(f"argument {self.name} of a script must be {self.type}, not {value!r}")
 
@@ -261,5 +263,6 @@ def _read(path: str) -> str:
         raise Broken(f"no script file lua/{path}") from error
 
 
+@cache
 def _sha(text: str) -> str:
     return hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
+_DIGIT_PAIRS = [high + low for high in _ALPHABET for low in _ALPHABET]
 _RANDOM_BITS = 80
 _LENGTH = 26
 
@@ -52,8 +53,4 @@ class SystemIds:
 
 
 def _base32(number: int) -> str:
-    digits = []
-    for _ in range(_LENGTH):
-        number, digit = divmod(number, 32)
-        digits.append(_ALPHABET[digit])
-    return "".join(reversed(digits))
+    return "".join([_DIGIT_PAIRS[number >> shift & 1023] for shift in range(5 * _LENGTH - 10, -1, -10)])

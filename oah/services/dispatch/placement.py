@@ -31,7 +31,7 @@ _NO_LANE = Lane("none", "none")
 """Placeholder for sessions that become idle. A session with newly enqueued work keeps its own lane."""
 
 MARK_BATCH_SIZE = 100
-"""Runs marked per statement. Measured statement time grows quadratically with the number of runs."""
+"""Runs marked per transaction, which delays the start of those runs until it ends."""
 
 NO_TOKEN = ClaimToken("")
 """Token for a lease deadline that has no matching session entry."""

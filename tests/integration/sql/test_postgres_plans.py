@@ -32,7 +32,7 @@ BURST = 250
 """Runs per session after the burst, for 10,000 in total."""
 
 OBVIOUS_START = execution.START.replace(
-    "WHERE r.id = ANY(ARRAY(SELECT id FROM p)) AND r.id = p.id AND r.status = p.status AND r.deferred = p.deferred",
+    "WHERE r.id = ANY(ARRAY[p.id]) AND (r.status, r.deferred) IS NOT DISTINCT FROM (p.status, p.deferred)",
     "WHERE r.id = p.id AND r.status = 'queued' AND NOT r.deferred",
 )
 

@@ -9,13 +9,13 @@ from datetime import timedelta
 from typing import Any
 
 import psycopg
-from psycopg import Cursor
 from sqlalchemy import Connection, Engine, PoolProxiedConnection, create_engine, event, exc, text
 from sqlalchemy.pool import NullPool, QueuePool
 
 from oah.adapters.sql.db.database import Database, MarkedOwners, commit_or_raise
 from oah.adapters.sql.db.errors import translate_sql_error, translate_sql_errors
 from oah.adapters.sql.postgres.connections import BoundedConnection, Connector, MarkConnection
+from oah.adapters.sql.postgres.cursor import BatchCursor
 from oah.adapters.sql.postgres.diagnostics import read_server_facts
 from oah.adapters.sql.postgres.execution import PostgresExecution
 from oah.adapters.sql.postgres.outbox import PostgresOutbox
@@ -31,7 +31,7 @@ MIGRATION_LOCK = 0x0A4_5C4E
 class PostgresStatements(PostgresSubmit, PostgresExecution, PostgresOutbox):
     """Hot-path statements bound to one cursor."""
 
-    def __init__(self, cursor: Cursor[Any], part: int) -> None:
+    def __init__(self, cursor: BatchCursor, part: int) -> None:
         self._cursor = cursor
         self._part = part
 
@@ -58,7 +58,7 @@ class PostgresDatabase(Database):
         connection = proxied.driver_connection
         assert isinstance(connection, BoundedConnection)  # created by Connector
         try:
-            yield PostgresStatements(connection.cursor(), self.part)
+            yield PostgresStatements(BatchCursor(connection), self.part)
             commit_or_raise(connection.commit, lambda: connection.closed)
         except BaseException as error:
             self._roll_back(proxied, connection)
@@ -95,7 +95,7 @@ class PostgresDatabase(Database):
         assert isinstance(driver, BoundedConnection)  # created by Connector
         if not connection.in_transaction():
             connection.begin()
-        return PostgresStatements(driver.cursor(), self.part)
+        return PostgresStatements(BatchCursor(driver), self.part)
 
     def prefer_index_scans(self, connection: Connection) -> None:
         """Disable sequential scans, sorts and JIT until the transaction ends."""

@@ -4,8 +4,11 @@ An earlier statement must have locked the session rows.
 
 The query shapes are deliberate. A plan cached while the tables were empty may be reused during a burst, and for a plain
 join such a plan scans a whole index. Every table is therefore accessed by `key = ANY(...)`, or by a LATERAL subquery
-with LIMIT whose condition exactly matches an index predicate. For the same reason, the UPDATE in `START` rechecks the
-status as `r.status = p.status` rather than against a constant.
+with LIMIT whose condition exactly matches an index predicate.
+
+An UPDATE or DELETE cannot be LATERAL, so it joins on `key = ANY(ARRAY[other.key])`. Unlike an equality, this condition
+leaves the planner one choice: an index probe per row of the batch. Statuses are rechecked with IS NOT DISTINCT FROM,
+which no index supports, so that an index on the status cannot replace the primary key.
 """
 
 from __future__ import annotations
@@ -13,8 +16,6 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any
-
-from psycopg import Cursor
 
 from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, join_columns
 from oah.adapters.sql.db.statements import (
@@ -26,6 +27,7 @@ from oah.adapters.sql.db.statements import (
     StartRow,
     build_queue_state,
 )
+from oah.adapters.sql.postgres.cursor import BatchCursor
 from oah.adapters.sql.schema.runs import IS_ATTEMPT_TIMEOUT
 from oah.ports.store.protocol import RunFence
 
@@ -58,10 +60,10 @@ p AS MATERIALIZED (SELECT * FROM v WHERE id IS NOT NULL AND a_id IS NULL AND (o_
   AND (recovery_attempts = 0 OR suspect_place) AND NOT held),
 st AS (UPDATE runs r SET status = 'running', attempt = r.attempt + 1, worker_id = %(worker)s, claim_token = p.token,
     started_at = clock_timestamp(), ended_at = NULL, dispatched_epoch = %(epoch)s
-  FROM p WHERE r.id = ANY(ARRAY(SELECT id FROM p)) AND r.id = p.id AND r.status = p.status AND r.deferred = p.deferred
+  FROM p WHERE r.id = ANY(ARRAY[p.id]) AND (r.status, r.deferred) IS NOT DISTINCT FROM (p.status, p.deferred)
   RETURNING {join_columns(RUN_COLUMNS, "r.")}, p.queued_reason AS reason),
 sq AS (UPDATE sessions s SET event_seq = s.event_seq + 1, queued_count = s.queued_count - 1
-  FROM st WHERE s.id = ANY(%(sessions)s::text[]) AND s.id = st.session_id RETURNING s.id, s.event_seq),
+  FROM st WHERE s.id = ANY(ARRAY[st.session_id]) RETURNING s.id, s.event_seq),
 wc AS (INSERT INTO workspace_counters (workspace_id, part, queued)
   SELECT workspace_id, %(part)s::smallint, -count(*) FROM st GROUP BY workspace_id ORDER BY workspace_id
   ON CONFLICT (workspace_id, part) DO UPDATE SET queued = workspace_counters.queued + excluded.queued),
@@ -101,13 +103,13 @@ up AS (UPDATE runs r SET status = p.status, ended_at = clock_timestamp(),
     result_blob = CASE WHEN r.voided THEN NULL ELSE p.result_blob END,
     exit_code = p.exit_code, error_code = p.error_code, error_message = p.error_message, worker_id = NULL,
     claim_token = NULL, failed_attempts = r.failed_attempts + (p.status IN ('failed', 'timed_out'))::int
-  FROM p WHERE r.id = ANY(%(run_id)s::text[]) AND r.id = p.run_id AND r.attempt = p.attempt AND r.status = p.was
+  FROM p WHERE r.id = ANY(ARRAY[p.run_id]) AND r.attempt = p.attempt AND r.status IS NOT DISTINCT FROM p.was
   RETURNING p.*, r.ended_at, r.voided, r.cancel_requested_by, r.stop_reason),
 sq AS (UPDATE sessions s SET event_seq = s.event_seq + 1,
     state = CASE WHEN s.state = 'closing' AND s.queued_count = 0 THEN 'closed' ELSE s.state END,
     closed_at = CASE WHEN s.state = 'closing' AND s.queued_count = 0 THEN up.ended_at ELSE s.closed_at END,
     session_ref = coalesce(up.session_ref, s.session_ref), home = coalesce(up.home::jsonb, s.home)
-  FROM up WHERE s.id = ANY(%(session_id)s::text[]) AND s.id = up.session_id RETURNING s.id, s.event_seq),
+  FROM up WHERE s.id = ANY(ARRAY[up.session_id]) RETURNING s.id, s.event_seq),
 ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
   SELECT up.session_id, sq.event_seq, up.run_id, up.attempt, 'run.' || up.status,
     CASE up.status WHEN 'cancelled' THEN up.data::jsonb || jsonb_strip_nulls(jsonb_build_object(
@@ -116,12 +118,12 @@ ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, 
 ra AS (UPDATE run_attempts a SET ended_at = up.ended_at, outcome = up.status, agent = up.agent,
     recording_blob = up.recording_blob, agent_reason = coalesce(up.agent_reason, a.agent_reason),
     home = coalesce(up.home_mode, a.home)
-  FROM up WHERE a.run_id = ANY(%(run_id)s::text[]) AND a.run_id = up.run_id AND a.attempt = up.attempt),
+  FROM up WHERE a.run_id = ANY(ARRAY[up.run_id]) AND a.attempt = up.attempt),
 dl AS (DELETE FROM session_owners o USING up
-  WHERE o.session_id = ANY(%(session_id)s::text[]) AND o.session_id = up.session_id AND o.claim_token = up.token
+  WHERE o.session_id = ANY(ARRAY[up.session_id]) AND o.claim_token = up.token
     AND NOT up.keep_owner),
 pk AS (UPDATE session_owners o SET parked = true FROM up
-  WHERE o.session_id = ANY(%(session_id)s::text[]) AND o.session_id = up.session_id AND o.claim_token = up.token
+  WHERE o.session_id = ANY(ARRAY[up.session_id]) AND o.claim_token = up.token
     AND up.keep_owner)
 SELECT up.n, up.status, sq.event_seq, up.voided FROM up JOIN sq ON sq.id = up.session_id
 """
@@ -141,7 +143,7 @@ up AS (UPDATE runs r SET
     cancel_requested_by = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE r.cancel_requested_by END,
     stop_reason = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE r.stop_reason END,
     worker_id = NULL, claim_token = NULL, queued_reason = 'released', dispatched_epoch = ''
-  FROM p WHERE r.id = ANY(%(run_id)s::text[]) AND r.id = p.run_id AND r.attempt = p.attempt AND r.status = p.was
+  FROM p WHERE r.id = ANY(ARRAY[p.run_id]) AND r.attempt = p.attempt AND r.status IS NOT DISTINCT FROM p.was
   RETURNING p.n, p.token, r.id, r.session_id, r.workspace_id, r.attempt, r.status, r.cancel_requested_by,
     r.stop_reason, r.voided, clock_timestamp() AS now),
 sq AS (UPDATE sessions s SET event_seq = s.event_seq + 1,
@@ -150,7 +152,7 @@ sq AS (UPDATE sessions s SET event_seq = s.event_seq + 1,
       ELSE s.state END,
     closed_at = CASE WHEN s.state = 'closing' AND s.queued_count = 0 AND up.status = 'cancelled' THEN up.now
       ELSE s.closed_at END
-  FROM up WHERE s.id = ANY(%(session_id)s::text[]) AND s.id = up.session_id RETURNING s.id, s.event_seq),
+  FROM up WHERE s.id = ANY(ARRAY[up.session_id]) RETURNING s.id, s.event_seq),
 wc AS (INSERT INTO workspace_counters (workspace_id, part, queued)
   SELECT workspace_id, %(part)s::smallint, count(*) FROM up WHERE status = 'queued' GROUP BY workspace_id
   ORDER BY workspace_id
@@ -162,9 +164,8 @@ ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, 
   FROM up JOIN sq ON sq.id = up.session_id),
 ra AS (UPDATE run_attempts a SET ended_at = up.now,
     outcome = CASE up.status WHEN 'queued' THEN 'released' ELSE 'cancelled' END
-  FROM up WHERE a.run_id = ANY(%(run_id)s::text[]) AND a.run_id = up.id AND a.attempt = up.attempt),
-dl AS (DELETE FROM session_owners o USING up WHERE o.session_id = ANY(%(session_id)s::text[])
-    AND o.session_id = up.session_id AND o.claim_token = up.token)
+  FROM up WHERE a.run_id = ANY(ARRAY[up.id]) AND a.attempt = up.attempt),
+dl AS (DELETE FROM session_owners o USING up WHERE o.session_id = ANY(ARRAY[up.session_id]) AND o.claim_token = up.token)
 SELECT up.n, up.status, sq.event_seq, up.voided FROM up JOIN sq ON sq.id = up.session_id
 """
 
@@ -175,7 +176,7 @@ WITH c AS MATERIALIZED (SELECT * FROM unnest(%(session_id)s::text[], %(run_id)s:
 o AS MATERIALIZED (SELECT p.*, row_number() OVER (PARTITION BY p.session_id ORDER BY p.n) AS i FROM p),
 k AS (SELECT session_id, count(*) AS k FROM o GROUP BY session_id),
 sq AS (UPDATE sessions s SET event_seq = s.event_seq + k.k
-  FROM k WHERE s.id = ANY(%(session_id)s::text[]) AND s.id = k.session_id
+  FROM k WHERE s.id = ANY(ARRAY[k.session_id])
   RETURNING s.id, s.event_seq - k.k AS base),
 ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
   SELECT o.session_id, sq.base + o.i, o.run_id, o.attempt, 'run.output', o.data::jsonb, clock_timestamp()
@@ -201,9 +202,10 @@ SELECT a.session_id FROM unnest(%(sessions)s::text[]) AS c(id) CROSS JOIN LATERA
 
 # Skip locked runs. They are about to start or end; otherwise the relay enqueues them again.
 MARK_ENQUEUED = """
-UPDATE runs r SET dispatched_epoch = %(epoch)s
-FROM (SELECT id, status FROM runs WHERE id = ANY(%(runs)s) ORDER BY id FOR NO KEY UPDATE SKIP LOCKED) h
-WHERE r.id = ANY(%(runs)s) AND r.id = h.id AND h.status = 'queued' AND r.dispatched_epoch <> %(epoch)s
+WITH h AS MATERIALIZED (SELECT id, status, dispatched_epoch FROM runs WHERE id = ANY(%(runs)s)
+  ORDER BY id FOR NO KEY UPDATE SKIP LOCKED)
+UPDATE runs SET dispatched_epoch = %(epoch)s
+WHERE id = ANY(ARRAY(SELECT id FROM h WHERE status = 'queued' AND dispatched_epoch <> %(epoch)s))
 """
 
 HOLD = "UPDATE sessions SET holds = %(holds)s::jsonb, held = %(held)s WHERE id = %(session)s"
@@ -212,7 +214,7 @@ READ_RUNS = f"SELECT {join_columns(RUN_COLUMNS)} FROM runs WHERE id = ANY(%(runs
 
 DROP_OWNERS = """
 DELETE FROM session_owners o USING unnest(%(sessions)s::text[], %(tokens)s::text[]) AS c(session_id, token)
-WHERE o.session_id = ANY(%(sessions)s::text[]) AND o.session_id = c.session_id AND o.claim_token = c.token
+WHERE o.session_id = ANY(ARRAY[c.session_id]) AND o.claim_token = c.token
   AND o.worker_id = %(worker)s
   AND NOT EXISTS (SELECT FROM runs a WHERE a.session_id = c.session_id AND a.status IN ('running', 'waiting_tool'))
 RETURNING o.session_id
@@ -222,7 +224,7 @@ RETURNING o.session_id
 class PostgresExecution:
     """PostgreSQL statements for run execution."""
 
-    _cursor: Cursor[Any]
+    _cursor: BatchCursor
     _part: int
     _any_paused = False
 

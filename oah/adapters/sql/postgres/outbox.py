@@ -6,9 +6,8 @@ Each batch takes one statement, which stops after one index probe if no webhook 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
-from psycopg import Cursor
+from oah.adapters.sql.postgres.cursor import BatchCursor
 
 # The uncorrelated subquery is evaluated first, once, and gates the rest. See `execution.py` for why the joins are
 # LATERAL.
@@ -31,7 +30,7 @@ ON CONFLICT DO NOTHING
 class PostgresOutbox:
     """PostgreSQL statements that enqueue webhook deliveries in the events' transaction."""
 
-    _cursor: Cursor[Any]
+    _cursor: BatchCursor
 
     def enqueue_webhook_deliveries(self, events: Sequence[tuple[str, int]]) -> None:
         """Insert a delivery for each event and each active webhook subscribed to it."""

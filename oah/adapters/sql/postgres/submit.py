@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from psycopg import Cursor
-
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, join_columns, session_from_row
 from oah.adapters.sql.db.statements import (
     ActiveRow,
@@ -17,6 +15,7 @@ from oah.adapters.sql.db.statements import (
     RunRow,
     SubmitSession,
 )
+from oah.adapters.sql.postgres.cursor import BatchCursor
 from oah.adapters.sql.schema.runs import CHILD, IS_ATTEMPT_TIMEOUT, LIVE_CHILD
 from oah.core.policy.children import MAX_TREE_DEPTH
 from oah.core.policy.rate_limit import build_rate
@@ -60,7 +59,7 @@ CLOCK = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
 SAVE_RATES = """
 UPDATE workspace_rates r SET full_at = c.ahead
 FROM unnest(%(workspaces)s::text[], %(ahead)s::bigint[]) AS c(id, ahead)
-WHERE r.workspace_id = ANY(%(workspaces)s) AND r.workspace_id = c.id
+WHERE r.workspace_id = ANY(ARRAY[c.id])
 """
 
 # As in `execution.py`, the query shape fixes the plan: one probe per ancestor and a dedicated index per count. For
@@ -96,7 +95,7 @@ d AS MATERIALIZED (SELECT c.*, coalesce(c.due_at, c.now + c.delay_us * interval 
 k AS (SELECT session_id, count(*) AS k, count(*) FILTER (WHERE front) AS f FROM c GROUP BY session_id),
 s AS (UPDATE sessions s SET next_position = s.next_position + k.k - k.f, front_position = s.front_position - k.f,
     event_seq = s.event_seq + k.k, queued_count = s.queued_count + k.k
-  FROM k WHERE s.id = ANY(%(session_id)s::text[]) AND s.id = k.session_id),
+  FROM k WHERE s.id = ANY(ARRAY[k.session_id])),
 w AS (INSERT INTO workspace_counters (workspace_id, part, queued)
   SELECT workspace_id, %(part)s::smallint, count(*) FROM c GROUP BY workspace_id ORDER BY workspace_id
   ON CONFLICT (workspace_id, part) DO UPDATE SET queued = workspace_counters.queued + excluded.queued),
@@ -147,7 +146,7 @@ SELECT request_id, run_id FROM worker_commands WHERE request_id = ANY(%(requests
 class PostgresSubmit:
     """PostgreSQL statements for submitting runs."""
 
-    _cursor: Cursor[Any]
+    _cursor: BatchCursor
     _part: int
 
     def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]:
