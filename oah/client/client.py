@@ -46,6 +46,8 @@ from oah.errors import AgentError, InvalidRequest, NotFound, OahError
 __all__ = ["Client", "Event", "SubmitItem", "TERMINAL"]
 
 TERMINAL = frozenset({"completed", "failed", "cancelled", "timed_out"})
+_LONG_POLL_SECONDS = 1.0
+"""A run that finishes within this time costs `wait` one request and no event stream."""
 
 
 class SubmitItem(TypedDict, total=False):
@@ -468,7 +470,9 @@ class Client(
             TimeoutError: If the timeout expires. The run continues.
         """
         deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
-        run = self.run(run_id)
+        poll = _LONG_POLL_SECONDS if deadline is None else min(_LONG_POLL_SECONDS, max(deadline - time.monotonic(), 0))
+        path = f"/v1/runs/{quote_id(run_id)}"
+        run = self._fetch(documents.RunDetail, "GET", path, params={"wait_seconds": poll}, patience=poll)
         last = None
         while run["status"] not in TERMINAL:
             for event in follow_events(

@@ -6,9 +6,10 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query
 from pydantic import AwareDatetime, BeforeValidator
+from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response, StreamingResponse
 
-from oah.api.auth import Caller, needs_scope, needs_scope_or_parent
+from oah.api.auth import KEY_CHECK_SECONDS, Caller, needs_scope, needs_scope_or_parent
 from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_visible_run, resolve_run_workspace
 from oah.api.middleware.warnings import warn_if_unknown
@@ -32,11 +33,11 @@ from oah.api.schemas.responses import (
     step_document,
 )
 from oah.api.schemas.results import report_fields
-from oah.api.state import ApiStateDep
+from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.run import RecoveryState, RunClass, RunStatus
+from oah.core.model.run import RecoveryState, Run, RunClass, RunStatus
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.core.policy.children import resolve_parent
@@ -48,6 +49,11 @@ from oah.services.monitoring import wait_reasons as explain
 from oah.services.runs import cancel
 
 router = APIRouter(prefix="/v1", tags=["runs"])
+
+# A longer wait needs the event stream, which rechecks the caller's key and limits the readers of a run key.
+WaitSeconds = Annotated[
+    float, Query(ge=0, le=KEY_CHECK_SECONDS, description="Wait up to this long for the run to finish.")
+]
 
 
 @router.get("/runs", **returns_page(documents.ListedRun), **needs_scope_or_parent(Scope.READ))
@@ -103,9 +109,15 @@ def list_runs(
 
 
 @router.get("/runs/{run_id}", **returns(documents.RunDetail), **needs_scope_or_parent(Scope.READ))
-def get_run(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+async def get_run(run_id: PathId, state: ApiStateDep, caller: Caller, wait_seconds: WaitSeconds = 0) -> Response:
     """Get a run with its wait reason and pending question."""
-    run = get_visible_run(state, caller, run_id)
+    run = await state.streams.completion.wait(lambda: get_visible_run(state, caller, run_id), wait_seconds)
+    if run.status.terminal:
+        return json_response({**run_document(run), "question": None})
+    return await run_in_threadpool(_describe_unfinished_run, state, run)
+
+
+def _describe_unfinished_run(state: ApiState, run: Run) -> Response:
     reasons = explain.get_wait_reasons(
         state.context.store.wait_reasons, state.context.store.steps, state.read_dispatch_state, [run]
     )

@@ -7,8 +7,8 @@ probe per second and no thread.
 from __future__ import annotations
 
 import threading
-from collections import Counter
-from collections.abc import Callable, Sequence
+from collections import ChainMap, Counter
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from itertools import islice
@@ -33,15 +33,25 @@ Deliver = Callable[[Sequence[Event]], None]
 class EventTailer(ThreadComponent):
     """Background thread that delivers the events of watched sessions in order."""
 
-    def __init__(self, store: EventStore, broker: Broker, clock: Clock, deliver: Deliver) -> None:
+    def __init__(
+        self,
+        store: EventStore,
+        broker: Broker,
+        clock: Clock,
+        deliver: Deliver,
+        on_hints: Callable[[Collection[SessionId]], None],
+    ) -> None:
         super().__init__("api-tailer")
         self._store = store
         self._broker = broker
         self._clock = clock
         self._deliver = deliver
+        self._on_hints = on_hints
         self._lock = threading.Lock()
         self._cursors: dict[SessionId, int] = {}
         self._readers: Counter[SessionId] = Counter()
+        self._recent_hints: ChainMap[SessionId, int] = ChainMap()
+        """Hints from the current and the previous poll interval."""
 
     def tail(self, session_id: SessionId, position: int) -> int:
         """Watch a session and return the event number after which delivery starts.
@@ -51,6 +61,10 @@ class EventTailer(ThreadComponent):
         with self._lock:
             self._readers[session_id] += 1
             return self._cursors.setdefault(session_id, position)
+
+    def last_hint(self, session_id: SessionId) -> int:
+        """Return the event number in the session's latest hint, or 0 if there was none recently."""
+        return self._recent_hints.get(session_id, 0)
 
     def unwatch(self, session_id: SessionId) -> None:
         """Remove one reader, and stop polling the session if it was the last."""
@@ -70,12 +84,15 @@ class EventTailer(ThreadComponent):
         self.mark_started()
         last = self._clock.monotonic()
         while not self.stopping.is_set():
-            hints = self._wait_for_hints()
+            hints = dict(self._wait_for_hints())
+            self._recent_hints.update(hints)
+            self._on_hints(hints)
             now = self._clock.monotonic()
             poll_all = now - last >= POLL_INTERVAL.total_seconds()
             if poll_all:
                 last = now
-            self._read(None if poll_all else dict(hints))
+                self._recent_hints = ChainMap({}, self._recent_hints.maps[0])
+            self._read(None if poll_all else hints)
 
     def _wait_for_hints(self) -> list[tuple[SessionId, int]]:
         try:

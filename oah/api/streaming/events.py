@@ -19,6 +19,7 @@ from oah.api.schemas.responses import event_document, json_bytes
 from oah.api.streaming.event_tailer import EventTailer
 from oah.api.streaming.event_waiters import EventWaiters
 from oah.api.streaming.mailbox_notifier import MAX_READERS_PER_RUN
+from oah.api.streaming.run_completion import RunCompletion
 from oah.core.model.event import Event, EventType
 from oah.core.model.ids import SessionId
 from oah.errors import LimitReached, NotFound, Unavailable
@@ -77,7 +78,10 @@ class EventStreams:
     def __init__(self, context: ApiContext, waiters: EventWaiters | None = None) -> None:
         self._context = context
         self._waiters = waiters or EventWaiters()
-        self.tailer = EventTailer(context.store.events, context.broker, context.clock, self._deliver)
+        self.completion = RunCompletion()
+        self.tailer = EventTailer(
+            context.store.events, context.broker, context.clock, self._deliver, self.completion.notify
+        )
         self._buffers: dict[SessionId, set[EventBuffer]] = {}
         self._streams_per_run: Counter[str] = Counter()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -86,10 +90,12 @@ class EventStreams:
     def attach(self, loop: asyncio.AbstractEventLoop) -> None:
         """Set the event loop. Call this before starting the tailer."""
         self._loop = loop
+        self.completion.attach(loop)
 
     def close(self) -> None:
         """End all streams so that clients reconnect to another process. Thread-safe and idempotent."""
         self.closing = True
+        self.completion.close()
         self._call_in_loop(self._wake_all)
 
     def _call_in_loop(self, function: Callable[..., None], *args: object) -> None:
@@ -120,7 +126,8 @@ class EventStreams:
         buffer = EventBuffer()
         self._buffers.setdefault(session_id, set()).add(buffer)
         self._update_gauge()
-        return buffer, self.tailer.tail(session_id, position)
+        # The tailer ignored hints until now. Their events must come from SQL, or they would wait for the next poll.
+        return buffer, max(self.tailer.tail(session_id, position), self.tailer.last_hint(session_id))
 
     def unsubscribe(self, session_id: SessionId, buffer: EventBuffer) -> None:
         """Remove the buffer of a stream that has ended."""
@@ -211,10 +218,9 @@ class _Stream:
             self._last = max(self._last, target.seen)
             if target.run is not None and target.run.status.terminal:
                 self._ended = True
-            if self._buffer is None and not self._ended:
-                self._buffer, position = self._streams.subscribe(target.session_id, self._last)
-            else:
-                position = self._last
+            if self._buffer is not None or self._ended:
+                return
+            self._buffer, position = self._streams.subscribe(target.session_id, self._last)
             if position <= self._last:
                 return
             await self._reload_target()

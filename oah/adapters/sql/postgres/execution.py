@@ -165,7 +165,8 @@ ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, 
 ra AS (UPDATE run_attempts a SET ended_at = up.now,
     outcome = CASE up.status WHEN 'queued' THEN 'released' ELSE 'cancelled' END
   FROM up WHERE a.run_id = ANY(ARRAY[up.id]) AND a.attempt = up.attempt),
-dl AS (DELETE FROM session_owners o USING up WHERE o.session_id = ANY(ARRAY[up.session_id]) AND o.claim_token = up.token)
+dl AS (DELETE FROM session_owners o USING up
+  WHERE o.session_id = ANY(ARRAY[up.session_id]) AND o.claim_token = up.token)
 SELECT up.n, up.status, sq.event_seq, up.voided FROM up JOIN sq ON sq.id = up.session_id
 """
 

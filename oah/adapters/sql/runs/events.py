@@ -40,6 +40,9 @@ class EventRepository(Repository):
         """
         if not cursors:
             return []
+        if len(cursors) == 1:  # The usual case. SQLAlchemy compiles a statement with VALUES on every call.
+            [(session_id, after)] = cursors.items()
+            return self.list_events(session_id, after=after, limit=limit)
         named = values(column("session_id", String), column("behind", BigInteger), name="asked")
         requested = named.data(list(cursors.items())).cte("asked")
         share = max(1, limit // len(cursors))

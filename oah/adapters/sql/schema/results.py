@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sqlalchemy import BigInteger, Boolean, Column, Date, Double, ForeignKey, LargeBinary, Table, Text
+from sqlalchemy import BigInteger, Boolean, Column, Date, Double, ForeignKey, Index, LargeBinary, Table, Text
 
 from oah.adapters.sql.columns import Timestamp
 from oah.adapters.sql.schema.runs import metadata
@@ -29,6 +29,7 @@ budgets = Table(
     Column("max_cost_usd", Double),
     # No run starts before this time. Stored so that a start does not have to add up usage.
     Column("exhausted_until", Timestamp),
+    Index("ix_budgets_exhausted_until", "exhausted_until"),
 )
 
 session_uploads = Table(

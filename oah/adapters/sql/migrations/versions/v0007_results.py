@@ -37,6 +37,7 @@ def upgrade() -> None:
         sa.Column("max_cost_usd", sa.Double),
         sa.Column("exhausted_until", Timestamp),
     )
+    op.create_index("ix_budgets_exhausted_until", "budgets", ["exhausted_until"])
     op.create_table(
         "session_uploads",
         sa.Column("session_id", sa.Text, sa.ForeignKey("sessions.id", ondelete="CASCADE"), primary_key=True),

@@ -1,0 +1,93 @@
+"""Bound the PostgreSQL and Redis round trips of a run. Each SQL statement, BEGIN and COMMIT is one round trip."""
+
+import threading
+from collections import Counter
+from contextlib import closing, contextmanager
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+
+from oah.adapters.redis.connection import RedisConnection
+from oah.adapters.sql.postgres.connections import BoundedConnection
+from oah.core.model.lane import Lane
+from oah.core.model.run import Outcome, ReadyClass, RunStatus
+from oah.ports.broker.types import ClaimRequest
+from oah.ports.store.protocol import Settlement, StartClaim
+from oah.services.dispatch.claim import ClaimSessions
+from oah.services.dispatch.settle import SettledSession, SettleRuns
+from oah.settings import AuthMode
+from tests.support import eventually
+from tests.support.api import EPOCH, WORKER, deploy
+
+
+@pytest.fixture
+def api(postgres_url, valkey_server, tmp_path):
+    """Authentication is off because the key cache expires with time."""
+    valkey_server.reset()
+    with closing(valkey_server.broker()) as broker, deploy(postgres_url, broker, tmp_path, auth=AuthMode.OFF) as api:
+        yield api
+
+
+@contextmanager
+def round_trips():
+    """Count the round trips of requests and of this thread, except those that set up a connection."""
+    counts = Counter()
+
+    def counted(method, kind):
+        def call(connection, *args, **kwargs):
+            if not threading.current_thread().name.startswith("api-") and getattr(connection, "reused", True):
+                counts[kind] += 1
+            return method(connection, *args, **kwargs)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(BoundedConnection, "wait", counted(BoundedConnection.wait, "sql"))
+        patch.setattr(RedisConnection, "execute", counted(RedisConnection.execute, "redis"))
+        yield counts
+
+
+def run_batch(api, sessions):
+    """Take one run per session through each stage, and return the round trips by stage."""
+    client, stages = api.client(), {}
+    epochs, telemetry = SimpleNamespace(current=lambda: EPOCH), api.context.telemetry
+    with round_trips() as stages["submit"]:
+        if len(sessions) == 1:
+            client.submit(sessions[0], "x")
+        else:
+            client.submit_many([{"session_id": session, "input": "x"} for session in sessions])
+    eventually(lambda: sum(depth.sessions for depth in api.broker.queue_stats().ready) == len(sessions))
+
+    order = ((Lane("default", "shell"), ReadyClass.INTERACTIVE),)
+    request = ClaimRequest(WORKER, api.ids.nonce(), timedelta(minutes=5), 1, len(sessions), order)
+    with round_trips() as stages["start"]:
+        claims = ClaimSessions(api.broker, epochs, telemetry)(request).sessions
+        started = api.store.attempts.start(WORKER, EPOCH, [StartClaim(c.session_id, c.token) for c in claims])
+
+    settle = SettleRuns(api.store, api.broker, epochs, telemetry)
+    with round_trips() as stages["settle"]:
+        results = settle.commit([Settlement(api.fence(each), Outcome(RunStatus.COMPLETED)) for each in started])
+        settle.place([SettledSession(c.session_id, c.token, r) for c, r in zip(claims, results, strict=True)])
+    assert [result.status for result in results] == [RunStatus.COMPLETED] * len(sessions)
+    return stages
+
+
+def test_batch_costs_the_round_trips_of_one_run(api):
+    client = api.client()
+    sessions = [client.create_session("shell")["id"] for _ in range(32)]
+    run_batch(api, sessions)  # Load the scripts and fill the caches.
+
+    expected = {"submit": {"sql": 5}, "start": {"redis": 1, "sql": 4}, "settle": {"sql": 6, "redis": 1}}
+    assert run_batch(api, sessions[:1]) == expected
+    assert run_batch(api, sessions) == expected
+
+
+def test_array_parameters_preserve_text(api):
+    client = api.client()
+    session = client.create_session("shell")
+    inputs = ["NULL", '"', "\\", '\\"', "{a,b}", " padded\n", "%(id)s $1 %s", "'ünï😀'"]
+    runs = client.submit_many([{"session_id": session, "input": text, "metadata": {"k": text}} for text in inputs])
+
+    stored = [client.run(run) for run in runs]
+    assert [(run["input"], run["metadata"]["k"]) for run in stored] == [(text, text) for text in inputs]
