@@ -21,8 +21,6 @@ from oah.services.recovery.queue_repair import QueueRepair, ScanPage, get_sessio
 
 router = APIRouter(prefix="/v1/queue", tags=["fleet"])
 
-REPAIR_AUDIT_ACTION = "queue.repaired"
-
 
 class QueueRepairBody(Body):
     """One page of a repair scan. `reconcile` sends every session on it to the broker again, even if consistent."""
@@ -37,14 +35,14 @@ def _build_repair_service(state: ApiState) -> QueueRepair:
     return QueueRepair(context.store, context.broker, lease=context.lease, pause=state.stopping.wait)
 
 
-def _scan_document(look: ScanPage, repaired: Sequence[SessionId] = (), reconciled: int = 0) -> Document:
+def _scan_document(scan: ScanPage, repaired: Sequence[SessionId] = (), reconciled: int = 0) -> Document:
     return {
-        "part": look.part,
-        "looked": look.looked,
-        "faults": {str(fault): list(names) for fault, names in look.faults.items()},
+        "part": scan.part,
+        "looked": scan.looked,
+        "faults": {str(fault): list(names) for fault, names in scan.faults.items()},
         "repaired": list(repaired),
         "reconciled": reconciled,
-        "next_cursor": look.next_cursor,
+        "next_cursor": scan.next_cursor,
     }
 
 
@@ -64,14 +62,10 @@ def repair_queue(state: ApiStateDep, caller: Caller, body: QueueRepairBody) -> R
     Missing sessions are restored in the broker and stale entries are removed. Ownership faults are left to the leader.
     """
     queue = _build_repair_service(state)
-    reconciled = queue.reconcile(body.cursor, limit=body.limit) if body.reconcile else 0
-    scan = queue.check_page(body.cursor, limit=body.limit)
-    repaired = queue.repair(scan)
-    if repaired or reconciled:
-        data = {"part": scan.part, "repaired": len(repaired), "reconciled": reconciled, "sessions": repaired[:20]}
-        state.context.store.audit_log.record_action(caller.actor, REPAIR_AUDIT_ACTION, "queue", data)
-        state.context.telemetry.count("oah_queue_repairs_total", len(repaired), by="operator")
-    return json_response(_scan_document(scan, repaired, reconciled))
+    page = queue.repair_page(body.cursor, by=caller.actor, reconcile=body.reconcile, limit=body.limit)
+    if page.repaired or page.reconciled:
+        state.context.telemetry.count("oah_queue_repairs_total", len(page.repaired), by="operator")
+    return json_response(_scan_document(page.scan, page.repaired, page.reconciled))
 
 
 @router.get("/sessions/{session_id}", **returns(documents.SessionDispatch), **needs_scope(Scope.OPERATE))

@@ -20,6 +20,7 @@ from oah.core.model.run import RecoveryState, RunStatus
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.errors import InvalidRequest
+from oah.ports.store.jobs import Job
 from oah.ports.store.requeue import RequeueFilter, RequeueOutcome, RequeueResult
 from oah.ports.store.short_ids import IdKind
 from oah.services.access import workspaces
@@ -83,68 +84,36 @@ def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Respo
     """
     if (body.run_ids is None) == (body.filter is None):
         raise InvalidRequest("exactly one of 'run_ids' and 'filter' is required")
-    reason = _validate_reason(state, body.reason)
-    if body.filter is not None:
-        return _requeue_by_filter(state, caller, body.filter, reason, dry_run=body.dry_run)
-    given = body.run_ids or []
+    context = state.context
+    service = requeue.BulkRequeue(
+        store=context.store,
+        broker=context.broker,
+        jobs=context.jobs,
+        ids=context.ids,
+        epoch=state.epoch,
+        workspace_id=caller.workspace_id,
+        by=caller.actor,
+        reason=_validate_reason(state, body.reason),
+    )
+    result = (
+        service.by_ids(_expand_run_ids(state, caller, body.run_ids or []), dry_run=body.dry_run)
+        if body.filter is None
+        else service.by_filter(_build_filter(state, caller, body.filter), dry_run=body.dry_run)
+    )
+    if isinstance(result, Job):
+        return _job_response(job_document(result))
+    if isinstance(result, list):
+        total = sum(each.outcome is RequeueOutcome.REQUEUED for each in result)
+        items = [requeued_document(each) for each in result]
+        return json_response({"dry_run": body.dry_run, "total": total, "items": items, "job": None})
+    sample = [run_document(run, excerpt=True) for run in result.sample]
+    return json_response({"dry_run": True, "total": result.total, "items": [], "sample": sample, "job": None})
+
+
+def _expand_run_ids(state: ApiState, caller: Principal, given: list[str]) -> list[RunId]:
     if len(given) <= requeue.REQUEUE_BATCH_SIZE:  # Each abbreviation costs a query.
         given = [state.expand_id(caller, IdKind.RUN, text) for text in given]
-    run_ids = [RunId(run_id) for run_id in dict.fromkeys(given)]
-    if len(run_ids) > requeue.REQUEUE_BATCH_SIZE and not body.dry_run:
-        context = state.context
-        job = requeue.create_requeue_job(
-            context.store,
-            context.jobs,
-            context.ids,
-            workspace_id=caller.workspace_id,
-            run_ids=run_ids,
-            by=caller.actor,
-            reason=reason,
-        )
-        return _job_response(job_document(job))
-    return _requeue_by_id(state, caller, run_ids, reason, dry_run=body.dry_run)
-
-
-def _requeue_by_id(
-    state: ApiState, caller: Principal, run_ids: list[RunId], reason: str | None, *, dry_run: bool
-) -> Response:
-    context = state.context
-    results: list[RequeueResult] = []
-    for begin in range(0, len(run_ids), requeue.REQUEUE_BATCH_SIZE):
-        results += requeue.requeue_batch(
-            context.store,
-            context.broker,
-            state.epoch(),
-            run_ids[begin : begin + requeue.REQUEUE_BATCH_SIZE],
-            caller.workspace_id,
-            by=caller.actor,
-            reason=reason,
-            dry_run=dry_run,
-        )
-    total = sum(each.outcome is RequeueOutcome.REQUEUED for each in results)
-    items = [requeued_document(each) for each in results]
-    return json_response({"dry_run": dry_run, "total": total, "items": items, "job": None})
-
-
-def _requeue_by_filter(
-    state: ApiState, caller: Principal, which: RequeueFilterBody, reason: str | None, *, dry_run: bool
-) -> Response:
-    context = state.context
-    where = requeue.validate_filter(_build_filter(state, caller, which))
-    if dry_run:
-        found = context.store.requeues.count_requeue(where)
-        sample = [run_document(run, excerpt=True) for run in found.sample]
-        return json_response({"dry_run": True, "total": found.total, "items": [], "sample": sample, "job": None})
-    job = requeue.create_requeue_job(
-        context.store,
-        context.jobs,
-        context.ids,
-        workspace_id=caller.workspace_id,
-        where=where,
-        by=caller.actor,
-        reason=reason,
-    )
-    return _job_response(job_document(job))
+    return [RunId(text) for text in given]
 
 
 def _build_filter(state: ApiState, caller: Principal, which: RequeueFilterBody) -> RequeueFilter:

@@ -23,11 +23,11 @@ from oah.core.model.ids import RunId
 from oah.core.model.run import Run
 from oah.core.model.step import StepKind
 from oah.core.model.workspace import Scope
-from oah.errors import Conflict, InvalidRequest
+from oah.errors import InvalidRequest
 from oah.ports.store.steps import RunCaller
-from oah.services.runs import steer
+from oah.services.runs.input import InputService
 from oah.services.runs.questions import QuestionService
-from oah.services.runs.steps import INPUT_POLL_INTERVAL, StepService, as_agent
+from oah.services.runs.steps import StepService, as_agent
 
 router = APIRouter(prefix="/v1/runs/{run_id}", tags=["steps"])
 
@@ -127,25 +127,15 @@ def send_input(run_id: PathId, body: InputBody, state: ApiStateDep, caller: Call
     slot is free. If the run declared the wait itself, the input is typed into its terminal immediately. Returns 409 if
     the run is not waiting.
     """
-    service = _build_question_service(state, caller, run_id)
-    question = service.question()
-    if question is not None:
-        run = service.answer(question, body.input, number=body.question)
-        return json_response(
-            {**_status_document(run), "delivery": "accepted", "question": body.question or question.number}, 202
-        )
-    if body.question is not None:
-        raise Conflict(f"question {body.question} is not pending", code="question_over")
-    request = RunId(state.context.ids.new("run"))
-    poll_seconds = INPUT_POLL_INTERVAL.total_seconds()
-    with state.reserve_steer():
-        run, delivery = _build_step_service(state, caller, run_id).send_input(
-            body.input,
-            request,
-            lambda: threading.Event().wait(poll_seconds),
-            tries=steer.DELIVERY_TIMEOUT // INPUT_POLL_INTERVAL,
-        )
-    return json_response({**_status_document(run), "delivery": delivery, "question": None}, 202)
+    service = InputService(
+        questions=_build_question_service(state, caller, run_id),
+        steps=_build_step_service(state, caller, run_id),
+        ids=state.context.ids,
+        reserve_wait=state.reserve_steer,
+        sleep=threading.Event().wait,
+    )
+    sent = service.send(body.input, question=body.question)
+    return json_response({**_status_document(sent.run), "delivery": sent.delivery, "question": sent.question}, 202)
 
 
 def _build_question_service(state: ApiState, caller: Principal, run_id: str) -> QuestionService:

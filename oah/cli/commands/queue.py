@@ -170,12 +170,11 @@ def _scan_directly(settings: Settings, *, dry_run: bool, reconcile: bool) -> Ite
         ready = QueueRepair(store, broker, lease=settings.lease, pause=time.sleep)
         cursor: str | None = None
         while True:
-            reconciled = ready.reconcile(cursor) if reconcile else 0
-            scan = ready.check_page(cursor)
-            repaired = [] if dry_run else ready.repair(scan)
-            if repaired or reconciled:
-                data = {"part": scan.part, "repaired": len(repaired), "reconciled": reconciled}
-                store.audit_log.record_action(get_cli_actor(), "queue.repaired", "queue", data)
+            if dry_run:
+                scan, repaired = ready.check_page(cursor), []
+            else:
+                page = ready.repair_page(cursor, by=get_cli_actor(), reconcile=reconcile)
+                scan, repaired = page.scan, list(page.repaired)
             faults = {str(fault): list(names) for fault, names in scan.faults.items()}
             yield {"part": scan.part, "looked": scan.looked, "faults": faults, "repaired": repaired}
             cursor = scan.next_cursor

@@ -18,7 +18,7 @@ from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Ids
 from oah.ports.store.jobs import Job, JobFence, JobQueue
 from oah.ports.store.protocol import AcceptedRun, Store
-from oah.ports.store.requeue import RequeueFilter, RequeueResult
+from oah.ports.store.requeue import RequeueCount, RequeueFilter, RequeueResult
 from oah.services.dispatch.placement import SessionPlacement
 from oah.services.maintenance.jobs import ask
 from oah.services.runs.submit import enqueue_accepted
@@ -50,24 +50,50 @@ def requeue(
     return accepted
 
 
-def requeue_batch(
-    store: Store,
-    broker: Broker,
-    epoch: EpochId | None,
-    run_ids: Sequence[RunId],
-    workspace_id: WorkspaceId | None,
-    *,
-    by: str,
-    reason: str | None = None,
-    dry_run: bool = False,
-) -> list[RequeueResult]:
-    """Requeue up to `REQUEUE_BATCH_SIZE` runs and return their results in order.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BulkRequeue:
+    """Requeues many runs for one caller, either inline or through a job. A dry run changes nothing."""
 
-    A dry run only validates. Raises `Unavailable` for SQL failures.
-    """
-    done = store.requeues.requeue_runs(run_ids, workspace_id, by=by, reason=reason, dry_run=dry_run)
-    _enqueue(broker, store, epoch, [each.accepted for each in done if each.accepted is not None])
-    return done
+    store: Store
+    broker: Broker
+    jobs: JobQueue
+    ids: Ids
+    epoch: Callable[[], EpochId | None]
+    workspace_id: WorkspaceId | None
+    by: str
+    reason: str | None
+
+    def by_ids(self, run_ids: Sequence[RunId], *, dry_run: bool) -> Job | list[RequeueResult]:
+        """Return one result per distinct run, or a job if more than `REQUEUE_BATCH_SIZE` runs must be requeued."""
+        distinct = list(dict.fromkeys(run_ids))
+        if len(distinct) > REQUEUE_BATCH_SIZE and not dry_run:
+            return self._start_job(run_ids=distinct)
+        results: list[RequeueResult] = []
+        for start in range(0, len(distinct), REQUEUE_BATCH_SIZE):
+            batch = distinct[start : start + REQUEUE_BATCH_SIZE]
+            results += self.store.requeues.requeue_runs(
+                batch, self.workspace_id, by=self.by, reason=self.reason, dry_run=dry_run
+            )
+        _enqueue(
+            self.broker, self.store, self.epoch(), [each.accepted for each in results if each.accepted is not None]
+        )
+        return results
+
+    def by_filter(self, where: RequeueFilter, *, dry_run: bool) -> Job | RequeueCount:
+        """Start a job for the matching runs, or count them in a dry run. Raises `InvalidRequest`."""
+        return self.store.requeues.count_requeue(validate_filter(where)) if dry_run else self._start_job(where=where)
+
+    def _start_job(self, *, run_ids: Sequence[RunId] = (), where: RequeueFilter | None = None) -> Job:
+        return create_requeue_job(
+            self.store,
+            self.jobs,
+            self.ids,
+            workspace_id=self.workspace_id,
+            run_ids=run_ids,
+            where=where,
+            by=self.by,
+            reason=self.reason,
+        )
 
 
 def create_requeue_job(

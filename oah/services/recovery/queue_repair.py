@@ -79,6 +79,15 @@ class UnconfirmedScan:
     found: _ScanResult
 
 
+@dataclass(frozen=True, slots=True)
+class RepairedPage:
+    """A scanned page, the sessions repaired on it, and the number of sessions sent to the broker again."""
+
+    scan: ScanPage
+    repaired: Sequence[SessionId] = ()
+    reconciled: int = 0
+
+
 class QueueRepair:
     """Checks and repairs the ready queue.
 
@@ -130,6 +139,16 @@ class QueueRepair:
             cursor = page.next_cursor
             if cursor is None:
                 return
+
+    def repair_page(self, cursor: str | None, *, by: str, reconcile: bool, limit: int = PAGE) -> RepairedPage:
+        """Scan and repair one page for an operator, and record any change in the audit log."""
+        reconciled = self.reconcile(cursor, limit=limit) if reconcile else 0
+        scan = self.check_page(cursor, limit=limit)
+        repaired = self.repair(scan)
+        if repaired or reconciled:
+            data = {"part": scan.part, "repaired": len(repaired), "reconciled": reconciled, "sessions": repaired[:20]}
+            self._store.audit_log.record_action(by, "queue.repaired", "queue", data)
+        return RepairedPage(scan, repaired, reconciled)
 
     def repair(self, look: ScanPage) -> list[SessionId]:
         """Fix the repairable faults that still exist, and return the affected session IDs."""

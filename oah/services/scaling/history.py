@@ -8,7 +8,7 @@ from dataclasses import asdict, replace
 from datetime import timedelta
 from typing import Any
 
-from oah.core.policy.scaling import Decision, History, Rules, Signals
+from oah.core.policy.scaling import Decision, History, Reason, Rules, Signals
 from oah.errors import OahError
 from oah.ports.clock import Ids
 from oah.ports.store.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome, ScalingStore
@@ -132,7 +132,12 @@ class ScalingRecorder:
     def record_recommendation(
         self, look: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any]
     ) -> None:
-        """Record a decision for a pool without a target, if the desired size has changed."""
+        """Record a decision for a pool without a target, if the desired size has changed.
+
+        A hold is not a new recommendation: it repeats the current size, which the last one did not change.
+        """
+        if decision.reason in (Reason.WINDOW_HOLD, Reason.COOLDOWN_HOLD, Reason.BLIND_HOLD):
+            return
         rows = self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
         if decision.desired == (rows[0].desired if rows else look.state.size):
             return

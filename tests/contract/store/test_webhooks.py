@@ -194,7 +194,7 @@ def test_body_describes_event_and_is_stable_across_retries(clerk: StoreDriver) -
     run = body["run"]
     assert (run["id"], run["status"], run["attempt"], run["metadata"]) == ("a", "failed", 1, {"ticket": 7})
     assert run["error"] == {"code": "agent_failed", "message": "it broke"}
-    assert run["started_at"] <= run["ended_at"] == body["created_at"]
+    assert run["started_at"] <= run["ended_at"] == body["created_at"] == body["timestamp"]
     assert "secret" not in sending.body
     end(clerk, found, RetryDelivery(SECOND))
     clerk.behind.query("DELETE FROM run_events")

@@ -526,6 +526,14 @@ def test_desired_size_is_recorded_without_target(world: ScaleWorld) -> None:
     assert world.target.writes == []
 
 
+def test_idle_pool_without_target_records_one_recommendation(world: ScaleWorld) -> None:
+    world.have(idle=2)
+    world.passes(
+        world.leader(replace(QUICK, scaling=replace(QUICK.scaling, down_cooldown=QUICK.every * 3)), target=None), 12
+    )
+    assert [(each.desired, each.reason) for each in world.decisions()] == [(1, "scale_down")]
+
+
 def test_external_resize_is_recorded_once(world: ScaleWorld) -> None:
     world.have(busy=2)
     world.ready = 1

@@ -67,6 +67,7 @@ def build_webhook_payload(connection: Connection, delivery_id: str) -> str:
         "id": row.id,
         "type": row.type,
         "created_at": _format_timestamp(row.at or row.created_at),
+        "timestamp": _format_timestamp(row.at or row.created_at),  # the name that Standard Webhooks uses
         "workspace_id": row.workspace_id,
         "session_id": row.session_id or None,
         "number": row.number if row.session_id else None,
