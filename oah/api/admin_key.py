@@ -9,7 +9,7 @@ from pathlib import Path
 from oah.errors import OahError
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.protocol import AccessStore
-from oah.services.access import api_keys as keys
+from oah.services.access import api_keys
 
 ADMIN_KEY_FILENAME = "admin.key"
 
@@ -25,7 +25,7 @@ def ensure_admin_key(store: AccessStore, clock: Clock, ids: Ids, data_dir: Path)
         return path
     if store.list_keys(None):
         return None
-    created = keys.create_admin(store, ids, name="admin of this machine")
+    created = api_keys.create_admin(store, ids, name="admin of this machine")
     _write(path, created.secret)
     return path
 
@@ -36,7 +36,7 @@ def _contains_valid_key(store: AccessStore, clock: Clock, path: Path) -> bool:
     except (OSError, UnicodeDecodeError):
         return False
     try:
-        keys.authenticate(store, clock, secret)
+        api_keys.authenticate(store, clock, secret)
     except OahError as error:
         if error.retryable:
             raise

@@ -25,8 +25,7 @@ from oah.core.model.workspace import ApiKey
 from oah.core.model.workspace import Scope as KeyScope
 from oah.errors import Forbidden, NotFound, OahError, Unauthorized
 from oah.ports.store.protocol import RunFence
-from oah.services.access import api_keys as keys
-from oah.services.access import logins, run_keys
+from oah.services.access import api_keys, logins, run_keys
 from oah.settings import AuthMode
 
 KEY_CACHE_SECONDS = 2.0
@@ -93,7 +92,7 @@ class Keyring:
         """Return the cached key, or None on a miss. Raises `Unauthorized` if the key has expired."""
         return (
             self._get_cached_by_digest(logins.digest(secret))
-            if len(secret) <= keys.MAX_KEY_LENGTH and secret.isascii()
+            if len(secret) <= api_keys.MAX_KEY_LENGTH and secret.isascii()
             else None
         )
 
@@ -101,14 +100,14 @@ class Keyring:
         found = self._cache.get(digest)
         if found is None or found[1] < self._context.clock.monotonic():
             return None
-        return keys.require_valid(self._context.clock, found[0])
+        return api_keys.require_valid(self._context.clock, found[0])
 
     def look_up(self, secret: str) -> ApiKey:
         """Load a key from SQL and cache it. Raises `Unauthorized` or `Unavailable`."""
         if logins.is_token(secret):
             return self._load(logins.digest(secret))
         return self._cache_key(
-            keys.digest(secret), keys.authenticate(self._context.store.access, self._context.clock, secret)
+            api_keys.digest(secret), api_keys.authenticate(self._context.store.access, self._context.clock, secret)
         )
 
     def check(self, digest: str) -> None:
@@ -120,7 +119,7 @@ class Keyring:
         store, clock = self._context.store, self._context.clock
         if logins.is_token(digest):
             return self._cache_key(digest, logins.authenticate(store.logins, clock, digest))
-        return self._cache_key(digest, keys.authenticate_digest(store.access, clock, digest))
+        return self._cache_key(digest, api_keys.authenticate_digest(store.access, clock, digest))
 
     def _cache_key(self, digest: str, key: ApiKey) -> ApiKey:
         with self._lock:
@@ -254,7 +253,7 @@ class _OwnRunGuard:
         if caller.fence is None:
             await _ScopeGuard(KeyScope.RUN)(caller)
         elif request.path_params.get("run_id") != caller.fence.run_id:
-            raise NotFound(f"no run {request.path_params.get('run_id')}")
+            raise NotFound(f"run {request.path_params.get('run_id')} not found")
 
 
 def needs_run_access() -> dict[str, Any]:

@@ -19,7 +19,7 @@ from oah.ports.store.schedules import CronTimes
 from oah.ports.telemetry import Telemetry
 from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.messaging.mailboxes import MailboxService
-from oah.services.runs.children import ChildRunRules as Kin
+from oah.services.runs.children import ChildRunRules
 from oah.services.runs.files import SessionFiles
 from oah.services.webhooks import endpoints as webhooks
 from oah.settings import AuthMode
@@ -74,7 +74,7 @@ class ApiContext:
     """Returns reasons to restart the process, such as an embedded worker's stalled claim loop."""
     weigh: Callable[[str], int] = lambda profile: 1
     """Returns the number of slots that a run of the profile occupies."""
-    children: Kin = field(default_factory=Kin)
+    children: ChildRunRules = field(default_factory=ChildRunRules)
     """Limits on the child runs and sessions that agents may create."""
     subagent_reserve: int = 1
     """Target number of free slots while subagent runs are waiting."""

@@ -12,8 +12,7 @@ from oah.adapters.processes.target import ProcessTarget
 from oah.bootstrap.kubernetes import apply_pool_overrides, build_kubernetes_target
 from oah.bootstrap.resources import ProcessResources
 from oah.core.model.drain import AtDeadline, DrainOptions
-from oah.core.policy import scale_down as shrinking
-from oah.core.policy import scaling
+from oah.core.policy import scale_down, scaling
 from oah.errors import InvalidRequest
 from oah.ports.store.scaling import ScaleTarget
 from oah.services.monitoring.pool_load import PoolLoadReader
@@ -122,7 +121,7 @@ def build_scale_rules(settings: Settings, pool: str, own: PoolScaleSettings) -> 
             down_cooldown=timedelta(seconds=section.down_cooldown_seconds),
             memory=timedelta(seconds=section.memory_seconds),
         ),
-        shrinking=shrinking.Rules(
+        shrinking=scale_down.Rules(
             missing=timedelta(seconds=section.missing_seconds), patience=timedelta(seconds=section.patience_seconds)
         ),
         drain=DrainOptions(

@@ -7,18 +7,17 @@ from datetime import timedelta
 
 from oah.adapters.http.sender import HttpCoreSender
 from oah.bootstrap.resources import ProcessResources, oah_version
-from oah.core.policy import egress as addresses
-from oah.core.policy import webhooks
+from oah.core.policy import egress, webhooks
 from oah.ports.http import HttpSender
 from oah.services.webhooks.deliver import DeliverWebhook
 from oah.services.webhooks.endpoints import Limits
 from oah.settings import Settings
 
 
-def build_egress_rules(settings: Settings) -> addresses.Rules:
+def build_egress_rules(settings: Settings) -> egress.Rules:
     """Build the egress policy. Raises InvalidRequest for an invalid network address."""
     section = settings.webhooks
-    return addresses.Rules(section.allow_private, addresses.parse_networks(section.allowed_networks))
+    return egress.Rules(section.allow_private, egress.parse_networks(section.allowed_networks))
 
 
 def create_http_sender(settings: Settings) -> HttpSender:

@@ -195,7 +195,9 @@ def find_unusable_profiles(
         chosen, path=agent_path(settings), data_dir=settings.data_dir, check_new_versions=check_mode == "version"
     )
     if withdrawn:
-        _log.info("not served: %s", "; ".join(f"{name} ({reason})" for name, reason in sorted(withdrawn.items())))
+        _log.info(
+            "profile not served: %s", "; ".join(f"{name} ({reason})" for name, reason in sorted(withdrawn.items()))
+        )
     return withdrawn
 
 
@@ -247,7 +249,7 @@ def _find_profiles_missing_shared_home(settings: Settings, profiles: Sequence[Pr
     with_shared_home = [
         profile for profile in with_home if parse_home_rules(profile.tables, default).mode is HomeMode.SHARED
     ]
-    return {profile.name: "its homes are shared, and OAH_HOMES_DIR is not set" for profile in with_shared_home}
+    return {profile.name: "the profile uses shared homes, but OAH_HOMES_DIR is not set" for profile in with_shared_home}
 
 
 def _build_home_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], HomeRules | None]:

@@ -23,8 +23,7 @@ from oah.gateway.config import GatewayConfig
 from oah.gateway.protocol import subjects
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import RunFence, Store
-from oah.services.access import api_keys as keys
-from oah.services.access import run_keys
+from oah.services.access import api_keys, run_keys
 
 KEY_BATCH_SIZE = 1_000
 """Maximum keys checked in one SQL statement."""
@@ -105,11 +104,11 @@ class GatewayAuthenticator:
             Unavailable: If the store cannot be reached.
         """
         token, user, password = _extract_credentials(options)
-        prefixes = (keys.PREFIX, run_keys.PREFIX)
+        prefixes = (api_keys.PREFIX, run_keys.PREFIX)
         secret = next((each for each in (token, password, user) if each.startswith(prefixes)), "")
         if run_keys.is_run_key(secret):
             return self._authenticate_run_key(secret)
-        key = keys.authenticate(self._store.access, self._clock, secret)
+        key = api_keys.authenticate(self._store.access, self._clock, secret)
         if not key.has_scope(Scope.READ):
             raise Unauthorized("the API key lacks the read scope")
         workspace_id = key.workspace_id or self._rules.workspace
@@ -131,7 +130,7 @@ class GatewayAuthenticator:
 
     def _find_valid(self, secrets: Collection[str]) -> set[str]:
         run_secrets = {secret for secret in secrets if run_keys.is_run_key(secret)}
-        return run_keys.filter_valid(self._store.steps, run_secrets) | keys.filter_valid(
+        return run_keys.filter_valid(self._store.steps, run_secrets) | api_keys.filter_valid(
             self._store.access, self._clock, set(secrets) - run_secrets
         )
 

@@ -31,12 +31,12 @@ from oah.cli.supervisor.stack import (
     CONTROLLER,
     EMBEDDED_URL,
     GATEWAY,
+    LocalStack,
     StackPlan,
     describe_exit,
     free_port,
     worker_name,
 )
-from oah.cli.supervisor.stack import LocalStack as Children
 from oah.client import Client
 from oah.errors import Unavailable
 from oah.testing import processes
@@ -134,7 +134,7 @@ class Fleet:
             own=own or {},
             controllers=controllers,
         )
-        self._children = Children(self.plan, sink=self._record_line, starter=starter)
+        self._children = LocalStack(self.plan, sink=self._record_line, starter=starter)
 
     def __enter__(self) -> Fleet:
         try:
@@ -190,7 +190,7 @@ class Fleet:
         return self._client
 
     @property
-    def children(self) -> Children:
+    def children(self) -> LocalStack:
         """The underlying process supervisor, for operations that this class does not offer."""
         return self._children
 

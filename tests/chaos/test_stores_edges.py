@@ -73,7 +73,7 @@ def test_processes_wait_for_stores_that_are_not_there(scene: OutageHarness) -> N
     for name in waiting:
         told = [line for line in scene.fleet.lines(name) if "not ready" in line]
         assert "connection to server on socket" in told[0]
-        assert [line.split("again in ")[1][:3] for line in told[:3]] == ["0.2", "0.4", "0.8"]
+        assert [line.split("retrying in ")[1][:3] for line in told[:3]] == ["0.2", "0.4", "0.8"]
     answers = {name: ask(f"{url}/readyz") for name, url in urls.items()}
     assert {name: answer and answer.status_code for name, answer in answers.items()} == dict.fromkeys(urls, 503)
     for name in ("controller", "api"):
@@ -218,10 +218,10 @@ def assert_no_worker_reason(scene: OutageHarness, run: str, lane: str, why: str)
     assert document["status"] == "queued"
     reason = document["wait_reason"]
     assert (reason["code"], reason["lane"], reason["withdrawn"]) == ("no_worker", lane, {why: 2})
-    assert f"no live worker serves lane {lane}; 2 withdrew it: {why}" in reason["message"]
+    assert f"no live worker serves lane {lane}; disabled on 2 worker(s): {why}" in reason["message"]
     environment = {"OAH_API_URL": scene.fleet.url, "OAH_API_KEY": scene.fleet.key}
     shown = CliRunner().invoke(oah, ["run", "show", run], env=environment)
-    assert shown.exit_code == 0 and f"2 withdrew it: {why}" in shown.stdout, shown.output
+    assert shown.exit_code == 0 and f"disabled on 2 worker(s): {why}" in shown.stdout, shown.output
     found = client.diagnosis(waiting_seconds=0)
     assert {"lane": lane, "sessions": 1, "withdrawn": {why: 2}} in found["unserved_lanes"]
     [waiting] = [each for each in found["waiting"] if each["run_id"] == run]
@@ -238,7 +238,9 @@ def test_run_waits_until_program_is_installed(scene: OutageHarness) -> None:
         sessions = {name: act.session(name) for name in programs}
         first = {name: act.submit(sessions[name], "x") for name in programs}
         for name, path in programs.items():
-            assert_no_worker_reason(scene, first[name], f"default/{name}", f"no program {str(path)!r} on the PATH")
+            assert_no_worker_reason(
+                scene, first[name], f"default/{name}", f"program {str(path)!r} not found on the PATH"
+            )
         for path in programs.values():
             path.write_text("#!/bin/sh\nexit 0\n")
             path.chmod(0o755)

@@ -37,8 +37,7 @@ from oah.errors import Unavailable
 from oah.ports.store.protocol import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
 from oah.runtime.group_commit import GroupCommit
 from oah.runtime.mailbox_watcher import MailboxWatcher
-from oah.services.access import api_keys as keys
-from oah.services.access import workspaces
+from oah.services.access import api_keys, workspaces
 from oah.services.messaging.mailboxes import MailboxService, MailRules
 from tests.support.response_checker import ResponseChecker
 from tests.support.servers_redis import FakeServer
@@ -187,10 +186,12 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
     assert broker.mint(EPOCH, seen=broker.read_epoch().id)
     assert broker.open(EPOCH)
     foreign = workspaces.create(store.access, ids, "foreign")
-    secrets = {"admin": keys.create_admin(store.access, ids).secret}
+    secrets = {"admin": api_keys.create_admin(store.access, ids).secret}
     for name, (workspace, scopes) in SECRETS.items():
         bound = foreign.id if workspace == "foreign" else DEFAULT_WORKSPACE
-        secrets[name] = keys.create(store.access, ids, name=name, workspace_id=bound, scopes=frozenset(scopes)).secret
+        secrets[name] = api_keys.create(
+            store.access, ids, name=name, workspace_id=bound, scopes=frozenset(scopes)
+        ).secret
     watch = MailboxWatcher(store.mailboxes, switched, clock)
     fields: dict[str, Any] = {
         "store": store,

@@ -26,7 +26,7 @@ from typing import Any
 import redis
 from redis.connection import UnixDomainSocketConnection
 
-from oah.adapters.embedded import supervisor as keeper
+from oah.adapters.embedded import supervisor
 from oah.errors import InvalidRequest, Unavailable
 
 IDLE_TIMEOUT = timedelta(seconds=60)
@@ -121,7 +121,7 @@ class PrivateServer:
         with (self.directory / "keeper.log").open("ab") as log:
             subprocess.run(
                 [
-                    *(sys.executable, "-I", keeper.__file__, str(self.socket), str(self.directory)),
+                    *(sys.executable, "-I", supervisor.__file__, str(self.socket), str(self.directory)),
                     *(str(self._idle.total_seconds()), *start),
                 ],
                 env={name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ},
@@ -169,9 +169,9 @@ def stop_if_unused(data_dir: Path, *, within: timedelta = timedelta(seconds=1)) 
         return True
     path = str(socket_path(directory))
     deadline = time.monotonic() + within.total_seconds()
-    while (found := keeper.count_clients(path)) is not None:
+    while (found := supervisor.count_clients(path)) is not None:
         if found == 0:
-            keeper.shutdown_server(path)
+            supervisor.shutdown_server(path)
         elif time.monotonic() > deadline:
             return False
         time.sleep(0.02)

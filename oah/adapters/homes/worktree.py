@@ -69,7 +69,7 @@ class GitWorktrees:
                 raise AgentError(f"{at} is a worktree of another repository", code="worktree_occupied")
             return
         if metadata is None and at.is_dir() and any(at.iterdir()):
-            raise AgentError(f"{at} is no worktree, and not empty", code="worktree_occupied")
+            raise AgentError(f"{at} is not empty and is not a worktree", code="worktree_occupied")
         branch_exists = (
             self._resolve_commit(repo, f"refs/heads/{branch}") is not None
         )  # from an earlier attempt, possibly on another host
@@ -82,7 +82,7 @@ class GitWorktrees:
             self._create(at, repo, branch, base)
             _write_metadata(at, WorktreeMetadata(str(repo), branch, made=True))
         except OSError as error:
-            raise AgentError(f"no worktree: {error}", code="worktree_failed") from error
+            raise AgentError(f"cannot create the worktree: {error}", code="worktree_failed") from error
 
     def reset_index(self, at: Path) -> None:
         """Match a restored worktree's index to its branch, which another host may have advanced."""
@@ -107,7 +107,7 @@ class GitWorktrees:
             self._unregister(at, Path(metadata.repo))
             self._drop_branch(Path(metadata.repo), metadata.branch)
         except (_GitFailed, OSError) as error:
-            return f"git says: {error}"
+            return f"git failed: {error}"
         _metadata_path(at).unlink(missing_ok=True)
         return None
 
@@ -123,7 +123,7 @@ class GitWorktrees:
             if renamed is not None:
                 renamed.rename(at)
                 raise
-            log.info("%s is not known to %s", at, repo)
+            log.info("worktree %s is not registered in %s", at, repo)
 
     # Creation
 
@@ -131,12 +131,12 @@ class GitWorktrees:
         repo = Path(os.path.realpath(text))
         if not self._is_allowed(repo):
             raise AgentError(
-                f"no worktrees are made of {text} here",
+                f"repository {text} is not allowed on this worker",
                 code="repository_not_allowed",
-                hint="OAH_WORKER__REPOSITORIES names the directories of which repositories may be used",
+                hint="add its directory to OAH_WORKER__REPOSITORIES",
             )
         if not repo.is_dir():
-            raise AgentError(f"there is no {text}", code="repository_missing")
+            raise AgentError(f"repository {text} does not exist", code="repository_missing")
         return repo
 
     def _is_allowed(self, path: Path) -> bool:
@@ -147,7 +147,7 @@ class GitWorktrees:
         try:
             output = self._git(at, "rev-parse", "--path-format=absolute", "--git-common-dir")
         except _GitFailed as error:
-            raise AgentError(f"{at} is no git repository: {error}", code=code) from error
+            raise AgentError(f"{at} is not a git repository: {error}", code=code) from error
         common = Path(os.path.realpath(output))
         if not self._is_allowed(common):
             raise AgentError(f"{at} belongs to {common}, which is not allowed", code="repository_not_allowed")
@@ -166,7 +166,7 @@ class GitWorktrees:
             self._git(repo, *add, creates=at)
         except _GitFailed as error:
             self._roll_back(at, repo, None if base is None else (branch, base))
-            raise AgentError(f"no worktree of {repo}: {error}", code="worktree_failed") from error
+            raise AgentError(f"cannot create a worktree of {repo}: {error}", code="worktree_failed") from error
 
     def _roll_back(self, at: Path, repo: Path, made: tuple[str, str] | None) -> None:
         shutil.rmtree(at, ignore_errors=True)
@@ -186,7 +186,7 @@ class GitWorktrees:
 
     def _remove_partial(self, at: Path, note: WorktreeMetadata | None) -> str | None:
         if note is None:
-            return "it is no worktree"
+            return "it is not a worktree"
         shutil.rmtree(at, ignore_errors=True)
         with contextlib.suppress(_GitFailed, OSError):
             self._git(Path(note.repo), "worktree", "remove", "-f", "-f", str(at))
@@ -197,7 +197,7 @@ class GitWorktrees:
         if self._git(at, "status", "--porcelain=v1", "--untracked-files=normal"):
             return "there are changes that are not committed"
         if not self._git(at, "for-each-ref", "--count=1", "--contains", "HEAD"):
-            return "there are commits on no branch"
+            return "there are commits that are not on any branch"
         modules_dir = Path(self._git(at, "rev-parse", "--path-format=absolute", "--git-path", "modules"))
         if modules_dir.is_dir() and any(modules_dir.iterdir()):
             return "there are submodules, which may have commits of their own"
@@ -213,7 +213,7 @@ class GitWorktrees:
         if [each for each in others if each != ref]:
             self._git(repo, "update-ref", "-d", ref, tip)
         else:
-            log.info("%s of %s stays: its commits are on no other branch", branch, repo)
+            log.info("keeping branch %s of %s: its commits are on no other branch", branch, repo)
 
     # Running git
 

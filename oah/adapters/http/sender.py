@@ -17,7 +17,7 @@ import httpcore
 
 from oah.adapters.http.deadline import Deadline
 from oah.adapters.http.network import EgressCheckedBackend, EgressDenied, HostNotResolved
-from oah.core.policy import egress as addresses
+from oah.core.policy import egress
 from oah.errors import InvalidRequest
 from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 
@@ -42,7 +42,7 @@ _FAULTS: tuple[tuple[type[Exception], HttpFault], ...] = (
 class HttpCoreSender:
     """`HttpSender` implementation. `tls` overrides the default trusted certificate authorities."""
 
-    def __init__(self, rules: addresses.Rules, *, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, rules: egress.Rules, *, tls: ssl.SSLContext | None = None) -> None:
         self._rules = rules
         self._tls = tls
         self._lock = threading.Lock()
@@ -66,7 +66,7 @@ class HttpCoreSender:
             return list(threads.map(self.send, calls))
 
     def _request(self, call: HttpRequest) -> tuple[int, str, timedelta | None]:
-        target = addresses.parse_target_url(call.url)
+        target = egress.parse_target_url(call.url)
         deadline = Deadline(call.timeout.total_seconds(), time.monotonic)
         backend = cast(httpcore.NetworkBackend, EgressCheckedBackend(self._rules, deadline))
         default_headers = {"host": target.authority, "connection": "close", "accept-encoding": "identity"}

@@ -22,7 +22,7 @@ from redis import exceptions as foreign
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from oah.adapters.redis import errors as failures
+from oah.adapters.redis import errors
 from oah.adapters.redis.discovery import PrimaryTracker
 from oah.adapters.redis.keys import KeySpace
 from oah.adapters.redis.scripts import Script, Value, load
@@ -103,7 +103,7 @@ class RedisConnection:
         replies = self.try_scripts(epoch, calls, quick=quick, verify=verify)
         for reply in replies:
             if isinstance(reply, Exception):
-                raise failures.translate(reply, address=self.endpoint.address)
+                raise errors.translate(reply, address=self.endpoint.address)
         return [reply for reply in replies if not isinstance(reply, Exception)]
 
     def try_scripts(
@@ -177,7 +177,7 @@ class RedisConnection:
         """
         reply = self.execute([["EVAL", self._script_source(load(name)), 1, key, *words]])[0]
         if isinstance(reply, foreign.ResponseError):
-            raise failures.translate(reply, address=self.endpoint.address)
+            raise errors.translate(reply, address=self.endpoint.address)
         return reply
 
     def save_poison(self, key: str, value: bytes) -> None:
@@ -220,7 +220,7 @@ class RedisConnection:
         retry_replies = self.execute([*loads, *evals])
         for reply in retry_replies[: len(loads)]:
             if isinstance(reply, foreign.ResponseError):
-                raise failures.translate(reply, address=self.endpoint.address)
+                raise errors.translate(reply, address=self.endpoint.address)
         for n, reply in zip(missing, retry_replies[len(loads) :], strict=True):
             answers[n] = reply
 
@@ -247,9 +247,9 @@ class RedisConnection:
         for error in answers:
             if not isinstance(error, foreign.ResponseError) or isinstance(error, foreign.NoScriptError):
                 continue
-            self.telemetry.count("oah_redis_errors_total", kind=failures.classify_error(error))
-            demoted = failures.get_error_code(error) == "READONLY"
-            if demoted or failures.classify_error(error) == "moved":
+            self.telemetry.count("oah_redis_errors_total", kind=errors.classify_error(error))
+            demoted = errors.get_error_code(error) == "READONLY"
+            if demoted or errors.classify_error(error) == "moved":
                 self.needs_verification = True
             if demoted:  # drop idle connections so that the next call reaches the new primary
                 self._default_pool.disconnect(inuse_connections=False)
@@ -257,8 +257,8 @@ class RedisConnection:
                 self._blocking_pool.disconnect(inuse_connections=False)
 
     def _record_failure(self, error: Exception) -> Exception:
-        self.telemetry.count("oah_redis_errors_total", kind=failures.classify_error(error))
-        return failures.translate(error, address=self.endpoint.address)
+        self.telemetry.count("oah_redis_errors_total", kind=errors.classify_error(error))
+        return errors.translate(error, address=self.endpoint.address)
 
     def _create_pool(self, connect: timedelta, answer: timedelta) -> redis.ConnectionPool:
         settings: dict[str, Any] = {
@@ -297,11 +297,9 @@ def _require_supported(facts: Mapping[str, str], *, cluster: bool) -> None:
     version, mode = facts.get("redis_version", ""), facts.get("redis_mode") or facts.get("server_mode")
     major = version.partition(".")[0]
     if major.isdigit() and int(major) < MINIMUM_VERSION:
-        raise failures.UnsupportedServer(
-            f"is version {version}: OAH needs Redis {MINIMUM_VERSION}.0 or later, or Valkey"
-        )
+        raise errors.UnsupportedServer(f"is version {version}: OAH needs Redis {MINIMUM_VERSION}.0 or later, or Valkey")
     if mode == "sentinel" or (mode == "cluster" and not cluster):
-        raise failures.UnsupportedServer(f"runs in {mode} mode: use a redis+{mode}:// or rediss+{mode}:// URL")
+        raise errors.UnsupportedServer(f"runs in {mode} mode: use a redis+{mode}:// or rediss+{mode}:// URL")
 
 
 def _parse_hello(answer: RedisReply) -> dict[str, str]:

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from redis import exceptions as foreign
 
-from oah.adapters.redis import errors as failures
+from oah.adapters.redis import errors
 from oah.adapters.redis.codec import (
     as_ms,
     chunks,
@@ -238,7 +238,7 @@ class RedisDispatch:
 
     def _check_reply(self, answer: list[str] | foreign.ResponseError) -> list[str]:
         if isinstance(answer, foreign.ResponseError):
-            raise failures.translate(answer, address=self._connection.endpoint.address)
+            raise errors.translate(answer, address=self._connection.endpoint.address)
         if answer[0] == "EPOCH":
             raise EpochMismatch(f"Redis is at epoch '{answer[1] if len(answer) > 1 else ''}'")
         if answer[0] == "REBUILDING":

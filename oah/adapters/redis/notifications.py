@@ -8,8 +8,7 @@ from datetime import timedelta
 
 from redis import exceptions as foreign
 
-from oah.adapters.redis import errors as failures
-from oah.adapters.redis import keys
+from oah.adapters.redis import errors, keys
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.pubsub import PubSubChannel
 from oah.core.model.ids import MailboxId, SessionId, WorkerId
@@ -82,8 +81,8 @@ class RedisNotifications:
 
         Other errors are raised.
         """
-        if not failures.is_wrong_type(error):
-            raise failures.translate(error, address=self._connection.endpoint.address)
+        if not errors.is_wrong_type(error):
+            raise errors.translate(error, address=self._connection.endpoint.address)
         worker = names[0].rsplit(":", 1)[1]
         lanes = [(name.split("}:wake:", 1)[1],) for name in names[1:]]
         self._connection.run_scripts(None, [ScriptCall("look", groups={"worker": [(worker,)]})])

@@ -6,8 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from redis import exceptions as foreign
 
-from oah.adapters.redis import errors as failures
-from oah.adapters.redis import keys
+from oah.adapters.redis import errors, keys
 from oah.adapters.redis.connection import CommandArg, RedisConnection, RedisReply, ScriptCall
 from oah.ports.broker.protocol import PoisonValue
 
@@ -74,13 +73,11 @@ class RedisPoison:
     def _execute_reads(self, commands: list[list[CommandArg]]) -> list[RedisReply]:
         """Run read commands. A key of the wrong type is moved to a poison slot and treated as empty."""
         replies = self._connection.execute(commands)
-        wrong_type = [
-            command for command, reply in zip(commands, replies, strict=True) if failures.is_wrong_type(reply)
-        ]
+        wrong_type = [command for command, reply in zip(commands, replies, strict=True) if errors.is_wrong_type(reply)]
         if wrong_type:
             self._connection.run_scripts(None, [ScriptCall("misfit", [str(key)]) for _, key, *_ in wrong_type])
             replies = self._connection.execute(commands)
         for reply in replies:
             if isinstance(reply, foreign.ResponseError):
-                raise failures.translate(reply, address=self._connection.endpoint.address)
+                raise errors.translate(reply, address=self._connection.endpoint.address)
         return replies

@@ -13,8 +13,7 @@ from typing import Any
 
 from redis import exceptions as foreign
 
-from oah.adapters.redis import errors as failures
-from oah.adapters.redis import keys
+from oah.adapters.redis import errors, keys
 from oah.adapters.redis.connection import RedisConnection
 from oah.errors import Unavailable
 
@@ -51,7 +50,7 @@ class PubSubChannel:
                 return self._collect(timeout.total_seconds())
             except (foreign.RedisError, OSError) as error:
                 self._unsubscribe()
-                raise failures.translate(error, address=self._connection.endpoint.address) from error
+                raise errors.translate(error, address=self._connection.endpoint.address) from error
 
     def close(self) -> None:
         """End the subscription."""

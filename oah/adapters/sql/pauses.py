@@ -20,7 +20,7 @@ from oah.adapters.sql.schema.runs import runs, sessions, workspaces
 from oah.core.model.group import Cap, Group, GroupKind, Pause
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.lane import Lane
-from oah.core.policy import wait_reasons as waiting
+from oah.core.policy import wait_reasons
 from oah.errors import InvalidRequest, NotFound
 
 WRITE_LOCK = 0x0A4_9A05
@@ -116,14 +116,14 @@ class PausesAndCaps:
         """Return the first pause that applies, checking the global pause before the other kinds."""
         return next((each for each in self.pauses if each.group.contains(lane, workspace_id)), None)
 
-    def find_caps(self, lane: Lane) -> tuple[waiting.CapUsage, ...]:
+    def find_caps(self, lane: Lane) -> tuple[wait_reasons.CapUsage, ...]:
         """Return the caps that apply to a lane: the profile's, then the global one."""
         found = []
         for cap in reversed(self.caps):
             kind = cap.group.kind
             if cap.group.contains(lane, NO_WORKSPACE):
                 running = self.running.get(lane.profile, 0) if kind is GroupKind.PROFILE else sum(self.running.values())
-                found.append(waiting.CapUsage(running, cap.max_active_runs, kind))
+                found.append(wait_reasons.CapUsage(running, cap.max_active_runs, kind))
         return tuple(found)
 
 

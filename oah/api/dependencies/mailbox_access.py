@@ -49,7 +49,7 @@ def get_readable_mailbox(state: ApiState, caller: Principal, named: str | None, 
     mailbox = state.context.post.mailbox(resolve_caller_workspace(state, caller, named), address)
     fence = caller.fence
     if fence is not None and mailbox.session_id is not None and mailbox.session_id != fence.session_id:
-        raise NotFound(f"no mailbox '{address}'", code="mailbox_not_found")
+        raise NotFound(f"mailbox {address} not found", code="mailbox_not_found")
     return mailbox
 
 

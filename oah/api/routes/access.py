@@ -14,8 +14,7 @@ from oah.api.schemas.responses import json_response, key_document, offset_page, 
 from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.model.workspace import Scope
-from oah.services.access import api_keys as keyring
-from oah.services.access import workspaces
+from oah.services.access import api_keys, workspaces
 from oah.services.dispatch.caps import try_sync_limits
 
 router = APIRouter(prefix="/v1", tags=["workspaces and keys"])
@@ -83,7 +82,7 @@ def create_key(body: KeyBody, state: ApiStateDep, caller: Caller) -> Response:
         if requested is None and Scope.ADMIN in scopes
         else workspaces.resolve(store.access, requested, caller.workspace_id)
     )
-    created = keyring.create(
+    created = api_keys.create(
         store.access,
         state.context.ids,
         name=body.name,
@@ -108,6 +107,6 @@ def list_keys(state: ApiStateDep, caller: Caller, workspace: Filter = None) -> R
 @router.delete("/keys/{key}", **returns(documents.ApiKey), **needs_scope(Scope.ADMIN))
 def revoke_key(key: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Revoke an API key. It stops working immediately in this process and within two seconds in others."""
-    revoked = keyring.revoke(state.context.store.access, key_id(key), by=caller.actor)
+    revoked = api_keys.revoke(state.context.store.access, key_id(key), by=caller.actor)
     state.keyring.evict(revoked.id)
     return json_response(key_document(revoked))

@@ -23,7 +23,7 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest, Unauthorized, Unavailable
-from oah.services.runs import events as stream
+from oah.services.runs import events
 
 router = APIRouter(prefix="/v1", tags=["events"])
 
@@ -100,7 +100,7 @@ async def _open_stream(
     with ExitStack() as reservation:
         reservation.enter_context(state.streams.reserve_stream(None if caller.fence is None else caller.actor))
         target = await run_in_threadpool(_resolve_subject, state, caller, session_id, run_id)
-        if after is not None and await run_in_threadpool(stream.is_exhausted, store.events, target, after=after):
+        if after is not None and await run_in_threadpool(events.is_exhausted, store.events, target, after=after):
             return Response(status_code=NO_CONTENT)
         interval = state.context.keep_alive if keep_alive is None else timedelta(seconds=keep_alive)
         frames = state.streams.open(target, after=after, keep_alive=interval)
@@ -126,9 +126,9 @@ class _EventStreamResponse(StreamingResponse):
 
 def _resolve_subject(
     state: ApiState, caller: Principal, session_id: SessionId | None, run_id: RunId | None
-) -> stream.StreamSource:
+) -> events.StreamSource:
     workspace_id = caller.workspace_id if run_id is None else resolve_run_workspace(state, caller, run_id)
-    return stream.load_source(state.context.store.sessions, state.context.store.runs, session_id, run_id, workspace_id)
+    return events.load_source(state.context.store.sessions, state.context.store.runs, session_id, run_id, workspace_id)
 
 
 async def _stream_while_authorized(

@@ -26,8 +26,7 @@ from oah.core.model.drain import DrainOptions
 from oah.core.model.workspace import Scope
 from oah.ports.store.commands import CommandKind
 from oah.services.fleet import commands, cordons
-from oah.services.monitoring import snapshots as inspect
-from oah.services.monitoring import wait_reasons as explain
+from oah.services.monitoring import snapshots, wait_reasons
 
 router = APIRouter(prefix="/v1", tags=["fleet"])
 
@@ -168,7 +167,7 @@ def get_recovery(state: ApiStateDep, caller: Caller) -> Response:
     context = state.context
     return json_response(
         recovery_overview_document(
-            inspect.load_recovery_overview(
+            snapshots.load_recovery_overview(
                 context.store.stats, context.store.runs, caller.workspace_id, lease=context.lease
             )
         )
@@ -181,7 +180,7 @@ def get_diagnosis(
     caller: Caller,
     waiting_seconds: Annotated[
         float, Query(ge=0, le=2_592_000, description="Shortest wait to report.")
-    ] = explain.LONG_WAIT.total_seconds(),
+    ] = wait_reasons.LONG_WAIT.total_seconds(),
     limit: Limit = 20,
 ) -> Response:
     """Report stalled work in the workspaces that the caller can access.
@@ -190,7 +189,7 @@ def get_diagnosis(
     long-waiting eligible runs with their wait reasons.
     """
     context = state.context
-    found = explain.diagnose(
+    found = wait_reasons.diagnose(
         context.store.wait_reasons,
         context.store.recovery,
         context.broker,
@@ -199,7 +198,7 @@ def get_diagnosis(
         waiting_for=timedelta(seconds=waiting_seconds),
         limit=limit,
     )
-    document = explain.serialize_diagnosis(found)
+    document = wait_reasons.serialize_diagnosis(found)
     if not caller.admin:
         document["unserved_lanes"] = []  # This list aggregates all workspaces.
     return json_response(document)
@@ -208,7 +207,7 @@ def get_diagnosis(
 @router.get("/controller", **returns(documents.Controller), **needs_scope(Scope.OPERATE))
 def get_controller(state: ApiStateDep, caller: Caller) -> Response:
     """Get the current leader and the epoch recorded in SQL and in Redis."""
-    view = inspect.load_controller_view(state.context.store.recovery, state.context.broker)
+    view = snapshots.load_controller_view(state.context.store.recovery, state.context.broker)
     return json_response(
         {
             "leader": view.leader,
@@ -227,5 +226,5 @@ def get_controller(state: ApiStateDep, caller: Caller) -> Response:
 @router.get("/agents", **returns_page(documents.Agent), **needs_scope(Scope.READ))
 def list_agents(state: ApiStateDep, caller: Caller) -> Response:
     """List available agent profiles and the number of live workers that serve each."""
-    known = inspect.count_workers_by_agent(state.context.profiles(), state.context.broker)
+    known = snapshots.count_workers_by_agent(state.context.profiles(), state.context.broker)
     return page_response({"name": name, "workers": count} for name, count in known.items())

@@ -195,7 +195,7 @@ def _settle_lease(
     mailbox = state.context.post.leased_mailbox(lease_id)
     own = caller.workspace_id if caller.fence is None else resolve_caller_workspace(state, caller, None)
     if own is not None and mailbox.workspace_id != own:
-        raise NotFound(f"no lease {lease_id}", code="lease_not_found")
+        raise NotFound("the lease does not exist or has ended", code="lease_not_found")
     if not state.context.post.settle(mailbox.id, lease_id, ack=ack, delay=delay):
         raise Conflict(
             "the lease has ended: another member may have the message", code="lease_over", hint="receive it again"

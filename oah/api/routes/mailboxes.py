@@ -111,7 +111,7 @@ def delete_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspa
     """Delete a mailbox and its messages, and notify its readers. Returns 409 for a session mailbox."""
     workspace_id = resolve_caller_workspace(state, caller, workspace)
     if not state.context.post.delete_mailbox(workspace_id, address):
-        raise NotFound(f"no mailbox '{address}'", code="mailbox_not_found")
+        raise NotFound(f"mailbox {address} not found", code="mailbox_not_found")
     return json_response({"address": address, "deleted": True})
 
 

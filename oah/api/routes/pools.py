@@ -14,7 +14,7 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.workspace import Scope
 from oah.ports.store.scaling import DecisionFilter
-from oah.services.monitoring import snapshots as inspect
+from oah.services.monitoring import snapshots
 from oah.services.monitoring.pool_load import BrokerSnapshot
 from oah.services.monitoring.pools import PoolQueries
 
@@ -35,7 +35,7 @@ def get_queue_health(state: ApiStateDep, caller: Caller) -> Response:
     context = state.context
     counts = state.counts()
     broker_state = BrokerSnapshot(context.broker.queue_stats(), context.broker.list_workers())
-    snapshot = inspect.build_queue_snapshot(
+    snapshot = snapshots.build_queue_snapshot(
         counts,
         broker_state.figures,
         broker_state.workers,

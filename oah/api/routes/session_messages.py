@@ -142,7 +142,7 @@ def get_session_message(session_id: PathId, message_id: PathId, api_state: ApiSt
     session = _get_own_session(api_state, caller, session_id)
     found = api_state.context.store.agent_messages.get_agent_message(MessageId(message_id), None)
     if found.session_id != session.id:
-        raise NotFound(f"no message {message_id} for session {session.id}")
+        raise NotFound(f"message {message_id} not found in session {session.id}")
     return json_response(message_document(found, whole=True))
 
 

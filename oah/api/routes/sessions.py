@@ -23,7 +23,7 @@ from oah.core.model.session import EnvValue, Session, SessionState
 from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest
 from oah.services.access import workspaces
-from oah.services.monitoring import wait_reasons as explain
+from oah.services.monitoring import wait_reasons
 from oah.services.runs import sessions
 
 router = APIRouter(prefix="/v1/sessions", tags=["sessions"])
@@ -166,7 +166,7 @@ def list_session_queue(
     runs, next_cursor = offset_page(
         lambda count: context.store.runs.list_session_queue(session.id, limit=count), cursor, limit
     )
-    reasons = explain.get_wait_reasons(
+    reasons = wait_reasons.get_wait_reasons(
         context.store.wait_reasons, context.store.steps, api_state.read_dispatch_state, runs
     )
     return page_response(

@@ -105,10 +105,10 @@ def revoke(connection: Connection, /, key_id: str, *, direct: bool, as_json: boo
     """Revoke an API key."""
     if direct:
         from oah.core.model.ids import KeyId
-        from oah.services.access import api_keys as keys
+        from oah.services.access import api_keys
 
         with direct_store(connection.settings) as store:
-            revoked: Any = _key_document(keys.revoke(store.access, KeyId(key_id), by=get_cli_actor()))
+            revoked: Any = _key_document(api_keys.revoke(store.access, KeyId(key_id), by=get_cli_actor()))
     else:
         revoked = connection.client.revoke_key(key_id)
     if as_json:
@@ -128,13 +128,13 @@ def _create_directly(
     from oah.bootstrap.resources import system_ids
     from oah.core.model.ids import WorkspaceId
     from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
-    from oah.services.access import api_keys as keys
+    from oah.services.access import api_keys
 
     key_scopes = frozenset(Scope(scope) for scope in scopes)
     workspace_id = WorkspaceId(workspace) if workspace else None if Scope.ADMIN in key_scopes else DEFAULT_WORKSPACE
     with direct_store(settings) as store:
         store.migrate()
-        created = keys.create(
+        created = api_keys.create(
             store.access,
             system_ids(),
             name=name,

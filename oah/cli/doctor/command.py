@@ -40,7 +40,7 @@ from oah.cli.errors import Exit
 from oah.cli.output import STATUS_COLOURS, Document, emit_json, json_option
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.errors import InvalidRequest, OahError
-from oah.services.monitoring import wait_reasons as explain
+from oah.services.monitoring import wait_reasons
 
 if TYPE_CHECKING:
     from oah.ports.broker.protocol import Broker
@@ -254,8 +254,8 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             yield from check_poison(broker)
             yield from check_consistency(store, broker, lease=settings.lease, pause=time.sleep).findings()
             yield from check_diagnosis(
-                explain.serialize_diagnosis(
-                    explain.diagnose(store.wait_reasons, store.recovery, broker, None, lease=settings.lease)
+                wait_reasons.serialize_diagnosis(
+                    wait_reasons.diagnose(store.wait_reasons, store.recovery, broker, None, lease=settings.lease)
                 )
             )
     except InvalidRequest as error:

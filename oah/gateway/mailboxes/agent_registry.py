@@ -17,7 +17,7 @@ from oah.errors import InvalidRequest, NotFound, RequestError
 from oah.gateway.auth import Identity
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.protocol import request_bodies as bodies
-from oah.gateway.protocol import responses as answers
+from oah.gateway.protocol import responses
 from oah.gateway.protocol.subjects import ProtocolVersion, RequestSubject
 from oah.ports.store.mailboxes import MAX_READ_BYTES, OutgoingMessage, Watermarks
 
@@ -32,25 +32,25 @@ class AgentRegistry:
 
     def __init__(self, mail: AsyncMailboxService, *, most_bytes: int) -> None:
         self._mail = mail
-        self._max_item_bytes = most_bytes - answers.ENVELOPE_BYTES
+        self._max_item_bytes = most_bytes - responses.ENVELOPE_BYTES
 
     async def register(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
-    ) -> answers.ResponseBody:
+    ) -> responses.ResponseBody:
         """Store an agent's card, replacing any card with the same name."""
         await self._put(identity, CARDS_ADDRESS, validate(bodies.AgentCard, body).name, body)
-        return answers.build_success(ProtocolVersion.PULL)
+        return responses.build_success(ProtocolVersion.PULL)
 
     async def report(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
-    ) -> answers.ResponseBody:
+    ) -> responses.ResponseBody:
         """Store an agent's latest report, which DISCOVER returns with its card."""
         await self._put(identity, REPORTS_ADDRESS, validate(bodies.AgentCard, body).name, body)
-        return answers.build_success(ProtocolVersion.PULL)
+        return responses.build_success(ProtocolVersion.PULL)
 
     async def unregister(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
-    ) -> answers.ResponseBody:
+    ) -> responses.ResponseBody:
         """Remove an agent's card and report, by name or by mailbox address."""
         request = validate(bodies.UnregisterRequest, body)
         name, address = request.name, request.mailbox
@@ -65,11 +65,11 @@ class AgentRegistry:
                     await self._delete_reports(identity, message.key)
         if not deleted:
             raise NotFound("agent not found")
-        return answers.build_success(ProtocolVersion.PULL)
+        return responses.build_success(ProtocolVersion.PULL)
 
     async def discover(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
-    ) -> answers.ResponseBody:
+    ) -> responses.ResponseBody:
         """Search the cards. `text` requires every word, while `semantic` ranks by the number of matching words."""
         request = validate(bodies.DiscoverRequest, body)
         words, semantic_words = request.text.lower().split(), request.semantic.lower().split()
@@ -82,8 +82,8 @@ class AgentRegistry:
         found = _search_cards(cards, words, semantic_words)[(page - 1) * limit : page * limit]
         reports = {message.key: message for message in await self._read_all(identity, REPORTS_ADDRESS)}
         results = [_with_report(card, reports.get(card.get("name"))) for card in found]
-        items, _ = answers.fit_items(results, self._max_item_bytes)
-        return answers.build_success(ProtocolVersion.PULL, agents=list(items))
+        items, _ = responses.fit_items(results, self._max_item_bytes)
+        return responses.build_success(ProtocolVersion.PULL, agents=list(items))
 
     async def _put(self, identity: Identity, address: str, name: str, body: Mapping[str, Any]) -> None:
         await self._mail.call(self._mail.ensure_permanent_mailbox, identity.workspace_id, address)

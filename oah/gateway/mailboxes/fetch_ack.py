@@ -15,7 +15,7 @@ from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Message, Priority
 from oah.errors import NotFound
 from oah.gateway.mailboxes.async_service import FETCH_HOLDER_SUFFIX, AsyncMailboxService
-from oah.gateway.protocol import responses as answers
+from oah.gateway.protocol import responses
 from oah.gateway.protocol.request_bodies import FetchRequest
 from oah.gateway.protocol.subjects import ProtocolVersion
 from oah.gateway.subscription import ClientConnection
@@ -30,12 +30,12 @@ class FetchHandler:
 
     def __init__(self, mail: AsyncMailboxService, *, most_bytes: int) -> None:
         self._mail = mail
-        self._max_item_bytes = most_bytes - answers.ENVELOPE_BYTES
+        self._max_item_bytes = most_bytes - responses.ENVELOPE_BYTES
         self._leases: OrderedDict[tuple[MailboxId, str, int], str] = OrderedDict()
 
     async def fetch(
         self, connection: ClientConnection, mailbox: Mailbox, request: FetchRequest
-    ) -> answers.ResponseBody:
+    ) -> responses.ResponseBody:
         """Wait for messages up to the requested timeout. Raises `NotFound` if the mailbox is removed."""
         changes = self._mail.create_change_event(mailbox.id)
         try:
@@ -45,7 +45,7 @@ class FetchHandler:
                 found = await self._poll(connection, mailbox, request)
                 left = until - self._mail.now()
                 if found or left <= 0 or connection.close_reason is not None:
-                    return answers.build_success(ProtocolVersion.PULL, messages=found)
+                    return responses.build_success(ProtocolVersion.PULL, messages=found)
                 await changes.wait(left)
         finally:
             changes.close()
@@ -62,7 +62,7 @@ class FetchHandler:
 
     async def _poll(
         self, connection: ClientConnection, mailbox: Mailbox, request: FetchRequest
-    ) -> list[answers.ResponseBody]:
+    ) -> list[responses.ResponseBody]:
         budget = self._max_item_bytes
         most_bytes = budget * 3 // 5  # leave room for base64 expansion
         if request.group_name is None:
@@ -78,15 +78,15 @@ class FetchHandler:
         )
         for each in leased:
             self._track_lease(mailbox.id, request.group_name, each)
-        items = [answers.serialize_message(each.message, attempt=each.attempt) for each in leased]
-        fitting, complete = answers.fit_items(items, budget, least=1)
+        items = [responses.serialize_message(each.message, attempt=each.attempt) for each in leased]
+        fitting, complete = responses.fit_items(items, budget, least=1)
         if not complete:
             await self._mail.release_undelivered(mailbox.id, leased[len(fitting) :])
         return list(fitting)
 
     @staticmethod
-    def _serialize_within(messages: list[Message], budget: int) -> list[answers.ResponseBody]:
-        return list(answers.fit_items(map(answers.serialize_message, messages), budget, least=1)[0])
+    def _serialize_within(messages: list[Message], budget: int) -> list[responses.ResponseBody]:
+        return list(responses.fit_items(map(responses.serialize_message, messages), budget, least=1)[0])
 
     async def _read_unleased(self, mailbox: Mailbox, request: FetchRequest, most_bytes: int) -> list[Message]:
         """Read messages without leasing them, for a FETCH that names no group."""

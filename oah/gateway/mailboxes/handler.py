@@ -15,9 +15,7 @@ from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.mailboxes.queue_groups import GroupKey, QueueGroups
 from oah.gateway.mailboxes.requests import MailboxRequests
 from oah.gateway.mailboxes.subscriber import MailboxSubscriber
-from oah.gateway.protocol import frames, subjects
-from oah.gateway.protocol import message_codec as letters
-from oah.gateway.protocol import responses as answers
+from oah.gateway.protocol import frames, message_codec, responses, subjects
 from oah.gateway.protocol.commands import Publish
 from oah.gateway.protocol.subjects import InvalidSubject, MailboxSelector, ProtocolVersion, RequestSubject, Verb
 from oah.gateway.pubsub.router import SubjectRouter
@@ -48,11 +46,11 @@ class MailboxHandler:
         """Handle a request or message. Any returned awaitable must finish before the client's next command."""
         request = subjects.parse_publish_subject(command.subject)
         if isinstance(request, InvalidSubject):
-            self._reject(connection, command, answers.build_subject_error(request))
+            self._reject(connection, command, responses.build_subject_error(request))
             return None
         denial = self._check_access(connection.identity, request)
         if denial is not None:
-            self._reject(connection, command, answers.build_error(denial))
+            self._reject(connection, command, responses.build_error(denial))
             return None
         if request.verb is Verb.SEND:
             return self._send(connection, command, request)
@@ -74,11 +72,11 @@ class MailboxHandler:
         identity = connection.identity
         assert identity is not None
         try:
-            message = letters.decode_publish(
+            message = message_codec.decode_publish(
                 asked, command, workspace_id=identity.workspace_id, sender=identity.by, agent=identity.sender
             )
         except RequestError as error:
-            self._reject(connection, command, answers.build_error(error))
+            self._reject(connection, command, responses.build_error(error))
             return None
 
         size = len(command.payload)
@@ -97,18 +95,18 @@ class MailboxHandler:
         if isinstance(answer, SendReceipt):
             self._mail.telemetry.count("oah_gateway_requests_total", verb="send", result="done")
             if command.reply is not None:
-                self._router.send_response(connection, command.reply, answers.build_send_response(version, answer))
+                self._router.send_response(connection, command.reply, responses.build_send_response(version, answer))
             connection.send_ok()
             return
         result = "failed" if isinstance(answer, Unavailable) else "refused"
         self._mail.telemetry.count("oah_gateway_requests_total", verb="send", result=result)
-        self._respond(connection, command, answers.build_error(answer))
+        self._respond(connection, command, responses.build_error(answer))
 
-    def _reject(self, connection: ClientConnection, command: Publish, answer: answers.ResponseBody) -> None:
+    def _reject(self, connection: ClientConnection, command: Publish, answer: responses.ResponseBody) -> None:
         self._mail.telemetry.count("oah_gateway_refusals_total", what="publish")
         self._respond(connection, command, answer)
 
-    def _respond(self, connection: ClientConnection, command: Publish, answer: answers.ResponseBody) -> None:
+    def _respond(self, connection: ClientConnection, command: Publish, answer: responses.ResponseBody) -> None:
         if command.reply is not None:
             self._router.send_response(connection, command.reply, answer)
             connection.send_ok()
@@ -129,9 +127,9 @@ class MailboxHandler:
         try:
             answer = await self._requests.execute(identity, connection, asked, command.payload)
         except RequestError as error:
-            answer, result = answers.build_error(error), "refused"
+            answer, result = responses.build_error(error), "refused"
         except Unavailable as error:
-            answer, result = answers.build_error(error), "failed"
+            answer, result = responses.build_error(error), "failed"
         else:
             result = "done"
         self._mail.telemetry.count("oah_gateway_requests_total", verb=verb, result=result)

@@ -18,7 +18,7 @@ from oah.core.model.message import Priority
 from oah.errors import NotFound, RequestError
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.mailboxes.subscriber import CoalescingTask
-from oah.gateway.protocol import message_codec as letters
+from oah.gateway.protocol import message_codec
 from oah.gateway.protocol.subjects import message_subject
 from oah.gateway.subscription import Subscription
 from oah.ports.store.mailboxes import MAX_READ_BYTES, LeasedMessage, MailboxHead
@@ -137,7 +137,7 @@ class QueueGroup:
     async def _deliver_batch(self, member: Subscription, leased: Sequence[LeasedMessage]) -> None:
         for at, each in enumerate(leased):
             subject = message_subject(self._mailbox.address, each.message.priority)
-            block = letters.build_delivery_headers(each.message, attempt=each.attempt)
+            block = message_codec.build_delivery_headers(each.message, attempt=each.attempt)
             if not member.deliver(subject, each.message.payload, block=block):
                 await self._mail.release_undelivered(self._mailbox.id, leased[at:])
                 return

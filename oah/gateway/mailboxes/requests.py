@@ -18,7 +18,7 @@ from oah.gateway.mailboxes.agent_registry import AgentRegistry
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.mailboxes.fetch_ack import FetchHandler
 from oah.gateway.protocol import request_bodies as bodies
-from oah.gateway.protocol import responses as answers
+from oah.gateway.protocol import responses
 from oah.gateway.protocol.subjects import ProtocolVersion, RequestSubject, Verb
 from oah.gateway.subscription import ClientConnection
 
@@ -30,11 +30,11 @@ class MailboxRequests:
 
     def __init__(self, mail: AsyncMailboxService, *, most_bytes: int) -> None:
         self._mail = mail
-        self._max_item_bytes = most_bytes - answers.ENVELOPE_BYTES
+        self._max_item_bytes = most_bytes - responses.ENVELOPE_BYTES
         self._fetches = FetchHandler(mail, most_bytes=most_bytes)
         self._registry = AgentRegistry(mail, most_bytes=most_bytes)
         self._handlers: Mapping[
-            Verb, Callable[[Identity, RequestSubject, Mapping[str, Any]], Awaitable[answers.ResponseBody]]
+            Verb, Callable[[Identity, RequestSubject, Mapping[str, Any]], Awaitable[responses.ResponseBody]]
         ] = {
             Verb.CREATE: self._create,
             Verb.LIST: self._list,
@@ -49,7 +49,7 @@ class MailboxRequests:
 
     async def execute(
         self, identity: Identity, connection: ClientConnection, asked: RequestSubject, payload: bytes
-    ) -> answers.ResponseBody:
+    ) -> responses.ResponseBody:
         """Execute a request and return its response.
 
         Raises:
@@ -67,7 +67,7 @@ class MailboxRequests:
 
     async def _create(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
-    ) -> answers.ResponseBody:
+    ) -> responses.ResponseBody:
         request = validate(bodies.CreateRequest, body)
         name = request.name
         if request.public and name is None:
@@ -84,14 +84,14 @@ class MailboxRequests:
             ttl=ttl,
             description=request.desc,
         )
-        return answers.build_create_response(created.mailbox, new=created.new)
+        return responses.build_create_response(created.mailbox, new=created.new)
 
-    async def _list(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> answers.ResponseBody:
+    async def _list(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> responses.ResponseBody:
         mailbox = await self._get_mailbox(identity, asked.address)
         request = validate(bodies.ListRequest, body)
         cursor, limit = request.cursor, request.limit
         budget = self._max_item_bytes
-        found: list[answers.ResponseBody] = []
+        found: list[responses.ResponseBody] = []
         while True:
             page = await self._mail.call(
                 self._mail.service.list_messages,
@@ -99,8 +99,8 @@ class MailboxRequests:
                 cursor=cursor,
                 limit=min(LIST_PAGE_SIZE, limit - len(found)),
             )
-            items, complete = answers.fit_items(
-                map(answers.serialize_metadata, page.items), budget, least=0 if found else 1
+            items, complete = responses.fit_items(
+                map(responses.serialize_metadata, page.items), budget, least=0 if found else 1
             )
             if not items and not complete:
                 break
@@ -108,31 +108,33 @@ class MailboxRequests:
                 # Cursors point to page boundaries, so reread a page that ends with the last item that fits.
                 limit = len(found) + len(items)
                 continue
-            budget -= sum(len(answers.encode_response(item)) + 1 for item in items)
+            budget -= sum(len(responses.encode_response(item)) + 1 for item in items)
             found += items
             cursor = page.next_cursor
             if cursor is None or len(found) >= limit:
                 break
         more = {} if cursor is None else {"next_cursor": cursor}
-        return answers.build_success(asked.era, mail_id=mailbox.address, messages=found, **more)
+        return responses.build_success(asked.era, mail_id=mailbox.address, messages=found, **more)
 
     async def _delete(
         self, identity: Identity, asked: RequestSubject, _body: Mapping[str, Any]
-    ) -> answers.ResponseBody:
+    ) -> responses.ResponseBody:
         if not (asked.number.isascii() and asked.number.isdigit()) or len(asked.number) > 18:
             raise InvalidRequest(f"invalid msg_id: {asked.number}")
         mailbox = await self._get_mailbox(identity, asked.address)
         deleted = await self._mail.call(self._mail.service.delete, mailbox.id, int(asked.number))
-        return answers.build_success(asked.era, deleted=deleted)
+        return responses.build_success(asked.era, deleted=deleted)
 
-    async def _query(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> answers.ResponseBody:
+    async def _query(
+        self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]
+    ) -> responses.ResponseBody:
         mailbox = await self._get_mailbox(identity, asked.address)
         items = []
         for seq in await self._find_messages(mailbox.id, validate(bodies.QueryRequest, body)):
             if (item := await self._load_message(mailbox.id, seq)) is not None:
                 items.append(item)
-        fitting, _ = answers.fit_items(items, self._max_item_bytes, least=1)
-        return answers.build_success(ProtocolVersion.PULL, messages=fitting)
+        fitting, _ = responses.fit_items(items, self._max_item_bytes, least=1)
+        return responses.build_success(ProtocolVersion.PULL, messages=fitting)
 
     async def _find_messages(self, mailbox_id: MailboxId, query: bodies.QueryRequest) -> list[int]:
         """Return the sequence numbers that match. The store filters by one tag, so the others are checked here."""
@@ -153,14 +155,14 @@ class MailboxRequests:
             if cursor is None or len(found) >= query.limit:
                 return found[: query.limit]
 
-    async def _load_message(self, mailbox_id: MailboxId, seq: int) -> answers.ResponseBody | None:
+    async def _load_message(self, mailbox_id: MailboxId, seq: int) -> responses.ResponseBody | None:
         try:
-            return answers.serialize_message(await self._mail.call(self._mail.service.peek, mailbox_id, seq))
+            return responses.serialize_message(await self._mail.call(self._mail.service.peek, mailbox_id, seq))
         except NotFound:  # removed since it was listed
             return None
 
-    async def _ack(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> answers.ResponseBody:
+    async def _ack(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> responses.ResponseBody:
         mailbox = await self._get_mailbox(identity, asked.address)
         request = validate(bodies.AckRequest, body)
         await self._fetches.ack(mailbox, request.group_name, request.msg_id)
-        return answers.build_success(ProtocolVersion.PULL)
+        return responses.build_success(ProtocolVersion.PULL)

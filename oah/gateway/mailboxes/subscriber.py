@@ -15,7 +15,7 @@ from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Message, Priority
 from oah.errors import NotFound, OahError
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
-from oah.gateway.protocol import message_codec as letters
+from oah.gateway.protocol import message_codec
 from oah.gateway.protocol.subjects import message_subject
 from oah.gateway.subscription import Subscription
 from oah.ports.store.mailboxes import MailboxHead, Watermarks
@@ -125,7 +125,9 @@ class MailboxSubscriber:
             if connection.buffer_full or self._mail.now() - read_at > MAX_BATCH_AGE_SECONDS:
                 return
             subject = message_subject(self._mailbox.address, message.priority)
-            if not self._subscription.deliver(subject, message.payload, block=letters.build_delivery_headers(message)):
+            if not self._subscription.deliver(
+                subject, message.payload, block=message_codec.build_delivery_headers(message)
+            ):
                 return
             self._watermarks = self._watermarks.advance(message)
             self._mail.record_push()

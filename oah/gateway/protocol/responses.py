@@ -109,7 +109,7 @@ def serialize_message(message: Message, *, attempt: int | None = None) -> Respon
 def fit_items(items: Iterable[ResponseBody], budget: int, *, least: int = 0) -> tuple[Sequence[ResponseBody], bool]:
     """Return the leading items that fit in `budget` bytes, and whether all of them did.
 
-    The first `min_items` items are included regardless of size.
+    The first `least` items are included regardless of size.
     """
     found: list[ResponseBody] = []
     for item in items:

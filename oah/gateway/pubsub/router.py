@@ -10,9 +10,7 @@ from collections.abc import Callable
 
 from oah.core.model.ids import WorkspaceId
 from oah.gateway.batch_writer import BatchWriter
-from oah.gateway.protocol import frames, subjects
-from oah.gateway.protocol import message_codec as letters
-from oah.gateway.protocol import responses as answers
+from oah.gateway.protocol import frames, message_codec, responses, subjects
 from oah.gateway.protocol.commands import Publish
 from oah.gateway.protocol.subjects import RequestSubject, Verb
 from oah.gateway.pubsub.subject_trie import SubjectTrie
@@ -54,13 +52,13 @@ class SubjectRouter:
                 listener.deliver(reply, b"", block=frames.NO_RESPONDERS)
                 return
 
-    def send_response(self, client: ClientConnection, reply: str, answer: answers.ResponseBody) -> None:
+    def send_response(self, client: ClientConnection, reply: str, answer: responses.ResponseBody) -> None:
         """Send a response to a request's reply subject.
 
         The requester's own subscriptions are preferred, then other subscriptions with a literal prefix. If the subject
         names a mailbox, the response is stored there as a message.
         """
-        payload = answers.encode_response(answer)
+        payload = responses.encode_response(answer)
         if subjects.is_mailbox_subject(reply):
             self._reply_to_mailbox(client, reply, payload)
             return
@@ -77,7 +75,7 @@ class SubjectRouter:
             return
         if not identity.writes or not identity.can_access(request.address):
             return
-        message = letters.decode_publish(
+        message = message_codec.decode_publish(
             request,
             Publish(reply, payload),
             workspace_id=identity.workspace_id,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from oah.core.policy import clock_jumps as clocks
+from oah.core.policy import clock_jumps
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import Store
@@ -29,7 +29,7 @@ class ClockMonitor:
         broker: Broker,
         clock: Clock,
         telemetry: Telemetry,
-        rules: clocks.Rules,
+        rules: clock_jumps.Rules,
         decisions: DecisionLog,
     ) -> None:
         self._sources: dict[str, Callable[[], float]] = {"redis": broker.now, "database": store.now}
@@ -37,14 +37,14 @@ class ClockMonitor:
         self._telemetry = telemetry
         self._rules = rules
         self._decisions = decisions
-        self._watches: dict[str, clocks.ClockState] = {}
+        self._watches: dict[str, clock_jumps.ClockState] = {}
         self._marks_seen_at: float | None = None
         self.begin()
 
     def begin(self) -> None:
         """Reset the baselines and suspend recovery for one lease period."""
         now = self._clock.boottime()
-        self._watches = {name: clocks.create_clock_state(now, self._rules) for name in self._sources}
+        self._watches = {name: clock_jumps.create_clock_state(now, self._rules) for name in self._sources}
         self._marks_seen_at = None
 
     def poll(self) -> bool:
@@ -76,9 +76,9 @@ class ClockMonitor:
     def _read(self, name: str) -> None:
         before = self._clock.boottime()
         timestamp = self._sources[name]()
-        reading = clocks.ClockSample(before, timestamp, self._clock.boottime())
+        reading = clock_jumps.ClockSample(before, timestamp, self._clock.boottime())
         previous = self._watches[name]
-        updated = clocks.record_clock_sample(previous, reading, self._rules)
+        updated = clock_jumps.record_clock_sample(previous, reading, self._rules)
         self._telemetry.gauge("oah_clock_step_seconds", updated.last_step, clock=name)
         if updated.last_step != previous.last_step:
             self._decisions.record("clock", name, "recovery_on_hold", f"stepped by {updated.last_step:.3f} s")

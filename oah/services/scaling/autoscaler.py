@@ -20,8 +20,7 @@ from typing import Any
 from oah.core.model.drain import DrainOptions
 from oah.core.model.ids import WorkerId
 from oah.core.model.scaling import PendingRemoval
-from oah.core.policy import scale_down as shrinking
-from oah.core.policy import scaling
+from oah.core.policy import scale_down, scaling
 from oah.core.policy.scale_down import Member
 from oah.core.policy.scaling import Decision, History
 from oah.errors import Conflict, Unavailable
@@ -61,7 +60,7 @@ class ScaleRules:
     every: timedelta = timedelta(seconds=5)
     """Interval between policy evaluations. Each is one sample in the policy's windows."""
     scaling: scaling.Rules = field(default_factory=scaling.Rules)
-    shrinking: shrinking.Rules = field(default_factory=shrinking.Rules)
+    shrinking: scale_down.Rules = field(default_factory=scale_down.Rules)
     drain: DrainOptions = field(default_factory=DrainOptions)
 
 
@@ -204,7 +203,7 @@ class Autoscaler:
         if count <= len(removing):
             return removing
         candidates = [each for each in look.members if surplus >= 0 or each.going is not None]
-        return removing | set(self._choose(look, shrinking.rank_for_removal(candidates, self._rules.shrinking), count))
+        return removing | set(self._choose(look, scale_down.rank_for_removal(candidates, self._rules.shrinking), count))
 
     def _change(
         self, look: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any], chosen: set[str], size: int
@@ -283,7 +282,7 @@ class Autoscaler:
         found = set()
         for name, each in leaving.items():
             owning = known[name] in owns or name in named
-            empty = shrinking.can_remove(each, self._rules.shrinking, owns=owning, works=known[name] in works)
+            empty = scale_down.can_remove(each, self._rules.shrinking, owns=owning, works=known[name] in works)
             if self._observer.track_duration("empty", name, holds=empty) >= MIN_EMPTY_DURATION.total_seconds():
                 found.add(name)
         return found
@@ -309,7 +308,7 @@ class Autoscaler:
 
     def _select_removable(self, look: PoolObservation, empty: set[str]) -> Sequence[str]:
         """Return the largest group of empty workers that the target would actually remove when shrinking."""
-        best = [name for name in shrinking.rank_for_removal(look.members, self._rules.shrinking) if name in empty]
+        best = [name for name in scale_down.rank_for_removal(look.members, self._rules.shrinking) if name in empty]
         for count in range(len(best), 0, -1):
             names = self._choose(look, best, count)
             if names and set(names) <= empty:

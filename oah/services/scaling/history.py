@@ -57,7 +57,7 @@ def serialize_target_error(error: OahError) -> dict[str, Any]:
 def restore_history(rows: Sequence[ScaleDecision], *, today: float, now: float) -> History:
     """Restore the policy's history from decisions ordered newest first.
 
-    `db_now` is the database time, and `now` is the same instant on the policy's clock.
+    `today` is the database time, and `now` is the same instant on the policy's clock.
     """
 
     def moment(found: Sequence[ScaleDecision]) -> float | None:

@@ -9,8 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 from oah.core.model.ids import WorkspaceId
-from oah.core.policy import admission, webhooks
-from oah.core.policy import egress as addresses
+from oah.core.policy import admission, egress, webhooks
 from oah.core.policy import webhook_signatures as signatures
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.clock import Ids
@@ -29,7 +28,7 @@ MAX_WEBHOOK_TIMEOUT = timedelta(seconds=30)
 class Limits:
     """Allowed webhook destinations and the default request timeout."""
 
-    addresses: addresses.Rules = field(default_factory=addresses.Rules)
+    addresses: egress.Rules = field(default_factory=egress.Rules)
     timeout: timedelta = timedelta(seconds=10)
 
 
@@ -95,7 +94,7 @@ def _validate_fields(changes: Mapping[str, Any], limits: Limits) -> dict[str, An
         if name in validated and validated[name] is None:
             raise InvalidRequest(f"{name} cannot be null")
     if "url" in validated:
-        addresses.validate_target(addresses.parse_target_url(validated["url"]), limits.addresses)
+        egress.validate_target(egress.parse_target_url(validated["url"]), limits.addresses)
     if "events" in validated:
         validated["events"] = webhooks.validate_subscription(validated["events"])
     if validated.get("description") is not None:

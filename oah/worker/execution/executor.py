@@ -15,7 +15,7 @@ from datetime import timedelta
 from oah.core.model.question import Question
 from oah.core.model.run import Outcome, Run, RunError, RunStatus
 from oah.core.model.timeout import TimeoutReason
-from oah.core.policy import auto_answer as answers
+from oah.core.policy import auto_answer
 from oah.errors import AgentError, InvalidRequest, LeaseError, OahError, Unavailable
 from oah.ports.agent import Agent, TurnRequest, TurnResult, TurnStatus
 from oah.ports.store.protocol import Settlement
@@ -363,7 +363,7 @@ class AttemptExecutor:
     def _build_control(self, entry: LeaseEntry, assignment: Assignment) -> WorkerTurnControl:
         limit, boottime = self._context.rules.output_bytes, self._context.clock.boottime
         session = assignment.started.session
-        policy = answers.Rules(
+        policy = auto_answer.Rules(
             self._context.workspace_answers(session.workspace_id), self._context.answers(session.lane.profile)
         )
         return WorkerTurnControl(entry, assignment, self._settler, limit, boottime, self._mark_now, policy)

@@ -10,7 +10,7 @@ from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.core.model.question import Question
 from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
-from oah.core.policy import auto_answer as answers
+from oah.core.policy import auto_answer
 from oah.ports.store.protocol import OutputChunk
 from oah.worker.dispatch.settler import Settler
 from oah.worker.state.assignments import Assignment, AutoAnswer
@@ -27,7 +27,7 @@ class WorkerTurnControl:
     limit: int
     boottime: Callable[[], float]
     mark_now: Callable[[], None]
-    policy: answers.Rules = answers.ASK_ALWAYS
+    policy: auto_answer.Rules = auto_answer.ASK_ALWAYS
     asked_at: float | None = None
 
     def cancel_requested(self) -> bool:
@@ -61,10 +61,10 @@ class WorkerTurnControl:
 
     def answer(self, question: Question) -> str | None:
         """Return an automatic answer and queue its event, or return None if a person must answer."""
-        decision = answers.decide(question, self.policy)
-        if isinstance(decision, answers.AskUser):
+        decision = auto_answer.decide(question, self.policy)
+        if isinstance(decision, auto_answer.AskUser):
             return None
-        how = "denied" if isinstance(decision, answers.Deny) else "allowed"
+        how = "denied" if isinstance(decision, auto_answer.Deny) else "allowed"
         self.settler.queue_answer(AutoAnswer(self.assignment.fence, question, decision.choice, decision.rule, how))
         return decision.choice
 

@@ -27,8 +27,7 @@ from oah.ports.store.protocol import RunFilter, SubmitLimits
 from oah.ports.store.schedules import NewSchedule
 from oah.ports.telemetry import NullTelemetry
 from oah.services.schedules import scheduler as fire_service
-from oah.services.schedules.definitions import ScheduleRequest
-from oah.services.schedules.definitions import ScheduleService as Scheduler
+from oah.services.schedules.definitions import ScheduleRequest, ScheduleService
 from oah.services.schedules.scheduler import CronScheduler
 from tests.support.servers_redis import FakeServer
 from tests.support.store_doubles import StoreOverrides
@@ -49,11 +48,11 @@ class SkewedClock(SystemClock):
 
 
 @pytest.fixture
-def scheduler(clerk: StoreDriver) -> Callable[[float], Scheduler]:
+def scheduler(clerk: StoreDriver) -> Callable[[float], ScheduleService]:
     broker = FakeServer().broker()
 
-    def make(skew: float = 0) -> Scheduler:
-        return Scheduler(
+    def make(skew: float = 0) -> ScheduleService:
+        return ScheduleService(
             store=clerk.store,
             broker=broker,
             clock=SkewedClock(skew),
@@ -75,7 +74,7 @@ def schedule_request(**more: Any) -> ScheduleRequest:
     return ScheduleRequest(**{**values, "run": {"input": "tick"}, **more})
 
 
-def fire(scheduler: Scheduler, *, catch_up: float = 60) -> None:
+def fire(scheduler: ScheduleService, *, catch_up: float = 60) -> None:
     CronScheduler(scheduler, NullTelemetry(), Rules(timedelta(seconds=catch_up)))()
 
 
@@ -91,7 +90,7 @@ def outcomes(clerk: StoreDriver, schedule: Schedule) -> list[FiringOutcome]:
     return [each.outcome for each in clerk.store.firings.firings(schedule.id)]
 
 
-def test_create_update_and_delete_schedule(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+def test_create_update_and_delete_schedule(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     made = scheduler().create(schedule_request(timezone="Europe/Berlin", overlap=Overlap.QUEUE), by="someone")
     assert made.next_at is not None and made.next_at > made.created_at
     assert (
@@ -167,7 +166,7 @@ def inject_crash(monkeypatch: pytest.MonkeyPatch, where: str, *, done: bool) -> 
 )
 def test_crashed_firing_rolls_back_and_fires_once_later(
     clerk: StoreDriver,
-    scheduler: Callable[..., Scheduler],
+    scheduler: Callable[..., ScheduleService],
     monkeypatch: pytest.MonkeyPatch,
     where: str,
     session: dict[str, str] | None,
@@ -202,7 +201,7 @@ def test_crashed_firing_rolls_back_and_fires_once_later(
 @pytest.mark.parametrize("done", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("change", [{"cron": "0 0 1 1 *"}, {"paused": True}])
 def test_update_after_crash_keeps_runs_and_firings_paired(
-    clerk: StoreDriver, scheduler: Callable[..., Scheduler], change: dict[str, Any], *, done: bool
+    clerk: StoreDriver, scheduler: Callable[..., ScheduleService], change: dict[str, Any], *, done: bool
 ) -> None:
     """The fire time is not retried, whether the leader crashed before or after the commit."""
     mine = scheduler()
@@ -226,7 +225,7 @@ def test_update_after_crash_keeps_runs_and_firings_paired(
 
 
 def test_second_leader_does_not_fire_again(
-    clerk: StoreDriver, scheduler: Callable[..., Scheduler], monkeypatch: pytest.MonkeyPatch
+    clerk: StoreDriver, scheduler: Callable[..., ScheduleService], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second leader arrives after the first has submitted the run but before it records the firing."""
     made = scheduler().create(schedule_request(overlap=Overlap.QUEUE), by="someone")
@@ -247,7 +246,7 @@ def test_second_leader_does_not_fire_again(
             found.append(clerk.store.firings.fire(*arguments, **named))
             return found[0]
 
-    def lead(leader: Scheduler) -> None:
+    def lead(leader: ScheduleService) -> None:
         try:
             fire(leader)
         except BaseException as error:
@@ -271,7 +270,7 @@ def test_second_leader_does_not_fire_again(
     assert [each.run_id for each in clerk.store.firings.firings(made.id)] == [run.id]
 
 
-def test_overlap(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+def test_overlap(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     made = scheduler().create(schedule_request(cron="* * * * * *"), by="someone")
     mine = scheduler()
 
@@ -297,7 +296,7 @@ def test_overlap(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> Non
     ], "by hand, although the one before waits"
 
 
-def test_missed_fire_times_are_recorded_once(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+def test_missed_fire_times_are_recorded_once(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     made = scheduler().create(schedule_request(overlap=Overlap.QUEUE), by="someone")
     due = overdue(clerk, made, minutes=10)
     fire(scheduler(), catch_up=3600)
@@ -308,7 +307,7 @@ def test_missed_fire_times_are_recorded_once(clerk: StoreDriver, scheduler: Call
 
 
 def test_firing_handles_pause_new_session_and_closed_session(
-    clerk: StoreDriver, scheduler: Callable[..., Scheduler]
+    clerk: StoreDriver, scheduler: Callable[..., ScheduleService]
 ) -> None:
     own = {"agent": "shell", "labels": {"by": "cron"}}
     made = scheduler().create(schedule_request(session_id=None, session=own, paused=True), by="someone")
@@ -328,7 +327,7 @@ def test_firing_handles_pause_new_session_and_closed_session(
     assert firing.outcome is FiringOutcome.REFUSED and firing.detail is not None and "session_closed" in firing.detail
 
 
-def test_fire_time_is_never_fired_twice(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+def test_fire_time_is_never_fired_twice(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     """The schedule's next fire time is reset to one that has already fired."""
     mine = scheduler()
     made = mine.create(schedule_request(cron="0 0 1 1 *", overlap=Overlap.QUEUE), by="someone")
@@ -349,7 +348,7 @@ def test_fire_time_is_never_fired_twice(clerk: StoreDriver, scheduler: Callable[
      {"template": {"run": {"input": "x"}, "session": {"agent": "shell", "env": {"A": 5}}}}],
 )  # fmt: skip
 def test_invalid_schedule_does_not_block_others(
-    clerk: StoreDriver, scheduler: Callable[..., Scheduler], broken: dict[str, Any]
+    clerk: StoreDriver, scheduler: Callable[..., ScheduleService], broken: dict[str, Any]
 ) -> None:
     own = {"agent": "shell"}
     bad, good = (
@@ -374,7 +373,7 @@ def test_invalid_schedule_does_not_block_others(
     assert mended.next_at is not None
 
 
-def test_a_run_that_is_refused_leaves_no_session(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+def test_a_run_that_is_refused_leaves_no_session(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     clerk.submit(S1)
     clerk.submit(S1)
     mine = replace(scheduler(), limits=SubmitLimits(queued_per_session=100, queued_per_workspace=2))
@@ -390,7 +389,7 @@ def test_a_run_that_is_refused_leaves_no_session(clerk: StoreDriver, scheduler: 
 
 @pytest.mark.parametrize("change", [{"cron": "0 0 1 1 *"}, {"paused": True}, {"name": "other"}, {"session_id": None}])
 def test_update_during_firing_uses_new_definition(
-    clerk: StoreDriver, scheduler: Callable[..., Scheduler], change: dict[str, Any]
+    clerk: StoreDriver, scheduler: Callable[..., ScheduleService], change: dict[str, Any]
 ) -> None:
     """The schedule changes between the leader's read and its firing. If still due, it fires as updated."""
     mine = scheduler()
@@ -416,7 +415,7 @@ def test_update_during_firing_uses_new_definition(
     )
 
 
-def test_concurrent_updates_are_not_lost(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+def test_concurrent_updates_are_not_lost(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     mine = scheduler()
     made = mine.create(schedule_request(cron="0 12 * * *"), by="someone")
     meanwhile = iter([{"timezone": "Asia/Tokyo"}, {"run": {"input": "tock"}}, *[{"name": f"n{i}"} for i in range(5)]])
@@ -436,7 +435,7 @@ def test_concurrent_updates_are_not_lost(clerk: StoreDriver, scheduler: Callable
 
 
 def test_backlogged_schedules_are_not_marked_missed(
-    clerk: StoreDriver, scheduler: Callable[..., Scheduler], monkeypatch: pytest.MonkeyPatch
+    clerk: StoreDriver, scheduler: Callable[..., ScheduleService], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """More schedules are due at once than the leader can fire within the catch-up window."""
     monkeypatch.setattr(fire_service, "BATCH_SIZE", 2)
@@ -459,7 +458,7 @@ def test_backlogged_schedules_are_not_marked_missed(
     assert outcomes(clerk, made[5]) == [FiringOutcome.MISSED], "nobody was there for it"
 
 
-def test_lookup_prefers_id_to_name(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+def test_lookup_prefers_id_to_name(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     first = scheduler().create(schedule_request(), by="someone")
     second = scheduler().create(schedule_request(name=first.id), by="someone")
     assert clerk.store.schedules.get_schedule(first.id, None) == first
@@ -467,7 +466,7 @@ def test_lookup_prefers_id_to_name(clerk: StoreDriver, scheduler: Callable[..., 
     assert clerk.store.schedules.get_schedule(first.id, None) == second
 
 
-def test_concurrent_skewed_leaders_fire_once(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+def test_concurrent_skewed_leaders_fire_once(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     """Three leaders, with clocks two seconds apart, share a schedule that fires every second."""
     made = scheduler().create(schedule_request(cron="* * * * * *", overlap=Overlap.QUEUE), by="someone")
     stop = threading.Event()

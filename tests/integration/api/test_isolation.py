@@ -20,7 +20,7 @@ from oah.core.policy.bus import encode_frame
 from oah.ports.store.audit import AuditFilter
 from oah.ports.store.bus import Arrival
 from oah.ports.store.dead_letters import DeadLetterKind, NewDeadLetter
-from oah.services.access import api_keys as keys
+from oah.services.access import api_keys
 from oah.services.access.run_keys import run_key
 from tests.support.api import SECRETS, Deployment
 from tests.support.bus import make_envelope
@@ -269,10 +269,10 @@ def test_missing_or_invalid_key_returns_401(shared_api, call, ids, routes, secre
 
 def test_revoked_or_expired_key_returns_401(shared_api, call, ids, routes):
     scopes = frozenset({Scope.ADMIN})
-    revoked = keys.create(shared_api.store.access, shared_api.ids, name="gone", workspace_id=None, scopes=scopes)
-    keys.revoke(shared_api.store.access, revoked.key.id)
+    revoked = api_keys.create(shared_api.store.access, shared_api.ids, name="gone", workspace_id=None, scopes=scopes)
+    api_keys.revoke(shared_api.store.access, revoked.key.id)
     past = datetime.now(UTC) - timedelta(seconds=1)
-    expired = keys.create(
+    expired = api_keys.create(
         shared_api.store.access, shared_api.ids, name="old", workspace_id=None, scopes=scopes, expires_at=past
     )
     for secret in (revoked.secret, expired.secret):
@@ -433,13 +433,13 @@ def test_secrets_are_stored_as_digests(shared_api):
     for secret in shared_api.secrets.values():
         assert secret not in stored
         assert shared_api.store.access.get_key_by_digest(secret) is None
-        assert shared_api.store.access.get_key_by_digest(keys.digest(secret)) is not None
+        assert shared_api.store.access.get_key_by_digest(api_keys.digest(secret)) is not None
 
 
 def test_a_key_revoked_elsewhere_works_for_a_bounded_time(shared_api):
     """The key cache must expire entries within two seconds."""
     assert KEY_CACHE_SECONDS <= 2
-    made = keys.create(
+    made = api_keys.create(
         shared_api.store.access,
         shared_api.ids,
         name="b",
@@ -450,8 +450,8 @@ def test_a_key_revoked_elsewhere_works_for_a_bounded_time(shared_api):
     assert keyring.get_cached(made.secret) is None
     keyring.look_up(made.secret)
     assert keyring.get_cached(made.secret).id == made.key.id
-    keys.revoke(shared_api.store.access, made.key.id)
-    digest = keys.digest(made.secret)
+    api_keys.revoke(shared_api.store.access, made.key.id)
+    digest = api_keys.digest(made.secret)
     key, until = keyring._cache[digest]
     keyring._cache[digest] = (key, until - KEY_CACHE_SECONDS - 0.001)
     assert keyring.get_cached(made.secret) is None, "after that SQL is asked again"

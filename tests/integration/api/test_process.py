@@ -24,7 +24,7 @@ from oah.core.model.worker import WorkerState
 from oah.errors import Backpressure, InvalidRequest, NotFound, Unavailable
 from oah.ports.broker.protocol import ClaimRequest, FreeRequest, TargetPlacement, WakeKind
 from oah.ports.store.protocol import RecoveryAction, RecoveryWrite, Settlement
-from oah.services.access import api_keys as keys
+from oah.services.access import api_keys
 from oah.settings import AuthMode
 from tests.support import eventually
 from tests.support.api import EPOCH, WORKER, deploy
@@ -155,7 +155,7 @@ def test_the_first_start_makes_an_admin_key(store, tmp_path):
     assert path == tmp_path / "admin.key"
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
     secret = path.read_text().strip()
-    assert keys.authenticate(store.access, clock, secret).workspace_id is None
+    assert api_keys.authenticate(store.access, clock, secret).workspace_id is None
     assert ensure_admin_key(store.access, clock, ids, tmp_path) == path, "a second start keeps it"
     assert path.read_text().strip() == secret
     assert len(store.access.list_keys(None)) == 1
@@ -164,7 +164,7 @@ def test_the_first_start_makes_an_admin_key(store, tmp_path):
 
 def test_no_admin_key_is_created_if_one_exists(store, tmp_path):
     clock, ids = SystemClock(), SystemIds()
-    keys.create_admin(store.access, ids)
+    api_keys.create_admin(store.access, ids)
     assert ensure_admin_key(store.access, clock, ids, tmp_path) is None
     assert not (tmp_path / "admin.key").exists()
 
@@ -174,7 +174,7 @@ def test_a_key_file_of_another_database_is_replaced(store, tmp_path):
     for rubbish in (b"oahk_" + b"0" * 32, b"\xff\xfe", b""):
         (tmp_path / "admin.key").write_bytes(rubbish)
     path = ensure_admin_key(store.access, clock, ids, tmp_path)
-    assert keys.authenticate(store.access, clock, path.read_text().strip())
+    assert api_keys.authenticate(store.access, clock, path.read_text().strip())
 
 
 def test_the_first_key_needs_the_store(tmp_path):

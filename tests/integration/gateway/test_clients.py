@@ -12,7 +12,7 @@ from nats.aio.client import Client
 
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
 from oah.ports.store.mailboxes import OutgoingMessage
-from oah.services.access import api_keys as keys
+from oah.services.access import api_keys
 from tests.support import nats_clients
 from tests.support.gateway import Gateway, MakeGateway, subject
 
@@ -38,7 +38,7 @@ def test_third_party_client_works(gateway: Gateway, client: str) -> None:
 @pytest.mark.parametrize("client", ["nats-py", pytest.param("nats.js", marks=pytest.mark.system)])
 def test_with_tls_and_an_api_key(make_gateway: MakeGateway, client: str, certificate: tuple[Path, Path]) -> None:
     gateway = make_gateway(strangers=False, token="t", certificate=str(certificate[0]), key=str(certificate[1]))
-    secret = keys.create(
+    secret = api_keys.create(
         gateway.store.access, gateway.ids, name="k", workspace_id=DEFAULT_WORKSPACE, scopes=frozenset({Scope.RUN})
     ).secret
     url = gateway.url.replace("127.0.0.1", "localhost")

@@ -13,8 +13,7 @@ from oah.core.model.run import RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
 from oah.gateway import connection
 from oah.ports.store.agent_messages import MessageFilter
-from oah.services.access import api_keys as keys
-from oah.services.access import run_keys
+from oah.services.access import api_keys, run_keys
 from oah.services.access.run_keys import run_key
 from tests.support import eventually
 from tests.support.gateway import Gateway, MakeGateway, subject
@@ -205,7 +204,7 @@ def test_connections_per_run_are_limited(gateway: Gateway, clerk: StoreDriver, m
 def test_keys_are_revalidated_in_batches(gateway: Gateway, clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     """Revalidation takes two statements for any number of keys."""
     secrets = [
-        keys.create(
+        api_keys.create(
             gateway.store.access, gateway.ids, name=f"k{n}", workspace_id=DEFAULT_WORKSPACE, scopes={Scope.RUN}
         ).secret  # type: ignore[arg-type]
         for n in range(3)

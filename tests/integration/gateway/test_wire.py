@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
-from oah.services.access import api_keys as keys
-from oah.services.access import workspaces
+from oah.services.access import api_keys, workspaces
 from tests.support.gateway import Gateway, MakeGateway, RawNatsClient, subject
 from tests.support.waiting import eventually
 
@@ -322,7 +321,7 @@ def test_token_password_and_api_key_authenticate(make_gateway: MakeGateway) -> N
     gateway = make_gateway(strangers=False, token="t0ken", user="u", password="p")
     other = workspaces.create(gateway.store.access, gateway.ids, "other")
     secrets = {
-        name: keys.create(
+        name: api_keys.create(
             gateway.store.access, gateway.ids, name=name, workspace_id=where, scopes=frozenset(scopes)
         ).secret
         for name, where, scopes in (
@@ -361,11 +360,13 @@ def test_a_key_that_is_revoked_ends_its_connections_and_no_others(
     monkeypatch.setattr("oah.gateway.keepalive.KEY_RECHECK_SECONDS", 0.1)
     gateway = make_gateway(strangers=False, token="t")
     one, two = (
-        keys.create(gateway.store.access, gateway.ids, name=name, workspace_id=DEFAULT_WORKSPACE, scopes={Scope.RUN})
+        api_keys.create(
+            gateway.store.access, gateway.ids, name=name, workspace_id=DEFAULT_WORKSPACE, scopes={Scope.RUN}
+        )
         for name in ("one", "two")
     )
     gone, stays, plain = (gateway.line(auth_token=each) for each in (one.secret, two.secret, "t"))
-    keys.revoke(gateway.store.access, one.key.id)
+    api_keys.revoke(gateway.store.access, one.key.id)
     assert gone.line() == b"-ERR 'User Authentication Revoked'"
     assert gone.at_end()
     for line in (stays, plain):

@@ -18,8 +18,8 @@ from typing import Any
 
 import pytest
 
-from oah.adapters.sql.monitoring import wait_reasons as waits
-from oah.adapters.sql.recovery import queued_sessions as queues
+from oah.adapters.sql.monitoring import wait_reasons
+from oah.adapters.sql.recovery import queued_sessions
 from oah.adapters.sql.sqlite import connections, execution, submit
 from oah.adapters.sql.sqlite import database as sqlite_database
 from oah.adapters.sql.store import open_store
@@ -227,9 +227,9 @@ def test_hot_statements_avoid_table_scans(clerk: StoreDriver) -> None:
 
 def test_reconcile_queries_avoid_table_scans(clerk: StoreDriver) -> None:
     statements = [
-        (queues.SESSION_SKIP_SCAN, {"after": "", "limit": 9}),
-        (queues.WRONG_EPOCH, {"epoch": "e", "limit": 9}),
-        (queues._select_queue_heads(["x", "y"]), {}),
+        (queued_sessions.SESSION_SKIP_SCAN, {"after": "", "limit": 9}),
+        (queued_sessions.WRONG_EPOCH, {"epoch": "e", "limit": 9}),
+        (queued_sessions._select_queue_heads(["x", "y"]), {}),
     ]
     with clerk.store._database.read() as connection:  # type: ignore[attr-defined]
         for statement, arguments in statements:
@@ -245,12 +245,12 @@ def test_diagnostic_queries_avoid_table_scans(clerk: StoreDriver) -> None:
     """The owner table is exempt, since it has only one row per agent."""
     hour = timedelta(hours=1)
     statements = {
-        "facts": waits._select_wait_state([RunId("x"), RunId("y")]),
-        "waiting": waits._select_long_waiting("sqlite", hour, None, 9),
-        "waiting of a workspace": waits._select_long_waiting("sqlite", hour, WorkspaceId("w"), 9),
-        "unheeded": waits._select_overdue_stops(hour, [], 9),
-        "unkillable": waits._select_unkillable("sqlite", [], 9),
-        "silent": waits._select_stale_owners(hour, [], 9),
+        "facts": wait_reasons._select_wait_state([RunId("x"), RunId("y")]),
+        "waiting": wait_reasons._select_long_waiting("sqlite", hour, None, 9),
+        "waiting of a workspace": wait_reasons._select_long_waiting("sqlite", hour, WorkspaceId("w"), 9),
+        "unheeded": wait_reasons._select_overdue_stops(hour, [], 9),
+        "unkillable": wait_reasons._select_unkillable("sqlite", [], 9),
+        "silent": wait_reasons._select_stale_owners(hour, [], 9),
     }
     with clerk.store._database.read() as connection:  # type: ignore[attr-defined]
         for name, statement in statements.items():

@@ -12,7 +12,7 @@ from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.core.model.run import RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy import egress as addresses
+from oah.core.policy import egress
 from oah.core.policy.webhooks import Rules
 from oah.errors import InvalidRequest
 from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind
@@ -22,7 +22,7 @@ from oah.services.webhooks.deliver import DeliverWebhook
 from tests.support.receiver import Receiver, status
 from tests.support.store_driver import StoreDriver
 
-INSIDE = addresses.Rules(allow_private=True)
+INSIDE = egress.Rules(allow_private=True)
 QUICK = Rules(
     tries=4, first=timedelta(milliseconds=1), factor=1.0, pause=timedelta(milliseconds=1), longest_pause=timedelta(0)
 )
@@ -31,7 +31,7 @@ QUICK = Rules(
 class WebhookHarness:
     """A stored webhook and its delivery handler."""
 
-    def __init__(self, clerk: StoreDriver, url: str, *, rules: Rules = QUICK, where: addresses.Rules = INSIDE) -> None:
+    def __init__(self, clerk: StoreDriver, url: str, *, rules: Rules = QUICK, where: egress.Rules = INSIDE) -> None:
         self.clerk = clerk
         self.ids = SystemIds()
         self.telemetry = PrometheusTelemetry(process="test", version="1")
@@ -171,7 +171,7 @@ def test_persistent_failure_disables_webhook(clerk: StoreDriver, receiver: Recei
 
 
 def test_private_address_is_rejected_at_delivery(clerk: StoreDriver, receiver: Receiver) -> None:
-    desk = WebhookHarness(clerk, receiver.url, where=addresses.Rules())
+    desk = WebhookHarness(clerk, receiver.url, where=egress.Rules())
     desk.end_run("a")
     desk.until_done()
     [delivery] = desk.deliveries

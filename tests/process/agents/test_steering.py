@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.drivers import steering_queue as speech
+from oah.adapters.pty.drivers import steering_queue
 from oah.adapters.pty.drivers.base import PtyAgent
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.commands import InputDelivery
@@ -87,7 +87,7 @@ def test_a_program_in_raw_mode_gets_the_return_key(desk: Bench, pool: ThreadPool
 def test_unread_input_does_not_reach_next_run(
     desk: Bench, pool: ThreadPoolExecutor, profile: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(speech, "UNREAD_INPUT_SECONDS", 0.3)
+    monkeypatch.setattr(steering_queue, "UNREAD_INPUT_SECONDS", 0.3)
     trap = tmp_path / "trap"
     text = {
         "shell": "echo go; sleep 1.2; echo over",

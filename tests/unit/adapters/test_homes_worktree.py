@@ -151,7 +151,7 @@ def test_removal_preserves_uncommitted_and_unmerged_work(trees: GitWorktrees, re
     assert (at / "done").exists(), "and is gone on with"
     git(at, "checkout", "-q", "--detach")
     commit(at, "lost?")
-    assert trees.remove(at) == "there are commits on no branch"
+    assert trees.remove(at) == "there are commits that are not on any branch"
     git(at, "checkout", "-q", BRANCH)
     git(repo, "merge", "-q", BRANCH)
     assert trees.remove(at) is None

@@ -6,7 +6,7 @@ import pytest
 from redis import exceptions as foreign
 from redis._parsers import BaseParser
 
-from oah.adapters.redis import errors as failures
+from oah.adapters.redis import errors
 from oah.adapters.redis.codec import as_ms, chunks, from_ms, maybe_from_ms
 from oah.adapters.redis.factory import open_broker
 from oah.adapters.redis.urls import parse_endpoint
@@ -81,13 +81,13 @@ def test_secrets_are_masked() -> None:
     ],
 )
 def test_errors(error: Exception, expected: type[Exception], kind: str) -> None:
-    assert type(failures.translate(error, address="redis://x")) is expected
-    assert failures.classify_error(error) == kind
+    assert type(errors.translate(error, address="redis://x")) is expected
+    assert errors.classify_error(error) == kind
 
 
 def test_oah_errors_pass_through() -> None:
     ours = Rebuilding("x")
-    assert failures.translate(ours, address="x") is ours
+    assert errors.translate(ours, address="x") is ours
 
 
 def test_unencodable_ids_are_rejected(fake_server: FakeServer) -> None:
@@ -119,5 +119,5 @@ def test_sentinel_url_separates_the_two_sets_of_credentials() -> None:
 @pytest.mark.parametrize("reply", ["MOVED 1 a:1", "ASK 1 a:1", "TRYAGAIN x", "CLUSTERDOWN x", "MASTERDOWN x"])
 def test_cluster_errors_are_transient_after_parsing(reply: str) -> None:
     error = BaseParser.parse_error(reply)
-    assert failures.get_error_code(error) == reply.split(maxsplit=1)[0]
-    assert type(failures.translate(error, address="x")) is Unavailable
+    assert errors.get_error_code(error) == reply.split(maxsplit=1)[0]
+    assert type(errors.translate(error, address="x")) is Unavailable

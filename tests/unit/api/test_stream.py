@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.api.streaming import events as streams
+from oah.api.streaming import events
 from oah.api.streaming.events import EventBuffer, EventStreams, _Stream
 from oah.core.model.event import Event
 from oah.core.model.ids import RunId, SessionId
@@ -134,7 +134,7 @@ def test_slow_reader_falls_back_to_sql(monkeypatch, size):
         sql = Sql(1)
         scene = StreamHarness(sql)
         assert await scene.numbers(1) == [1]
-        monkeypatch.setattr(streams, "MAX_BUFFERED_EVENTS", size)
+        monkeypatch.setattr(events, "MAX_BUFFERED_EVENTS", size)
         following = asyncio.ensure_future(scene.numbers(9))
         while scene.feed is None:
             await asyncio.sleep(0)

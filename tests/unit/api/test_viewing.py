@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 from starlette.websockets import WebSocketState
 
-from oah.api.attach import viewer as viewing
+from oah.api.attach import viewer
 from oah.api.attach.fanout import TerminalFanout
 from oah.core.dialogue.frames import Frame, Note, decoded
 from oah.core.model.ids import SessionId, WorkspaceId
@@ -75,7 +75,7 @@ class ViewHarness:
         self.socket, self.line = Socket(), FakeWorkerConnection()
         self.asked: list[bool] = []
         self.taken = False
-        monkeypatch.setattr(viewing, "locate_terminal", lambda *_: object())
+        monkeypatch.setattr(viewer, "locate_terminal", lambda *_: object())
         quiet: Callable[..., int] = lambda *_, **__: 1  # noqa: E731
         context = SimpleNamespace(
             lines=SimpleNamespace(open_input=self._keyboard),
@@ -88,12 +88,12 @@ class ViewHarness:
         self.bind("run_1", 0)
         rooms = SimpleNamespace(closing=False, adjust_viewer_count=quiet)
         run = SimpleNamespace(id="run_1")
-        wish = viewing.ViewerOptions(
+        wish = viewer.ViewerOptions(
             run=cast(Any, run), workspace_id=WorkspaceId("w"), by="ann", write=True, takeover=takeover
         )
         woken = asyncio.Event()
         self.room.viewers.add(woken)
-        self.view = viewing.TerminalViewer(
+        self.view = viewer.TerminalViewer(
             cast(Any, self.socket), cast(Any, context), cast(Any, rooms), self.room, woken, wish
         )
 
@@ -126,7 +126,7 @@ def test_reconnecting_writer_does_not_repeat_takeover(monkeypatch: pytest.Monkey
             await task
         assert desk.asked == [True, False]
         assert desk.socket.refused() == ["writer_present"]
-        assert desk.socket.code == viewing.WRITER_PRESENT
+        assert desk.socket.code == viewer.WRITER_PRESENT
 
     run(play())
 

@@ -105,13 +105,13 @@ def test_bundled_worker_manifests_pass_pod_checks() -> None:
 
 
 def test_post_drain_allowance_covers_shutdown_timeouts() -> None:
-    from oah.worker.control import shutdown as stopping
+    from oah.worker.control import shutdown
 
     parts = (
-        stopping.CLAIM_TIMEOUT_SECONDS
-        + stopping.FLUSH_TIMEOUT_SECONDS
-        + stopping.HOOK_TIMEOUT_SECONDS
-        + stopping.JOIN_TIMEOUT_SECONDS
+        shutdown.CLAIM_TIMEOUT_SECONDS
+        + shutdown.FLUSH_TIMEOUT_SECONDS
+        + shutdown.HOOK_TIMEOUT_SECONDS
+        + shutdown.JOIN_TIMEOUT_SECONDS
     )
     assert parts < AFTER_DRAIN_SECONDS
 

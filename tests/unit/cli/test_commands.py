@@ -10,8 +10,7 @@ from click.testing import CliRunner, Result
 
 from oah.cli.connection import Connection
 from oah.cli.main import oah
-from oah.client import Client
-from oah.client import workers as governance
+from oah.client import Client, workers
 
 RUN: dict[str, Any] = {
     "id": "run_1",
@@ -370,7 +369,7 @@ def test_workers(call: Oah, monkeypatch: pytest.MonkeyPatch) -> None:
     gone = {"items": [{"name": "v", "host": "ant", "pool": "gpu", "alive": False, **kept}], "next_cursor": None}
     result, _ = call("worker", "cordons", routes={**routes, "GET /v1/cordons": gone})
     assert "ant" in result.stdout and "by key:1 until" in result.stdout
-    monkeypatch.setattr(governance, "POLL_SECONDS", 0)
+    monkeypatch.setattr(workers, "POLL_SECONDS", 0)
     looks = [{**worker, "draining": d, "busy": b, "parked": 0} for d, b in ((False, 3), (True, 1), (True, 0))]
     for seen, code in ((looks, 0), (looks[1::-1], 4)):
         pages = iter([httpx.Response(200, json={"items": [each], "next_cursor": None}) for each in seen])

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from oah.adapters.processes.state_file import PoolStateFile
 from oah.adapters.processes.target import ProcessTarget
 from oah.cli.main import oah
-from oah.cli.supervisor import stack as fleet_module
+from oah.cli.supervisor import stack
 from oah.cli.supervisor.process import ChildSpec
 from oah.cli.supervisor.stack import LocalStack, StackPlan
 from oah.cli.supervisor.worker_pool import LocalWorkerPool, WorkerRange, WorkerRangeParam, build_scaling_env
@@ -44,7 +44,7 @@ class FakeChild:
 
 @pytest.fixture
 def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalStack:
-    monkeypatch.setattr(fleet_module, "SupervisedProcess", FakeChild)
+    monkeypatch.setattr(stack, "SupervisedProcess", FakeChild)
     made = LocalStack(StackPlan(data_dir=tmp_path, workers=2, clean=True), sink=lambda *_: None)
     made.start()
     return made

@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.gateway import keepalive as keeper
+from oah.gateway import keepalive
 from oah.gateway.auth import Identity
 from oah.gateway.keepalive import Keepalive
 from oah.gateway.slow_clients import ClientWatchlist
@@ -79,7 +79,7 @@ def test_slow_consumer_is_polled_often_and_disconnected() -> None:
         client.written = client.unsent = 100
         client.write_progress = (0, hub.now())
         hub.watchlist.add(hub.watchlist.unsent, client)
-    assert it.next_delay() == keeper.CHECK_INTERVAL_SECONDS
+    assert it.next_delay() == keepalive.CHECK_INTERVAL_SECONDS
     quick.unsent = 0
     it.check_connections()
     assert hub.watchlist.unsent == {slow}
@@ -87,10 +87,10 @@ def test_slow_consumer_is_polled_often_and_disconnected() -> None:
         hub.clock.seconds += it.next_delay()
         it.check_connections()
     assert slow.ended == ""
-    hub.clock.seconds += 2 * keeper.CHECK_INTERVAL_SECONDS
+    hub.clock.seconds += 2 * keepalive.CHECK_INTERVAL_SECONDS
     it.check_connections()
     assert (slow.ended, quick.ended) == ("slow", "")
-    assert it.next_delay() > keeper.CHECK_INTERVAL_SECONDS, "nobody needs it any more"
+    assert it.next_delay() > keepalive.CHECK_INTERVAL_SECONDS, "nobody needs it any more"
 
 
 def test_unauthenticated_client_times_out() -> None:
@@ -99,11 +99,11 @@ def test_unauthenticated_client_times_out() -> None:
     client.identity = cast(Any, None)
     hub.watchlist.add(hub.watchlist.unauthenticated, client)
     while not client.ended:
-        assert it.next_delay() == keeper.CHECK_INTERVAL_SECONDS
+        assert it.next_delay() == keepalive.CHECK_INTERVAL_SECONDS
         hub.clock.seconds += it.next_delay()
         it.check_connections()
     assert client.ended == "refused"
-    assert hub.now() - client.opened_at <= keeper.AUTH_TIMEOUT_SECONDS + 2 * keeper.CHECK_INTERVAL_SECONDS
+    assert hub.now() - client.opened_at <= keepalive.AUTH_TIMEOUT_SECONDS + 2 * keepalive.CHECK_INTERVAL_SECONDS
 
 
 def test_pending_authentication_does_not_time_out() -> None:
@@ -112,7 +112,7 @@ def test_pending_authentication_does_not_time_out() -> None:
     client = Client(hub)
     client.identity, client.authenticating = cast(Any, None), True
     hub.watchlist.add(hub.watchlist.unauthenticated, client)
-    hub.clock.seconds += 10 * keeper.AUTH_TIMEOUT_SECONDS
+    hub.clock.seconds += 10 * keepalive.AUTH_TIMEOUT_SECONDS
     it.check_connections()
     assert not client.ended
     client.authenticating = False
@@ -156,11 +156,11 @@ def test_lease_renewal_interval_tolerates_poll_duration(monkeypatch: pytest.Monk
 def test_keys_are_rechecked_only_with_authenticated_clients() -> None:
     hub, it = make_hub_and_monitor()
     client = Client(hub)
-    assert it.next_delay() > keeper.KEY_RECHECK_SECONDS
+    assert it.next_delay() > keepalive.KEY_RECHECK_SECONDS
     hub.watchlist.add(hub.watchlist.keyed, client)
-    assert it.next_delay() == keeper.KEY_RECHECK_SECONDS
+    assert it.next_delay() == keepalive.KEY_RECHECK_SECONDS
     client.close("client", "")
-    assert it.next_delay() > keeper.KEY_RECHECK_SECONDS
+    assert it.next_delay() > keepalive.KEY_RECHECK_SECONDS
 
 
 def test_flagging_connection_wakes_monitor() -> None:

@@ -23,10 +23,8 @@ from oah.errors import (
     RequestError,
     Unavailable,
 )
-from oah.gateway.protocol import frames, headers
-from oah.gateway.protocol import message_codec as letters
+from oah.gateway.protocol import frames, headers, message_codec, responses
 from oah.gateway.protocol import request_bodies as bodies
-from oah.gateway.protocol import responses as answers
 from oah.gateway.protocol.commands import Publish
 from oah.gateway.protocol.subjects import ProtocolVersion, RequestSubject, Verb
 from oah.ports.store.mailboxes import SendReceipt
@@ -43,7 +41,7 @@ def message(**more: Any) -> Message:
 def parse_send(*lines: str, asked: RequestSubject | None = None) -> Any:
     block = "NATS/1.0\r\n" + "".join(line + "\r\n" for line in lines) + "\r\n"
     command = Publish("s", b"\x00\xff", None, block.encode())
-    return letters.decode_publish(
+    return message_codec.decode_publish(
         asked or RequestSubject(Verb.SEND, ProtocolVersion.PULL, "a"), command, workspace_id=HERE, sender="me"
     )
 
@@ -77,7 +75,7 @@ def test_sender_cannot_spoof_reserved_headers(line: bytes) -> None:
     """Parse with Python's email parser, as nats-py does. Stored headers can also come from HTTP."""
     stored = b"A: b\r\n" + line + b"\r\nC: d\r\n"
     assert headers.extract_user_headers(b"NATS/1.0\r\n" + stored + b"\r\n") == b"A: b\r\nC: d\r\n"
-    block = letters.build_delivery_headers(message(headers=line + b"\r\n" + stored))
+    block = message_codec.build_delivery_headers(message(headers=line + b"\r\n" + stored))
     parsed = BytesParser().parsebytes(block.partition(b"\r\n")[2])
     seen = {name.strip(): value.strip() for name, value in parsed.items()}
     assert (seen["mq9-msg-id"], seen["mq9-time"]) == ("7", "2030-01-02T03:04:05.678Z")
@@ -96,12 +94,12 @@ def test_invalid_header_is_rejected(line: str) -> None:
 
 
 def test_delivery_includes_metadata_headers() -> None:
-    block = letters.build_delivery_headers(message(headers=b"X: y\r\n"), attempt=2)
+    block = message_codec.build_delivery_headers(message(headers=b"X: y\r\n"), attempt=2)
     assert block == (
         b"NATS/1.0\r\nmq9-msg-id: 7\r\nmq9-priority: urgent\r\nmq9-time: 2030-01-02T03:04:05.678Z\r\n"
         b"mq9-attempt: 2\r\nX: y\r\n\r\n"
     )
-    assert b"attempt" not in letters.build_delivery_headers(message())
+    assert b"attempt" not in message_codec.build_delivery_headers(message())
 
 
 @given(st.binary(max_size=80))
@@ -127,12 +125,16 @@ def test_frames() -> None:
 
 def test_responses_match_both_protocol_versions() -> None:
     sent = SendReceipt(message_id=MessageId("m"), mailbox_id=MailboxId("b"), seq=7)
-    assert answers.build_send_response(ProtocolVersion.MAIL, sent) == {"msg_id": "7"}
-    assert answers.build_send_response(ProtocolVersion.PULL, sent) == {"error": "", "msg_id": 7}
+    assert responses.build_send_response(ProtocolVersion.MAIL, sent) == {"msg_id": "7"}
+    assert responses.build_send_response(ProtocolVersion.PULL, sent) == {"error": "", "msg_id": 7}
     delayed = SendReceipt(message_id=MessageId("m"), mailbox_id=MailboxId("b"), seq=None, duplicate=True)
-    assert answers.build_send_response(ProtocolVersion.PULL, delayed) == {"error": "", "msg_id": -1, "duplicate": True}
-    assert answers.serialize_metadata(message()) == {"msg_id": "7", "priority": "urgent", "ts": int(AT.timestamp())}
-    assert answers.serialize_message(message(payload=b"\xff"))["payload"] == "/w=="
+    assert responses.build_send_response(ProtocolVersion.PULL, delayed) == {
+        "error": "",
+        "msg_id": -1,
+        "duplicate": True,
+    }
+    assert responses.serialize_metadata(message()) == {"msg_id": "7", "priority": "urgent", "ts": int(AT.timestamp())}
+    assert responses.serialize_message(message(payload=b"\xff"))["payload"] == "/w=="
 
 
 @pytest.mark.parametrize(
@@ -150,7 +152,7 @@ def test_responses_match_both_protocol_versions() -> None:
     ],
 )
 def test_errors_map_to_status_codes(error: OahError, code: int) -> None:
-    answer = answers.build_error(error)
+    answer = responses.build_error(error)
     assert answer["code"] == code
     assert answer["error"]
     assert "secret" not in answer["error"]
@@ -158,8 +160,8 @@ def test_errors_map_to_status_codes(error: OahError, code: int) -> None:
 
 def test_item_list_is_truncated_to_byte_limit() -> None:
     items = [{"n": number} for number in range(10)]
-    assert answers.fit_items(items, 1_000) == (items, True)
-    found, whole = answers.fit_items(items, 30)
+    assert responses.fit_items(items, 1_000) == (items, True)
+    found, whole = responses.fit_items(items, 30)
     assert (len(found), whole) == (3, False)
     assert len(json.dumps(found, separators=(",", ":"))) <= 30
 

@@ -15,7 +15,7 @@ from oah.core.model.run import ReadyClass, RunKind
 from oah.errors import AgentError, Unavailable
 from oah.ports.agent import ResumeInfo, TurnResult, TurnStatus
 from oah.ports.store.agent_messages import InjectionReport, RecordedInjections, TakenMessages
-from oah.worker.execution import message_delivery as mail
+from oah.worker.execution import message_delivery
 from oah.worker.execution.message_delivery import MessageDeliverer, NextAction
 from oah.worker.state.assignments import Assignment
 from tests.support.worker_components import build
@@ -152,7 +152,7 @@ def test_user_draft_does_not_consume_delivery_attempt() -> None:
 
 
 def test_store_outage_stops_fetching_messages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mail, "MAX_WRITE_ATTEMPTS", 1)
+    monkeypatch.setattr(message_delivery, "MAX_WRITE_ATTEMPTS", 1)
     away = Unavailable("away")
     post, store = make_delivery(record_injections=[away], take_messages=[away])
     given = assignment(RunKind.WAKE)

@@ -15,7 +15,7 @@ from oah.errors import NotFound, Unavailable
 from oah.ports.broker.protocol import ClaimedSession
 from oah.ports.store.commands import CommandKind, InputDelivery, WorkerCommand
 from oah.ports.store.protocol import RunTransitionResult
-from oah.worker.control import steering as speaker
+from oah.worker.control import steering
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
@@ -98,7 +98,7 @@ def test_steer_waits_for_agent_startup() -> None:
 
 
 def test_steer_is_missed_if_agent_never_starts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(speaker, "AGENT_WAIT_SECONDS", -1.0)
+    monkeypatch.setattr(steering, "AGENT_WAIT_SECONDS", -1.0)
     store = ScriptedStore(complete_command=[12])
     CommandHarness(store).steer()
     assert answered(store) == [(7, InputDelivery.MISSED)]

@@ -11,7 +11,7 @@ import pytest
 from oah.core.model.ids import WorkerId
 from oah.core.model.question import Choice, DialogKind, Question
 from oah.core.model.run import ReadyClass
-from oah.core.policy import auto_answer as answers
+from oah.core.policy import auto_answer
 from oah.errors import Conflict, EpochMismatch, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, TargetPlacement
 from oah.ports.store.questions import RecordedQuestion, ResumedAnswer
@@ -279,11 +279,11 @@ def test_rule_answers_mid_turn_and_is_recorded() -> None:
     desk = WaitingHarness()
     told: list[Any] = []
     settler: Any = SimpleNamespace(queue_answer=told.append)
-    rule = answers.Rule(answers.Action.ALLOW, "yes", kinds=(DialogKind.PERMISSION,))
+    rule = auto_answer.Rule(auto_answer.Action.ALLOW, "yes", kinds=(DialogKind.PERMISSION,))
 
-    def control(policy: answers.Rules) -> WorkerTurnControl:
+    def control(policy: auto_answer.Rules) -> WorkerTurnControl:
         return WorkerTurnControl(desk.entry, desk.assignment, settler, 100, lambda: 0.0, lambda: None, policy)
 
-    assert control(answers.ASK_ALWAYS).answer(QUESTION) is None and told == []
-    assert control(answers.Rules(profile=(rule,))).answer(QUESTION) == "1"
+    assert control(auto_answer.ASK_ALWAYS).answer(QUESTION) is None and told == []
+    assert control(auto_answer.Rules(profile=(rule,))).answer(QUESTION) == "1"
     assert (told[0].fence, told[0].rule, told[0].how) == (desk.fence, "yes", "allowed")

@@ -12,7 +12,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import oah
-from oah.adapters.pty.drivers import agent_files as scratch
+from oah.adapters.pty.drivers import agent_files
 from oah.adapters.pty.drivers.input_hint import InputHint
 from oah.adapters.pty.drivers.output_collector import OutputCollector
 from oah.adapters.pty.drivers.resume import Conversation
@@ -108,15 +108,15 @@ class PtyAgent:
     def prepare(self) -> None:
         """Create the home and scratch directories. Raises AgentError `spawn_failed`."""
         try:
-            scratch.create_directories(self.spec, self.scratch)
+            agent_files.create_directories(self.spec, self.scratch)
             self.write_scratch_file("boot", self.profile.boot)
         except (OSError, AgentError) as error:
             self.remove_scratch()
-            raise AgentError(f"no directory for the agent: {error}", code="spawn_failed") from error
+            raise AgentError(f"cannot create the agent's directory: {error}", code="spawn_failed") from error
 
     def write_scratch_file(self, name: str, text: str) -> None:
         """Write a scratch file that only the agent can read. Raises AgentError `scratch_unwritable`."""
-        scratch.write_private_file(self.scratch / name, text, uid=self.spec.uid)
+        agent_files.write_private_file(self.scratch / name, text, uid=self.spec.uid)
 
     def spawn(
         self, argv: tuple[str, ...], own: Mapping[str, str] | None = None, *, lossless: bool = False
@@ -415,7 +415,7 @@ class PtyAgent:
 
     def remove_scratch(self) -> None:
         """Remove the scratch directory."""
-        scratch.remove_scratch_dir(self.scratch)
+        agent_files.remove_scratch_dir(self.scratch)
 
 
 def _expand_placeholders(text: str, values: Mapping[str, str]) -> str:

@@ -10,7 +10,7 @@ import time
 from datetime import timedelta
 
 from oah.adapters.pty.terminal.screen_terminal import ScreenTerminal
-from oah.core.dialogue.screens import dialog_identity as ticking
+from oah.core.dialogue.screens import dialog_identity
 from oah.core.dialogue.screens.classify import Dialog, ScreenClassification, ScreenState, is_dialog_still_shown
 from oah.core.model.question import Question
 from oah.core.policy.auto_answer import UNKNOWN
@@ -35,7 +35,7 @@ class PendingQuestion:
         """The dialog as last seen, or None if no profile rule recognises the screen."""
         self._screen = screen
         self._name: str | None = None
-        self._shape = ticking.DialogFingerprint(())
+        self._shape = dialog_identity.DialogFingerprint(())
         """Shape of the whole screen, compared when no dialog was recognised."""
         self._changes = -1
         """The emulator's change counter when the question was last confirmed."""
@@ -88,13 +88,13 @@ class PendingQuestion:
         if not is_dialog_still_shown(self.dialog, reading, passed=elapsed):
             return False
         if self.dialog is None:
-            return ticking.matches_with_typing(self._shape, self._screen_shape(), passed=elapsed)
+            return dialog_identity.matches_with_typing(self._shape, self._screen_shape(), passed=elapsed)
         if not self.dialog.free:
             self.dialog, self._seen_at, self._changes = reading.dialog, now, changes
         return True
 
-    def _screen_shape(self) -> ticking.DialogFingerprint:
-        return ticking.fingerprint_dialog([line for line in self._screen.capture().lines if line.strip()])
+    def _screen_shape(self) -> dialog_identity.DialogFingerprint:
+        return dialog_identity.fingerprint_dialog([line for line in self._screen.capture().lines if line.strip()])
 
     def _was_key_pressed(self) -> bool:
         """Return whether OAH or an attached user has pressed a key since the question appeared."""

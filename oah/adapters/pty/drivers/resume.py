@@ -135,7 +135,7 @@ class Conversation:
     def update_ref(self, shown: Callable[[], str] = str, *, told: str | None = None) -> str | None:
         """Update and return the conversation reference at the end of a turn.
 
-        `reported` is a reference that the program returned. `shown` returns screen text that may contain one.
+        `told` is a reference that the program returned. `shown` returns screen text that may contain one.
         """
         rules, known = self.rules, self.opening.session_ref
         if rules is None:

@@ -42,7 +42,7 @@ class TurnMonitor:
     ) -> None:
         """Start monitoring.
 
-        `repeat_key_after` is the delay before the interrupt key is pressed a second time. `cpu_seconds` returns the
+        `again` is the delay before the interrupt key is pressed a second time. `cpu_seconds` returns the
         tree's total CPU time, if CPU use counts as progress.
         """
         self._host = host

@@ -16,7 +16,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.pty.host import orphan_cleanup as incarnations
+from oah.adapters.pty.host import orphan_cleanup
 from oah.adapters.pty.host.connection import Connection, boottime
 from oah.adapters.pty.host.oom import prefer_as_oom_victim
 from oah.adapters.pty.host.process import PtyProcess
@@ -54,7 +54,7 @@ class PtyHostClient:
         self._margin = margin.total_seconds()
         self._enabled = deadman_enabled
         self._buffer_bytes = buffer_bytes
-        self._incarnation = incarnations.ProcessJournal(state_dir, worker_id)
+        self._incarnation = orphan_cleanup.ProcessJournal(state_dir, worker_id)
         self._lock = threading.Lock()
         self._processes: dict[str, PtyProcess] = {}
         self._pending_spawns: set[str] = set()
@@ -75,7 +75,7 @@ class PtyHostClient:
 
     def sweep(self) -> SweepReport:
         """See ports.terminal.AgentHost."""
-        return incarnations.sweep(self._state_dir, limit_seconds=UNKILLABLE_AFTER.total_seconds())
+        return orphan_cleanup.sweep(self._state_dir, limit_seconds=UNKILLABLE_AFTER.total_seconds())
 
     def start(
         self,
@@ -102,7 +102,7 @@ class PtyHostClient:
         self._connection = connection
         connection.open()
         if not self._enabled:
-            _log.critical("THE DEADMAN IS OFF: agents outlive their deadlines; only a test that must fail may do this")
+            _log.critical("THE DEADMAN IS OFF: agents can outlive their leases; use this only in tests")
 
     def stop(self) -> bool:
         """See ports.terminal.AgentHost."""
@@ -114,10 +114,10 @@ class PtyHostClient:
             try:
                 connection.send("stop")
             except Unavailable:
-                _log.warning("the PTY host cannot be told to stop; killing the trees from here")
+                _log.warning("cannot send the stop request to the PTY host; killing its agents from the worker")
             else:
                 connection.wait(UNKILLABLE_AFTER.total_seconds() + 5)
-            connection.mark_lost("the worker stops")
+            connection.mark_lost("the worker is stopping")
         if connection is not None:
             connection.recovered.wait(UNKILLABLE_AFTER.total_seconds() + 5)
         if first:
@@ -145,7 +145,7 @@ class PtyHostClient:
         """See ports.terminal.AgentHost."""
         with self._lock:
             if spec.agent_id in self._processes:
-                raise AgentError(f"agent {spec.agent_id} exists already", code="spawn_failed")
+                raise AgentError(f"agent {spec.agent_id} already exists", code="spawn_failed")
             tag = self._next_tag()
         connection = self._await_connected()
         known = self._deadlines.get(spec.agent_id, spec.deadline_boottime)
@@ -189,7 +189,7 @@ class PtyHostClient:
         try:
             process: PtyProcess = future.result(SPAWN_SECONDS)
         except (Unavailable, TimeoutError):
-            connection.mark_lost("the PTY host did not answer a spawn")
+            connection.mark_lost("the PTY host did not respond to a spawn request")
             # The agent may already have been forked. Recovery must kill it before its session can move to another
             # worker.
             connection.recovered.wait(UNKILLABLE_AFTER.total_seconds())
@@ -208,12 +208,12 @@ class PtyHostClient:
             except Unavailable:
                 if time.monotonic() > end:
                     break
-        raise Unavailable("there is no PTY host now", code="host_away")
+        raise Unavailable("the PTY host is not running", code="host_away")
 
     def _require_connection(self) -> Connection:
         connection = self._connection
         if connection is None or connection.gone or not connection.opened or self._stopping.is_set():
-            raise Unavailable("there is no PTY host now", code="host_lost")
+            raise Unavailable("the PTY host is not running", code="host_lost")
         return connection
 
     # Deadlines
@@ -271,7 +271,7 @@ class PtyHostClient:
         try:
             self._require_connection().send("kill", agent_id)
         except Unavailable:
-            _log.warning("agent %s is to be killed without a host", agent_id)
+            _log.warning("cannot ask the PTY host to kill agent %s: it is not running", agent_id)
         return process.wait_empty(timeout)
 
     def live_agent_ids(self) -> tuple[str, ...]:
@@ -286,14 +286,17 @@ class PtyHostClient:
             case ("emptied", agent_id):
                 self._handle_exit(agent_id, None)
             case ("frozen", _, late):
-                _log.warning("the PTY host looked %.3f s late and stopped all agents until a mark", late)
+                _log.warning(
+                    "the PTY host stalled for %.3f s and suspended all agents until their leases are confirmed in SQL",
+                    late,
+                )
                 self._on_frozen()
             case ("thawed",):
-                _log.warning("a mark in SQL let the stopped agents go on")
+                _log.warning("leases confirmed in SQL; resuming the suspended agents")
             case ("log", text):
                 _log.critical("%s", text)
             case _:
-                _log.error("the PTY host said something unknown: %r", message[:1])
+                _log.error("unknown message from the PTY host: %r", message[:1])
 
     def _handle_exit(self, agent_id: str, notice: ExitNotice | None) -> None:
         process = self._processes.get(agent_id)
@@ -362,7 +365,7 @@ class PtyHostClient:
                         self._connect()
                 return
             except (Unavailable, OSError):
-                _log.exception("the PTY host does not start; trying again")
+                _log.exception("the PTY host failed to start; retrying")
 
 
 def _reap_orphans(trees: list[Tree]) -> None:

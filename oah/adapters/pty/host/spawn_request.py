@@ -40,7 +40,7 @@ def build_spawn_request(spec: SpawnSpec, tag: int) -> dict[str, object]:
     for text in (*spec.argv, *(f"{name}={value}" for name, value in env.items()), spec.cwd):
         _validate_string(text)
     if any(not name or "=" in name for name in env):
-        raise AgentError("a name in the environment is empty or has a '='", code="spawn_failed")
+        raise AgentError("an environment variable name is empty or contains '='", code="spawn_failed")
     return {
         "agent_id": spec.agent_id,
         "argv": list(spec.argv),
@@ -67,7 +67,7 @@ def _validate_string(text: str) -> None:
         raise AgentError("an argument or environment entry has a NUL", code="spawn_failed")
     if size >= MAX_STRING:
         raise AgentError(
-            f"an argument or environment entry of {size} bytes, more than {MAX_STRING}", code="spawn_too_large"
+            f"an argument or environment entry has {size} bytes, the limit is {MAX_STRING}", code="spawn_too_large"
         )
 
 
@@ -76,7 +76,7 @@ def build_spawn_error(spec: SpawnSpec, step: str, errno: int) -> AgentError:
     reason = os.strerror(errno) if errno else "unknown error"
     match step:
         case "deadline":
-            return AgentError("the claim's deadline had passed before the program was started", code="deadline_passed")
+            return AgentError("the lease expired before the program was started", code="deadline_passed")
         case "exec" if errno in (ENOENT, ENOTDIR):
             return AgentError(
                 f"program not found: {spec.argv[0]}", code="program_not_found", hint="is it installed and on the PATH?"
@@ -86,8 +86,8 @@ def build_spawn_error(spec: SpawnSpec, step: str, errno: int) -> AgentError:
         case "exec":
             return AgentError(f"cannot execute {spec.argv[0]}: {reason}", code="spawn_failed")
         case "cwd":
-            return AgentError(f"cannot enter {spec.cwd}: {reason}", code="spawn_failed")
+            return AgentError(f"cannot change to directory {spec.cwd}: {reason}", code="spawn_failed")
         case "limits":
-            return AgentError(f"cannot bound the program as its profile says: {reason}", code="spawn_failed")
+            return AgentError(f"cannot apply the profile's resource limits: {reason}", code="spawn_failed")
         case _:
             return AgentError(f"cannot start a program ({step}): {reason}", code="spawn_failed")

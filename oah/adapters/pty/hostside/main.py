@@ -106,9 +106,7 @@ class Host:
     def run(self) -> None:
         self.send(("ready", os.getpid()))
         if not self.deadman.enabled:
-            self.send(
-                ("log", "THE DEADMAN IS OFF: agents outlive their deadlines; only a test that must fail does this")
-            )
+            self.send(("log", "THE DEADMAN IS OFF: agents can outlive their leases; use this only in tests"))
         retry = 0.001
         while not (self.stopping and self._can_exit()):
             dying = [agent for agent in self.agents.values() if agent.cause is not None]

@@ -36,7 +36,7 @@ def after_cursor(table: Table, cursor: str, *, by: str = "created_at") -> Column
         us, _, row_id = text.partition("|")
         created_at = from_us(int(us))
     except (binascii.Error, ValueError, OverflowError) as error:
-        raise InvalidRequest("this is no cursor of ours", hint="pass next_cursor of the page before") from error
+        raise InvalidRequest("invalid pagination cursor", hint="use next_cursor from the previous page") from error
     created = table.c[by]
     return and_(created <= created_at, or_(created < created_at, table.c.id < row_id))  # `<=` bounds the index scan.
 

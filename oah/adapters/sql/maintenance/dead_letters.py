@@ -32,8 +32,7 @@ from oah.adapters.sql.bus.repository import redrive_bus_message
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
-from oah.adapters.sql.db.rows import RUN_COLUMNS, decode_json, run_from_row, to_datetime
-from oah.adapters.sql.db.rows import to_optional_datetime as moment_of
+from oah.adapters.sql.db.rows import RUN_COLUMNS, decode_json, run_from_row, to_datetime, to_optional_datetime
 from oah.adapters.sql.db.text import encode_json, require_storable, sanitize_text
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
 from oah.adapters.sql.dead_letter_writer import audit_dead_letter, upsert_dead_letter
@@ -405,7 +404,7 @@ def _dead_letter_from_row(row: Sequence[Any]) -> DeadLetter:
         attempts=attempts,
         first_at=to_datetime(first_at),
         last_at=to_datetime(last_at),
-        redriven_at=moment_of(redriven_at),
+        redriven_at=to_optional_datetime(redriven_at),
         redriven_by=redriven_by,
         note=note,
     )

@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from sqlalchemy import ColumnElement, Connection, case, distinct, exists, func, select, text
 
 from oah.adapters.sql.columns import MICROSECOND, age_us
-from oah.adapters.sql.db.rows import to_datetime as moment
+from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.recovery.owners import ACTIVE
 from oah.adapters.sql.schema.runs import RECOVERED, runs, session_owners, sessions
@@ -125,8 +125,8 @@ class StatsRepository(Repository):
         return RecoveryStats(
             counts={state: counts[state] for state in RecoveryState},
             reasons=dict(reasons.most_common()),
-            oldest_quarantined_at=min((moment(row[3]) for row in quarantined if row[3]), default=None),
-            newest_quarantined_at=max((moment(row[4]) for row in quarantined if row[4]), default=None),
+            oldest_quarantined_at=min((to_datetime(row[3]) for row in quarantined if row[3]), default=None),
+            newest_quarantined_at=max((to_datetime(row[4]) for row in quarantined if row[4]), default=None),
             newest_recovered_at=None if latest is None else datetime.fromisoformat(latest),
         )
 

@@ -39,9 +39,9 @@ def insert_session(connection: Connection, session: Session) -> None:
         encode_json(name, value)
     found = select(workspaces.c.id).where(workspaces.c.id == session.workspace_id)
     if connection.execute(found).first() is None:
-        raise NotFound(f"no workspace {session.workspace_id}")
+        raise NotFound(f"workspace {session.workspace_id} not found")
     if connection.execute(select(sessions.c.id).where(sessions.c.id == session.id)).first() is not None:
-        raise Conflict(f"session {session.id} exists")
+        raise Conflict(f"session {session.id} already exists")
     values = {
         "id": session.id,
         "workspace_id": session.workspace_id,
@@ -129,7 +129,7 @@ class SessionRepository(Repository):
     ) -> Session:
         """Update the session fields listed in `UPDATABLE_FIELDS`."""
         if unknown := set(changes) - UPDATABLE_FIELDS:
-            raise InvalidRequest(f"a session has no {', '.join(sorted(unknown))} to change")
+            raise InvalidRequest(f"cannot update session fields: {', '.join(sorted(unknown))}")
         values = dict(changes)
         for name, value in changes.items():
             if isinstance(value, Mapping):
@@ -184,7 +184,7 @@ class SessionRepository(Repository):
         with self._transaction([session_id]) as transaction:
             row = transaction.sessions.get(session_id)
             if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
-                raise NotFound(f"no session {session_id}")
+                raise NotFound(f"session {session_id} not found")
             yield transaction
 
 
@@ -193,5 +193,5 @@ def _get_session(connection: Connection, session_id: SessionId, workspace_id: Wo
         select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == session_id)
     ).first()
     if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
-        raise NotFound(f"no session {session_id}")
+        raise NotFound(f"session {session_id} not found")
     return session_from_row(row)

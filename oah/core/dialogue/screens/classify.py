@@ -16,7 +16,7 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Protocol
 
-from oah.core.dialogue.screens import dialog_identity as ticking
+from oah.core.dialogue.screens import dialog_identity
 from oah.core.dialogue.screens.menu import Menu, find_menu, has_key_hint
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.question import Choice, DialogKind, Question
@@ -147,9 +147,9 @@ class Dialog:
     menu: Menu | None = None
 
     @property
-    def fingerprint(self) -> ticking.DialogFingerprint:
+    def fingerprint(self) -> dialog_identity.DialogFingerprint:
         """The dialog's content with timers and spinners masked."""
-        return ticking.fingerprint_dialog(self.rows or self.text.splitlines(), self.choices)
+        return dialog_identity.fingerprint_dialog(self.rows or self.text.splitlines(), self.choices)
 
     @property
     def question(self) -> Question:
@@ -211,9 +211,9 @@ def is_same_dialog(asked: Dialog, now: Dialog, *, passed: timedelta | None = Non
     if now.name != asked.name:
         return False
     is_open = asked.free and asked.kind is DialogKind.QUESTION
-    if is_open and ticking.matches_with_typing(asked.fingerprint, now.fingerprint, passed=passed):
+    if is_open and dialog_identity.matches_with_typing(asked.fingerprint, now.fingerprint, passed=passed):
         return True
-    return ticking.fingerprints_match(asked.fingerprint, now.fingerprint, passed=passed)
+    return dialog_identity.fingerprints_match(asked.fingerprint, now.fingerprint, passed=passed)
 
 
 def find_composer(screen: Screen, rule: ComposerRule) -> Composer | None:
@@ -324,7 +324,7 @@ def _match_dialog(rule: DialogRule, screen: Screen, near: int) -> Dialog | None:
     static_lines = [line for line in lines if not any(tick.search(line) for tick in rule.ticks)]
     asking = [any(pattern.search(line) for pattern in rule.lines) for line in static_lines]
     rows = tuple(
-        ticking.mark_title_timer(line.rstrip(_FRAME)) if asks else line.rstrip(_FRAME)
+        dialog_identity.mark_title_timer(line.rstrip(_FRAME)) if asks else line.rstrip(_FRAME)
         for line, asks in zip(static_lines, asking, strict=True)
     )
     choices = _parse_choices(rule, lines)

@@ -8,7 +8,7 @@ from oah.core.model.group import ALL, Group, GroupKind, group_for_pool, group_fo
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.wait_reasons import CapUsage as CapView
+from oah.core.policy.wait_reasons import CapUsage
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.store.audit import AuditFilter
 from oah.ports.store.pauses import SessionPaused
@@ -80,8 +80,8 @@ def test_wait_details_include_caps_and_pauses(clerk: StoreDriver) -> None:
     clerk.store.pauses.set_cap(group_for_profile("shell"), 1, by="key:1")
     clerk.store.pauses.set_cap(group_for_profile("other"), 1, by="key:1")
     assert clerk.store.wait_reasons.get_wait_details([waiting])[waiting].caps == (
-        CapView(1, 1, GroupKind.PROFILE),
-        CapView(1, 7, GroupKind.ALL),
+        CapUsage(1, 1, GroupKind.PROFILE),
+        CapUsage(1, 7, GroupKind.ALL),
     )
     for group in (group_for_pool("gpu"), group_for_profile("other"), group_for_pool("default")):
         clerk.store.pauses.pause_group(group, by="key:1")

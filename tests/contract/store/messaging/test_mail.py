@@ -11,7 +11,7 @@ from typing import TypeVar
 import pytest
 from sqlalchemy import Connection
 
-from oah.adapters.sql.messaging import read as mail_reads
+from oah.adapters.sql.messaging import read
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import MailboxId, WorkspaceId
 from oah.core.model.message import Message, Priority
@@ -475,13 +475,13 @@ def test_read_skips_concurrently_deleted_messages(mail: MailDriver, monkeypatch:
     box = mail.box()
     for text in ("1", "2", "3"):
         mail.send(text)
-    fetch = mail_reads.load_messages
+    fetch = read.load_messages
 
     def late(connection: Connection, ids: Sequence[str]) -> dict[str, Message]:
-        monkeypatch.setattr(mail_reads, "load_messages", fetch)
+        monkeypatch.setattr(read, "load_messages", fetch)
         assert mail.store.messages.delete_message(box, 1) and mail.store.messages.delete_message(box, 2)
         return fetch(connection, ids)
 
-    monkeypatch.setattr(mail_reads, "load_messages", late)
+    monkeypatch.setattr(read, "load_messages", late)
     assert mail.ready(box, limit=2), "a snapshot that still has them, or the third"
     assert mail.texts(box) == ["3"]

@@ -11,7 +11,7 @@ from datetime import timedelta
 import pytest
 from sqlalchemy import Connection, update
 
-from oah.adapters.sql.messaging import queue_groups as mail_groups
+from oah.adapters.sql.messaging import queue_groups
 from oah.adapters.sql.schema.messaging import messages
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import MailboxId
@@ -369,14 +369,14 @@ def test_lease_skips_concurrently_expired_message(mail: MailDriver, monkeypatch:
     box = mail.box()
     mail.send("mortal", ttl=MINUTE)
     mail.send("lasting")
-    fetch = mail_groups.load_messages
+    fetch = queue_groups.load_messages
 
     def late(connection: Connection, ids: Sequence[str]) -> dict[str, Message]:
-        monkeypatch.setattr(mail_groups, "load_messages", fetch)
+        monkeypatch.setattr(queue_groups, "load_messages", fetch)
         connection.execute(update(messages).where(messages.c.seq == 1).values(expires_at=messages.c.sent_at))
         return fetch(connection, ids)
 
-    monkeypatch.setattr(mail_groups, "load_messages", late)
+    monkeypatch.setattr(queue_groups, "load_messages", late)
     [leased] = mail.lease(box, limit=1)
     assert leased.message.payload == b"lasting"
     assert mail.store.message_expiry.sweep_mailboxes().messages == 1

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.policy import egress as addresses
+from oah.core.policy import egress
 from oah.core.policy.egress import (
     AddressRange,
     Rules,
@@ -67,7 +67,7 @@ def test_looser_rules_never_reject_more(address: IPv4Address | IPv6Address) -> N
     )
     open_ = [get_denial_reason(str(address), each) is None for each in rules]
     assert open_ == sorted(open_)
-    kind = addresses.classify_address(ipaddress.ip_address(str(address)))
+    kind = egress.classify_address(ipaddress.ip_address(str(address)))
     if kind in (AddressRange.UNSPECIFIED, AddressRange.MULTICAST):
         assert open_ in ([False] * 3, [True] * 3) or int(address) < 2**32  # ::/96 embeds IPv4 addresses
 
