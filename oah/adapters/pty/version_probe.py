@@ -62,7 +62,7 @@ class ProgramInfo:
 
 
 class VersionProbe:
-    """Find programs on a PATH and query their versions. `cache_file` optionally persists the versions."""
+    """Find programs on a PATH and query their versions. The file `memory` optionally persists the versions."""
 
     def __init__(self, path: str, *, memory: Path | None = None) -> None:
         self._path = path

@@ -68,7 +68,7 @@ def _created_response(session: Session, *, replayed: bool) -> Response:
 def _build_session_request(
     body: SessionBody, workspace_id: WorkspaceId, own: Session | None
 ) -> sessions.SessionRequest:
-    """Build a session request. The agent and pool default to those of `parent_session`, if given."""
+    """Build a session request. The agent and pool default to those of the caller's session `own`, if given."""
     agent, pool = body.agent, body.pool
     if own is not None:
         agent, pool = agent or own.lane.profile, pool or own.lane.pool

@@ -21,7 +21,7 @@ POLL_INTERVAL_SECONDS = 60.0
 
 
 class CordonState:
-    """Thread-safe cordon state, called on every heartbeat. `on_change` receives each new state."""
+    """Thread-safe cordon state, called on every heartbeat. `turned` receives each new state."""
 
     def __init__(self, context: WorkerContext, *, turned: Callable[..., None]) -> None:
         self._context = context

@@ -128,7 +128,7 @@ class Claimer:
         self._wake()
 
     def slot_freed(self, *, deaf: bool) -> None:
-        """Handle a freed slot. `missed_wakeups` means that the listener was not watching every lane."""
+        """Handle a freed slot. `deaf` means that the listener was not watching every lane."""
         if self._more or deaf or self._shares.mixed:
             self.notify_work()
 

@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 class LeaseLossHandler:
-    """Runs in the liveness mark thread. `poll_waiting` triggers a check of the waiting runs."""
+    """Runs in the liveness mark thread. `look` triggers a check of the waiting runs."""
 
     def __init__(
         self,

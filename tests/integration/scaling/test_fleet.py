@@ -527,10 +527,8 @@ def test_desired_size_is_recorded_without_target(world: ScaleWorld) -> None:
 
 
 def test_idle_pool_without_target_records_one_recommendation(world: ScaleWorld) -> None:
-    world.have(idle=2)
-    world.passes(
-        world.leader(replace(QUICK, scaling=replace(QUICK.scaling, down_cooldown=QUICK.every * 3)), target=None), 12
-    )
+    world.have(busy=0, idle=2)
+    world.passes(world.leader(replace(QUICK, minimum=1, down_cooldown=timedelta(seconds=15)), target=None), 12)
     assert [(each.desired, each.reason) for each in world.decisions()] == [(1, "scale_down")]
 
 

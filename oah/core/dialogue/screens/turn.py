@@ -123,7 +123,7 @@ def evaluate_turn(
 ) -> tuple[TurnState, TurnStatus]:
     """Return the turn's new state and status for the current screen.
 
-    `answered` means that a new reply has appeared since the submit. `stable_for` is the number of seconds that the
+    `answered` means that a new reply has appeared since the submit. `stood` is the number of seconds that the
     dialog has been unchanged apart from animation.
     """
     quiet = now - turn.changed_at
