@@ -1,4 +1,4 @@
-# A scrape configuration to start from: fixed targets for one machine, and pods by annotation for a cluster.
+# Example configuration. Keep the job "oah" for one machine, or "oah-pods" for the kustomize manifests.
 global:
   scrape_interval: 15s
 
@@ -8,9 +8,11 @@ rule_files:
 scrape_configs:
   - job_name: oah
     static_configs:
-      - targets: [localhost:8787] # API
-      - targets: [localhost:8788] # controller
-      - targets: [localhost:8789] # worker; further ones on a host take the next free port
+      - labels: {oah_deployment: local}
+        targets:
+          - localhost:8787 # API
+          - localhost:8788 # controller
+          - localhost:8789 # worker; give each additional worker its own OAH_WORKER__PORT and list it here
   - job_name: oah-pods
     kubernetes_sd_configs:
       - role: pod
@@ -22,3 +24,5 @@ scrape_configs:
         replacement: $1:$2
         target_label: __address__
       - {source_labels: [__meta_kubernetes_pod_name], target_label: pod}
+      - {source_labels: [__meta_kubernetes_namespace], target_label: namespace}
+      - {source_labels: [__meta_kubernetes_namespace], target_label: oah_deployment}

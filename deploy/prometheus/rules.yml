@@ -1,146 +1,238 @@
-# What each alert means and what to do: docs/how-to/observe.md
+# Alerts are evaluated per deployment. See docs/how-to/observe.md for the oah_deployment target label.
 groups:
   - name: oah
     rules:
+      - alert: OahTargetDown
+        expr: up{oah_deployment!=""} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
+          runbook_url: docs/how-to/runbooks.md#oahtargetdown
+      - alert: OahHttpErrors
+        expr: |
+          sum by (namespace, oah_deployment) (rate(oah_http_requests_total{route=~"/v1/.*", status=~"5.."}[5m]))
+            / sum by (namespace, oah_deployment) (rate(oah_http_requests_total{route=~"/v1/.*"}[5m])) > 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "More than 5% of API requests fail with a server error"
+          runbook_url: docs/how-to/runbooks.md#oahhttperrors
       - alert: OahNoLeader
-        expr: sum(oah_leader) < 1 or absent(oah_leader)
+        expr: |
+          (count by (namespace, oah_deployment) (oah_build_info or up{oah_deployment!=""})
+            unless sum by (namespace, oah_deployment) (oah_leader) > 0)
+          or absent(oah_build_info or up{oah_deployment!=""})
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: Nobody recovers, promotes or reconciles}
+        annotations:
+          summary: "No controller is the leader"
+          runbook_url: docs/how-to/runbooks.md#oahnoleader
       - alert: OahTwoLeaders
-        expr: sum(oah_leader) > 1
+        expr: sum by (namespace, oah_deployment) (oah_leader) > 1
         for: 2m
         labels: {severity: warning}
-        annotations: {summary: Two processes think that they lead}
+        annotations:
+          summary: "More than one controller claims to be the leader"
+          runbook_url: docs/how-to/runbooks.md#oahtwoleaders
       - alert: OahNoWorkers
-        expr: sum(oah_queued_runs) > 0 unless on() sum(oah_workers_active) > 0
+        expr: |
+          max by (namespace, oah_deployment) (oah_ready_runs) > 0
+            unless sum by (namespace, oah_deployment) (oah_workers_active) > 0
+            unless (sum by (namespace, oah_deployment) (oah_pool_capped_sessions) > 0
+              and sum by (namespace, oah_deployment) (oah_pool_ready) == 0)
         for: 2m
         labels: {severity: critical}
-        annotations: {summary: Runs wait and no worker is alive}
+        annotations:
+          summary: "Runs are ready but no worker is alive"
+          runbook_url: docs/how-to/runbooks.md#oahnoworkers
       - alert: OahReadyTooOld
-        expr: max(oah_oldest_ready_age_seconds) > 60
+        expr: max by (namespace, oah_deployment) (oah_oldest_ready_age_seconds) > 60
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: Sessions wait longer than a minute}
+        annotations:
+          summary: "A session has been ready for more than a minute"
+          runbook_url: docs/how-to/runbooks.md#oahreadytooold
       - alert: OahRunsWithoutHeartbeat
-        expr: max(oah_running_runs_without_heartbeat) > 0
+        expr: max by (namespace, oah_deployment) (oah_running_runs_without_heartbeat) > 0
         for: 5m
         labels: {severity: critical}
-        annotations: {summary: Active runs whose owner is gone are not recovered}
+        annotations:
+          summary: "Runs of a lost worker are not being recovered"
+          runbook_url: docs/how-to/runbooks.md#oahrunswithoutheartbeat
       - alert: OahLaneWithoutWorker
-        expr: max by (lane) (oah_lane_without_worker_sessions) > 0
+        expr: max by (namespace, oah_deployment, lane) (oah_lane_without_worker_sessions) > 0
         for: 5m
         labels: {severity: critical}
-        annotations: {summary: "Sessions of lane {{ $labels.lane }} wait and no worker takes them"}
+        annotations:
+          summary: "No worker serves lane {{ $labels.lane }}"
+          runbook_url: docs/how-to/runbooks.md#oahlanewithoutworker
       - alert: OahCancelUnheeded
-        expr: max(oah_cancels_unheeded) > 0
+        expr: max by (namespace, oah_deployment) (oah_cancels_unheeded) > 0
         for: 2m
         labels: {severity: critical}
-        annotations: {summary: Runs that were asked to stop do not end}
+        annotations:
+          summary: "Cancelled runs are still active"
+          runbook_url: docs/how-to/runbooks.md#oahcancelunheeded
       - alert: OahUnkillable
-        expr: max(oah_unkillable_sessions) > 0
+        expr: max by (namespace, oah_deployment) (oah_unkillable_sessions) > 0
         labels: {severity: critical}
-        annotations: {summary: A process could not be killed and holds its session}
+        annotations:
+          summary: "An agent process survived SIGKILL"
+          runbook_url: docs/how-to/runbooks.md#oahunkillable
       - alert: OahSessionsWithoutPlace
-        expr: max(oah_sessions_without_place) > 0
+        expr: max by (namespace, oah_deployment) (oah_sessions_without_place) > 0
         for: 2m
         labels: {severity: critical}
-        annotations: {summary: Waiting sessions that Redis does not know and reconcile does not repair}
+        annotations:
+          summary: "Sessions with queued runs are missing from Redis"
+          runbook_url: docs/how-to/runbooks.md#oahsessionswithoutplace
       - alert: OahStaleReady
-        expr: max(oah_stale_ready_sessions) > 0
+        expr: max by (namespace, oah_deployment) (oah_stale_ready_sessions) > 0
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: Sessions are offered with nothing to start; they are counted and scaled for}
+        annotations:
+          summary: "The ready queue holds sessions with no run to start"
+          runbook_url: docs/how-to/runbooks.md#oahstaleready
       - alert: OahPoolFull
-        expr: max by (pool) (oah_pool_oldest_wait_seconds) > 300 and max by (pool) (oah_pool_idle_slots) == 0
+        expr: |
+          max by (namespace, oah_deployment, pool) (oah_pool_oldest_wait_seconds) > 300
+            and max by (namespace, oah_deployment, pool) (oah_pool_idle_slots) == 0
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "Sessions of pool {{ $labels.pool }} wait for minutes and no slot of it is free"}
+        annotations:
+          summary: "Pool {{ $labels.pool }} is full and sessions have waited over five minutes"
+          runbook_url: docs/how-to/runbooks.md#oahpoolfull
       - alert: OahWebhooksWaiting
-        expr: max(oah_webhook_oldest_pending_age_seconds) > 3600 or max(oah_webhooks_off) > 0
+        expr: |
+          max by (namespace, oah_deployment) (oah_webhook_oldest_pending_age_seconds) > 3600
+            or max by (namespace, oah_deployment) (oah_webhooks_off) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: A receiver of webhooks takes nothing}
+        annotations:
+          summary: "Webhook deliveries are failing"
+          runbook_url: docs/how-to/runbooks.md#oahwebhookswaiting
       - alert: OahMessagesOverdue
-        expr: max(oah_messages_overdue) > 0
+        expr: max by (namespace, oah_deployment) (oah_messages_overdue) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: Messages wait for agents that are ready for them}
+        annotations:
+          summary: "Messages are not reaching agents that are ready for them"
+          runbook_url: docs/how-to/runbooks.md#oahmessagesoverdue
       - alert: OahQuarantine
-        expr: sum(increase(oah_runs_quarantined_total[15m])) > 0
+        expr: sum by (namespace, oah_deployment) (increase(oah_runs_quarantined_total[15m])) > 0
         labels: {severity: warning}
-        annotations: {summary: Runs were set aside after their recovery attempts}
+        annotations:
+          summary: "Runs were quarantined after repeatedly losing their worker"
+          runbook_url: docs/how-to/runbooks.md#oahquarantine
       - alert: OahDeadLettersEvicted
-        expr: sum by (kind) (increase(oah_dead_letters_total{what="evicted"}[15m])) > 0
+        expr: sum by (namespace, oah_deployment, kind) (increase(oah_dead_letters_total{what="evicted"}[15m])) > 0
         labels: {severity: warning}
-        annotations: {summary: Dead letters gave way to newer ones before anybody looked at them}
+        annotations:
+          summary: "Unresolved {{ $labels.kind }} dead letters were evicted"
+          runbook_url: docs/how-to/runbooks.md#oahdeadlettersevicted
       - alert: OahWitnessOld
-        expr: max by (instance, witness) (oah_witness_age_seconds) > 30
+        expr: max by (namespace, oah_deployment, instance, witness) (oah_witness_age_seconds) > 30
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has no answer to {{ $labels.witness }}"}
+        annotations:
+          summary: "Worker {{ $labels.instance }} cannot {{ $labels.witness }} its sessions"
+          runbook_url: docs/how-to/runbooks.md#oahwitnessold
       - alert: OahAgentsFenced
-        expr: sum by (instance) (increase(oah_agents_killed_total{reason="deadman"}[5m])) > 0
+        expr: sum by (namespace, oah_deployment, instance) (increase(oah_agents_killed_total{reason="deadman"}[5m])) > 0
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} could prove its sessions to neither store"}
+        annotations:
+          summary: "Worker {{ $labels.instance }} killed agents whose leases expired"
+          runbook_url: docs/how-to/runbooks.md#oahagentsfenced
       - alert: OahRepairs
-        expr: sum by (repair) (increase(oah_reconcile_repairs_total[30m])) > 10
+        expr: sum by (namespace, oah_deployment, repair) (increase(oah_reconcile_repairs_total[30m])) > 10
         for: 30m
         labels: {severity: warning}
-        annotations: {summary: "Reconcile keeps repairing: {{ $labels.repair }}"}
+        annotations:
+          summary: "Reconciliation keeps making {{ $labels.repair }} repairs"
+          runbook_url: docs/how-to/runbooks.md#oahrepairs
       - alert: OahPressure
-        expr: max by (instance, resource) (oah_worker_pressure) > 0
+        expr: max by (namespace, oah_deployment, instance, resource) (oah_worker_pressure) > 0
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} is short of {{ $labels.resource }} and takes no new runs"}
+        annotations:
+          summary: "Worker {{ $labels.instance }} is under {{ $labels.resource }} pressure"
+          runbook_url: docs/how-to/runbooks.md#oahpressure
       - alert: OahOutcomesUnsettled
-        expr: max by (instance) (oah_outcomes_unsettled) > 0
+        expr: max by (namespace, oah_deployment, instance) (oah_outcomes_unsettled) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "Outcomes of {{ $labels.instance }} wait for the database"}
+        annotations:
+          summary: "Worker {{ $labels.instance }} cannot record run results"
+          runbook_url: docs/how-to/runbooks.md#oahoutcomesunsettled
       - alert: OahRolloutFailed
-        expr: sum(increase(oah_rollouts_total{state="failed"}[1h])) > 0
+        expr: sum by (namespace, oah_deployment) (increase(oah_rollouts_total{state="failed"}[1h])) > 0
         labels: {severity: warning}
-        annotations: {summary: A rolling restart stopped halfway}
+        annotations:
+          summary: "A rolling restart failed"
+          runbook_url: docs/how-to/runbooks.md#oahrolloutfailed
       - alert: OahRolloutStuck
-        expr: max(oah_rollouts_open) > 0
+        expr: max by (namespace, oah_deployment) (oah_rollouts_open) > 0
         for: 6h
         labels: {severity: info}
-        annotations: {summary: A rolling restart goes on for hours}
+        annotations:
+          summary: "A rolling restart has lasted over six hours"
+          runbook_url: docs/how-to/runbooks.md#oahrolloutstuck
       - alert: OahScalingFails
-        expr: sum by (pool, target) (increase(oah_scale_target_failures_total[10m])) > 3
+        expr: sum by (namespace, oah_deployment, pool, target) (increase(oah_scale_target_failures_total[10m])) > 3
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "Pool {{ $labels.pool }} cannot be scaled: {{ $labels.target }} refuses or does not answer"}
+        annotations:
+          summary: "Pool {{ $labels.pool }} cannot be scaled through {{ $labels.target }}"
+          runbook_url: docs/how-to/runbooks.md#oahscalingfails
       - alert: OahDrainsForHours
-        expr: max by (pool) (oah_scale_units{what="going"}) > 0
+        expr: max by (namespace, oah_deployment, pool) (oah_scale_units{what="going"}) > 0
         for: 6h
         labels: {severity: info}
-        annotations: {summary: "Workers of pool {{ $labels.pool }} are to go and still work"}
+        annotations:
+          summary: "Pool {{ $labels.pool }} has been scaling down for over six hours"
+          runbook_url: docs/how-to/runbooks.md#oahdrainsforhours
       - alert: OahBusDeadLetters
-        expr: max(oah_bus_dlq_messages) > 0
+        expr: max by (namespace, oah_deployment) (oah_bus_dlq_messages) > 0
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "Bus messages could not be published: fix the broker, then run oah bus redrive"}
+        annotations:
+          summary: "Bus messages could not be published"
+          runbook_url: docs/how-to/runbooks.md#oahbusdeadletters
       - alert: OahBusUndelivered
-        expr: max(oah_bus_oldest_undelivered_seconds) > 3600
+        expr: max by (namespace, oah_deployment) (oah_bus_oldest_undelivered_seconds) > 3600
         for: 5m
         labels: {severity: info}
-        annotations: {summary: A caller or runtime has not read its bus messages for an hour}
+        annotations:
+          summary: "Bus messages have been unread for over an hour"
+          runbook_url: docs/how-to/runbooks.md#oahbusundelivered
       - alert: OahBusRejections
-        expr: sum(increase(oah_bus_received_total{state="rejected"}[15m])) > 10
+        expr: sum by (namespace, oah_deployment) (increase(oah_bus_received_total{state="rejected"}[15m])) > 10
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "The relay rejects bus messages: see oah dead-letter list and the callers' responses"}
+        annotations:
+          summary: "The relay is rejecting bus messages"
+          runbook_url: docs/how-to/runbooks.md#oahbusrejections
       - alert: OahBusRelayFailing
-        expr: sum by (loop) (rate(oah_loop_failures_total{loop=~"bus_read|bus_work"}[2m])) > 0
+        expr: sum by (namespace, oah_deployment, loop) (rate(oah_loop_failures_total{loop=~"bus_read|bus_work"}[2m])) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: The relay cannot reach the bus broker or the database}
+        annotations:
+          summary: "The relay cannot reach the bus broker or the database"
+          runbook_url: docs/how-to/runbooks.md#oahbusrelayfailing
       - alert: OahStoreErrors
         expr: |
-          sum by (kind) (rate(oah_redis_errors_total{kind=~"timeout|connection"}[5m])) > 0.1
-            or sum by (kind) (rate(oah_sql_errors_total{kind=~"unavailable|in_doubt"}[5m])) > 0.1
+          sum by (namespace, oah_deployment, kind) (rate(oah_redis_errors_total{kind=~"timeout|connection"}[5m])) > 0.1
+            or sum by (namespace, oah_deployment, kind) (rate(oah_sql_errors_total{kind=~"unavailable|in_doubt"}[5m])) > 0.1
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "A store answers badly: {{ $labels.kind }}"}
+        annotations:
+          summary: "Calls to Redis or SQL are failing ({{ $labels.kind }})"
+          runbook_url: docs/how-to/runbooks.md#oahstoreerrors
+      - alert: OahTraceExportFailing
+        expr: sum by (namespace, oah_deployment) (rate(oah_loop_failures_total{loop="traces"}[2m])) > 0
+        for: 10m
+        labels: {severity: info}
+        annotations:
+          summary: "Traces cannot be exported"
+          runbook_url: docs/how-to/runbooks.md#oahtraceexportfailing

@@ -106,6 +106,7 @@ class Loop(ThreadComponent):
 
     def run(self) -> None:
         """Run passes until stopped."""
+        self._telemetry.count("oah_loop_failures_total", 0, loop=self.name)  # Lets rate() see the first failure.
         self.mark_started()
         while not self.stopping.is_set():
             self._wake_event.clear()

@@ -124,6 +124,16 @@ class TestValid:
         images = {container["image"] for _, _, container in containers(render(GIVEN))}
         assert images == {f"oah:{chart['appVersion']}"}
 
+    def test_chart_labels_targets_and_links_runbooks(self) -> None:
+        url = "https://example.com/runbooks"
+        metrics = {"rules": {"enabled": True, "runbookUrl": url}, "serviceMonitor": {"enabled": True}}
+        documents = render({**GIVEN, "metrics": metrics})
+        for rule in by_name(documents, "PrometheusRule")["oah"]["spec"]["groups"][0]["rules"]:
+            assert rule["annotations"]["runbook_url"] == f"{url}#{rule['alert'].lower()}"
+        [label] = by_name(documents, "ServiceMonitor")["oah"]["spec"]["endpoints"][0]["relabelings"]
+        assert label["targetLabel"] == "oah_deployment"
+        assert label["replacement"].endswith("/oah")
+
     def test_chart_alerts_and_dashboards_match_repository(self, rendered: dict[str, list[Document]]) -> None:
         documents = rendered["chart production"]
         (rules,) = load((ROOT / "deploy" / "prometheus" / "rules.yml").read_text())

@@ -7,15 +7,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import yaml
 
 from oah.adapters.prometheus.metrics import TABLE, Kind, exposed_names
 from tests.support.source import PACKAGE, ROOT, calls, files, name, python
 
-KINDS = {"count": Kind.COUNTER, "gauge": Kind.GAUGE, "observe": Kind.HISTOGRAM, "forget": Kind.GAUGE}
+KINDS = {"count": Kind.COUNTER, "gauge": Kind.GAUGE, "observe": Kind.HISTOGRAM, "remove_gauge": Kind.GAUGE}
 SERIES = re.compile(r"\b((?:oah|process)_[a-z0-9_]+|up)\b(?=\s*[{\[)]|\s*$|\s*[-+*/<>=!])")
 FUNCTIONS_LABELS = re.compile(r"\b(?:by|without|on|ignoring|group_left|group_right)\s*\(([^)]*)\)")
 MATCHERS = re.compile(r"\b((?:oah|process)_[a-z0-9_]+)\s*\{([^}]*)\}")
-SCRAPE_LABELS = {"le", "job", "instance", "pod", "namespace", "quantile"}
+SCRAPE_LABELS = {"le", "job", "instance", "pod", "namespace", "quantile", "oah_deployment"}
 
 
 def _reports() -> Iterator[tuple[Path, ast.Call, str, str]]:
@@ -35,7 +36,7 @@ def test_code_reports_only_declared_metrics() -> None:
         assert row.kind is KINDS[method], where
         given = {one.arg.rstrip("_"): one.value for one in call.keywords if one.arg and one.arg != "value"}
         dynamic = any(one.arg is None for one in call.keywords)
-        if not dynamic and not (method == "forget" and not given):
+        if not dynamic and not (method == "remove_gauge" and not given):
             assert given.keys() == row.labels.keys(), where
         for label, value in given.items():
             closed = row.labels[label]
@@ -101,6 +102,10 @@ def test_dashboards_query_existing_metrics(path: Path) -> None:
     assert found
     for expression in found:
         _check(name(path), expression)
+        assert expression.count('{oah_deployment="$deployment"') == len(
+            re.findall(r"(?<!{)\b(oah|process)_", expression)
+        )
+    assert "deployment" in {variable["name"] for variable in dashboard["templating"]["list"]}
 
 
 def test_mail_dashboard_covers_all_mail_metrics() -> None:
@@ -128,6 +133,16 @@ def test_alerts_query_existing_metrics() -> None:
     assert len(expressions) == len(alerts) > 5
     for block, line in expressions:
         _check(name(RULES), (block or line).strip())
+
+
+def test_every_alert_links_to_its_runbook() -> None:
+    page = "docs/how-to/runbooks.md"
+    rules = yaml.safe_load(RULES.read_text())["groups"][0]["rules"]
+    sections = re.findall(r"^## (\w+)$", (ROOT / page).read_text(), flags=re.M)
+    assert {rule["alert"]: rule["annotations"]["runbook_url"] for rule in rules} == {
+        section: f"{page}#{section.lower()}" for section in sections
+    }
+    assert all(rule["annotations"].keys() == {"summary", "runbook_url"} for rule in rules)
 
 
 def test_only_adapter_uses_prometheus_client() -> None:

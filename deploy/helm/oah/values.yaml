@@ -196,5 +196,6 @@ networkPolicy:
 
 metrics:
   serviceMonitor: {enabled: false, interval: 15s, labels: {}}
-  rules: {enabled: false, labels: {}} # the alerts of deploy/prometheus/rules.yml
+  # The alerts of deploy/prometheus/rules.yml. runbookUrl is the address of your copy of docs/how-to/runbooks.md.
+  rules: {enabled: false, labels: {}, runbookUrl: ""}
   dashboards: {enabled: false, labels: {grafana_dashboard: "1"}} # a ConfigMap for Grafana's sidecar

@@ -5,6 +5,9 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
+from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.run import ReadyClass
 from oah.errors import Unavailable
@@ -70,3 +73,20 @@ def test_locked_owner_row_is_not_treated_as_lost() -> None:
     assert told == []
     loop()
     assert len(told) == 1, "no row: it is lost"
+
+
+def test_witness_age_grows_while_renewals_fail() -> None:
+    clock, telemetry = ManualClock(), PrometheusTelemetry(process="test", version="0")
+    redis = Scripted(renew=[Unavailable("down"), Unavailable("down"), RenewReply((), ())])
+    worker = context(None, redis, clock=clock, telemetry=telemetry)
+    table, health = LeaseTable(lease=worker.rules.lease, margin=worker.rules.margin), HealthMonitor(worker)
+    table.register_claim(T)
+    loop = LeaseRenewer(worker, table, health, mark_now=lambda: None)
+    for age in (0, 40):
+        with pytest.raises(Unavailable):
+            loop()
+        assert telemetry.value("oah_witness_age_seconds", witness="renew") == age
+        clock.seconds += 40
+        health.report_progress()
+    loop()
+    assert telemetry.value("oah_witness_age_seconds", witness="renew") == 0

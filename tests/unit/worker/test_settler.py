@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass, RunStatus
@@ -65,17 +66,20 @@ def test_settle_frees_session_and_drops_local_lease() -> None:
 def test_sql_outage_spools_outcome_and_keeps_lease() -> None:
     clock = ManualClock()
     store, redis = ScriptedStore(settle=[Unavailable("away"), [settled()]], resolve_in_doubt_settle=[[]]), broker()
-    of = context(store, redis, clock=clock)
+    telemetry = PrometheusTelemetry(process="test", version="0")
+    of = context(store, redis, clock=clock, telemetry=telemetry)
     duty, table = settler(of)
     duty.queue_results(finished(F))
     duty.step()
     assert isinstance(of.outcomes, Log) and list(of.outcomes.rows) == [F]
     assert len(table) == 1 and duty.unsettled == 1 and frees(redis) == []
+    assert telemetry.value("oah_outcomes_unsettled") == 1
     wait = duty.pending()
     assert wait is not None and wait > 0
     clock.seconds += wait
     duty.step()
     assert of.outcomes.rows == {} and len(table) == 0 and len(frees(redis)) == 1
+    assert telemetry.value("oah_outcomes_unsettled") == 0
 
 
 def test_result_does_not_overtake_a_backlog_of_output() -> None:

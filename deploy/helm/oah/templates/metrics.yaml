@@ -1,4 +1,5 @@
 {{- $labels := include "oah.labels" (dict "root" . "component" "metrics") }}
+{{- $runbooks := "docs/how-to/runbooks.md" }}
 {{- with .Values.metrics.serviceMonitor }}
 {{- if .enabled }}
 ---
@@ -16,7 +17,12 @@ spec:
     matchLabels:
       app.kubernetes.io/name: {{ default $.Chart.Name $.Values.nameOverride }}
       app.kubernetes.io/instance: {{ $.Release.Name | quote }}
-  endpoints: [{port: http, path: /metrics, interval: {{ .interval }}}]
+  endpoints:
+    - port: http
+      path: /metrics
+      interval: {{ .interval }}
+      relabelings:
+        - {action: replace, targetLabel: oah_deployment, replacement: "{{ $.Release.Namespace }}/{{ $.Release.Name }}"}
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.rules }}
@@ -32,7 +38,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  {{- $.Files.Get "files/rules.yml" | nindent 2 }}
+  {{- $.Files.Get "files/rules.yml" | replace $runbooks (.runbookUrl | default $runbooks) | nindent 2 }}
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.dashboards }}

@@ -195,6 +195,7 @@ def cancel_queued_run(transaction: Transaction, run: Run, *, by: str, reason: St
         )
     )
     transaction.adjust_queued_count(run.session_id, run.workspace_id, -1)
+    transaction.ended_runs.append((RunStatus.CANCELLED, run.run_class))
     data = {"by": by, "reason": reason.value}
     number = transaction.append_event(
         run.session_id, EventType.RUN_CANCELLED, run_id=run.id, attempt=run.attempt, data=data
