@@ -353,7 +353,7 @@ class Worker(ThreadComponent):
         log.error("PTY host lost: %s (%d agents)", lost.reason, len(lost.agent_ids))
         self._context.telemetry.count("oah_agent_host_restarts_total")
         if lost.unkilled:
-            self._cordon_self(f"agents outlived their host: {', '.join(lost.unkilled)}")
+            self._cordon_self(f"agents survived the loss of the PTY host: {', '.join(lost.unkilled)}")
 
     def _execute(self, assignment: Assignment) -> None:
         self._executor(assignment)

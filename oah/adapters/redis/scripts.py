@@ -207,7 +207,7 @@ def _parse_header(name: str, body: str) -> tuple[dict[str, str], dict[str, str]]
         found = re.match(r"-- ([a-z]+(?: \w+)?): (.*)", line)
         if found is None:
             if last is None:
-                raise Broken(f"script {name}: header line '{line}'")
+                raise Broken(f"script {name}: invalid header line '{line}'")
             last[0][last[1]] += " " + line.removeprefix("--").strip()
             continue
         field, text = found.groups()
@@ -216,7 +216,7 @@ def _parse_header(name: str, body: str) -> tuple[dict[str, str], dict[str, str]]
     missing = [field for field in HEADER_FIELDS if field not in header and field not in OPTIONAL_FIELDS]
     unknown = [field for field in header if field not in HEADER_FIELDS]
     if missing or unknown or header["over maxmemory"] not in ("yes", "no"):
-        raise Broken(f"script {name}: header lacks {missing}, does not know {unknown}")
+        raise Broken(f"script {name}: header lacks {missing} and has unknown fields {unknown}")
     return header, groups
 
 
@@ -225,7 +225,7 @@ def _parse_arguments(name: str, text: str) -> tuple[Argument, ...]:
     for word in text.split():
         argument, _, kind = word.partition(":")
         if (kind or "text") not in TYPES:
-            raise Broken(f"script {name}: type of '{word}'")
+            raise Broken(f"script {name}: invalid type in '{word}'")
         arguments.append(Argument(argument, kind or "text"))
     return tuple(arguments)
 
@@ -236,7 +236,7 @@ def _load_libraries(name: str, wanted: Sequence[str]) -> str:
 
     def add(library: str, path: tuple[str, ...]) -> None:
         if library in path:
-            raise Broken(f"script {name}: libraries {path} in a circle")
+            raise Broken(f"script {name}: circular library dependency {path}")
         if library in ordered:
             return
         text = _read(f"lib/{library}.lua")

@@ -300,4 +300,4 @@ class Claimer:
         self._retry_at = self._context.clock.monotonic() + self._backoff
         self._shares.begin()
         self._work_available.set()
-        log.warning("claim again in %.1f s: %s", self._backoff, error)
+        log.warning("claim failed; retrying in %.1f s: %s", self._backoff, error)

@@ -113,7 +113,7 @@ def test_circular_library_dependency_raises(monkeypatch: pytest.MonkeyPatch) -> 
         "lib/two.lua": "-- two\n-- uses: one\n",
     }
     monkeypatch.setattr(scripts, "_read", lambda path: planted.get(path) or read(path))
-    with pytest.raises(Broken, match="circle"):
+    with pytest.raises(Broken, match="circular"):
         load.__wrapped__("planted")
 
 

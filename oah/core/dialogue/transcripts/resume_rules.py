@@ -106,9 +106,9 @@ def parse_resume_rules(table: Mapping[str, Any], compile_: Callable[[str], Patte
         raise _invalid(source, "resume.record must be a glob below HOME with one {ref}")
     root, _, prefix = str(table.get("root", "")).partition("=")
     if root and not (prefix and record.startswith(prefix + "/")):
-        raise _invalid(source, "resume.root must be NAME=DIRECTORY with a beginning of resume.record")
+        raise _invalid(source, "resume.root must be NAME=DIRECTORY, where resume.record starts with DIRECTORY")
     if dangling not in ("cut", "fresh"):
-        raise _invalid(source, f"resume.dangling {dangling!r}: one of cut, fresh")
+        raise _invalid(source, f"resume.dangling must be cut or fresh, not {dangling!r}")
     capture, any_cwd = table.get("capture", ""), table.get("any_cwd", False)
     if not isinstance(capture, str) or not isinstance(any_cwd, bool):
         raise _invalid(source, "resume.capture must be a string, resume.any_cwd a boolean")
@@ -138,7 +138,7 @@ def _get_strings(table: Mapping[str, Any], key: str, source: str) -> tuple[str, 
 def _parse_paths(table: Mapping[str, Any], key: str, source: str) -> tuple[IdPath, ...]:
     found: Sequence[IdPath | None] = [parse_id_path(each) for each in _get_strings(table, key, source)]
     if None in found:
-        raise _invalid(source, f"resume.{key}: a path is made of keys, dots and [field=value]")
+        raise _invalid(source, f"resume.{key}: a path must consist of keys, dots and [field=value]")
     return tuple(path for path in found if path is not None)
 
 
