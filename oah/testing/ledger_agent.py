@@ -30,7 +30,12 @@ def write_lines(seconds: float) -> int:
     end, number = time.monotonic() + seconds, 0
     while True:
         number += 1
-        line = {**fixed, "number": number, "at": time.clock_gettime_ns(time.CLOCK_BOOTTIME), "pid": os.getpid()}
+        line = {
+            **fixed,
+            "number": number,
+            "at": time.clock_gettime_ns(getattr(time, "CLOCK_BOOTTIME", 7)),
+            "pid": os.getpid(),
+        }
         os.write(ledger, json.dumps(line).encode() + b"\n")
         if time.monotonic() >= end:
             return number

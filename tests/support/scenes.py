@@ -45,7 +45,7 @@ TERMINAL = ("completed", "failed", "cancelled", "timed_out")
 
 def boottime() -> float:
     """Return CLOCK_BOOTTIME in seconds, as used by ledgers and deadlines."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", 7))
 
 
 @dataclass

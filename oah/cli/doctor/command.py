@@ -305,5 +305,5 @@ def _estimate_jump(first: tuple[float, float], last: tuple[float, float]) -> flo
 
 
 def _boottime() -> float:
-    clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+    clock = getattr(time, "CLOCK_BOOTTIME", 7)
     return time.clock_gettime(clock)

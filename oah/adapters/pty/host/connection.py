@@ -247,7 +247,7 @@ class Connection:
 
 def boottime() -> float:
     """Return CLOCK_BOOTTIME in seconds."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", 7))
 
 
 def _launch(*, margin_seconds: float, deadman_enabled: bool) -> tuple[subprocess.Popen[bytes], socket.socket]:

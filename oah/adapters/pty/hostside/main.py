@@ -55,7 +55,7 @@ _OUTBOX_LIMIT = 1000
 
 def boottime() -> float:
     """Return CLOCK_BOOTTIME in seconds. This clock advances while the machine is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", 7))
 
 
 class Agent:
