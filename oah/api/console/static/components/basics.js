@@ -83,9 +83,9 @@ export function Loaded({ resource: { data, error }, children }) {
 }
 
 /** Show one of `tabs`, a map from names to components, and keep the choice in the URL. */
-export function Tabs({ tabs, initial = Object.keys(tabs)[0], ...props }) {
+export function Tabs({ tabs, ...props }) {
   const { path, query } = currentRoute();
-  const active = Object.hasOwn(tabs, query.tab) ? query.tab : initial;
+  const active = Object.hasOwn(tabs, query.tab) ? query.tab : Object.keys(tabs)[0];
   const link = (tab) => html`<a href=${href(path, { tab })} aria-current=${tab === active}>${words(tab)}</a>`;
   return html`<nav class="tabs" aria-label="Views">${Object.keys(tabs).map(link)}</nav>
     <${tabs[active]} query=${query} ...${props} />`;

@@ -69,7 +69,8 @@ export const REDRIVE = {
 function Outcomes({ items, rows = [], planned }) {
   const describe = (item) => {
     const row = rows.find(({ id }) => id === item.id) ?? item;
-    return html`<span class="clip"><span class="id">${shortId(row.subject ?? row.id)}</span> ${row.input}</span>`;
+    return html`<span class="clip"><span class="id">${shortId(row.subject ?? row.id)}</span><span
+      class="after">${row.input}</span></span>`;
   };
   const outcome = ({ outcome, error }) => {
     if (error) return error.message ?? error.detail;
@@ -89,7 +90,7 @@ function JobProgress({ id }) {
         ${job.error}
       </div>
       <${Outcomes} items=${items} />
-      ${next_cursor && html`<p>List all results with <code>oah job show ${id} --items</code>.</p>`}
+      ${next_cursor && html`<p>To list all results, run: oah job show ${id} --items</p>`}
     `}
   <//>`;
 }
@@ -110,11 +111,13 @@ function BatchDialog({ operation, rows, onDone }) {
   }
   const items = preview.data?.items ?? [];
   const total = preview.data?.total ?? items.filter((item) => item.outcome === success).length;
-  return html`<${Dialog} title="${verb} ${noun}s" confirm="${verb} ${count(total, noun)}" action=${action} disabled=${!total}>
+  return html`<${Dialog} title="${verb} ${noun}s" confirm="${verb} ${count(total, noun)}" action=${action}
+    disabled=${!total}>
     <p class="muted">${operation.note}</p>
     <${Loaded} resource=${preview}>${() => html`<${Outcomes} items=${items} rows=${rows} planned=${success} />`}<//>
     ${total > items.length && html`<p class="muted">And ${number(total - items.length)} more.</p>`}
-    ${operation.asksReason && html`<label class="field">Reason for the audit log (optional)<input name="reason" /></label>`}
+    ${operation.asksReason &&
+    html`<label class="field">Reason for the audit log (optional)<input name="reason" /></label>`}
   <//>`;
 }
 

@@ -12,8 +12,11 @@ function clock(seconds, withSeconds) {
   return new Date(seconds * 1000).toLocaleTimeString("en-GB", { timeStyle: withSeconds ? "medium" : "short" });
 }
 
-/** Plot `rows`, which have a timestamp `at`. Each of `series` has a `label`, a `field` and a `tone`. */
-export function Chart({ label, rows, series, format, whole }) {
+/**
+ * Plot `rows`, which have a timestamp `at`. Each of `series` has a `label`, a `field` and a `tone`.
+ * With `bars`, two series of counts are drawn side by side.
+ */
+export function Chart({ label, rows, series, format, bars }) {
   const element = useRef();
   const plot = useRef();
   const data = [
@@ -21,12 +24,20 @@ export function Chart({ label, rows, series, format, whole }) {
     ...series.map(({ field }) => rows.map((row) => row[field])),
   ];
   useEffect(() => {
-    const axis = { stroke: colour("muted"), ticks: { show: false } };
+    const axis = {
+      font: `12px ${getComputedStyle(document.body).fontFamily}`,
+      stroke: colour("muted"),
+      ticks: { show: false },
+    };
     const options = {
       width: element.current.clientWidth,
       height: HEIGHT,
+      legend: { markers: { width: 0, fill: (_, index) => `var(--${series[index - 1].tone})` } },
       cursor: { y: false, drag: { x: false } },
-      scales: { y: { range: (_plot, _min, max) => [0, (max || 1) * 1.1] } },
+      scales: {
+        x: { range: (_plot, min, max) => [min - (max - min) / 50, max + (max - min) / 50] },
+        y: { range: (_plot, _min, max) => [0, (max || 1) * 1.1] },
+      },
       axes: [
         {
           ...axis,
@@ -40,18 +51,23 @@ export function Chart({ label, rows, series, format, whole }) {
           size: 56,
           grid: { stroke: colour("border"), width: 1 },
           values: (_, ticks) => ticks.map(format),
-          ...(whole && { incrs: WHOLE_STEPS }),
+          ...(bars && { incrs: WHOLE_STEPS }),
         },
       ],
       series: [
         {},
-        ...series.map(({ label, tone }) => ({
+        ...series.map(({ label, tone }, index) => ({
           label,
           width: 2,
           spanGaps: true,
           stroke: colour(tone),
           fill: () => `${colour(tone)()}18`,
-          points: { show: !whole },
+          points: { show: !bars },
+          ...(bars && {
+            width: 0,
+            fill: colour(tone),
+            paths: uPlot.paths.bars({ size: [0.42], align: index ? 1 : -1 }),
+          }),
           value: (_, value) => (value == null ? "" : format(value)),
         })),
       ],

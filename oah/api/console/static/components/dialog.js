@@ -13,7 +13,9 @@ export function DialogHost() {
   useWindowEvent("hashchange", closeDialog);
   useLayoutEffect(() => (content ? element.current.showModal() : element.current.close()), [content]);
   const onClose = () => element.current.open || closeDialog();
-  return html`<dialog ref=${element} aria-labelledby="dialog-title" onClose=${onClose}>${content}</dialog>`;
+  return html`<dialog ref=${element} aria-labelledby="dialog-title" onClose=${onClose}>
+    <div key=${content}>${content}</div>
+  </dialog>`;
 }
 
 /** A dialog's form. `confirm` labels the button that passes the form's values to `action`, from `useAction`. */

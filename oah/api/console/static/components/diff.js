@@ -49,7 +49,8 @@ function Patch({ run }) {
     ${run.diff.warning && html`<${Notice} tone="warn" title=${run.diff.warning} />`}
     <${Loaded} resource=${useResource(`${run.id} ${run.ended_at}`, load, 0)}>
       ${({ files, truncated }) => html`${files}
-        ${truncated && html`<footer>These are the first ${number(MAX_LINES)} lines. Download the patch for the rest.</footer>`}`}
+        ${truncated &&
+        html`<footer>These are the first ${number(MAX_LINES)} lines. Download the patch for the rest.</footer>`}`}
     <//>
   <//>`;
 }

@@ -30,7 +30,8 @@ function NewSession() {
   const agentOption = ({ name, workers }) =>
     html`<option value=${name}>${name}${workers ? "" : " (no worker)"}</option>`;
   const defaultFirst = workspaces().toSorted((a, b) => (b.id === "default") - (a.id === "default"));
-  return html`<${Dialog} title="New session" confirm="Create session" action=${useAction(createSession)} disabled=${!agents.data}>
+  return html`<${Dialog} title="New session" confirm="Create session" action=${useAction(createSession)}
+    disabled=${!agents.data}>
     <label class="field">Title<input name="title" placeholder="Optional" autocomplete="off" /></label>
     <div class="columns">
       <${Loaded} resource=${agents}>
@@ -42,7 +43,9 @@ function NewSession() {
         </label>`}
       <//>
       <label class="field">Workspace
-        <select name="workspace">${defaultFirst.map(({ id, name }) => html`<option value=${id}>${name}</option>`)}</select>
+        <select name="workspace">
+          ${defaultFirst.map(({ id, name }) => html`<option value=${id}>${name}</option>`)}
+        </select>
       </label>
       <label class="field">Directory on the worker<input name="cwd" placeholder="A new directory" /></label>
       <label class="field">Pool<input name="pool" placeholder="default" /></label>

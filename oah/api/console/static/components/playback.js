@@ -25,6 +25,7 @@ function Player({ library, cast }) {
     const player = library.create({ data: cast }, element.current, {
       autoPlay: true,
       controls: true,
+      fit: "both",
       idleTimeLimit: 2,
     });
     return () => player.dispose();
@@ -49,7 +50,9 @@ export function Playback({ run, query }) {
   function show({ items }) {
     const attempts = items.filter((each) => each.recording && each.ended_at).map((each) => each.attempt);
     if (attempts.length) return html`<${Recording} run=${run} attempts=${attempts} attempt=${query.attempt} />`;
-    return html`<${Card}><${Empty} title="No recording" hint="A recording is saved when an attempt in a terminal ends." /><//>`;
+    return html`<${Card}>
+      <${Empty} title="No recording" hint="A recording is saved when an attempt in a terminal ends." />
+    <//>`;
   }
   return html`<${Loaded} resource=${useApi(`runs/${run.id}/attempts`)}>${show}<//>`;
 }

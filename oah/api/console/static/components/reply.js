@@ -18,7 +18,8 @@ export function Reply({ run }) {
     if (!output)
       return html`<p class="muted">${isFinished(run) ? "No reply." : "The reply appears when the run ends."}</p>`;
     return html`<${MARKDOWN_SOURCES.includes(result_source) ? Markdown : Code} text=${output} />
-      ${!output_complete && html`<${Download} label="Download full output" path="runs/${run.id}/output" name="${run.id}.txt" />`}`;
+      ${!output_complete &&
+      html`<${Download} label="Download full output" path="runs/${run.id}/output" name="${run.id}.txt" />`}`;
   }
   return html`<${Loaded} resource=${result}>${show}<//>`;
 }
@@ -33,7 +34,7 @@ function AnswerForm({ run, question }) {
   const choices = question?.choices ?? [];
   const choice = ({ key, words }) =>
     html`<button disabled=${answer.busy} onClick=${() => answer.run(key)}>${words}</button>`;
-  return html`<div class="row choices">
+  return html`<div class="row">
       ${choices.map(choice)}
       ${
         (question?.free || !choices.length) &&

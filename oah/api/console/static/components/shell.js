@@ -30,7 +30,9 @@ function Account({ identity }) {
   return html`<div class="account">
     <div>
       <span class="clip" title=${identity.name}>${identity.name ?? "Local user"}</span>
-      <small class="clip">${can("run") ? "" : "Read-only · "}${workspaceName(identity.workspace_id) ?? "All workspaces"}</small>
+      <small class="clip">
+        ${can("run") ? "" : "Read-only · "}${workspaceName(identity.workspace_id) ?? "All workspaces"}
+      </small>
     </div>
     ${button("Switch theme", "theme", toggleTheme)} ${identity.name && button("Sign out", "exit", signOut)}
   </div>`;
@@ -43,14 +45,14 @@ export function Shell({ sections, route, identity }) {
   useWindowEvent("keydown", focusFilters);
   useLayoutEffect(() => {
     main.current.focus({ preventScroll: true });
-    document.querySelector(".sidebar [aria-current=page]")?.scrollIntoView({ block: "nearest", inline: "center" });
     scrollTo(0, 0);
   }, [route.path, route.query.cursor]);
   const link = ([name, { title, scope = "read" }]) =>
     can(scope) &&
     html`<a href=${href(name)} aria-current=${name === route.section && "page"}>
       <${Icon} name=${name} />${title}
-      ${name === "approvals" && approvals > 0 && html`<span class="count warn">${approvals}${data.next_cursor && "+"}</span>`}
+      ${name === "approvals" && approvals > 0 &&
+      html`<span class="count warn">${approvals}${data.next_cursor && "+"}</span>`}
     </a>`;
   return html`<div class="shell">
     <aside class="sidebar">

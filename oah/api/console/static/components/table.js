@@ -14,9 +14,9 @@ export function Table({ rows, columns, selection, empty, hint }) {
     html`<td class="select"><input type="checkbox" aria-label=${label} checked=${checked} onChange=${onChange} /></td>`;
   const renderRow = (row) => html`<tr key=${row.id}>
     ${selection && checkbox(`Select ${row.id}`, selection.has(row), () => selection.toggle(row))}
-    ${shown.map(([, cell]) => html`<td>${cell(row) ?? NONE}</td>`)}
+    ${shown.map(([heading, cell]) => html`<td data-label=${heading}>${cell(row) ?? NONE}</td>`)}
   </tr>`;
-  return html`<div class="table" tabindex="0">
+  return html`<div class="table ${shown.length > 2 ? "wide" : ""}" tabindex="0">
     <table>
       <thead><tr>
         ${selection && checkbox("Select all", all, () => selection.setAll(!all))}

@@ -107,7 +107,7 @@ function Screen({ Terminal, run }) {
     setWrite(false);
     setStatus({ state: "ended", text: "The run has finished. Its reply and recording are in the other tabs." });
   }, [write, finished]);
-  const actions = html`<${Badge} state=${status.state} />
+  const actions = html`<small role="status">${status.text}</small><${Badge} state=${status.state} />
     ${
       can("run") &&
       status.state !== "ended" &&
@@ -115,7 +115,6 @@ function Screen({ Terminal, run }) {
     }`;
   return html`<${Card} title="Terminal" actions=${actions}>
     <div class="screen" ref=${element}></div>
-    <footer class="muted" role="status">${status.text}</footer>
   <//>`;
 }
 
@@ -125,5 +124,7 @@ export function LiveTerminal({ run }) {
   watched.current ||= !isFinished(run);
   if (!watched.current)
     return html`<${Card}><${Empty} title="This run has finished" hint="Watch it under Playback." /><//>`;
-  return html`<${Loaded} resource=${library}>${({ Terminal }) => html`<${Screen} Terminal=${Terminal} run=${run} />`}<//>`;
+  return html`<${Loaded} resource=${library}>
+    ${({ Terminal }) => html`<${Screen} Terminal=${Terminal} run=${run} />`}
+  <//>`;
 }

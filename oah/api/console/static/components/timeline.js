@@ -7,6 +7,10 @@ import { Badge, Card, Json, Loaded, toneOf } from "./basics.js";
 
 const PAGE = 200;
 
+function describeStep({ input }) {
+  return [input?.command, input?.cmd, input?.file_path, input].find((value) => typeof value === "string");
+}
+
 function buildSpans(run, attempts, steps) {
   const queued = {
     name: "Submitted",
@@ -25,8 +29,8 @@ function buildSpans(run, attempts, steps) {
       data: each,
     })),
     ...steps.map((each) => ({
-      name: each.name,
-      note: words(each.kind),
+      name: each.name === each.kind ? words(each.kind) : each.name,
+      note: describeStep(each.data),
       nested: true,
       state: each.outcome ?? each.state,
       start: each.started_at,
@@ -42,7 +46,7 @@ function Span({ span, run }) {
   const bar = { marginLeft: `${percent(span.start)}%`, width: `${percent(span.end) - percent(span.start)}%` };
   return html`<details class="span">
     <summary>
-      <span class="clip ${span.nested ? "nested" : ""}">${span.name} <small>${span.note}</small></span>
+      <span class="clip ${span.nested ? "nested" : ""}">${span.name}<small class="after">${span.note}</small></span>
       <span class="track"><span class=${toneOf(span.state)} style=${bar}></span></span>
       <span class="muted">${elapsed(span.start, span.end)}</span>
       <${Badge} state=${span.state} />
@@ -59,7 +63,9 @@ export function Timeline({ run }) {
     return html`${spans.slice(0, limit).map((span) => html`<${Span} span=${span} run=${run} />`)}
       ${
         spans.length > limit &&
-        html`<footer><button onClick=${() => setLimit(limit + PAGE)}>Show more (${number(spans.length - limit)})</button></footer>`
+        html`<footer>
+          <button onClick=${() => setLimit(limit + PAGE)}>Show more (${number(spans.length - limit)})</button>
+        </footer>`
       }`;
   }
   const history = useResource(run.id, load, isFinished(run) ? 0 : undefined);

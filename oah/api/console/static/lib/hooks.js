@@ -1,14 +1,18 @@
 // Hooks for loading data and running actions.
 import { get } from "./api.js";
-import { useEffect, useLayoutEffect, useState } from "./preact.js";
+import { useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
 
 const POLL_MS = 2500;
 
 export function useWindowEvent(name, listener) {
+  // Subscribe once. A listener that a render replaces while an event is being dispatched would miss that event.
+  const latest = useRef();
+  latest.current = listener;
   useLayoutEffect(() => {
-    addEventListener(name, listener);
-    return () => removeEventListener(name, listener);
-  });
+    const forward = (event) => latest.current(event);
+    addEventListener(name, forward);
+    return () => removeEventListener(name, forward);
+  }, [name]);
 }
 
 /**
@@ -82,13 +86,19 @@ export const withValues = (handler) => (event) => {
   handler(Object.fromEntries(new FormData(event.currentTarget)));
 };
 
-/** Track selected rows. Only rows that are still listed count. */
-export function useSelection(rows = []) {
-  const [ids, setIds] = useState([]);
-  return {
+/** Return `[list, selection]`. The list stands still while rows are selected, so that new rows cannot displace them. */
+export function useSelectableList(path, query) {
+  const live = useList(path, query);
+  const [{ ids, frozen }, setState] = useState({ ids: [] });
+  const list = ids.length ? frozen : live;
+  const rows = list.data?.items ?? [];
+  const select = (ids) => setState({ ids, frozen: list });
+  useWindowEvent("hashchange", () => select([]));
+  const selection = {
     rows: rows.filter((row) => ids.includes(row.id)),
     has: (row) => ids.includes(row.id),
-    toggle: ({ id }) => setIds(ids.includes(id) ? ids.filter((each) => each !== id) : [...ids, id]),
-    setAll: (selected) => setIds(selected ? rows.map((row) => row.id) : []),
+    toggle: ({ id }) => select(ids.includes(id) ? ids.filter((each) => each !== id) : [...ids, id]),
+    setAll: (selected) => select(selected ? rows.map((row) => row.id) : []),
   };
+  return [list, selection];
 }

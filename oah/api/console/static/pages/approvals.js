@@ -28,11 +28,14 @@ function Requests({ page }) {
   order.current = [...new Set([...order.current, ...runs.keys()])].filter((id) => runs.has(id));
   const title = page.next_cursor ? "Nothing to approve on this page" : "Nothing to approve";
   return html`${order.current.map((id) => html`<${Approval} key=${id} run=${runs.get(id)} />`)}
-    ${!runs.size && html`<${Card}><${Empty} title=${title} hint="Questions from agents appear here as they are asked." /><//>`}
+    ${!runs.size &&
+    html`<${Card}><${Empty} title=${title} hint="Questions from agents appear here as they are asked." /><//>`}
     <${Pager} page=${page} />`;
 }
 
 export function Approvals({ query }) {
   return html`<${PageHeader} title="Approvals" description="Runs that wait for your answer." />
-    <${Loaded} resource=${useList("runs", { ...query, status: "waiting_tool" })}>${(page) => html`<${Requests} page=${page} />`}<//>`;
+    <${Loaded} resource=${useList("runs", { ...query, status: "waiting_tool" })}>
+      ${(page) => html`<${Requests} page=${page} />`}
+    <//>`;
 }

@@ -12,11 +12,14 @@ const COLUMNS = {
 
 function Status(status) {
   const box = (name) =>
-    html`<${Card} title=${words(name)}><${Table} rows=${Object.entries(status[name])} columns=${COLUMNS} empty="No messages" /><//>`;
+    html`<${Card} title=${words(name)}>
+      <${Table} rows=${Object.entries(status[name])} columns=${COLUMNS} empty="No messages" />
+    <//>`;
   return html`<div class="stats">
       <${Stat} label="Open requests" value=${number(status.open_requests)} note="awaiting a response" />
       <${Stat} label="Undelivered" value=${number(status.undelivered)} note="not yet read" />
-      <${Stat} label="Oldest undelivered" value=${duration(status.oldest_undelivered_seconds)} note="age of the message" />
+      <${Stat} label="Oldest undelivered" value=${duration(status.oldest_undelivered_seconds)}
+        note="age of the message" />
     </div>
     <div class="columns">${box("outbox")}${box("inbox")}</div>`;
 }

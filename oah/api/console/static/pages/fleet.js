@@ -37,7 +37,9 @@ function Pools() {
     "Wait p95": (row) => duration(row.wait_p95_seconds),
     Actions: can("admin") && actions,
   };
-  return html`<${Card} title="Pools"><${PagedTable} resource=${useApi("pools")} columns=${columns} empty="No pools" /><//>`;
+  return html`<${Card} title="Pools">
+    <${PagedTable} resource=${useApi("pools")} columns=${columns} empty="No pools" />
+  <//>`;
 }
 
 function workerState(worker) {
@@ -60,7 +62,8 @@ function Workers() {
     Actions: can("admin") && actions,
   };
   return html`<${Card} title="Workers">
-    <${PagedTable} resource=${useApi("workers")} columns=${columns} empty="No workers" hint="Start one with oah-worker." />
+    <${PagedTable} resource=${useApi("workers")} columns=${columns} empty="No workers"
+      hint="Start one with oah-worker." />
   <//>`;
 }
 

@@ -13,7 +13,8 @@ export function Login({ error, onSignedIn }) {
       <${ErrorNotice} error=${login.error ?? error} />
       ${error?.disconnected && html`<button type="button" onClick=${onSignedIn}>Try again</button>`}
       <label class="field">
-        API key<input name="key" type="password" placeholder="oahk_…" autocomplete="current-password" required autofocus />
+        API key<input name="key" type="password" placeholder="oahk_…"
+          autocomplete="current-password" required autofocus />
       </label>
       <button class="primary" disabled=${login.busy}>Sign in</button>
     </form>

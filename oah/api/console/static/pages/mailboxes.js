@@ -17,7 +17,8 @@ const COLUMNS = {
 
 export function Mailboxes({ query }) {
   const workspace = workspaceFilter();
-  return html`<${PageHeader} title="Mailboxes" description="Addresses at which agents and programs exchange messages." />
+  return html`<${PageHeader} title="Mailboxes"
+    description="Addresses at which agents and programs exchange messages." />
     <${Card}>
       ${workspace && html`<${Filters} fields=${{ workspace: { ...workspace, placeholder: "Default workspace" } }} />`}
       <${PagedTable} resource=${useList("mailboxes", { ...query, private: can("operate") })} columns=${COLUMNS}

@@ -30,7 +30,8 @@ function Slots() {
   const value = workers
     ? `${sum(workers, (each) => each.weight)} / ${sum(workers, (each) => each.slots)}`
     : number(null);
-  return html`<${Stat} label="Slots in use" value=${value} note=${workers && `on ${count(workers.length, "worker")}`} to="#/fleet" />`;
+  return html`<${Stat} label="Slots in use" value=${value}
+    note=${workers && `on ${count(workers.length, "worker")}`} to="#/fleet" />`;
 }
 
 function Activity({ activity: { queued, running, waiting, buckets }, minutes }) {
@@ -47,7 +48,7 @@ function Activity({ activity: { queued, running, waiting, buckets }, minutes }) 
     </div>
     <div class="columns">
       <${Card} title="Throughput" actions=${interval}>
-        <${Chart} label="Finished runs over time" rows=${buckets} series=${THROUGHPUT} format=${number} whole />
+        <${Chart} label="Finished runs over time" rows=${buckets} series=${THROUGHPUT} format=${number} bars />
       <//>
       <${Card} title="Wait time" actions=${html`<small>From queued to started</small>`}>
         <${Chart} label="Mean wait of finished runs over time" rows=${buckets} series=${WAIT} format=${duration} />
@@ -83,11 +84,9 @@ async function findProblems() {
       queued,
     ]),
     ...diagnosis.unserved_lanes.map(({ lane }) => ["warn", `No worker serves ${lane}`, "fleet"]),
-    ...Object.entries(diagnosis.waiting_reasons).map(([reason, runs]) => [
-      "warn",
-      `${words(reason)}: ${count(runs, "run")} overdue`,
-      queued,
-    ]),
+    ...Object.entries(diagnosis.waiting_reasons)
+      .filter(([reason]) => reason !== "behind_run")
+      .map(([reason, runs]) => ["warn", `${words(reason)}: ${count(runs, "run")} overdue`, queued]),
     ...Object.entries(STALLED).flatMap(([kind, text]) =>
       diagnosis[kind].map(({ session_id: id }) => ["bad", `Session ${shortId(id)} ${text}`, `sessions/${id}`]),
     ),
@@ -137,7 +136,8 @@ function Usage() {
 export function Overview({ query }) {
   const minutes = Object.hasOwn(PERIODS, query.minutes) ? query.minutes : 60;
   return html`<${PageHeader} title="Overview" description="Live state of the queue and its workers.">
-      <select aria-label="Period" value=${minutes} onChange=${(event) => navigate(withQuery({ minutes: event.target.value }))}>
+      <select aria-label="Period" value=${minutes}
+        onChange=${(event) => navigate(withQuery({ minutes: event.target.value }))}>
         ${Object.entries(PERIODS).map(([value, text]) => html`<option value=${value}>${text}</option>`)}
       </select>
       <${NewSessionButton} />
@@ -148,7 +148,8 @@ export function Overview({ query }) {
     <div class="columns"><${Attention} /><${Usage} /></div>
     <${Card} title="Latest runs" actions=${html`<a href="#/runs">View all</a>`}>
       <${Loaded} resource=${useApi("runs", { limit: 5 })}>
-        ${({ items }) => html`<${Table} rows=${items} columns=${RUN_COLUMNS} empty="No runs yet" hint="Create a session and send it a prompt." />`}
+        ${({ items }) => html`<${Table} rows=${items} columns=${RUN_COLUMNS} empty="No runs yet"
+          hint="Create a session and send it a prompt." />`}
       <//>
     <//>`;
 }

@@ -19,16 +19,19 @@ import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Filters, PagedTable, stateOptions, workspaceFilter } from "../components/table.js";
 import { can } from "../lib/auth.js";
 import { number, shortId, words, workerName } from "../lib/format.js";
-import { useApi, useList, useSelection } from "../lib/hooks.js";
+import { useApi, useList, useSelectableList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 
 const QUARANTINED = { recovery_state: "quarantined" };
 
 function Summary({ counts, reasons, ...times }) {
   const stat = (state, note) =>
-    html`<${Stat} label=${words(state)} value=${number(counts[state] ?? 0)} note=${note} to="#/runs?recovery_state=${state}" />`;
+    html`<${Stat} label=${words(state)} value=${number(counts[state] ?? 0)} note=${note}
+      to="#/runs?recovery_state=${state}" />`;
   const bar = ({ reason, count }) =>
-    html`<div class="row spread">${words(reason)}<${Meter} value=${count} max=${reasons[0].count} label=${number(count)} /></div>`;
+    html`<div class="row spread">
+      ${words(reason)}<${Meter} value=${count} max=${reasons[0].count} label=${number(count)} />
+    </div>`;
   const latest = {
     "Newest in quarantine": html`<${Time} at=${times.newest_quarantined_at} />`,
     "Oldest in quarantine": html`<${Time} at=${times.oldest_quarantined_at} />`,
@@ -48,8 +51,7 @@ function Summary({ counts, reasons, ...times }) {
 }
 
 function Quarantine({ query }) {
-  const runs = useList("runs", { cursor: query.cursor, ...QUARANTINED });
-  const selection = useSelection(runs.data?.items);
+  const [runs, selection] = useSelectableList("runs", { cursor: query.cursor, ...QUARANTINED });
   const { Run, Prompt, Agent } = RUN_COLUMNS;
   const columns = {
     Run,
@@ -71,12 +73,13 @@ function Quarantine({ query }) {
 
 const LetterDialog = ({ id }) =>
   html`<${Dialog} title="Dead letter">
-    <${Loaded} resource=${useApi(`dead-letters/${encodeURIComponent(id)}`, {}, 0)}>${(letter) => html`<${Json} value=${letter} />`}<//>
+    <${Loaded} resource=${useApi(`dead-letters/${encodeURIComponent(id)}`, {}, 0)}>
+      ${(letter) => html`<${Json} value=${letter} />`}
+    <//>
   <//>`;
 
 function DeadLetters({ query }) {
-  const letters = useList("dead-letters", { state: "dead", ...query });
-  const selection = useSelection(letters.data?.items);
+  const [letters, selection] = useSelectableList("dead-letters", { state: "dead", ...query });
   const fields = {
     state: { label: "State", placeholder: "Dead", options: stateOptions("redriven") },
     kind: { label: "Kind", options: stateOptions("run", "message", "outbox", "poison") },
@@ -128,5 +131,6 @@ function AuditLog({ query }) {
 
 export function Recovery() {
   const tabs = { quarantine: Quarantine, dead_letters: DeadLetters, ...(can("operate") && { audit_log: AuditLog }) };
-  return html`<${PageHeader} title="Recovery" description="Work that failed, and the actions taken on it." /><${Tabs} tabs=${tabs} />`;
+  return html`<${PageHeader} title="Recovery" description="Work that failed, and the actions taken on it." />
+    <${Tabs} tabs=${tabs} />`;
 }

@@ -55,7 +55,9 @@ function Summary({ run }) {
     </div>
     <div class="stack">
       <${Card} title="Details" padded><${Facts} items=${facts} /><//>
-      <${Card} title="Usage" padded>${reported ? html`<${Facts} items=${usage} />` : html`<p class="muted">None reported.</p>`}<//>
+      <${Card} title="Usage" padded>
+        ${reported ? html`<${Facts} items=${usage} />` : html`<p class="muted">None reported.</p>`}
+      <//>
     </div>
   </div>`;
 }
@@ -64,7 +66,8 @@ const TABS = { summary: Summary, diff: Diff, terminal: LiveTerminal, playback: P
 
 function RunView({ run }) {
   const [operation, scope] = isFinished(run) ? [REQUEUE, "operate"] : [CANCEL, "run"];
-  return html`<${PageHeader} title="Run ${shortId(run.id)}" state=${run.status} description=${html`<span class="id">${run.id}</span>`}>
+  return html`<${PageHeader} title="Run ${shortId(run.id)}" state=${run.status} description=${html`<span
+    class="id">${run.id}</span>`}>
       <a class="button" href="#/sessions/${run.session_id}">Open session</a>
       ${can(scope) && html`<${BatchButton} operation=${operation} rows=${[run]} />`}
     <//>

@@ -4,7 +4,7 @@ import { BatchButton, CANCEL, REQUEUE } from "../components/batch.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Filters, PagedTable, SINCE, stateOptions, workspaceFilter } from "../components/table.js";
 import { can } from "../lib/auth.js";
-import { useList, useSelection } from "../lib/hooks.js";
+import { useSelectableList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 
 const STATUSES = {
@@ -13,8 +13,7 @@ const STATUSES = {
 };
 
 export function Runs({ query }) {
-  const runs = useList("runs", query);
-  const selection = useSelection(runs.data?.items);
+  const [runs, selection] = useSelectableList("runs", query);
   const fields = {
     status: { label: "Status", options: STATUSES },
     recovery_state: { label: "Recovery", options: stateOptions("quarantined", "requeued", "failed") },
@@ -26,7 +25,8 @@ export function Runs({ query }) {
     since: SINCE,
   };
   return html`<${PageHeader} title="Runs" description="Every prompt and command, newest first.">
-      ${selection.rows.length > 0 && html`<span class="muted" role="status">${selection.rows.length} selected</span>`}
+      ${selection.rows.length > 0 &&
+      html`<span class="muted" role="status">${selection.rows.length} selected, updates paused</span>`}
       ${can("run") && html`<${BatchButton} operation=${CANCEL} selection=${selection} />`}
       ${can("operate") && html`<${BatchButton} operation=${REQUEUE} selection=${selection} />`}
     <//>

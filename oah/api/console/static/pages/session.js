@@ -72,7 +72,9 @@ function PromptBox({ id }) {
     <textarea aria-label="Prompt" placeholder="Send a prompt…" rows="2" required readonly=${send.busy}
       value=${text} onInput=${(event) => setText(event.target.value)} onKeyDown=${onKeyDown} />
     <${ErrorNotice} error=${send.error} />
-    <div class="row spread"><small>Ctrl+Enter to send</small><button class="primary" disabled=${send.busy}>Send</button></div>
+    <div class="row spread">
+      <small>Ctrl+Enter to send</small><button class="primary" disabled=${send.busy}>Send</button>
+    </div>
   </form>`;
 }
 
@@ -101,14 +103,19 @@ function SessionView({ session, query }) {
         writable &&
         html`<${ActionButton} label=${words(toggle)} action=${() => post(`sessions/${id}/${toggle}`)} />
         <${ConfirmButton} label="Close session" title="Close this session?"
-          text="A closed session accepts no more prompts and cannot be reopened." action=${() => remove(`sessions/${id}`)} />`
+          text="A closed session accepts no more prompts and cannot be reopened."
+            action=${() => remove(`sessions/${id}`)} />`
       }
     <//>
     <div class="detail">
-      <div class="stack"><${Conversation} id=${id} cursor=${query.cursor} />${writable && html`<${PromptBox} id=${id} />`}</div>
+      <div class="stack">
+        <${Conversation} id=${id} cursor=${query.cursor} />${writable && html`<${PromptBox} id=${id} />`}
+      </div>
       <${Card} title="Details" padded><${Facts} items=${facts} /><//>
     </div>`;
 }
 
 export const Session = ({ id, query }) =>
-  html`<${Loaded} resource=${useApi(`sessions/${id}`)}>${(session) => html`<${SessionView} session=${session} query=${query} />`}<//>`;
+  html`<${Loaded} resource=${useApi(`sessions/${id}`)}>
+    ${(session) => html`<${SessionView} session=${session} query=${query} />`}
+  <//>`;
