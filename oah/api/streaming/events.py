@@ -86,6 +86,7 @@ class EventStreams:
         self._streams_per_run: Counter[str] = Counter()
         self._loop: asyncio.AbstractEventLoop | None = None
         self.closing = False
+        context.telemetry.gauge("oah_streams_open", 0)
 
     def attach(self, loop: asyncio.AbstractEventLoop) -> None:
         """Set the event loop. Call this before starting the tailer."""

@@ -169,6 +169,7 @@ class ScalingRecorder:
     def update_gauges(self, look: PoolObservation, decision: Decision) -> None:
         """Update the pool size gauges."""
         self._size = look.state.size
+        self._telemetry.count("oah_scale_target_failures_total", 0, pool=self._pool, target=self._target)
         reporting = sum(1 for each in look.members if each.report is not None)
         seen = (look.state.size, decision.desired, len(look.departing), reporting)
         for what, count in zip(_UNIT_LABELS, seen, strict=True):
