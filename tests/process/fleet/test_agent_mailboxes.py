@@ -109,7 +109,7 @@ def test_options_of_a_message_and_a_list(box: str) -> None:
 
 def test_receive_nack_and_ack(box: str) -> None:
     nothing = call("mailbox", "receive", box)
-    assert (nothing.exit_code, nothing.stdout) == (1, "") and "there is no message" in nothing.stderr
+    assert (nothing.exit_code, nothing.stdout) == (1, "") and "no message is available" in nothing.stderr
     good("mailbox", "send", box, "work")
     taken = call("mailbox", "receive", box, "--wait", "5")
     assert taken.stdout == "work"

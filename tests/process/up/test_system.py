@@ -259,7 +259,7 @@ def test_gateway_port_conflict_fails_immediately(short_tmp: Path) -> None:
 def test_invalid_settings_fail_without_restart(start: Start, short_tmp: Path) -> None:
     up = start("--workers", "0", env={"OAH_DATABASE_URL": "mysql://nonsense"})
     assert up.process.wait(60) == 2
-    assert up.said("cannot run with these settings") and up.said("'mysql' is no database we know")
+    assert up.said("cannot run with these settings") and up.said("unsupported database URL 'mysql://nonsense'")
     assert not up.said("restarting in"), "it would be refused again"
 
 
