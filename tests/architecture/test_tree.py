@@ -10,7 +10,7 @@ from tests.support.source import ROOT, files, name, pyproject, python, tree
 REQUIRED = (
     *("pyproject.toml", "Procfile", "Makefile", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", ".ci/run"),
     *("constraints.txt", "docs/glossary.md", "docs/explanation/guarantees.md", "docs/explanation/dependencies.md"),
-    *("docs/adr", "docs/how-to", "docs/reference", "docs/tutorials", "deploy", "grafana"),
+    *("docs/explanation/design-decisions.md", "docs/how-to", "docs/reference", "docs/tutorials", "deploy", "grafana"),
 )
 
 
@@ -97,6 +97,16 @@ def test_documentation_links_resolve(path) -> None:
         if anchor and found.suffix == ".md":
             heads = {_anchor(line) for line in found.read_text().splitlines() if line.startswith("#")}
             assert anchor in heads, f"{name(path)} → {target}"
+
+
+def test_documented_source_paths_exist() -> None:
+    missing = [
+        f"{name(page)}: {path}"
+        for page in files(".md")
+        for path in re.findall(r"`((?:oah|tests|deploy|docs)/[\w./-]+)`", page.read_text())
+        if not (ROOT / path).exists()
+    ]
+    assert not missing
 
 
 def _anchor(heading: str) -> str:

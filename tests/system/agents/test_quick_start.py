@@ -1,6 +1,8 @@
 """The README's quick start: `oah up` and `oah exec` in a new git repository, with default settings."""
 
 import json
+import re
+import shlex
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -9,11 +11,13 @@ from pathlib import Path
 import pytest
 
 from tests.process.up.test_system import OAH, Up
+from tests.support.doc_examples import console_examples
 from tests.support.mock_llm import TOKENS, WRONG_KEY, MockModel, mock_model
 from tests.support.real_agents import path
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.parametrize("agent", ["codex", "claude-code"])]
 
+README = [example.command for example in console_examples("README.md")]
 REPLY = "Created **hello.txt**:\n\n```\nhello\n```"
 
 
@@ -25,7 +29,8 @@ def model() -> Iterator[MockModel]:
 
 @pytest.fixture(scope="module")
 def up() -> Iterator[Up]:
-    env = {"PATH": path("codex", "claude-code"), "OAH_SECRET_KEY": "dummy-key", "OAH_SECRET_WRONG": WRONG_KEY}
+    secrets = {found[1]: "dummy-key" for line in README if (found := re.fullmatch(r"(\w+)=\S+ oah up", line))}
+    env = {"PATH": path("codex", "claude-code"), **secrets, "OAH_SECRET_WRONG": WRONG_KEY}
     with tempfile.TemporaryDirectory(prefix="oah-q-", ignore_cleanup_errors=True) as directory:
         subprocess.run(["git", "init", "-q", directory], check=True)
         stack = Up(Path(directory, ".oah"), env={**env, "OAH_LEASE_SECONDS": "30"})
@@ -37,10 +42,14 @@ def up() -> Iterator[Up]:
             stack.process.wait(120)
 
 
-def oah_exec(up: Up, model: MockModel, agent: str, *arguments: str, secret: str = "KEY"):
+def oah_exec(up: Up, model: MockModel, agent: str, *arguments: str, secret: str | None = None):
+    """Run the README's command for `agent` against the mock model, with `arguments` in place of its prompt."""
     cwd = up.data_dir.parent
     provider, url = ("OPENAI", f"{model.url}/v1") if agent == "codex" else ("ANTHROPIC", model.url)
-    options = ["--agent", agent, "--secret", f"{provider}_API_KEY={secret}", "--env", f"{provider}_BASE_URL={url}"]
+    [line] = [line for line in README if line.startswith(f"oah exec --agent {agent} ")]
+    if secret:
+        line = line.replace(f"={provider} ", f"={secret} ")
+    options = [*shlex.split(line)[2:-1], "--env", f"{provider}_BASE_URL={url}"]
     env = {**up.env, "OAH_API_URL": f"http://127.0.0.1:{up.port}"}
     command = [*OAH, "exec", *options, *arguments]
     return subprocess.run(command, cwd=cwd, env=env, input="", capture_output=True, text=True, timeout=400)

@@ -1,0 +1,87 @@
+"""Run the commands of the README and the tutorial against `oah up`, and compare the output that they show.
+
+The README's commands for real agents run in tests/system/agents/test_quick_start.py.
+"""
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.process.up.test_system import Up
+from tests.support import eventually
+from tests.support.doc_examples import console_examples
+from tests.support.source import ROOT
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
+
+SETUP = re.compile(r"\. \.venv/bin/activate|(OAH_SECRET_\w+=\S+ )?oah up")
+REAL_AGENT = re.compile(r"npm install .*|oah exec --agent (codex|claude-code) .*")
+
+
+@pytest.fixture(scope="module")
+def up() -> Iterator[Up]:
+    with tempfile.TemporaryDirectory(prefix="oah-d-", ignore_cleanup_errors=True) as directory:
+        subprocess.run(["git", "init", "-q", directory], check=True)
+        stack = Up(Path(directory, ".oah"), env={"OAH_LEASE_SECONDS": "30"})
+        try:
+            stack.wait_for("ready: ")
+            yield stack
+        finally:
+            stack.process.terminate()
+            stack.process.wait(120)
+
+
+class Terminal:
+    """A second terminal in the directory of `oah up`, with no OAH settings."""
+
+    def __init__(self, up: Up) -> None:
+        self.up = up
+        self.env = {name: value for name, value in os.environ.items() if not name.startswith("OAH_")}
+        self.env["PATH"] = f"{Path(sys.executable).parent}:{self.env['PATH']}"
+
+    def follow(self, page: str) -> str:
+        """Run a page's commands and return their combined output."""
+        outputs = []
+        for command, expected in console_examples(page):
+            if command.startswith("make "):
+                subprocess.run([*command.split(), "--dry-run"], cwd=ROOT, check=True, capture_output=True)
+            elif assignment := re.fullmatch(r"(\w+)=\$\((.*)\)", command):
+                self.env[assignment[1]] = self.run(assignment[2])
+            elif command.endswith(" PID"):
+                self.run(command.replace("PID", self.busy_worker_pid()))
+            elif not (SETUP.fullmatch(command) or REAL_AGENT.fullmatch(command)):
+                outputs.append(self.run(command))
+                assert not expected or outputs[-1] == expected, command
+        return "\n".join(outputs)
+
+    def run(self, command: str) -> str:
+        cwd = self.up.data_dir.parent
+        done = subprocess.run(
+            ["bash", "-uc", command], cwd=cwd, env=self.env, input="", capture_output=True, text=True, timeout=180
+        )
+        assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+        return done.stdout.strip()
+
+    def busy_worker_pid(self) -> str:
+        with self.up.client as client:
+            owner = eventually(lambda: client.run(self.env["RUN"])["worker_id"], every=0.1)
+            [pid] = eventually(lambda: [one["pid"] for one in client.workers() if one["id"] == owner], every=0.1)
+        assert pid in {process.pid for process in self.up.descendants()}
+        assert str(pid) in self.run("oah worker list").split()
+        return str(pid)
+
+
+def test_readme_commands_work(up: Up) -> None:
+    assert "hello" in Terminal(up).follow("README.md")
+
+
+def test_tutorial_recovers_the_run_of_a_killed_worker(up: Up) -> None:
+    output = Terminal(up).follow("docs/tutorials/first-run.md")
+    assert (output.count("run.recovered"), output.count("run.started")) == (1, 2)
+    assert "attempt" in (up.data_dir.parent / "run.cast").read_text()
