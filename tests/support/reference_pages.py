@@ -67,7 +67,7 @@ def sdk() -> str:
 def keys() -> str:
     """Render the Redis keys table."""
     rows = [[f"`{key.pattern}`", key.kind, key.meaning, key.healer] for key in KEYS]
-    return _table("key | type | meaning | made right by", rows)
+    return _table("Key | Type | Contents | Repair", rows)
 
 
 def scripts() -> str:
@@ -81,7 +81,7 @@ def scripts() -> str:
         over = "yes" if script.over_maxmemory else "no"
         words = [header["purpose"], header["repeatable"], header["returns"]]
         rows.append([f"`{path.stem}`", over, ", ".join(arguments) or "-", *words])
-    return _table("script | over maxmemory | arguments | does | repeated | answers", rows)
+    return _table("Script | Runs at maxmemory | Arguments | Purpose | Safe to repeat | Returns", rows)
 
 
 def agents() -> str:
