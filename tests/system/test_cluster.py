@@ -1,0 +1,258 @@
+"""Install the chart and the kustomize overlay on a real control plane, and use them as the Kubernetes guide says."""
+
+import compileall
+import contextlib
+import json
+import os
+import re
+import signal
+from pathlib import Path
+
+import pytest
+import yaml
+from psycopg.conninfo import conninfo_to_dict
+
+from oah.client import Client
+from tests.support import eventually, real_agents
+from tests.support.cluster.control_plane import start_control_plane
+from tests.support.cluster.kubelet import Kubelet
+from tests.support.mock_llm import mock_model
+from tests.support.servers_s3 import BUCKET, CREDENTIALS, object_names, seaweedfs
+from tests.support.source import ROOT
+
+pytestmark = pytest.mark.timeout(1200)
+
+SMALL = "api.replicas=1,controller.replicas=1,gateway.replicas=0,worker.replicas=1"
+SHORT_RETENTION = (
+    "OAH_RETENTION__EVERY_SECONDS=1 OAH_RETENTION__RECORDINGS_DAYS=0.00001 OAH_RETENTION__HOMES_DAYS=0.00001"
+)
+WRITE, READ = "echo work > f.txt; echo home > ~/h.txt", "cat f.txt ~/h.txt"
+SERVICE_MONITOR_CRD = """
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: servicemonitors.monitoring.coreos.com}
+spec:
+  group: monitoring.coreos.com
+  names: {kind: ServiceMonitor, plural: servicemonitors}
+  scope: Namespaced
+  versions:
+    - name: v1
+      served: true
+      storage: true
+      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+"""
+
+
+def until(probe, what):
+    return eventually(probe, within=80, every=0.5, what=what)
+
+
+class Installation:
+    """OAH in a namespace of its own, with its own database, Redis and disks."""
+
+    def __init__(self, plane, namespace, kubelet, stack):
+        self.plane, self.namespace, self.kubelet, self._stack = plane, namespace, kubelet, stack
+        self._key = None
+
+    def kubectl(self, arguments):
+        return self.plane.run(f"kubectl -n {self.namespace} {arguments}")
+
+    def helm(self, arguments, values=None):
+        return self.plane.run(f"helm -n {self.namespace} {arguments}", json.dumps(values))
+
+    def deploy(self, values, extra=""):
+        return self.helm(
+            f"upgrade --install oah deploy/helm/oah -f - --set secret.existing=oah,{SMALL} {extra}", values
+        )
+
+    def secret(self, name, data):
+        self.kubectl(f"create secret generic {name} " + " ".join(f"--from-literal={k}={v}" for k, v in data.items()))
+
+    def pod(self, prefix):
+        return until(lambda: self.kubelet.running(prefix), prefix)[-1]
+
+    def await_rollout(self, workloads="deploy,sts"):
+        self.kubectl(f"rollout status {workloads} --timeout=240s")
+        api = self.pod("oah-api")
+        self._key = self._key or api.exec("oah key create --name admin --scope admin --direct").stdout.strip()
+        self.client = self._stack.enter_context(Client(api.url, self._key))
+
+    def complete(self, session, text):
+        run = self.client.wait(self.client.submit(session, text)["id"], timeout=240)
+        assert run["status"] == "completed", run
+        return run["id"]
+
+    def output(self, session, text):
+        return self.client.output(self.complete(session, text)).split()
+
+    def doctor(self, prefix):
+        findings = json.loads(self.pod(prefix).exec("oah doctor --direct --json").stdout)["findings"]
+        return {each["check"]: each["level"] for each in findings}
+
+    def check_artifacts(self, session):
+        """The API serves a recording, and an output that is too long for the run's row."""
+        run = self.complete(session, "seq -f %099g 12000")
+        assert [int(word) for word in self.client.output(run).split()] == list(range(1, 12001))
+        assert len(self.client.recording(run)) > 1_200_000
+
+
+@pytest.fixture(scope="module")
+def plane(tmp_path_factory):
+    umask = os.umask(0o022)  # pods of other users read these files
+    compileall.compile_dir(ROOT / "oah", quiet=1)  # pods cannot write bytecode
+    with start_control_plane(tmp_path_factory.mktemp("control-plane")) as started:
+        yield started
+    os.umask(umask)
+
+
+@pytest.fixture
+def namespace(plane, postgres_server, valkey_server, tmp_path):
+    """Return a function that creates a namespace with a Pod Security level and the Secret `oah`."""
+    database = postgres_server.create(template="template0")
+    postgres = Path(conninfo_to_dict(postgres_server.url(database))["host"], ".s.PGSQL.5432")
+    valkey_server.reset()
+    valkey_server.socket.chmod(0o777)
+    mounts = {"/run/.s.PGSQL.5432": postgres, "/run/redis.sock": valkey_server.socket}
+    urls = {
+        "OAH_DATABASE_URL": f"postgresql://postgres@/{database}?host=/run",
+        "OAH_REDIS_URL": "unix:///run/redis.sock",
+    }
+
+    def create(name, level="baseline", **secrets):
+        oah = Installation(plane, name, stack.enter_context(Kubelet(plane, name, tmp_path, mounts)), stack)
+        oah.kubectl(f"create namespace {name}")
+        oah.kubectl(f"label namespace {name} pod-security.kubernetes.io/enforce={level}")
+        oah.secret("oah", urls | secrets)
+        return oah
+
+    with contextlib.ExitStack() as stack:
+        yield create
+    postgres_server.drop(database)
+
+
+def test_guide_keeps_an_agents_conversation_files_and_recording_across_an_upgrade(namespace):
+    oah = namespace("guide")
+    oah.kubelet.agent_bins += [real_agents.install("claude-code"), real_agents.node().parent]
+    values = yaml.safe_load(re.search(r"```yaml\n(.*?)```", (ROOT / "docs/how-to/kubernetes.md").read_text(), re.S)[1])
+    oah.secret("oah-agent-keys", {"OAH_SECRET_ANTHROPIC_API_KEY": "sk-ant-dummy-key-for-the-mock-model"})
+    oah.deploy(values)
+    oah.await_rollout()
+    oah.helm("test oah")
+    oah.check_artifacts(oah.client.create_session("shell")["id"])
+
+    with mock_model() as model:
+        env = {"ANTHROPIC_BASE_URL": model.url, "ANTHROPIC_API_KEY": {"secret": "ANTHROPIC_API_KEY"}}
+        session = oah.client.create_session("claude-code", env=env)["id"]
+        first = oah.client.submit(session, 'periwinkle [[use:Bash {"command": "touch hello.txt"}]]')["id"]
+        approve_until_done(oah.client, first)
+        recording = oah.client.recording(first)
+
+        oah.kubectl("scale sts/oah-worker-default --replicas=2")
+        with pytest.raises(AssertionError, match="First run: kubectl -n guide scale"):
+            oah.deploy(values, "--set worker.replicas=3")
+        assert "keep their size (20Gi)" in oah.deploy(values, "--set image.tag=next,worker.persistence.size=50Gi")
+        oah.await_rollout()
+        assert [pod.container["image"].rpartition(":")[2] for pod in oah.kubelet.running("oah-worker")] == ["next"] * 2
+
+        # Continue on the worker that has never seen the session. A drained worker uses up the disruption budget.
+        (original,) = (each for each in oah.client.workers() if each["name"].endswith("-0") and not each["draining"])
+        oah.client.drain(original["id"], stay=True)
+        oah.kubectl("wait pod/oah-worker-default-0 --for=condition=Ready=False --timeout=120s")
+        oah.kubectl("wait pdb/oah-worker-default --for=jsonpath={.status.disruptionsAllowed}=0 --timeout=120s")
+        second = oah.complete(session, "marigold")
+        assert oah.client.attempts(second)[-1]["agent"] == "resumed"
+        assert any("marigold" in each.last and "periwinkle" in str(each.texts) for each in model.asked)
+    assert list((oah.kubelet.disks / "data-oah-worker-default-1").rglob("hello.txt"))
+    assert b"periwinkle" in recording and oah.client.recording(first) == recording
+
+
+def approve_until_done(client, run_id):
+    def done():
+        run = client.run(run_id)
+        if run["status"] == "waiting_tool":
+            client.send_input(run_id, "1")
+        return run if run["status"] not in {"queued", "running", "waiting_tool"} else None
+
+    run = until(done, "the agent finishes")
+    assert run["status"] == "completed", run
+
+
+def test_restricted_pool_on_s3_survives_scaling_to_zero_and_a_lost_pod(namespace):
+    oah = namespace("restricted", "restricted", **CREDENTIALS)
+    with seaweedfs() as endpoint:
+        scaling = {"everySeconds": 1, "downWindow": 3, "upCooldownSeconds": 1, "downCooldownSeconds": 3}
+        oah.deploy(
+            {
+                "config": {"OAH_BLOBS_URL": f"s3://{BUCKET}?endpoint={endpoint}"},
+                "controller": {"election": "kubernetes", "scaling": scaling},
+                "worker": {"restricted": True, "kind": "Deployment"},
+                "pools": {"elastic": {"scaling": {"by": "controller", "minimum": 0, "maximum": 1}}},
+            }
+        )
+        oah.await_rollout("deploy")
+        fixed, elastic = (oah.client.create_session("shell", pool=pool)["id"] for pool in ("default", "elastic"))
+        for session in (elastic, fixed):
+            assert oah.output(session, f"{WRITE}; id -u") == ["10001"]
+        oah.check_artifacts(fixed)
+
+        oah.pod("oah-worker-default").send(signal.SIGKILL)
+        until(lambda: not oah.kubelet.running("oah-worker-elastic"), "the pool shrinks to zero")
+        for session in (elastic, fixed):
+            assert oah.output(session, READ) == ["work", "home"]
+            oah.client.close_session(session)
+        assert oah.doctor("oah-controller").items() >= {"blobs": "ok", "data_dir": "ok"}.items()
+
+        def stored_kinds():
+            return {name.removeprefix(".segments/").split("/")[0] for name in object_names(endpoint)}
+
+        assert stored_kinds() >= {"recordings", "homes"}
+        oah.kubectl(f"set env deploy/oah-controller {SHORT_RETENTION}")
+        until(lambda: not stored_kinds() & {"recordings", "homes"}, "retention deletes the objects")
+
+
+def test_shared_volume_works_across_uids_and_a_broken_pool_is_not_ready(namespace):
+    oah = namespace("shared")
+    without_setuid = {"capabilities": {"add": ["FOWNER", "SETGID", "KILL", "CHOWN", "DAC_OVERRIDE"]}}
+    oah.deploy({"sharedStorage": {"enabled": True}, "pools": {"4090": {"securityContext": without_setuid}}})
+    oah.await_rollout("deploy/oah-api sts/oah-worker-default")
+    session = oah.client.create_session("shell")["id"]
+    oah.check_artifacts(session)
+    assert oah.output(session, f"{WRITE}; id -u; test -x /var/lib/oah-shared/blobs || echo private") == [
+        "10002",
+        "private",
+    ]
+    inherited = int(Path("/proc/self/oom_score_adj").read_text())
+    assert oah.output(session, "cat /proc/self/oom_score_adj") == [str(min(inherited + 500, 1000))]
+
+    def refusal():
+        response = oah.kubelet.probe(oah.pod("oah-worker-4090"))
+        return response is not None and response.status_code == 503 and "cannot start agents" in response.text
+
+    until(refusal, "the readiness probe names the problem")
+    assert [each["pool"] for each in oah.client.workers()] == ["default"]
+    assert [oah.doctor(f"oah-worker-{pool}")["spawn"] for pool in ("4090", "default")] == ["error", "ok"]
+
+    oah.kubectl("rollout restart sts/oah-worker-default")
+    oah.await_rollout("sts/oah-worker-default")
+    assert oah.output(session, READ) == ["work", "home"]
+
+    blobs = oah.kubelet.disks / "oah-shared/blobs"
+    assert list(blobs.rglob("*.cast")) and list(blobs.rglob("*.work"))
+    oah.client.close_session(session)
+    oah.kubectl(f"set env deploy/oah-controller {SHORT_RETENTION}")
+    until(lambda: not [*(blobs / "recordings").iterdir(), *(blobs / "homes").iterdir()], "retention deletes the files")
+
+
+def test_kustomize_overlay_uses_the_existing_secret_and_migrates_first(namespace):
+    oah = namespace("oah")
+    oah.plane.run("kubectl create -f -", SERVICE_MONITOR_CRD)  # a prerequisite of the production overlay
+    oah.kubectl("apply -k deploy/kubernetes/overlays/development")
+    oah.await_rollout()
+    oah.check_artifacts(oah.client.create_session("shell")["id"])
+
+    oah.kubectl("delete job oah-migrate --ignore-not-found")
+    assert oah.kubectl("apply -k deploy/kubernetes/overlays/production -l process=migrate -o name").split() == [
+        "job.batch/oah-migrate"
+    ]
+    oah.kubectl("wait job/oah-migrate --for=condition=complete --timeout=240s")
+    oah.kubectl("apply -k deploy/kubernetes/overlays/production --dry-run=server")
