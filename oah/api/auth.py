@@ -6,7 +6,6 @@ Every request under `/v1` is authenticated before it is parsed. A key is bound t
 
 from __future__ import annotations
 
-import ipaddress
 import threading
 from dataclasses import dataclass
 from typing import Annotated, Any, cast
@@ -23,6 +22,7 @@ from oah.core.dialogue.frames import BEARER
 from oah.core.model.ids import KeyId, WorkspaceId
 from oah.core.model.workspace import ApiKey
 from oah.core.model.workspace import Scope as KeyScope
+from oah.core.policy.egress import is_loopback
 from oah.errors import Forbidden, NotFound, OahError, Unauthorized
 from oah.ports.store.protocol import RunFence
 from oah.services.access import api_keys, logins, run_keys
@@ -211,16 +211,6 @@ def _require_loopback_host(host: str) -> None:
         )
 
 
-def is_loopback(host: str) -> bool:
-    """Return whether the host is `localhost` or a loopback address."""
-    if host == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
-
-
 async def get_principal(request: Request) -> Principal:
     """Return the caller that the middleware authenticated."""
     return cast(Principal, request.state.principal)
@@ -266,7 +256,8 @@ class _ScopeOrRunKeyGuard:
     def __init__(self, scope: KeyScope) -> None:
         self._scope = scope
 
-    async def __call__(self, caller: Caller) -> None:
+    async def __call__(self, request: Request) -> None:
+        caller = await get_principal(request)  # Cheaper than a nested dependency, and this guards every submit.
         if caller.fence is None:
             require_scope(caller, self._scope)
 

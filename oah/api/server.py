@@ -13,9 +13,9 @@ from datetime import timedelta
 import uvicorn
 from fastapi import FastAPI
 
-from oah.api.auth import is_loopback
 from oah.api.state import ApiState
 from oah.core.dialogue.frames import LONGEST_INPUT
+from oah.core.policy.egress import is_loopback
 from oah.errors import InvalidRequest, Unavailable
 from oah.runtime.component import ThreadComponent
 from oah.settings import AuthMode

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import Annotated, cast
@@ -131,6 +131,13 @@ class ApiState:
                 self._workspaces.clear()
             self._workspaces[session_id] = found
         return found
+
+    def prefetch_workspaces(self, session_ids: Collection[SessionId]) -> None:
+        """Fill the cache of `get_session_workspace` with one query. Raises `Unavailable`."""
+        if len(self._workspaces) + len(session_ids) > MAX_CACHED_SESSIONS:
+            self._workspaces.clear()
+        if missing := {session_id for session_id in session_ids if session_id not in self._workspaces}:
+            self._workspaces.update(self.context.store.sessions.get_session_workspaces(missing))
 
     def epoch(self) -> EpochId | None:
         """Read the epoch from SQL, for calls that cannot wait for reconciliation.

@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from oah.api.auth import is_loopback
 from oah.bootstrap.messaging import build_messaging
 from oah.bootstrap.resources import ProcessResources, oah_version, open_resources, require_redis_server, run_process
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.core.model.ids import WorkspaceId
+from oah.core.policy.egress import is_loopback
 from oah.gateway.auth import GatewayAuthenticator
 from oah.gateway.config import GatewayConfig
 from oah.gateway.mailboxes.async_service import AsyncMailboxService

@@ -32,7 +32,6 @@ from oah.adapters.sql.monitoring.activity import ActivityRepository
 from oah.adapters.sql.monitoring.stats import StatsRepository
 from oah.adapters.sql.monitoring.wait_reasons import WaitReasonRepository
 from oah.adapters.sql.pauses import PauseRepository
-from oah.adapters.sql.postgres.database import PostgresDatabase
 from oah.adapters.sql.recovery.owners import OwnerRepository
 from oah.adapters.sql.recovery.queued_sessions import QueueRepository
 from oah.adapters.sql.recovery.recover import RecoveryRepository
@@ -167,6 +166,8 @@ def _open_database(url: str, pool: int, dispatch_pool: int | None) -> Database:
     if scheme == "sqlite":
         return SqliteDatabase(url, pool=pool)
     if scheme in ("postgresql", "postgres"):
+        from oah.adapters.sql.postgres.database import PostgresDatabase  # noqa: PLC0415 - SQLite needs no psycopg
+
         return PostgresDatabase(url, pool=pool, dispatch_pool=dispatch_pool)
     raise InvalidRequest(
         f"unsupported database URL '{mask_url(url)}'", hint="sqlite:///path or postgresql://user@host/name"

@@ -18,6 +18,7 @@ from oah.api.schemas.requests import session_id as parse_session_id
 from oah.api.schemas.responses import Document, json_response, receipt_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.model.ids import SessionId
 from oah.core.model.run import OnBusy
 from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest, PayloadTooLarge, RequestError
@@ -74,6 +75,9 @@ def submit_batch(body: BatchBody, state: ApiStateDep, caller: Caller) -> Respons
     """Submit a batch of runs. Returns a run or an error for each item, in request order."""
     if len(body.items) > state.context.batch_runs:
         raise PayloadTooLarge(f"a batch may contain at most {state.context.batch_runs} runs", code="batch_too_large")
+    if caller.admin:
+        named = (item.get("session_id") for item in body.items)  # not validated yet
+        state.prefetch_workspaces([SessionId(name) for name in named if isinstance(name, str) and name.isprintable()])
     prepared = [_prepare_batch_item(state, caller, item) for item in body.items]
     new_runs = [entry for entry in prepared if isinstance(entry, NewRun)]
     outcomes = iter(state.submitter.submit_batch(new_runs))

@@ -204,3 +204,13 @@ def _unwrap_ipv4(address: Address) -> Address:
     if any(address in network for network in _EMBEDDING):
         return IPv4Address(int(address) & 0xFFFF_FFFF)
     return address
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether the host is `localhost` or a loopback address."""
+    if host == "localhost":
+        return True
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return False

@@ -313,6 +313,10 @@ class SessionStore(Protocol):
         """Create a session, or return the one created with this key. Raises `Conflict` if the hashes differ."""
         ...
 
+    def get_session_workspaces(self, session_ids: Collection[SessionId]) -> dict[SessionId, WorkspaceId]:
+        """Return the workspace of each session that exists."""
+        ...
+
     def get_session_agents(self, session_ids: Collection[SessionId]) -> dict[SessionId, str]:
         """Return the agent profile of each session."""
         ...

@@ -37,6 +37,10 @@ class LaneRunCounts:
 class RunStatsStore(Protocol):
     """Aggregate queries for monitoring and autoscaling."""
 
+    def count_queued_runs(self) -> int:
+        """Count all queued runs, including deferred ones. The cost does not depend on their number."""
+        ...
+
     def count_runs_by_lane(self) -> Mapping[Lane, LaneRunCounts]:
         """Count active runs by lane, omitting empty lanes. The cost does not depend on the backlog."""
         ...

@@ -73,8 +73,7 @@ class Reconciler:
         """Scan the next share of sessions and return how many were checked."""
         placed = self._place_pending(epoch, going_on)
         if self._after is None:
-            counts = self._stats_store.get_counts(None, lease=self._rules.lease)
-            self._share = max(self._page, -(-(counts.queued_eligible + counts.deferred) // self._parts))
+            self._share = max(self._page, -(-self._stats_store.count_queued_runs() // self._parts))
         seen = 0
         while seen < self._share and going_on():
             sessions = self._queue_store.list_queued_sessions(epoch, after=self._after, limit=self._page)

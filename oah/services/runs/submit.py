@@ -75,7 +75,8 @@ def prepare(
         raise InvalidRequest("delay_seconds and run_at are mutually exclusive")
     if asked.max_retries is not None and not 0 <= asked.max_retries <= rules.retries:
         raise InvalidRequest(f"max_retries must be 0 to {rules.retries}")
-    parse_retry_options(asked.retry or {})
+    if asked.retry:
+        parse_retry_options(asked.retry)
     text = admission.validate_run_input(asked.input, rules)
     now = clock.now()
     if asked.parent_run_id is not None:

@@ -83,6 +83,27 @@ def test_batch_costs_the_round_trips_of_one_run(api):
     assert run_batch(api, sessions) == expected
 
 
+def test_batch_looks_up_unknown_sessions_together(api):
+    client = api.client()
+    items = [{"session_id": client.create_session("shell"), "input": "x"} for _ in range(8)]
+    invalid = [{"session_id": name, "input": "x"} for name in ("a\0", ["a"], None)]
+    with round_trips() as counts:
+        entries = client.submit_many(items + invalid)
+
+    assert counts == {"sql": 3 + 5}
+    assert ["error" in entry for entry in entries] == [False] * 8 + [True] * 3
+    assert api.store.stats.count_queued_runs() == 8
+
+
+def test_wait_reads_a_finished_run_once(api):
+    client = api.client()
+    run = client.submit(client.create_session("shell"), "x")
+    api.work(run["session_id"])
+    with round_trips() as counts:
+        assert client.wait(run)["status"] == "completed"
+    assert counts == {"sql": 3}
+
+
 def test_array_parameters_preserve_text(api):
     client = api.client()
     session = client.create_session("shell")

@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import sqlite3
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import psycopg
 from sqlalchemy import exc
 
 from oah.errors import Broken, Conflict, InvalidRequest, OahError, Unavailable
 
-ENDED_BY_SERVER = (
-    psycopg.errors.IdleInTransactionSessionTimeout
-    | psycopg.errors.TransactionTimeout
-    | psycopg.errors.ReadOnlySqlTransaction
-)
-"""Transient errors that psycopg classifies as internal: transaction timeouts and writes to a standby."""
+DEADLOCK_DETECTED = "40P01"
+LOCK_NOT_AVAILABLE = "55P03"
 NOT_MIGRATED = "the database schema is missing or out of date"
 MIGRATE_HINT = "run `oah db upgrade`"
 
@@ -25,7 +21,8 @@ def translate_sql_error(error: BaseException) -> BaseException:
     """Return the OAH error for a database exception. Other exceptions are returned unchanged."""
     if isinstance(error, exc.DBAPIError) and error.orig is not None:
         return translate_sql_error(error.orig)
-    if isinstance(error, psycopg.Error):
+    # psycopg is large, so it is loaded only for a PostgreSQL URL.
+    if (driver := sys.modules.get("psycopg")) and isinstance(error, driver.Error):
         return _from_postgres(error)
     if isinstance(error, sqlite3.Error):
         return _from_sqlite(error)
@@ -36,7 +33,15 @@ def translate_sql_error(error: BaseException) -> BaseException:
     return error
 
 
-def _from_postgres(error: psycopg.Error) -> OahError:
+def _from_postgres(error: BaseException) -> OahError:
+    import psycopg  # noqa: PLC0415
+
+    # Transient errors that psycopg classifies as internal.
+    ended_by_server = (
+        psycopg.errors.IdleInTransactionSessionTimeout
+        | psycopg.errors.TransactionTimeout
+        | psycopg.errors.ReadOnlySqlTransaction
+    )
     message = f"PostgreSQL: {type(error).__name__}: {error}".strip()
     if isinstance(error, psycopg.errors.UndefinedTable | psycopg.errors.UndefinedColumn):
         return Unavailable(f"{NOT_MIGRATED}: {message}", code="not_migrated", hint=MIGRATE_HINT)
@@ -46,7 +51,7 @@ def _from_postgres(error: psycopg.Error) -> OahError:
         return InvalidRequest(message)
     if isinstance(error, psycopg.IntegrityError):
         return Conflict(message)
-    if isinstance(error, psycopg.OperationalError | psycopg.InterfaceError | ENDED_BY_SERVER):
+    if isinstance(error, psycopg.OperationalError | psycopg.InterfaceError | ended_by_server):
         return Unavailable(message)
     if isinstance(error, psycopg.errors.FeatureNotSupported) and "cached plan" in message:
         return Unavailable(message)  # the schema changed under a prepared statement
@@ -70,7 +75,7 @@ def is_lock_conflict(error: OahError) -> bool:
     """Return whether a translated error was a PostgreSQL deadlock or lock timeout."""
     cause = error.__cause__
     original = cause.orig if isinstance(cause, exc.DBAPIError) else cause
-    return isinstance(original, psycopg.errors.DeadlockDetected | psycopg.errors.LockNotAvailable)
+    return getattr(original, "sqlstate", None) in (DEADLOCK_DETECTED, LOCK_NOT_AVAILABLE)
 
 
 @contextmanager

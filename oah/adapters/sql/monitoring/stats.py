@@ -12,7 +12,7 @@ from oah.adapters.sql.columns import MICROSECOND, age_us
 from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.recovery.owners import ACTIVE
-from oah.adapters.sql.schema.runs import RECOVERED, runs, session_owners, sessions
+from oah.adapters.sql.schema.runs import RECOVERED, runs, session_owners, sessions, workspace_counters
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RecoveryState, RunStatus
@@ -79,6 +79,11 @@ class StatsRepository(Repository):
                 ready_sessions=int(ready_sessions),
                 locked_sessions=_read_count(connection, locked),
             )
+
+    def count_queued_runs(self) -> int:
+        """Add up the workspaces' counters of queued runs."""
+        with self._database.read() as connection:
+            return _read_count(connection, select(func.coalesce(func.sum(workspace_counters.c.queued), 0)))
 
     def count_runs_by_lane(self) -> dict[Lane, LaneRunCounts]:
         """Count the running and waiting runs of each lane."""

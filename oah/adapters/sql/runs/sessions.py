@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Connection, insert, select, update
+from sqlalchemy import Connection, bindparam, insert, select, update
 
 from oah.adapters.sql.columns import MICROSECOND, now
 from oah.adapters.sql.db.pagination import fetch_page
@@ -86,6 +86,12 @@ class SessionRepository(Repository):
             if first.run_id == session.id:
                 insert_session(connection, session)
             return _get_session(connection, first.run_id, session.workspace_id)
+
+    def get_session_workspaces(self, session_ids: Collection[SessionId]) -> dict[SessionId, WorkspaceId]:
+        """Return the workspace of each session that exists."""
+        statement = select(sessions.c.id, sessions.c.workspace_id).where(sessions.c.id.in_(session_ids))
+        with self._database.read() as connection:
+            return {row.id: row.workspace_id for row in connection.execute(statement)}
 
     def get_session_agents(self, session_ids: Collection[SessionId]) -> dict[SessionId, str]:
         """Return the agent profile of each session."""
@@ -188,10 +194,11 @@ class SessionRepository(Repository):
             yield transaction
 
 
+_SESSION_BY_ID = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == bindparam("id"))
+
+
 def _get_session(connection: Connection, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
-    row = connection.execute(
-        select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == session_id)
-    ).first()
+    row = connection.execute(_SESSION_BY_ID, {"id": session_id}).first()
     if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
         raise NotFound(f"session {session_id} not found")
     return session_from_row(row)

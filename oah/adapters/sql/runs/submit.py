@@ -285,7 +285,9 @@ class SubmitBatch:
             timing = inserted[row.id]
             run = _build_run(self._items[index].new, row, timing)
             accepted = self._build_accepted(run, timing.due_in, number=row.number)
-            self._results[index] = replace(accepted, stopped=self._stopped.get(index))
+            self._results[index] = (
+                replace(accepted, stopped=self._stopped[index]) if index in self._stopped else accepted
+            )
 
     def _release_unused_keys(self, first_by_key: dict[tuple[str, str], int]) -> None:
         """Release the idempotency keys that this batch reserved for runs it then rejected."""
