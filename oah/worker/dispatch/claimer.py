@@ -173,11 +173,11 @@ class Claimer:
         return self.accepting and self.may_open() and not self._excess_waiting
 
     def lanes(self) -> tuple[Lane, ...]:
-        """Return the lanes for which the worker could start a run or open more slots."""
+        """Return the lanes whose wake tokens would make the worker start a run or open more slots."""
         if self._should_grow:
             return self._context.all_lanes
         wanted = self.new_run_capacity()
-        return self._shares.claimable_lanes(wanted) if wanted > 0 else ()
+        return self._shares.claimable_lanes(wanted) if wanted > 0 and not self.has_backlog else ()
 
     @property
     def busy(self) -> bool:

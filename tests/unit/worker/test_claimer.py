@@ -111,6 +111,16 @@ def test_session_with_closing_agent_is_not_started() -> None:
     assert len(desk.table) == 0
 
 
+def test_wake_tokens_are_ignored_until_the_backlog_is_claimed() -> None:
+    replies = [ClaimReply((), more_left, None, timedelta(0)) for more_left in (True, False)]
+    harness, caught_up = ClaimerHarness(store=ScriptedStore(), claim=replies), []
+    claimer = build(Claimer, harness.context, harness.table, harness.slots, on_caught_up=lambda: caught_up.append(1))
+    claimer.step()
+    assert (claimer.lanes(), claimer.pending(), caught_up) == ((), 0, [])
+    claimer.step()
+    assert (claimer.lanes(), claimer.pending(), caught_up) == (harness.context.all_lanes, None, [1])
+
+
 def test_agent_of_starting_session_is_not_closed() -> None:
     desk = ClaimerHarness(store=ScriptedStore(start=[starting(lambda: desk.keeper.evict([S]))]))
     desk.claim()

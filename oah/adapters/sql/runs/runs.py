@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Select, case, func, null, or_, select, update
+from sqlalchemy import ColumnElement, Connection, Select, bindparam, case, func, null, or_, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import from_us, now
@@ -248,8 +248,12 @@ def _run_with_heartbeat(row: Any) -> Run:
     return run_from_row(row[:-1], row[-1])
 
 
+_RUN_BY_ID = _select_runs().where(runs.c.id == bindparam("id"))
+"""Built once, because every read of a run uses it."""
+
+
 def _get_run(connection: Connection, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
-    row = connection.execute(_select_runs().where(runs.c.id == run_id)).first()
+    row = connection.execute(_RUN_BY_ID, {"id": run_id}).first()
     found = None if row is None else _run_with_heartbeat(row)
     if found is None or (workspace_id is not None and found.workspace_id != workspace_id):
         raise NotFound(f"no run {run_id}")
