@@ -256,5 +256,5 @@ def _get_run(connection: Connection, run_id: RunId, workspace_id: WorkspaceId | 
     row = connection.execute(_RUN_BY_ID, {"id": run_id}).first()
     found = None if row is None else _run_with_heartbeat(row)
     if found is None or (workspace_id is not None and found.workspace_id != workspace_id):
-        raise NotFound(f"no run {run_id}")
+        raise NotFound(f"run {run_id} not found")
     return found
