@@ -32,7 +32,7 @@ def build_sandbox(settings: Settings) -> KernelSandbox | None:
     mechanism = find_mechanism(section.agent_uid, section.agent_gid)
     if mechanism == "Landlock" and _find_landlock_conflict(settings):
         mechanism = None
-    tools = (sys.prefix, Path(oah.__file__).parent, *filter(os.path.isabs, agent_path(settings).split(os.pathsep)))
+    tools = (sys.prefix, os.path.dirname(oah.__file__), *filter(os.path.isabs, agent_path(settings).split(os.pathsep)))
     return KernelSandbox(
         mechanism=mechanism,
         policy=PathPolicy(

@@ -78,6 +78,8 @@ class TurnState:
                 text = get_text(update, "content", "text") or get_text(update, "content", "uri")
                 if text and not text.startswith(self._rules.notice_prefixes):
                     return self._add_text(text, get_text(update, "messageId"))
+            case _:
+                pass
         return ""
 
     def _add_text(self, text: str, message_id: str) -> str:

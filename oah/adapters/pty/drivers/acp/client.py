@@ -125,7 +125,8 @@ class AcpClient:
             try:
                 call.response = get_object(await self._connection.send_request(method, params))
             except RequestError as error:
-                call.response = RpcError(error.code if isinstance(error.code, int) else 0, str(error), error.data)
+                code: object = error.code  # The library passes on whatever the program sent.
+                call.response = RpcError(code if isinstance(code, int) else 0, str(error), error.data)
 
         self._start(send)
         return call
