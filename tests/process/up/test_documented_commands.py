@@ -1,4 +1,4 @@
-"""Run the commands of the README and the tutorial against `oah up`, and compare the output that they show.
+"""Run the commands of the README, tutorial and guides against `oah up`, and compare the output that they show.
 
 The README's commands for real agents run in tests/system/agents/test_quick_start.py.
 """
@@ -20,6 +20,7 @@ from tests.support.source import ROOT
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
+ACTIVATED_PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 SETUP = re.compile(r"\. \.venv/bin/activate|(OAH_SECRET_\w+=\S+ )?oah up")
 REAL_AGENT = re.compile(r"npm install .*|oah exec --agent (codex|claude-code) .*")
 
@@ -28,7 +29,7 @@ REAL_AGENT = re.compile(r"npm install .*|oah exec --agent (codex|claude-code) .*
 def up() -> Iterator[Up]:
     with tempfile.TemporaryDirectory(prefix="oah-d-", ignore_cleanup_errors=True) as directory:
         subprocess.run(["git", "init", "-q", directory], check=True)
-        stack = Up(Path(directory, ".oah"), env={"OAH_LEASE_SECONDS": "30"})
+        stack = Up(Path(directory, ".oah"), env={"PATH": ACTIVATED_PATH, "OAH_LEASE_SECONDS": "30"})
         try:
             stack.wait_for("ready: ")
             yield stack
@@ -43,7 +44,7 @@ class Terminal:
     def __init__(self, up: Up) -> None:
         self.up = up
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("OAH_")}
-        self.env["PATH"] = f"{Path(sys.executable).parent}:{self.env['PATH']}"
+        self.env["PATH"] = ACTIVATED_PATH
 
     def follow(self, page: str) -> str:
         """Run a page's commands and return their combined output."""
@@ -79,6 +80,16 @@ class Terminal:
 
 def test_readme_commands_work(up: Up) -> None:
     assert "hello" in Terminal(up).follow("README.md")
+
+
+def test_mailbox_guide_receives_the_urgent_message_first(up: Up) -> None:
+    assert Terminal(up).follow("docs/how-to/mailboxes.md").endswith("main is broken")
+
+
+def test_child_run_guide_works_inside_a_shell_run(up: Up) -> None:
+    terminal = Terminal(up)
+    terminal.env["SCRIPT"] = " && ".join(example.command for example in console_examples("docs/how-to/child-runs.md"))
+    assert terminal.run('oah exec --agent shell "$SCRIPT"').endswith("six times seven")
 
 
 def test_tutorial_recovers_the_run_of_a_killed_worker(up: Up) -> None:
