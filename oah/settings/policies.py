@@ -123,7 +123,7 @@ class RedisSettings(Section):
     answer_timeout_seconds: float = Field(default=5, gt=0)
     """Timeout for the reply to a command."""
     submit_timeout_seconds: float = Field(default=0.05, gt=0)
-    """How long the response to a submit waits for Redis. The run is already stored in SQL."""
+    """Timeout for best-effort Redis calls on a request path. The change is already stored in SQL."""
     server: str | None = None
     """Server binary for `embedded://`. Defaults to the one from the wheel, then the one on PATH."""
 
