@@ -1,0 +1,132 @@
+"""Scrape real OAH processes with Prometheus, and evaluate the shipped alerts and dashboards."""
+
+import asyncio
+import json
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import httpx
+import nats
+import pytest
+
+from oah.cli.supervisor.stack import free_port
+from oah.errors import OahError
+from oah.testing.fleet import Fleet
+from tests.support import acp_agent, eventually
+from tests.support.prometheus import Prometheus, promtool, run_prometheus
+from tests.support.source import ROOT
+
+USAGE = {"inputTokens": 10, "outputTokens": 5, "totalTokens": 15}
+BILLED_PROMPT = [
+    ["update", {"sessionUpdate": "tool_call", "toolCallId": "t", "title": "build", "status": "completed"}],
+    ["update", {"sessionUpdate": "usage_update", "used": 15, "size": 99, "cost": {"amount": 0.25, "currency": "USD"}}],
+    ["say", "done"],
+    ["respond", {"result": {"stopReason": "end_turn", "usage": USAGE}}],
+]
+
+
+def wait_for(probe: Callable[[], object]) -> None:
+    eventually(probe, within=30, every=0.5)
+
+
+def dashboard_queries(deployment: str) -> set[str]:
+    return {
+        target["expr"].replace("$deployment", deployment).replace("$__rate_interval", "1h").replace("$__range", "1h")
+        for path in (ROOT / "grafana" / "dashboards").glob("*.json")
+        for panel in json.loads(path.read_text())["panels"]
+        for target in panel.get("targets", ())
+    }
+
+
+async def send_over_nats(fleet: Fleet) -> None:
+    async with await nats.connect(fleet.nats_url, token=fleet.key, connect_timeout=60) as connection:
+        created = await connection.request("$mq9.AI.MAILBOX.CREATE", b'{"ttl": 3600}', timeout=60)
+        await connection.request(f"$mq9.AI.MAILBOX.MSG.{json.loads(created.data)['mail_id']}", b"hello", timeout=60)
+
+
+def run_healthy_workload(fleet: Fleet) -> None:
+    """Complete one run, cancel a queued run, leave one delayed, and send a message."""
+    client = fleet.client
+    session = client.create_session("coder")["id"]
+    assert client.wait(client.submit(session, json.dumps(BILLED_PROMPT)), timeout=120)["status"] == "completed"
+    client.cancel(client.submit(session, "never", delay=3000))
+    client.submit(session, "later", delay=3000)
+    asyncio.run(send_over_nats(fleet))
+
+
+def run_faulty_workload(fleet: Fleet) -> None:
+    """Cause the events whose series do not exist on a healthy system."""
+    client = fleet.client
+    sessions = [client.create_session("noop")["id"] for _ in range(12)]
+    client.cordon_pool("default")
+    for session in sessions:
+        client.submit(session, "hello")
+    client.close_session(sessions[0])
+    with pytest.raises(OahError, match="clos"):
+        client.submit(sessions[0], "too late")
+    with pytest.raises(OahError):
+        client.send_message("no.such.mailbox", "hello")
+    client.requeue_many(filter={"status": "cancelled"})
+
+
+def wait_for_no_alerts(prometheus: Prometheus) -> None:
+    """Wait for a rule evaluation that starts after this call and leaves no alert pending."""
+    evaluations = set()
+
+    def silent() -> bool:
+        [group] = prometheus.get("rules")["groups"]
+        evaluations.add(group["lastEvaluation"])
+        assert {rule["health"] for rule in group["rules"]} == {"ok"}
+        assert prometheus.alerts() == set()
+        return len(evaluations) > 2 and prometheus.values("min(up)") == [1]
+
+    wait_for(silent)
+
+
+@pytest.mark.timeout(600)
+def test_alerts_and_dashboards_follow_a_real_deployment(start_fleet, short_tmp: Path, tmp_path: Path) -> None:
+    profiles = short_tmp / "d" / "agents.d"
+    profiles.mkdir(parents=True)
+    argv = json.dumps([sys.executable, "-I", acp_agent.__file__])
+    (profiles / "coder.toml").write_text(f'name = "coder"\nkind = "acp"\nargv = {argv}\n')
+    ports = {name: free_port() for name in ("OAH_WORKER__PORT", "OAH_CONTROLLER__PORT", "OAH_GATEWAY__PROBE_PORT")}
+    env = {name: str(port) for name, port in ports.items()} | {"OAH_BUS__IN_CONTROLLER": "true"}
+    fleet = start_fleet(workers=1, gateway=True, lease_seconds=30, env=env, ready_within=120)
+    targets = [fleet.plan.port, *ports.values()]
+
+    with run_prometheus(tmp_path, targets) as prometheus:
+        wait_for(lambda: prometheus.values("sum(up)") == [len(targets)])
+        for gauge in ("oah_streams_open", "oah_mail_readers", "oah_gateway_subscriptions"):
+            wait_for(lambda gauge=gauge: prometheus.values(gauge) == [0])
+
+        for count in (1, 2):  # A rate needs two different samples.
+            run_healthy_workload(fleet)
+            for query, expected in {
+                'sum(oah_runs_settled_total{status="completed"})': count,
+                'sum(oah_runs_settled_total{status="cancelled"})': count,
+                "sum(oah_cost_usd_total)": count * 0.25,
+                "oah_deferred_runs": count,
+            }.items():
+                eventually(lambda q=query, n=expected: prometheus.values(q) == [n], within=30, every=0.5, what=query)
+        wait_for_no_alerts(prometheus)
+
+        wait_for(lambda: prometheus.values("oah_pool_wait_seconds"))
+        for port in targets:
+            page = httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=60, trust_env=False).text
+            assert promtool("check", "metrics", stdin=page) == ""
+
+        run_faulty_workload(fleet)
+        wait_for(lambda: "OahLaneWithoutWorker" in prometheus.alerts())
+        empty = dashboard_queries("local")
+
+        def every_query_has_data() -> bool:
+            empty.difference_update([query for query in empty if prometheus.values(query)])
+            assert not empty, "\n".join(empty)
+            return True
+
+        eventually(every_query_has_data, within=30, every=0.5)
+        assert not [query for query in dashboard_queries("other") if prometheus.values(query)]
+
+        fleet.kill("controller")
+        wait_for(lambda: {"OahNoLeader", "OahTargetDown"} <= prometheus.alerts())
