@@ -12,6 +12,7 @@ from oah.bootstrap.resources import ProcessResources, open_resources, require_re
 from oah.bootstrap.scaling import build_autoscalers
 from oah.bootstrap.schedules import build_scheduler
 from oah.bootstrap.startup import build_startup_gate
+from oah.bootstrap.tracing import build_trace_exporter
 from oah.controller.config import build_controller_config
 from oah.controller.process import ControllerContext, ProbeConfig, create_controller
 from oah.ports.store.jobs import JobQueue
@@ -44,6 +45,7 @@ def build_controller(
         weigh=resources.slot_weights(),
         tidy=build_shared_home_cleanup(resources),
         scaling=build_autoscalers(resources, trust=rules.lease),
+        traces=build_trace_exporter(resources.settings.tracing, resources.store),
         schedules=build_scheduler(resources),
     )
     return [*build_job_runners(resources, jobs), *_build_embedded_relay(resources), *create_controller(context)]

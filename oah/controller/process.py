@@ -22,7 +22,7 @@ from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 from oah.runtime.component import Component
 from oah.runtime.leadership import Leadership
-from oah.runtime.loop import Loop
+from oah.runtime.loop import Backoff, Loop
 from oah.runtime.probe import Exposition, ProbeServer
 from oah.services.decision_log import DecisionLog
 from oah.services.dispatch.caps import LimitSync, RecomputeCaps
@@ -39,6 +39,7 @@ from oah.services.messaging.expiry import MailboxExpiry
 from oah.services.messaging.wake import AgentMessageSweep, AgentNotifier
 from oah.services.monitoring.gauges import PoolGauges, QueueGauges
 from oah.services.monitoring.pool_load import PoolLoadReader
+from oah.services.monitoring.traces import TraceExporter
 from oah.services.recovery.clock_monitor import ClockMonitor
 from oah.services.recovery.expired_leases import ExpiredLeaseSweep
 from oah.services.recovery.orphans import OwnerChecker
@@ -93,6 +94,8 @@ class ControllerContext:
     """One autoscaler per scaled pool."""
     tidy: Callable[[], object] | None = None
     """Removes the directories of closed sessions from shared storage."""
+    traces: TraceExporter | None = None
+    """The trace exporter. None disables tracing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,6 +261,9 @@ class _LeaderLoops:
         clean_homes = self._context.tidy
         if clean_homes is not None:  # separate from pruning: the volume may be unavailable
             loops.append(self._create_loop("tidy", only(lambda: _discard_result(clean_homes())), rules.prune_every))
+        if self._context.traces is not None:
+            backoff = Backoff(first=timedelta(seconds=1), cap=timedelta(seconds=30))
+            loops.append(self._create_loop("traces", only(self._context.traces), rules.tick_every, backoff))
         return [*loops, self.leadership]
 
     def on_leadership_gained(self) -> None:
@@ -267,6 +273,8 @@ class _LeaderLoops:
         self.services.ready.restart()
         for autoscaler in self._context.scaling:
             autoscaler.begin()
+        if self._context.traces is not None:
+            self._context.traces.begin()
         self._periodic_runner.restart()
         self._leader_loop.wake()
 
@@ -282,11 +290,14 @@ class _LeaderLoops:
         for autoscaler in self._context.scaling:
             autoscaler.clear()
 
-    def _create_loop(self, name: str, work: Callable[[], timedelta | None], interval: timedelta) -> Loop:
+    def _create_loop(
+        self, name: str, work: Callable[[], timedelta | None], interval: timedelta, backoff: Backoff | None = None
+    ) -> Loop:
         return Loop(
             name,
             work,
             interval=interval,
+            backoff=backoff,
             clock=self._context.clock,
             telemetry=self._context.telemetry,
             chance=self._context.ids.random_fraction,

@@ -33,6 +33,7 @@ from oah.settings.policies import (
 from oah.settings.processes import ControllerSettings, GatewaySettings, JobsSettings, WorkerSettings
 from oah.settings.section import AbsolutePath, Section
 from oah.settings.sources import read_sources
+from oah.settings.tracing import TracingSettings
 
 MEMORY_URL = "memory://"
 
@@ -141,6 +142,7 @@ class Settings(BaseSettings, Section):
     mail: MailSettings = MailSettings()
     schedules: ScheduleSettings = ScheduleSettings()
     bus: BusSettings = BusSettings()
+    tracing: TracingSettings = TracingSettings()
     gateway: GatewaySettings = GatewaySettings()
     gateway_port: int | None = Field(default=None, ge=0, le=65_535)
     """Overrides `gateway.port`. Named for consistency with `api_port`."""

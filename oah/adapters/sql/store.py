@@ -39,6 +39,7 @@ from oah.adapters.sql.runs.agent_steps import AgentStepRepository
 from oah.adapters.sql.runs.attempts import AttemptRepository
 from oah.adapters.sql.runs.children import ChildRunRepository
 from oah.adapters.sql.runs.events import EventRepository
+from oah.adapters.sql.runs.history import RunHistoryRepository
 from oah.adapters.sql.runs.questions import QuestionRepository
 from oah.adapters.sql.runs.resume_state import ConversationRepository
 from oah.adapters.sql.runs.runs import RunRepository
@@ -75,6 +76,7 @@ class SqlStore:
         self.short_ids = ShortIdRepository(database, telemetry)
         self.steps = StepRepository(database, telemetry)
         self.agent_steps = AgentStepRepository(database, telemetry)
+        self.run_history = RunHistoryRepository(database, telemetry)
         self.usage = UsageRepository(database, telemetry)
         self.uploads = UploadRepository(database, telemetry)
         self.questions = QuestionRepository(database, telemetry)

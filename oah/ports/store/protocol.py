@@ -54,6 +54,7 @@ from oah.ports.store.results import AgentStepStore, UploadStore, UsageStore
 from oah.ports.store.resume_state import ConversationStore
 from oah.ports.store.retention import RetentionStore
 from oah.ports.store.rollouts import RolloutStore
+from oah.ports.store.run_history import RunHistoryStore
 from oah.ports.store.scaling import ScalingStore
 from oah.ports.store.schedules import FiringStore, ScheduleStore
 from oah.ports.store.short_ids import ShortIdStore
@@ -415,6 +416,8 @@ class Store(Protocol):
     def steps(self) -> StepStore: ...
     @property
     def agent_steps(self) -> AgentStepStore: ...
+    @property
+    def run_history(self) -> RunHistoryStore: ...
     @property
     def usage(self) -> UsageStore: ...
     @property

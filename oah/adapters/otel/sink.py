@@ -1,0 +1,59 @@
+"""Send spans to an OpenTelemetry collector over OTLP/HTTP."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+from opentelemetry.sdk.resources import OTELResourceDetector, Resource
+from opentelemetry.sdk.trace import ReadableSpan
+from opentelemetry.sdk.trace.export import SpanExportResult
+from opentelemetry.sdk.util.instrumentation import InstrumentationScope
+from opentelemetry.trace import SpanContext, Status, StatusCode, TraceFlags
+
+from oah.core.model.trace import Span
+from oah.errors import Unavailable
+
+SPANS_PER_REQUEST = 512
+TIMEOUT_SECONDS = 4
+"""Shorter than the controller's shutdown grace period."""
+
+
+class OtlpSink:
+    """`SpanSink` that takes headers, TLS options and resource attributes from the standard `OTEL_*` variables."""
+
+    def __init__(self, endpoint: str, *, version: str) -> None:
+        url = endpoint.rstrip("/").removesuffix("/v1/traces") + "/v1/traces"
+        self._exporter = OTLPSpanExporter(endpoint=url, timeout=TIMEOUT_SECONDS)
+        defaults = Resource({"service.name": "oah", "service.version": version})
+        self._resource = defaults.merge(OTELResourceDetector().detect())
+        self._scope = InstrumentationScope("oah", version)
+
+    def send(self, spans: Sequence[Span]) -> None:
+        """Deliver the spans. Raises `Unavailable`, after the library has logged the reason."""
+        for start in range(0, len(spans), SPANS_PER_REQUEST):
+            batch = [self._convert(span) for span in spans[start : start + SPANS_PER_REQUEST]]
+            if self._exporter.export(batch) is not SpanExportResult.SUCCESS:
+                raise Unavailable("the collector at OAH_TRACING__ENDPOINT did not accept the spans")
+
+    def _convert(self, span: Span) -> ReadableSpan:
+        return ReadableSpan(
+            name=span.name,
+            context=_context(span.trace_id, span.span_id),
+            parent=None if span.parent_id is None else _context(span.trace_id, span.parent_id),
+            resource=self._resource,
+            instrumentation_scope=self._scope,
+            attributes={key: value for key, value in span.attributes.items() if value is not None},
+            status=Status(StatusCode.ERROR if span.failed else StatusCode.UNSET),
+            start_time=_nanoseconds(span.start),
+            end_time=_nanoseconds(span.end),
+        )
+
+
+def _context(trace_id: int, span_id: int) -> SpanContext:
+    return SpanContext(trace_id, span_id, is_remote=False, trace_flags=TraceFlags(TraceFlags.SAMPLED))
+
+
+def _nanoseconds(timestamp: datetime) -> int:
+    return round(timestamp.timestamp() * 1_000_000) * 1000
