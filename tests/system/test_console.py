@@ -1,0 +1,310 @@
+"""Use the web console in Chromium against an API, a controller and a worker."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from playwright.sync_api import Page, expect
+
+from oah.cli.main import oah
+from oah.client import Client
+from tests.support import eventually
+from tests.support.console import chromium, console_fleet
+from tests.support.git_repos import create_repository
+from tests.support.quarantine import quarantine
+from tests.support.real_agents import npm
+
+pytestmark = pytest.mark.timeout(900)
+
+WAIT_SECONDS = 90
+MARKUP = "<img src=x data-injected onerror=alert(1)>"
+DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 375, "height": 800}
+SERIOUS_FINDINGS = """async (options) => (await axe.run({ ...options, preload: false })).violations
+    .filter(({ impact }) => ["serious", "critical"].includes(impact))
+    .map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`)"""
+
+
+@pytest.fixture(scope="module")
+def fleet():
+    with console_fleet() as started:
+        quarantine(f"sqlite:///{started.data_dir}/oah.db", 4)
+        yield started
+
+
+@pytest.fixture(scope="module")
+def client(fleet):
+    return fleet.client
+
+
+@pytest.fixture(scope="module")
+def tab(fleet):
+    expect.set_options(timeout=WAIT_SECONDS * 1000)
+    with chromium() as browser:
+        tab = browser.new_page(base_url=f"{fleet.url}/console/", viewport=DESKTOP)
+        tab.set_default_timeout(WAIT_SECONDS * 1000)
+        yield tab
+
+
+@pytest.fixture
+def page(tab, fleet):
+    """A page signed in as the admin. Script errors and policy violations fail the test."""
+    sign_in(tab, fleet, fleet.key)
+    yield tab
+    problems = [error.stack or error.message for error in tab.page_errors()]
+    problems += [message.text for message in tab.console_messages() if "Content Security Policy" in message.text]
+    tab.clear_page_errors()
+    tab.clear_console_messages()
+    assert not problems
+
+
+def sign_in(page: Page, fleet, key: str) -> str:
+    """Open the link that `oah console` prints, and return it."""
+    result = CliRunner().invoke(oah, ["--url", fleet.url, "console", "--no-open"], env={"OAH_API_KEY": key})
+    assert result.exit_code == 0, result.output
+    link = result.stdout.strip()
+    with page.expect_response("**/v1/workspaces"):
+        page.goto(link)
+    expect(page.get_by_role("heading", name="Overview")).to_be_visible()
+    return link
+
+
+def button(scope, name: str):
+    return scope.get_by_role("button", name=name, exact=True)
+
+
+def submit(client: Client, agent: str, text: str, **session):
+    return client.submit(client.create_session(agent=agent, **session), text)
+
+
+def reaches(client: Client, run, status: str) -> bool:
+    return eventually(lambda: client.run(run)["status"] == status, within=WAIT_SECONDS, every=0.3)
+
+
+def test_link_signs_in_once_and_a_key_signs_in_without_being_stored(page, fleet):
+    link = sign_in(page, fleet, fleet.key)
+    assert "code" not in page.url
+    with page.expect_event("load"):
+        button(page, "Sign out").click()
+    expect(page.get_by_label("API key")).to_be_visible()
+    page.goto(link)
+    expect(page.get_by_role("alert")).to_contain_text("already used")
+    page.get_by_label("API key").fill("oahk_wrong")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("unknown")
+    page.get_by_label("API key").fill(fleet.key)
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("heading", name="Overview")).to_be_visible()
+    stored = page.context.storage_state()
+    assert not stored["cookies"] and fleet.key not in json.dumps(stored)
+
+
+def test_submit_then_view_reply_diff_and_playback(page, tmp_path):
+    repository = create_repository(tmp_path / "repository", {"notes.txt": b"old\n"})
+    button(page, "New session").click()
+    page.get_by_role("combobox", name="Agent").select_option("shell")
+    page.get_by_label("Directory").fill(str(repository))
+    button(page, "Create session").click()
+    page.get_by_label("Prompt").fill("echo answer=$((6 * 7)) | tee notes.txt")
+    page.keyboard.press("Control+Enter")
+    expect(page.get_by_role("article")).to_contain_text("answer=42")
+    page.get_by_role("link", name="1 file changed").click()
+    expect(page.locator(".diff :is(.bad, .good) span")).to_have_text(["-old", "+answer=42"])
+    with page.expect_download() as download:
+        button(page, "Download").click()
+    assert "-old\n+answer=42\n" in Path(download.value.path()).read_text()
+    page.get_by_role("link", name="Playback").click()
+    expect(page.locator(".player")).to_contain_text("answer=42")
+
+
+def test_watch_and_take_over_a_terminal(page, client):
+    run = submit(client, "scripted", "[[dialog Your name?]]")
+    page.goto(f"#/runs/{run['id']}?tab=terminal")
+    expect(page.locator(".xterm-rows")).to_contain_text("Your name?")
+    page.locator(".xterm").click()
+    page.keyboard.type("no\n")
+    button(page, "Take over").click()
+    expect(page.get_by_text("In control")).to_be_visible()
+    page.keyboard.type("typed\n")
+    assert reaches(client, run, "completed")
+    assert "typed" in client.result(run)["output"]
+
+
+def test_approve_with_one_click(page, client):
+    run = submit(client, "coder", json.dumps([["ask", "rm -r build"]]))
+    page.get_by_role("link", name="Approvals").click()
+    question = page.locator(".question", has_text="rm -r build")
+    button(question, "Yes").click()
+    expect(question).to_have_count(0)
+    assert reaches(client, run, "completed")
+    assert client.result(run)["output"] == "allow_once"
+
+
+def test_markup_stays_text_and_pages_are_accessible(page, client, fleet, tmp_path):
+    npm("install", "--no-audit", "--no-fund", "--prefix", str(tmp_path), "axe-core@4.14.1")
+    page.evaluate((tmp_path / "node_modules/axe-core/axe.min.js").read_text() + ";null")
+    repository = create_repository(tmp_path / "repository", {"a": b""})
+    fields = {"title": MARKUP, "labels": {"team": MARKUP}, "metadata": {MARKUP: MARKUP}}
+    session = client.create_session(agent="coder", cwd=str(repository), **fields)
+    step = {"sessionUpdate": "tool_call", "toolCallId": "1", "title": MARKUP, "rawInput": {"command": MARKUP}}
+    reply = f"{MARKUP}\n\n**bold** {MARKUP} [link](javascript:alert(1)) ![image]({fleet.url}/pixel)"
+    script = [["shell", f"echo '{MARKUP}' > '{MARKUP}'"], ["update", step], ["say", reply]]
+    run = client.submit(session, json.dumps(script), metadata={MARKUP: MARKUP})
+    asking = client.submit(session, json.dumps([["ask", MARKUP]]))
+    failed = submit(client, "coder", json.dumps([["respond", {"error": {"code": -32603, "message": MARKUP}}]]))
+    recorded = submit(client, "shell", f"echo '{MARKUP}'")
+    live = submit(client, "shell", f"echo '{MARKUP}'; sleep 900")
+    client.note(run, MARKUP)
+    client.create_schedule("yearly", "@yearly", run={"input": MARKUP}, session_id=session)
+    client.create_mailbox("reviews", description=MARKUP)
+    sign_in(page, fleet, client.create_key(MARKUP, scopes=["admin"])["secret"])
+    assert reaches(client, asking, "waiting_tool")
+
+    findings = {}
+    for path, selector, text in (
+        ("overview", "main:has(.chart)", MARKUP),
+        (f"runs?label=team={MARKUP}", "main:has(#filter-status)", MARKUP),
+        ("sessions", "main:has(#filter-state) .chip", MARKUP),
+        (f"sessions/{session['id']}", ".markdown strong", "bold"),
+        (f"runs/{run['id']}", "main:has(.span) .markdown", MARKUP),
+        (f"runs/{run['id']}?tab=diff", ".diff", MARKUP),
+        (f"runs/{failed['id']}", ".notice.bad", MARKUP),
+        (f"runs/{live['id']}?tab=terminal", ".xterm-rows", MARKUP),
+        (f"runs/{recorded['id']}?tab=playback", ".player", MARKUP),
+        ("approvals", ".question", MARKUP),
+        ("recovery", "h2", "Main reasons"),
+        ("recovery?tab=dead_letters", "h2", "Dead letters"),
+        ("recovery?tab=audit_log&action=key.", ".chip", MARKUP),
+        ("fleet", "td", "worker-1"),
+        ("schedules", "tr:has-text('yearly')", MARKUP),
+        ("mailboxes", "tr:has-text('reviews')", MARKUP),
+        ("bus", "h2", "Outbox"),
+    ):
+        page.goto(f"#/{path}")
+        expect(page.locator(selector, has_text=text).first).to_be_visible()
+        expect(page.locator(".loading")).to_have_count(0)
+        assert page.locator("[data-injected], main img, a[href^=javascript]").count() == 0, path
+        findings[path] = check_accessibility(page)
+    client.cancel(asking)
+    client.cancel(live)
+    assert not {path: found for path, found in findings.items() if found}
+
+
+def check_accessibility(page: Page) -> list[str]:
+    """Check the dark theme on a phone and the light theme on a desktop."""
+    findings = []
+    for theme, size, options in (("dark", PHONE, {"runOnly": ["color-contrast"]}), ("light", DESKTOP, {})):
+        page.set_viewport_size(size)
+        page.emulate_media(color_scheme=theme)
+        expect(page.locator("html")).to_have_attribute("data-theme", theme)
+        findings += page.evaluate(SERIOUS_FINDINGS, options)
+        if page.evaluate("document.documentElement.scrollWidth") > size["width"]:
+            findings.append(f"wider than {size['width']} pixels")
+    return findings
+
+
+def test_redrive_and_requeue_quarantined_runs(page, client):
+    dialog = page.get_by_role("dialog")
+    page.goto("#/recovery?tab=dead_letters")
+    page.get_by_label("Select dl_q00000").check()
+    button(page, "Redrive selected").click()
+    button(dialog, "Redrive 1 dead letter").click()
+    expect(dialog).to_contain_text("Redriven")
+    page.keyboard.press("Escape")
+
+    page.get_by_role("link", name="Quarantine").click()
+    page.get_by_label("Select q00001").check()
+    button(page, "Requeue selected").click()
+    expect(dialog).to_contain_text("Will be requeued")
+    assert client.run("q00001")["status"] == "failed"
+    dialog.get_by_label("Reason").fill("disk replaced")
+    button(dialog, "Requeue 1 run").click()
+    expect(dialog).to_contain_text("Requeued")
+    assert "disk replaced" in [record["data"].get("reason") for record in client.audit(subject="q00001")]
+    page.keyboard.press("Escape")
+
+    button(page, "Requeue all").click()
+    button(dialog, "Requeue 2 runs").click()
+    expect(dialog.get_by_role("cell", name="Requeued", exact=True)).to_have_count(2)
+    assert all(reaches(client, f"q0000{number}", "completed") for number in range(4))
+
+
+def test_filter_page_and_cancel_a_batch(page, client):
+    session = client.create_session(agent="noop", labels={"batch": "yes"})
+    runs = [client.submit(session, f"job {number}", delay=3600) for number in range(3)]
+    page.goto("#/runs?limit=2")
+    page.get_by_label("Label").fill("batch=yes")
+    page.keyboard.press("Enter")
+    expect(page).to_have_url(re.compile("label=batch"))
+    page.reload()
+    expect(page.get_by_label("Label")).to_have_value("batch=yes")
+    button(page, "Next").click()
+    expect(page.locator("td .clip")).to_have_text(["job 0"])
+    button(page, "Previous").click()
+    expect(page.locator("td .clip")).to_have_text(["job 2", "job 1"])
+    page.get_by_label("Select all").check()
+    button(page, "Cancel").click()
+    client.cancel(runs[1])
+    button(page, "Cancel 2 runs").click()
+    expect(page.locator("dialog td:last-child")).to_have_text(["Cancelled", "Skipped: already finished"])
+    assert [client.run(run)["status"] for run in runs] == ["queued", "cancelled", "cancelled"]
+
+
+def test_cordon_and_uncordon_a_worker(page, client):
+    page.get_by_role("link", name="Fleet").click()
+    row = page.get_by_role("row", name="worker-1")
+    for command, opposite in (("Cordon", "Uncordon"), ("Uncordon", "Cordon")):
+        button(row, command).click()
+        button(page.get_by_role("dialog"), command).click()
+        expect(button(row, opposite)).to_be_visible()
+        assert bool(client.cordons()) == (command == "Cordon")
+
+
+def test_read_only_key_has_no_actions_and_is_signed_out_when_revoked(page, client, fleet):
+    run = submit(client, "inky", "[[permission]]")
+    key = client.create_key("viewer", workspace="default", scopes=["read"])
+    sign_in(page, fleet, key["secret"])
+    for path, text in (
+        ("overview", "waiting for an answer"),
+        (f"sessions/{run['session_id']}", "Answering needs a key"),
+        (f"runs/{run['id']}?tab=terminal", "Read-only."),
+        ("runs", "[[permission]]"),
+        ("recovery", "Main reasons"),
+    ):
+        page.goto(f"#/{path}")
+        expect(page.get_by_role("main")).to_contain_text(text)
+        assert page.locator("main :is(button, [type=checkbox], .notice.bad)").count() == 0, path
+    expect(page.get_by_role("link", name="Fleet")).to_have_count(0)
+    client.revoke_key(key)
+    expect(page.locator(".login")).to_contain_text("revoked")
+    client.cancel(run)
+
+
+def test_second_workspace_sees_only_its_own_runs(page, client, fleet):
+    client.create_workspace("research")
+    hidden = submit(client, "noop", "theirs")
+    submit(client, "noop", "ours", workspace="research")
+    sign_in(page, fleet, client.create_key("team", workspace="research", scopes=["operate"])["secret"])
+    page.goto("#/runs")
+    expect(page.locator("td .clip")).to_have_text(["ours"])
+    page.goto(f"#/runs/{hidden['id']}")
+    expect(page.get_by_role("alert")).to_contain_text(hidden["id"])
+    assert "theirs" not in page.content()
+
+
+def test_prompt_survives_a_lost_connection(page, client):
+    session = client.create_session(agent="noop")
+    page.goto(f"#/sessions/{session['id']}")
+    page.get_by_label("Prompt").fill("keep this")
+    page.context.set_offline(True)
+    try:
+        button(page, "Send").click()
+        expect(page.locator("form").get_by_role("alert")).to_contain_text("cannot be reached")
+        expect(page.get_by_text("Disconnected")).to_be_visible()
+    finally:
+        page.context.set_offline(False)
+    expect(page.get_by_text("Disconnected")).to_be_hidden()
+    button(page, "Send").click()
+    expect(page.get_by_role("article")).to_contain_text("keep this")
+    assert len(list(client.runs(session=session))) == 1
