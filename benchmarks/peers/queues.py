@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import multiprocessing
 import sys
 import time
@@ -61,6 +62,7 @@ async def _procrastinate(url: str) -> AsyncIterator[tuple[Any, Callable[..., Any
     async def job(number: int, text: str) -> None:
         noop(number, text)
 
+    logging.getLogger("procrastinate").setLevel(logging.ERROR)
     app = procrastinate.App(connector=procrastinate.PsycopgConnector(conninfo=url))
     task = app.task(name="noop")(job)
     async with app.open_async():

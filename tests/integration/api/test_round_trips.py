@@ -7,6 +7,7 @@ from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
+from psycopg.pq import TransactionStatus
 
 from oah.adapters.redis.connection import RedisConnection
 from oah.adapters.sql.postgres.connections import BoundedConnection
@@ -29,21 +30,27 @@ def api(postgres_url, valkey_server, tmp_path):
         yield api
 
 
+def is_statement(connection, operation, *_):
+    """Exclude the setup of a connection, and the pool's rollback after a commit, which sends nothing."""
+    idle = connection.pgconn.transaction_status == TransactionStatus.IDLE
+    return connection.reused and not (idle and operation.__name__ == "_rollback_gen")
+
+
 @contextmanager
 def round_trips():
-    """Count the round trips of requests and of this thread, except those that set up a connection."""
+    """Count the round trips of requests and of this thread."""
     counts = Counter()
 
-    def counted(method, kind):
+    def counted(method, kind, applies=lambda *_: True):
         def call(connection, *args, **kwargs):
-            if not threading.current_thread().name.startswith("api-") and getattr(connection, "reused", True):
+            if not threading.current_thread().name.startswith("api-") and applies(connection, *args):
                 counts[kind] += 1
             return method(connection, *args, **kwargs)
 
         return call
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(BoundedConnection, "wait", counted(BoundedConnection.wait, "sql"))
+        patch.setattr(BoundedConnection, "wait", counted(BoundedConnection.wait, "sql", is_statement))
         patch.setattr(RedisConnection, "execute", counted(RedisConnection.execute, "redis"))
         yield counts
 

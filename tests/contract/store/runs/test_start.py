@@ -219,7 +219,7 @@ def test_two_workers_start_one_session_and_one_wins(clerk: StoreDriver) -> None:
         answers = [one.result(), two.result()]
     for name in names:
         kinds = sorted(type(answer[name]).__name__ for answer in answers)
-        assert kinds == ["AlreadyActive", "Started"]
+        assert kinds == ["AlreadyActive", "StartedRun"]
     other.close()
     clerk.audit()
 
