@@ -43,8 +43,8 @@ CHECK_PROMPTS = (
 )
 """Cheap, harmless prompts. The reply to the second shows whether the agent kept its context."""
 
-_MOCK_REPLY = "\n".join(["# **Exact** `reply`", "wide " * 60 + "line", *(f"- row {row}" for row in range(60))])
-"""A reply that a screen would render, wrap and scroll."""
+_MOCK_REPLY = "\n".join(["# **Exact** `reply`", str(list(range(80))), *(f"- row {row}" for row in range(60))])
+"""A reply that a screen would render, wrap and scroll. Repetition would trigger loop detection."""
 
 _MISMATCH_CODES = frozenset({"agent_not_ready", "delivery_failed", "delivery_unconfirmed", "no_reply"})
 _CLOSE_GRACE = timedelta(seconds=5)
