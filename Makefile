@@ -88,7 +88,7 @@ reference: $(DEV_OK) ## Regenerate the reference pages from the code
 	@cp -r deploy/prometheus/rules.yml grafana/dashboards deploy/helm/oah/files/
 	@$(VENV)/bin/python -m tests.support.conformance
 
-bench: $(DEV_OK) ## Run the benchmarks and print the results as JSON
+bench: $(DEV_OK) ## Compare OAH with other queues and write the results into docs/explanation/performance.md
 	@$(BENCH)
 
 clean: ## Remove the environment and caches (never data directories)

@@ -21,6 +21,8 @@ from oah.core.documents import ListedRun
 from oah.testing.profiles import install_testing_agents
 
 TIMEOUT_SECONDS = 600
+UNFINISHED = "SELECT sum(queued) + (SELECT count(*) FROM runs WHERE status = 'running') FROM workspace_counters"
+"""Polled in SQL, because polling the list of runs would take CPU time from the measurement."""
 
 
 @dataclass
@@ -61,7 +63,7 @@ class Deployment:
     def drain(self) -> None:
         """Resume dispatch and wait until every run has ended."""
         self.client.resume("all")
-        wait_until(lambda: not self.client.runs(status=["queued", "running"], limit=1), interval=0.5)
+        wait_until(lambda: not self.env.query(UNFINISHED)[0][0], interval=0.5)
 
     def completed(self, count: int) -> list[ListedRun]:
         """Return the newest runs, and check that each completed in its first attempt."""

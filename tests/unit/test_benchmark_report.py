@@ -1,0 +1,19 @@
+"""Benchmarks write their results into their own sections of the performance page."""
+
+import pytest
+
+from benchmarks.report import PAGE, PLOT_NAME, Report, bar_chart, publish
+
+
+@pytest.mark.parametrize("name", ["compare", "density", "growth"])
+def test_publish_replaces_only_its_section(name, tmp_path):
+    page, original = tmp_path / PAGE.name, PAGE.read_text(encoding="utf-8")
+    page.write_text(original, encoding="utf-8")
+    opening, closing = f"<!-- {name} -->", f"<!-- /{name} -->"
+
+    publish(name, Report("first"), page)
+    publish(name, Report("second", bar_chart("Runs", {"OAH": 1234})), page)
+
+    before, after = original.partition(opening)[0], original.partition(closing)[2]
+    assert page.read_text(encoding="utf-8") == f"{before}{opening}\n\nsecond\n\n{closing}{after}"
+    assert "1,234" in (tmp_path / PLOT_NAME).read_text()
