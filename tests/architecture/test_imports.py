@@ -27,13 +27,16 @@ def test_every_contract_is_kept() -> None:
 
 PLANTED = {
     "core/model/planted.py": ("import time\n", "core is pure"),
-    "core/policy/planted.py": ("import redis\n", "redis lives in adapters/redis"),
-    "api/planted.py": ("import oah.worker\n", "layers, exhaustive"),
-    "services/planted.py": ("import oah.adapters.sql\n", "layers, exhaustive"),
-    "worker/planted.py": ("import oah.adapters.sql\n", "a process gets its adapters"),
-    "adapters/sql/planted.py": ("import psutil\nimport oah.adapters.redis\n", "psutil lives in adapters/system"),
-    "ports/planted.py": ("import threading\n", "ports are shapes"),
-    "runtime/planted.py": ("import prometheus_client\n", "prometheus_client lives in"),
+    "core/policy/planted.py": ("import redis\n", "redis is imported only by adapters/redis"),
+    "api/planted.py": ("import oah.worker\n", "every top-level package"),
+    "services/planted.py": ("import oah.adapters.sql\n", "every top-level package"),
+    "worker/planted.py": ("import oah.adapters.sql\n", "processes receive adapters"),
+    "adapters/sql/planted.py": (
+        "import psutil\nimport oah.adapters.redis\n",
+        "psutil is imported only by adapters/system",
+    ),
+    "ports/planted.py": ("import threading\n", "ports import only"),
+    "runtime/planted.py": ("import prometheus_client\n", "prometheus_client is imported only by"),
 }
 
 

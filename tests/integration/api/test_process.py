@@ -312,7 +312,7 @@ def test_before_the_first_epoch_runs_are_accepted(sqlite_url, tmp_path):
 
 
 def test_malformed_http_returns_4xx(api):
-    for nonsense in (b"\x00\x01\r\n\r\n", b"GET / HTTP/9.9\r\n\r\n", b"POST / HTTP/1.1\r\nContent-Length: x\r\n\r\n"):
+    for nonsense in (b"\x00\x01\r\n\r\n", b"GET / HTTP/x.y\r\n\r\n", b"POST / HTTP/1.1\r\nContent-Length: x\r\n\r\n"):
         with socket.create_connection(("127.0.0.1", api.server.port), timeout=10) as raw:
             raw.sendall(nonsense)
             assert raw.recv(100).startswith(b"HTTP/1.1 4")

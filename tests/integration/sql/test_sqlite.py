@@ -50,15 +50,15 @@ import json, sys
 from oah.adapters.sql.store import open_store
 from oah.core.model.run import Outcome, RunStatus
 from oah.ports.store.protocol import *
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 url, who, rounds = sys.argv[1], sys.argv[2], int(sys.argv[3])
-clerk = Clerk(open_store(url), url)
+clerk = StoreDriver(open_store(url), url)
 sessions = [f"t{n}" for n in range(6)]
 settled = []
 for n in range(rounds):
     clerk.send(*(clerk.new(s, f"{who}-{s}-{n}") for s in sessions))
     replies = clerk.try_start(*(clerk.claim(s, f"{who}-{s}-{n}") for s in sessions), worker=f"{who}.1")
-    fences = [fence_of(r) for r in replies if isinstance(r, Started)]
+    fences = [fence_of(r) for r in replies if isinstance(r, StartedRun)]
     done = clerk.store.attempts.settle([Settlement(f, Outcome(RunStatus.COMPLETED, "x")) for f in fences])
     settled += [f.run_id for f, after in zip(fences, done) if after.applied]
 print(json.dumps(settled))
@@ -168,7 +168,7 @@ def test_interrupted_commit_is_in_doubt(clerk: StoreDriver, monkeypatch: pytest.
     with pytest.raises(InDoubt):
         clerk.store.runs.annotate_run(RunId("a"), None, "x")
     monkeypatch.undo()
-    assert type(clerk.store.attempts.resolve_in_doubt_start(W1, claims)[0]).__name__ == "Started"
+    assert type(clerk.store.attempts.resolve_in_doubt_start(W1, claims)[0]).__name__ == "StartedRun"
     assert clerk.run("a").note == "x"
 
 

@@ -122,4 +122,4 @@ def test_loopback_url_is_rejected_before_resolution(host: str) -> None:
 
 
 def test_hostname_check_is_deferred_until_resolution() -> None:
-    validate_target(parse_target_url("http://inner.example.org/"), STRICT)
+    assert validate_target(parse_target_url("http://inner.example.org/"), STRICT) is None
