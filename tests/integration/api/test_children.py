@@ -318,7 +318,7 @@ def test_stream_limit_holds_under_concurrent_opens(one: Agent, monkeypatch: pyte
         assert goes_on.wait(20)
         return about(*args)
 
-    monkeypatch.setattr(events, "_target", slowly)
+    monkeypatch.setattr(events, "_resolve_subject", slowly)
 
     def open_one(_number: int) -> int:
         with one.http.stream("GET", path, params={"keep_alive": 1}) as answer:

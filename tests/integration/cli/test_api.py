@@ -73,7 +73,8 @@ def test_workspace_worktree_is_default_without_cwd() -> None:
     made = [document("session", "create", "--agent", "shell", *more) for more in ([], ["--cwd", "/"])]
     own = document("session", "create", "--agent", "shell", "--worktree", "/r/two")
     assert [each["worktree"] for each in (*made, own)] == [wish, None, {"repo": "/r/two"}]
-    assert call("workspace", "update", "default", "--worktree", "relative").exit_code != 0
+    relative = document("workspace", "update", "default", "--worktree", "relative")
+    assert relative["worktree"] == {"repo": str(Path.cwd() / "relative")}
     assert document("workspace", "update", "default", "--worktree", "none")["worktree"] is None
     assert document("session", "create", "--agent", "shell")["worktree"] is None
 

@@ -34,7 +34,7 @@ def test_prune_deletes_rows_counted_by_dry_run(clerk: StoreDriver, run: Any, mon
     age_all(clerk, 20 * DAY)
     done(clerk, "young")
     assert json.loads(run("--dry-run", "--json"))["pruned"]["events"] == 9
-    assert "runs: 0 would go" in run("--dry-run").splitlines()
+    assert "runs: 0 would be deleted" in run("--dry-run").splitlines()
     monkeypatch.setenv("OAH_RETENTION__RUNS_DAYS", "15")
     assert json.loads(run("--dry-run", "--json"))["pruned"]["runs"] == 3
     told = json.loads(run("--json"))

@@ -84,7 +84,7 @@ def test_dead_owner_and_ignored_cancel_are_reported(world: World) -> None:
 
 
 def _long_ago(world: World) -> str:
-    sqlite = type(world.sql).__name__.startswith("Sqlite")
+    sqlite = "Sqlite" in type(world.sql).__name__
     hour = "3600000000" if sqlite else "interval '1 hour'"
     return f"UPDATE runs SET cancel_requested_at = cancel_requested_at - {hour}"
 

@@ -27,7 +27,7 @@ HINTS = re.compile(r":(wake|control|lanes|leader|claim)\b|^rq:")
 """Transient keys, bounded as described in the module docstring."""
 BOUNDED = re.compile(
     r"^(oah:\{0\}:(epoch|seq|rings|ws:[\w-]+|lanes|wake:.+|claim:worker-\d)"
-    r"|oah:\{g\}:(workers|worker:worker-\d|control:worker-\d|leader|served)|rq:.+)$"
+    r"|oah:\{g\}:(workers|worker:worker-\d|control:worker-\d|leader|served|deployment)|rq:.+)$"
 )
 
 

@@ -291,7 +291,7 @@ def test_local_session_outwaits_a_drain_longer_than_the_home_wait(arena: FleetHa
     blocker = arena.submit(arena.session("shell"), f"touch {gate}; while [ -e {gate} ]; do sleep 0.1; done; sleep 8")
     arena.wait(gate.exists, blocker, within=30, what="the first worker is busy")
     client = arena.fleet.client
-    workers = {each["name"]: each["id"] for each in client.workers()}
+    workers = {each["name"]: each["id"] for each in client.workers() if each["pid"] in arena.fleet.pids.values()}
     client.drain(workers[FIRST], then="wait", stay=True)
     client.uncordon(workers[SECOND])
     arena.wait(lambda: any(each["draining"] for each in client.workers()), blocker, within=30, what="it drains")

@@ -82,7 +82,7 @@ def test_a_program_gets_a_terminal_of_its_own_and_no_ignored_signals(host: PtyHo
         (("true", "x" * 140_000), {}, "spawn_too_large", "140000"),
         (("true", "x" * 100_000, "y" * 100_000, "z" * 100_000), {}, "spawn_too_large", "262144"),
         ((), {}, "spawn_failed", "empty"),
-        (("true",), {"life": -1.0}, "deadline_passed", "deadline"),
+        (("true",), {"life": -1.0}, "deadline_passed", "lease expired"),
     ],
 )
 def test_spawn_failure_raises_typed_error_without_leaks(

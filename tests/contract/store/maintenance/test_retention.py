@@ -273,7 +273,7 @@ def test_old_audit_jobs_commands_and_workers_are_pruned(clerk: StoreDriver, blob
     store.commands.send_worker_command(WorkerId("young"), CommandKind.CORDON, by="ops")
 
     class Registry:
-        def workers(self) -> list[Any]:
+        def list_workers(self) -> list[Any]:
             return [type("Report", (), {"id": "alive"})()]
 
     gone = prune(clerk, blobs, registry=Registry())
