@@ -62,6 +62,17 @@ class _Grid(pyte.Screen):
                 marks += 1
                 yield char
 
+    def erase_split_characters(self) -> None:
+        """Erase wide characters that were partly overwritten, as a terminal does. pyte keeps the other half."""
+        for cells in self.buffer.values():
+            for column, cell in list(cells.items()):
+                if not cell.data:
+                    split = not _is_wide(cells[column - 1].data)
+                else:
+                    split = _is_wide(cell.data) and column + 1 < self.columns and bool(cells[column + 1].data)
+                if split:
+                    cells[column] = cell._replace(data=" ")
+
     def index(self) -> None:
         """Move the cursor down one line, scrolling at the bottom margin."""
         top, bottom = self.margins or pyte.screens.Margins(0, self.lines - 1)
@@ -145,6 +156,8 @@ class ScreenEmulator:
         with self._lock:
             self._render_pending()
             alternate_active = self._active is self._alternate
+            self._main.erase_split_characters()
+            self._alternate.erase_split_characters()
             return Snapshot(
                 self._offset, paint(self._main, self._alternate, on_other=alternate_active, modes=self._modes)
             )
@@ -222,3 +235,7 @@ def _row_text(grid: Any, row: int) -> str:
     """Return a row as text. The second cell of a wide character is empty."""
     cells = grid.buffer[row]
     return "".join(cells[column].data for column in range(grid.columns)).rstrip()
+
+
+def _is_wide(text: str) -> bool:
+    return not text.isascii() and wcwidth(text[0]) == 2

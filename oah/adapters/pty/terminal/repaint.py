@@ -81,8 +81,9 @@ def _render_cursor(grid: Any) -> str:
         top = grid.margins.top if grid.margins is not None else 0
         parts.append("\x1b[?6h")
     if column >= grid.columns:
-        cell = grid.buffer[row][grid.columns - 1]
-        parts.append(f"\x1b[{row - top + 1};{grid.columns}H\x1b[{_sgr_parameters(cell)}m{cell.data}")
+        start = grid.columns if grid.buffer[row][grid.columns - 1].data else grid.columns - 1  # A wide character.
+        cell = grid.buffer[row][start - 1]
+        parts.append(f"\x1b[{row - top + 1};{start}H\x1b[{_sgr_parameters(cell)}m{cell.data}")
     else:
         parts.append(f"\x1b[{row - top + 1};{column + 1}H")
     parts.append(f"\x1b[{_sgr_parameters(grid.cursor.attrs)}m")

@@ -2,7 +2,7 @@
 
 import pyte
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from oah.adapters.pty.terminal.emulator import ScreenEmulator
@@ -29,6 +29,7 @@ def _cells(model: ScreenEmulator) -> object:
 
 
 @given(inputs, inputs)
+@example("日本語\x1b[Hhello", "")
 def test_late_viewer_sees_same_screen(before: str, after: str) -> None:
     model = ScreenEmulator(rows=ROWS, columns=COLUMNS)
     model.feed(before.encode(), upto=7)
