@@ -270,7 +270,7 @@ class Connection(asyncio.Protocol):
 
     def _connect(self, options: Mapping[str, Any]) -> Awaitable[None] | None:
         if self.connected:
-            raise ProtocolViolation("duplicate CONNECT")
+            raise ProtocolViolation("CONNECT came twice")
         found = self.server.auth.authenticate_static(options)
         if found is not None:
             self._admit(options, found)
@@ -294,7 +294,7 @@ class Connection(asyncio.Protocol):
         if self.no_responders and not self.headers:
             raise ProtocolViolation("no responders requires headers support")
         if self.identity is not None and self.subscriptions and identity.workspace_id != self.identity.workspace_id:
-            raise ProtocolViolation("CONNECT must be the first command")
+            raise ProtocolViolation("CONNECT comes first")
         if identity.run is not None and self.server.count_run_connections(identity.run) >= MAX_CONNECTIONS_PER_RUN:
             raise ProtocolViolation("maximum connections exceeded")
         self.identity = identity
