@@ -143,7 +143,8 @@ class Responses:
         self.call("PATCH /webhooks/{webhook}", {"description": "changed"})
         self.get("/webhooks", "/webhooks/{webhook}")
         self.call("POST /webhooks/{webhook}/test", save="delivery")
-        eventually(lambda: self.call("GET /webhooks/{webhook}/deliveries/{delivery}")["log"], every=0.1)
+        delivery = "GET /webhooks/{webhook}/deliveries/{delivery}"
+        eventually(lambda: any("status" in entry for entry in self.call(delivery)["log"]), every=0.1)
         self.get("/webhooks/{webhook}/deliveries")
         self.call("DELETE /webhooks/{webhook}")
 

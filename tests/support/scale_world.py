@@ -192,7 +192,7 @@ class ScaleWorld:
         signals = SimpleNamespace(view=lambda pool: self._view())
         return Autoscaler(
             store=self.store,
-            broker=SimpleNamespace(look=lambda *a, **k: None),  # type: ignore[arg-type]
+            broker=SimpleNamespace(notify_workers=lambda *a, **k: None),  # type: ignore[arg-type]
             signals=signals,  # type: ignore[arg-type]
             target=more.pop("target", self.target),
             rules=ScaleRules(pool=POOL, scaling=rules, **more),

@@ -217,7 +217,7 @@ def test_shared_volume_works_across_uids_and_a_broken_pool_is_not_ready(namespac
     oah.await_rollout("deploy/oah-api sts/oah-worker-default")
     session = oah.client.create_session("shell")["id"]
     oah.check_artifacts(session)
-    assert oah.output(session, f"{WRITE}; id -u; test -x /var/lib/oah-shared/blobs || echo private") == [
+    assert oah.output(session, f"{WRITE}; id -u; test -e /var/lib/oah-shared/blobs/recordings || echo private") == [
         "10002",
         "private",
     ]
@@ -238,6 +238,7 @@ def test_shared_volume_works_across_uids_and_a_broken_pool_is_not_ready(namespac
 
     blobs = oah.kubelet.disks / "oah-shared/blobs"
     assert list(blobs.rglob("*.cast")) and list(blobs.rglob("*.work"))
+    assert (blobs / "recordings").is_dir() and blobs.stat().st_mode & 0o007 == 0
     oah.client.close_session(session)
     oah.kubectl(f"set env deploy/oah-controller {SHORT_RETENTION}")
     until(lambda: not [*(blobs / "recordings").iterdir(), *(blobs / "homes").iterdir()], "retention deletes the files")

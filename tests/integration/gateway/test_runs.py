@@ -224,7 +224,7 @@ def test_keys_are_revalidated_in_batches(gateway: Gateway, clerk: StoreDriver, m
     access = gateway.hub.auth
     access._store = Counted()  # type: ignore[assignment]
     assert access.find_revoked({*secrets, *runs, "oahk_none", "oahr.none.1.x"}) == {"oahk_none", "oahr.none.1.x"}
-    assert sorted(asked) == ["get_active_fences", "keys_by_digest"]
+    assert sorted(asked) == ["get_active_fences", "get_keys_by_digest"]
     monkeypatch.setattr("oah.gateway.auth.KEY_BATCH_SIZE", 2)
     assert access.find_revoked({*secrets, *runs, "oahk_none"}) == {"oahk_none"}
     assert access.find_revoked([]) == set()

@@ -44,7 +44,7 @@ def processes(directory: Path) -> dict[str, list[int]]:
         except OSError:
             continue
         if cwd == str(directory) and line:  # An exiting process has no command line.
-            found["keeper" if "keeper.py" in line else "server"].append(int(entry.name))
+            found["keeper" if "supervisor.py" in line else "server"].append(int(entry.name))
     return found
 
 

@@ -647,6 +647,6 @@ def test_host_bound_sessions_count_for_matching_target(world: ScaleWorld, monkey
     world.passes(leader, 3)
     assert world.target.size == 1, "units of no certain host would not help them"
     read = world.target.read
-    monkeypatch.setattr(world.target, "classify", lambda: replace(read(), host="h"))
+    monkeypatch.setattr(world.target, "read", lambda: replace(read(), host="h"))
     world.passes(leader, 2)
     assert world.target.size == 4

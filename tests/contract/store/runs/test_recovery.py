@@ -300,7 +300,7 @@ def test_database_error_fails_only_one_recovery(clerk: StoreDriver, monkeypatch:
     def poisoned(run: Run, *rest: Any) -> dict[str, Any]:
         return {**real(run, *rest), **({"session_id": "nowhere"} if run.session_id == "b" else {})}
 
-    monkeypatch.setattr(recoveries, "_resize", poisoned)
+    monkeypatch.setattr(recoveries, "_build_run_changes", poisoned)
     writes = [RecoveryWrite(o, RecoveryAction.REQUEUE, "x", 3, "y", "z") for o in clerk.store.owners.list_owners()]
     assert [after.applied for after in clerk.store.recovery.apply_recovery(writes)] == [True, False, True]
     assert clerk.owner("b").run_status is RunStatus.RUNNING

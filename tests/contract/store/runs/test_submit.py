@@ -98,7 +98,7 @@ def test_a_delayed_run_is_deferred_with_its_remaining_time(clerk: StoreDriver) -
 def test_a_full_session_refuses_exactly_at_its_limit(clerk: StoreDriver) -> None:
     limits = SubmitLimits(queued_per_session=3)
     answers = clerk.send(*(clerk.new() for _ in range(5)), limits=limits)
-    assert [type(answer).__name__ for answer in answers] == ["Accepted"] * 3 + ["LimitReached"] * 2
+    assert [type(answer).__name__ for answer in answers] == ["AcceptedRun"] * 3 + ["LimitReached"] * 2
     refused = answers[4]
     assert isinstance(refused, LimitReached) and refused.code == "queue_full"
     clerk.start()
