@@ -121,7 +121,9 @@ def test_follow_streams_and_a_failure_is_exit_1(session: str) -> None:
     failed = call("run", "submit", session, "-", "--wait", stdin="echo out; (exit 3)")
     assert (failed.exit_code, failed.stdout) == (1, "out\n")
     assert "exit_nonzero" in failed.stderr
-    assert failed.stderr.count("\n") == 1
+    lines = failed.stderr.splitlines()
+    assert lines[0].startswith("waiting for run_")
+    assert [line for line in lines if line.startswith("error:")] == lines[-1:]
 
 
 def test_idempotency_key_returns_same_run(session: str) -> None:
