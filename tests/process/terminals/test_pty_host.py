@@ -1,5 +1,6 @@
 """Test PTY host spawning, exits, deadlines and process trees."""
 
+import fcntl
 import os
 import re
 import signal
@@ -255,11 +256,15 @@ def test_stop_kills_all_trees(own_host: PtyHostClient) -> None:
     assert sleeping_pids(7111) == []
 
 
-def test_a_process_that_keeps_changing_its_pid_is_caught(host: PtyHostClient) -> None:
+def test_a_process_that_keeps_changing_its_pid_is_caught(host: PtyHostClient, tmp_path) -> None:
+    """The process holds a file lock, because a scan of /proc could miss it here too."""
+    lock = tmp_path / "lock"
     hopper = (
         "import os,time,sys\n"
-        "print('up',flush=True)\n"
-        "while True:\n"
+        "import fcntl\n"
+        f"fcntl.flock(os.open('{lock}', os.O_CREAT), fcntl.LOCK_EX)\n"
+        "for hop in range(3000):\n"
+        "    if hop == 5: print('up',flush=True)\n"
         "    time.sleep(0.02)\n"
         "    if os.fork(): os._exit(0)\n"
         "    os.setsid()\n"
@@ -270,6 +275,8 @@ def test_a_process_that_keeps_changing_its_pid_is_caught(host: PtyHostClient) ->
     read_until(process, b"up")
     assert host.kill(process.agent_id)
     eventually(lambda: sleeping_pids(7112) == [], what="the hopper is gone")
+    with lock.open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 def test_agent_with_other_uid_has_tty_and_dies_with_host(own_host: PtyHostClient) -> None:

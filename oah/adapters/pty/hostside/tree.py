@@ -5,8 +5,8 @@ the agent's tag. The tag is stored in the OAH_AGENT_TAG environment variable and
 that limit since 2.4, and it survives fork, exec, `env -i`, setsid and setuid. Members are identified by PID and start
 time, which guards against PID reuse.
 
-One scan of /proc serves all trees in a round. A tree is empty after two consecutive scans find no live member, with
-zombies counted as dead. A process that changes its PID faster than a scan completes can evade detection.
+One scan of /proc serves all trees in a round. A tree is empty after two consecutive scans find neither a live member
+nor a new zombie. A process that changes its PID faster than /proc can be listed may still evade detection.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ TAG_NAME = "OAH_AGENT_TAG"
 TAG_BLOCK = 1 << 20
 """Number of tags per block. Each worker process picks a random block and numbers its agents within it."""
 EMPTY_SCANS = 2
+_NEW_PROCESS_PASSES = 4
 _ENVIRON_READ = 262144
 
 
@@ -48,14 +49,14 @@ class Tree:
     and matches the whole tag block starting at `tag`, that is, all agents of one worker process.
     """
 
-    __slots__ = ("block", "empty_scans", "frozen", "known", "pid", "sessions", "start", "tag")
+    __slots__ = ("block", "empty_scans", "frozen", "known", "pid", "rounds", "sessions", "start", "tag")
 
     def __init__(self, pid: int, start: int, tag: int, *, block: bool = False) -> None:
         self.pid, self.start, self.tag, self.block = pid, start, tag, block
         self.known: dict[int, int] = {pid: start} if pid else {}
         self.sessions: set[int] = {pid} if pid else set()
         self.frozen: list[tuple[int, int]] = []
-        self.empty_scans = 0
+        self.empty_scans = self.rounds = 0
 
     @property
     def empty(self) -> bool:
@@ -96,16 +97,30 @@ class Scanner:
     def __init__(self, own_session: int) -> None:
         self.own_session = own_session
         self._tags: dict[tuple[int, int], int] = {}
+        self._listed: set[str] = set()
 
     def read_processes(self) -> dict[int, Process]:
         """Return all processes, keyed by PID."""
         found: dict[int, Process] = {}
-        for name in os.listdir("/proc"):
+        names = os.listdir("/proc")
+        self._listed = set(names)
+        for name in names:
             if name.isdigit():
                 process = read_process(int(name))
                 if process is not None:
                     found[process.pid] = process
         return found
+
+    def stop_new_members(self, tree: Tree) -> None:
+        """Stop tagged processes that appeared after the last scan began. This is much faster than a full scan."""
+        tags = range(tree.tag, tree.tag + (TAG_BLOCK if tree.block else 1))
+        seen = self._listed
+        for _ in range(_NEW_PROCESS_PASSES if tree.tag else 0):
+            listed = set(os.listdir("/proc"))
+            for pid in map(int, filter(str.isdigit, listed - seen)):
+                if _read_rlimit_tag(pid) in tags:
+                    send_signal(pid, signal.SIGSTOP)
+            seen = listed
 
     def tag(self, process: Process) -> int:
         """Return the process's tag, or 0 if it has none."""
@@ -280,12 +295,18 @@ def kill_round(trees: list[Tree], scanner: Scanner, *, orphans_of: int = 0) -> i
     for tree in trees:
         if tree.pid and start_time(tree.pid) == tree.start:
             send_signal(tree.pid, signal.SIGSTOP)
+    known = [tree.known for tree in trees]
     found = scanner.members(trees, orphans_of=orphans_of, stop=True)
     alive = 0
     for index, tree in enumerate(trees):
         living = [process for process in found[index] if process.alive]
         for process in living:
             send_signal(process.pid, signal.SIGKILL)
-        tree.empty_scans = 0 if living else tree.empty_scans + 1
+        # A member that died before it was first seen may have forked a successor that this scan missed.
+        missed = any(not process.alive and process.pid not in known[index] for process in found[index])
+        if missed or (living and tree.rounds):
+            scanner.stop_new_members(tree)
+        tree.rounds += 1
+        tree.empty_scans = 0 if living or missed else tree.empty_scans + 1
         alive += len(living)
     return alive
