@@ -1,1 +1,1 @@
-"""OpenTelemetry trace export."""
+"""Export finished runs as OpenTelemetry traces to an OTLP endpoint."""
