@@ -65,6 +65,7 @@ def test_forked_command_matches_fresh_interpreter(nursery: Nursery, tmp_path: Pa
     assert forked[1]
 
 
+@pytest.mark.system  # Only root can read the /proc entries of a worker.
 def test_child_has_own_session_and_descriptors(nursery: Nursery, short_tmp: Path) -> None:
     life = serving(nursery, short_tmp)
     pid = life.process.pid
