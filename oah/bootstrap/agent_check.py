@@ -158,7 +158,7 @@ class _AgentChecker:
         with mock_model() as model:
             env = configure_mock_provider(self._profile, model.url, self._directory / "config")
             self._options = replace(options, env=env)
-            self._run(report, _mock_turns(model))
+            self._run(report, _mock_turns(model, self._profile))
 
     def _run(self, report: AgentCheckReport, turns: Sequence[_Turn]) -> None:
         agent: PtyDriver | None = None
@@ -236,9 +236,10 @@ class _AgentChecker:
             report.fault, report.reason = "agent_unkillable", "some of the agent's processes are still running"
 
 
-def _mock_turns(model: MockModel) -> list[_Turn]:
-    # Programs do not retry status 400, so the second turn is quick.
-    return [(f"check {model.script(_MOCK_REPLY)}", _check_exact_reply), ("check [[fail:400]]", _check_provider_error)]
+def _mock_turns(model: MockModel, profile: Profile) -> list[_Turn]:
+    # Programs do not retry status 400, so the second turn is quick. Those that recover from it get 401 instead.
+    failure = "check [[fail:401]]" if profile.tables["check"].get("compacts") else "check [[fail:400]]"
+    return [(f"check {model.script(_MOCK_REPLY)}", _check_exact_reply), (failure, _check_provider_error)]
 
 
 def _check_exact_reply(result: TurnResult, report: AgentCheckReport) -> None:

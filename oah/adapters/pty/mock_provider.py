@@ -12,6 +12,7 @@ def configure_mock_provider(profile: Profile, url: str, directory: Path, *, key:
     """Write the table's files to `directory` and return its variables. Raises InvalidRequest `invalid_profile`."""
     table = TableReader(profile.tables.get("check", {}), "check", profile.source)
     env, files = table.pop_string_map("env"), table.pop_string_map("files")
+    table.pop_bool("compacts")  # Only validated here; the agent check reads it.
     table.reject_unknown_keys()
 
     def expand(text: str) -> str:
