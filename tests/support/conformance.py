@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import secrets
@@ -58,7 +59,11 @@ LIMITS = [
     ("pi*", "approval denial", "The program never asks for permission."),
     ("llm", "long_prompt", "The program reads one line at a time, so OAH rejects the prompt."),
     ("*-acp", "attach", "The terminal shows a log of the turn and takes no input."),
-    ("opencode-acp", "context_too_long", "The program compacts the conversation and continues instead of failing."),
+    (
+        "opencode*",
+        "context_too_long",
+        "The program compacts the conversation and continues. A headless run returns the reply but still fails.",
+    ),
 ]
 
 NO_REWIND = "opencode* llm*"
@@ -114,7 +119,10 @@ def selected_cells() -> list[tuple[str, str]]:
 
 def record_result(agent: str, behaviour: str, *, passed: bool) -> None:
     """Update the recorded results and the page if OAH_TEST_RECORD is set."""
-    if os.environ.get("OAH_TEST_RECORD"):
+    if not os.environ.get("OAH_TEST_RECORD"):
+        return
+    with PASSED.open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
         results = json.loads(PASSED.read_text())
         others = set(results.get(agent, "").split()) - {behaviour}
         results[agent] = " ".join(sorted(others | {behaviour} if passed else others))
