@@ -213,6 +213,7 @@ def test_host_ignores_process_group_signals(own_host: PtyHostClient) -> None:
     assert processes.alive(process.pid)
 
 
+@pytest.mark.system  # Only root can read the PTY host's /proc entries.
 def test_host_exposes_no_environment_or_descriptors(host: PtyHostClient) -> None:
     assert Path(f"/proc/{host.host_pid}/environ").read_bytes() == b""
     process = host.spawn(spec("sleep", sleep_argument(7110)))
@@ -221,6 +222,7 @@ def test_host_exposes_no_environment_or_descriptors(host: PtyHostClient) -> None
     assert len(fds) == 1, f"an agent has its terminal and nothing else: {fds}"
 
 
+@pytest.mark.system  # Only root can read the PTY host's /proc entries.
 def test_a_hundred_agents_leak_no_descriptor_in_worker_or_host(own_host: PtyHostClient) -> None:
     def once() -> None:
         process = own_host.spawn(spec("true"))
@@ -365,6 +367,7 @@ def test_with_the_deadman_off_an_agent_outlives_its_deadline_loudly(
         assert host.kill(process.agent_id), "kill still works"
 
 
+@pytest.mark.system  # Only root can read the PTY host's /proc entries.
 def test_host_starts_quickly_without_site_packages(host: PtyHostClient) -> None:
     maps = Path(f"/proc/{host.host_pid}/maps").read_text()
     assert "site-packages" not in maps

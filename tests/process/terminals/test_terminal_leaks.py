@@ -21,6 +21,8 @@ from tests.support import eventually
 from tests.support.ordering import FULL
 from tests.support.terminals import LONG, Bench, bench, read_all, resident_kib, spec
 
+pytestmark = pytest.mark.system  # Only root can count the PTY host's descriptors.
+
 DONE = TurnStatus.COMPLETED
 
 
