@@ -29,7 +29,7 @@ class PressureSettings(Section):
 
 
 class ClassWeights(Section):
-    """Relative frequency with which claims try each class first. See docs/explanation/fairness.md."""
+    """Scheduling weights of interactive, subagent and background runs. See docs/explanation/fairness.md."""
 
     interactive: int = Field(default=8, ge=1, le=100)
     """Relative frequency with which a worker tries to claim `interactive` runs first."""

@@ -81,7 +81,7 @@ def _encode_ready_set(where: ReadySet) -> tuple[str, str, str | None]:
 
 
 def _try_parse_lane(text: str) -> Lane | None:
-    """Parse a lane, or return None if it is invalid. The statistics query records invalid lanes as poison."""
+    """Parse a `pool/profile` name, or return None if it is invalid. The statistics query reports invalid names."""
     try:
         return Lane.parse(text)
     except InvalidRequest:

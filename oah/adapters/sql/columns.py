@@ -126,10 +126,5 @@ def in_values(connection: Connection, column: ColumnElement[Any], values: Collec
     return column.in_(select(each.c.value))
 
 
-def duration_from_us(us: int | None) -> timedelta | None:
-    """Convert optional microseconds to a timedelta."""
-    return None if us is None else timedelta(microseconds=us)
-
-
 Moment = Timestamp
 """The name under which released migrations import `Timestamp`."""

@@ -29,7 +29,7 @@ class InputBackoff:
 
 
 def update_backoff(backoff: InputBackoff, outcome: InjectionOutcome) -> InputBackoff:
-    """Return the backoff state after an injection with the given outcome."""
+    """Adjust the delay before the next input, based on whether the agent accepted the last one."""
     match outcome:
         case InjectionOutcome.CONFIRMED:
             confirmed = backoff.confirmed + 1
