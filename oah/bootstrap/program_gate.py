@@ -1,71 +1,66 @@
-"""Decide at worker startup which installed agent programs can be served."""
+"""Decide which installed agent programs a worker can serve."""
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import logging
-from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+import threading
 from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.pty.version_probe import ProgramInfo, VersionProbe
 from oah.core.dialogue.config.profile import Profile
-from oah.errors import OahError
 
 _CHECK_TIMEOUT = timedelta(seconds=45)
-_CONCURRENCY = 4
+_CONCURRENCY = 2
 _log = logging.getLogger(__name__)
 
 
-def find_unusable_programs(
-    profiles: Sequence[Profile], *, path: str, data_dir: Path, check_new_versions: bool
-) -> dict[str, str]:
-    """Return the profiles whose program is missing or fails its check, with the reason for each."""
-    probe = VersionProbe(path, memory=data_dir / "programs.json")
-    if not check_new_versions:
-        return {profile.name: fault for profile in profiles if (fault := probe.locate(profile).fault)}
-    programs = probe.probe_all(profiles)
+class ProgramGate:
+    """Thread-safe checks of the programs on `path`. Versions and passed checks are remembered in `data_dir`."""
 
-    def find_fault(profile: Profile) -> str | None:
-        program = programs[profile.name]
-        if program.fault is not None:
-            return program.fault
+    def __init__(self, *, path: str, data_dir: Path) -> None:
+        self._path = path
+        self._passes = data_dir / "checked-programs"
+        self._probe = VersionProbe(path, memory=data_dir / "programs.json")
+        self._probe_slots = threading.Semaphore(_CONCURRENCY)
+        self._check_slots = threading.Semaphore(_CONCURRENCY)
+
+    def find_fault(self, profile: Profile) -> str | None:
+        """Return the reason why the installed version cannot be served, if any. This can take minutes.
+
+        Raises OahError or OSError if the check cannot run.
+        """
+        with self._probe_slots:
+            program = self._probe.probe(profile)
         if "check" in profile.tables:
             is_tested = program.version is not None and program.known and program.mismatch is None
-            return None if is_tested else _check_behaviour(profile, program, path, data_dir / "checked-programs")
+            return None if is_tested else self._check_behaviour(profile, program)
         if program.mismatch is not None:
             _log.warning("agent %s: %s", profile.name, program.mismatch)
         return program.mismatch
 
-    with ThreadPoolExecutor(_CONCURRENCY, thread_name_prefix="agent-check") as pool:
-        faults = zip(profiles, pool.map(find_fault, profiles), strict=True)
-        return {profile.name: fault for profile, fault in faults if fault is not None}
+    def _check_behaviour(self, profile: Profile, program: ProgramInfo) -> str | None:
+        """Run the mock model check, unless this version has passed it with this profile.
 
+        Only a wrong result withdraws a profile. A timeout may be due to load, and a user can answer a new dialog.
+        """
+        from oah.bootstrap.agent_check import AgentCheckOptions, run_agent_check
 
-def _check_behaviour(profile: Profile, program: ProgramInfo, path: str, passes: Path) -> str | None:
-    """Run the mock model check, unless this version has passed it with this profile.
-
-    Only a wrong result withdraws a profile. A timeout may be due to load, and a user can answer a new dialog.
-    """
-    from oah.bootstrap.agent_check import AgentCheckOptions, run_agent_check
-
-    identity = repr((program.version, profile.argv, profile.env, profile.tables))
-    marker = passes / f"{profile.name}-{hashlib.sha256(identity.encode()).hexdigest()[:16]}"
-    if program.version is not None and marker.exists():
-        return None
-    _log.info("agent %s: checking version %s against a mock model", profile.name, program.version)
-    try:
-        report = run_agent_check(profile, AgentCheckOptions(path=path, patience=_CHECK_TIMEOUT), program)
-    except (OahError, OSError) as error:
-        _log.warning("agent %s: the check could not run: %s", profile.name, error)
-        return None
-    if report.fault is None:
-        with suppress(OSError):
-            passes.mkdir(parents=True, exist_ok=True)
-            marker.touch()
-        return None
-    reason = f"version {program.version} failed `oah agent check {profile.name}`: {report.reason}"
-    _log.warning("agent %s: %s", profile.name, reason)
-    return reason if report.wrong_result else None
+        identity = repr((program.version, profile.argv, profile.env, profile.tables))
+        marker = self._passes / f"{profile.name}-{hashlib.sha256(identity.encode()).hexdigest()[:16]}"
+        self._passes.mkdir(parents=True, exist_ok=True)
+        with (self._passes / f"{profile.name}.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # Workers that share the data directory need only one pass.
+            if program.version is not None and marker.exists():
+                return None
+            _log.info("agent %s: checking version %s against a mock model", profile.name, program.version)
+            with self._check_slots:
+                report = run_agent_check(profile, AgentCheckOptions(path=self._path, patience=_CHECK_TIMEOUT), program)
+            if report.fault is None:
+                marker.touch()
+                return None
+        reason = f"version {program.version} failed `oah agent check {profile.name}`: {report.reason}"
+        _log.warning("agent %s: %s", profile.name, reason)
+        return reason if report.wrong_result else None

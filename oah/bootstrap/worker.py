@@ -7,6 +7,7 @@ import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
+from functools import partial
 
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.hooks.caller import HookExecutor
@@ -17,6 +18,7 @@ from oah.adapters.pty.host.client import PtyHostClient
 from oah.adapters.pty.profiles import ProfileCatalogue, read_catalogue
 from oah.adapters.pty.terminal.live_view import LiveViewRegistry
 from oah.adapters.pty.terminal.recording import RecordingWriter
+from oah.adapters.pty.version_probe import VersionProbe
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
 from oah.adapters.system.host_stats import HostStatsSampler
 from oah.adapters.system.process_stats import ProcessStatsSampler
@@ -26,7 +28,7 @@ from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.hardening import harden_worker
 from oah.bootstrap.homes import build_home_directories, build_local_home_cleanup
 from oah.bootstrap.preflight import build_preflight
-from oah.bootstrap.program_gate import find_unusable_programs
+from oah.bootstrap.program_gate import ProgramGate
 from oah.bootstrap.resources import (
     PROFILES_DIR,
     ProcessResources,
@@ -49,6 +51,7 @@ from oah.core.parsing.names import did_you_mean
 from oah.core.policy import claim_order, pressure, retry
 from oah.runtime.group import ComponentGroup
 from oah.settings import PressureSettings, Settings
+from oah.worker.capacity.profile_checks import ProfileChecks
 from oah.worker.context import WorkerContext, WorkerRules
 from oah.worker.control.drain import resolve_shutdown_grace
 from oah.worker.identity import Identity, reserve_name
@@ -101,6 +104,7 @@ def build_worker(
         pool=section.pool,
         lanes=tuple(Lane(section.pool, profile) for profile in profiles if profile not in withdrawn),
         withdrawn=withdrawn,
+        profile_checks=build_profile_checks(settings, [catalogue[name] for name in profiles if name not in withdrawn]),
         rules=WorkerRules(
             slots=slots,
             slots_min=section.slots_min,
@@ -186,19 +190,26 @@ def find_unusable_profiles(
 
     Checking at startup keeps these problems from failing users' runs.
     """
-    check_mode = settings.worker.check_profiles
-    if check_mode == "off":
+    if settings.worker.check_profiles == "off":
         return {}
     chosen = [catalogue[name] for name in profiles if name in catalogue]
     withdrawn = _find_profiles_missing_shared_home(settings, chosen)
-    withdrawn |= find_unusable_programs(
-        chosen, path=agent_path(settings), data_dir=settings.data_dir, check_new_versions=check_mode == "version"
-    )
+    probe = VersionProbe(agent_path(settings))
+    withdrawn |= {profile.name: fault for profile in chosen if (fault := probe.locate(profile).fault)}
     if withdrawn:
         _log.info(
             "profile not served: %s", "; ".join(f"{name} ({reason})" for name, reason in sorted(withdrawn.items()))
         )
     return withdrawn
+
+
+def build_profile_checks(settings: Settings, profiles: Sequence[Profile]) -> ProfileChecks:
+    """Return the checks that have to start a program, which the worker runs in the background."""
+    if settings.worker.check_profiles != "version":
+        return ProfileChecks()
+    gate = ProgramGate(path=agent_path(settings), data_dir=settings.data_dir)
+    checkable = (profile for profile in profiles if profile.tables.keys() & {"version", "check"})
+    return ProfileChecks({profile.name: partial(gate.find_fault, profile) for profile in checkable})
 
 
 def build_retry_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], retry.Rules]:

@@ -29,6 +29,7 @@ from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
 from oah.ports.workdir import ChangeTracker, LocalDirectories
 from oah.services.recovery.recover import RecoverOwners
+from oah.worker.capacity.profile_checks import ProfileChecks
 from oah.worker.preflight import Preflight
 
 
@@ -102,6 +103,7 @@ class WorkerContext:
     lanes: tuple[Lane, ...]
     withdrawn: Mapping[str, str] = field(default_factory=dict)
     """Profiles that this worker does not serve, each with the reason."""
+    profile_checks: ProfileChecks = field(default_factory=ProfileChecks)
     rules: WorkerRules
     store: Store
     broker: Broker
@@ -171,11 +173,17 @@ class WorkerContext:
     """Identifies this host's home storage. None disables host affinity."""
 
     @property
+    def served_lanes(self) -> tuple[Lane, ...]:
+        """The lanes whose profile has no pending or failed check."""
+        unserved = self.profile_checks.unserved
+        return tuple(lane for lane in self.lanes if lane.profile not in unserved) if unserved else self.lanes
+
+    @property
     def home_lanes(self) -> tuple[Lane, ...]:
         """Host-specific lanes for sessions whose home is on this host."""
         if self.place is None:
             return ()
-        rules = ((lane, self.home_rules(lane.profile)) for lane in self.lanes)
+        rules = ((lane, self.home_rules(lane.profile)) for lane in self.served_lanes)
         return tuple(
             lane.with_host(self.place) for lane, each in rules if each is not None and each.mode != HomeMode.SHARED
         )
@@ -183,4 +191,4 @@ class WorkerContext:
     @property
     def all_lanes(self) -> tuple[Lane, ...]:
         """All lanes from which this worker may claim."""
-        return (*self.lanes, *self.home_lanes)
+        return (*self.served_lanes, *self.home_lanes)

@@ -276,6 +276,7 @@ class Worker(ThreadComponent):
     def run(self) -> None:
         """Run startup recovery, serve until stopped, then shut down."""
         self.mark_started()
+        self._context.profile_checks.start(self._on_profile_checked)
         self._prepare()
         if self.stopping.is_set():
             self._context.agent_host.stop()
@@ -288,7 +289,7 @@ class Worker(ThreadComponent):
         self._phase = WorkerState.IDLE
         self._heartbeat_loop.wake()
         self._context.on_ready()
-        log.info("worker %s serves %s", self.id, ", ".join(map(str, self._context.lanes)))
+        log.info("worker %s serves %s", self.id, ", ".join(map(str, self._context.served_lanes)))
         while not self.stopping.wait(TICK_SECONDS) and self._crash is None:
             self._health.report_progress()
             self._shutdown.drains()
@@ -314,6 +315,12 @@ class Worker(ThreadComponent):
             self.report()
 
     # --- component callbacks ---
+
+    def _on_profile_checked(self) -> None:
+        self.slot_scaler.shares.set_lanes(self._context.all_lanes)
+        if self._phase is WorkerState.IDLE:
+            self._heartbeat_loop.wake()
+            self._listener.restart_wait()
 
     def _on_due(self, due_in: timedelta) -> None:
         self._listener.wake_within(due_in)

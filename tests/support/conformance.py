@@ -213,6 +213,7 @@ class AgentSession:
         self.model.hold(word)
         run_id = self.submit(f"think about {word}", **options)
         eventually(lambda: self.model.heard(word) or self.poll(run_id), within=SECONDS, every=0.3, what="a model call")
+        assert self.model.heard(word), self.client.run(run_id)["error"]
         return run_id
 
     def history(self, word: str) -> str:

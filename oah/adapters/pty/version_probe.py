@@ -68,6 +68,7 @@ class VersionProbe:
         self._path = path
         self._cache_file = memory
         self._versions: dict[str, str] = _load_cache(memory)
+        self._cache_lock = threading.Lock()
         self._probe_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 
     def probe(self, profile: Profile, *, timeout: timedelta = VERSION_TIMEOUT) -> ProgramInfo:
@@ -83,7 +84,9 @@ class VersionProbe:
             version = self._versions.get(key)
             if version is None:
                 version = _query_version(argv, found.path, {**_env(self._path), **profile.env}, timeout)
-                self._versions[key] = version
+                with self._cache_lock:
+                    self._versions[key] = version
+                    self._save_cache()
         return ProgramInfo(
             profile=found.profile,
             program=found.program,
@@ -95,9 +98,7 @@ class VersionProbe:
     def probe_all(self, profiles: Iterable[Profile], *, within: timedelta = VERSION_TIMEOUT) -> dict[str, ProgramInfo]:
         """Probe all profiles concurrently. Each program has `within` to report its version."""
         with ThreadPoolExecutor(_CONCURRENCY, thread_name_prefix="programs") as pool:
-            found = {info.profile: info for info in pool.map(lambda each: self.probe(each, timeout=within), profiles)}
-        self._save_cache()
-        return found
+            return {info.profile: info for info in pool.map(lambda each: self.probe(each, timeout=within), profiles)}
 
     def locate(self, profile: Profile) -> ProgramInfo:
         """Find the profile's program without running it."""

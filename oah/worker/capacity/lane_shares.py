@@ -32,9 +32,6 @@ class LaneShares:
     ) -> None:
         self._slots = slots
         self._weight = weight
-        self._lanes = lanes
-        weights = sorted({self.weight(lane.profile) for lane in lanes})
-        self._groups = {each: tuple(lane for lane in lanes if self.weight(lane.profile) == each) for each in weights}
         self._lock = threading.Lock()
         self._remaining: list[int] = []
         self._turn = 0
@@ -42,6 +39,14 @@ class LaneShares:
         self._reserved_weight: int | None = None
         self.max_idle_slots = max_idle_slots
         """Returns the most slots that could be idle at once. Larger reservations are ignored."""
+        self.set_lanes(lanes)
+
+    def set_lanes(self, lanes: tuple[Lane, ...]) -> None:
+        """Set the lanes that share the slots. They must include all previous lanes."""
+        weights = sorted({self.weight(lane.profile) for lane in lanes})
+        groups = {each: tuple(lane for lane in lanes if self.weight(lane.profile) == each) for each in weights}
+        with self._lock:
+            self._lanes, self._groups = lanes, groups
 
     def weight(self, profile: str) -> int:
         """Return the number of slots that a profile's agent occupies on this worker."""

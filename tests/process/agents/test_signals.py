@@ -1,14 +1,19 @@
 """Test the screen driver and the update check with a small program that keeps a transcript."""
 
+import fcntl
 import sys
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
+from oah.adapters.mock_model import mock_model
 from oah.bootstrap.agent_check import AgentCheckOptions, run_agent_check
-from oah.bootstrap.program_gate import find_unusable_programs
+from oah.bootstrap.program_gate import ProgramGate
 from oah.core.dialogue.config.profile import Profile, parse_profile
+from oah.testing.fleet import Fleet
+from oah.worker.capacity.profile_checks import PENDING
+from tests.support.warm import warm
 
 PROFILE = """
 name = "logger"
@@ -54,19 +59,19 @@ def install(directory: Path, change: str = "pass") -> Profile:
     return parse_profile(PROFILE, source="logger.toml")
 
 
-def withdrawn(profile: Profile, directory: Path) -> dict[str, str]:
-    return find_unusable_programs([profile], path=str(directory), data_dir=directory, check_new_versions=True)
+def find_fault(profile: Profile, directory: Path) -> str | None:
+    return ProgramGate(path=str(directory), data_dir=directory).find_fault(profile)
 
 
 def test_new_version_that_behaves_is_served_and_checked_once(tmp_path: Path) -> None:
     profile = install(tmp_path)
-    assert [withdrawn(profile, tmp_path) for _ in range(2)] == [{}, {}]
+    assert [find_fault(profile, tmp_path) for _ in range(2)] == [None, None]
     assert (tmp_path / "logger-agent.starts").read_text() == "x"
 
 
 def test_new_version_that_hides_provider_errors_is_withdrawn(tmp_path: Path) -> None:
     profile = install(tmp_path, "record.setdefault('reply', str(record.pop('status', '')))")
-    assert "a provider error counted as success" in withdrawn(profile, tmp_path)["logger"]
+    assert "a provider error counted as success" in find_fault(profile, tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -78,3 +83,24 @@ def test_unreadable_log_falls_back_to_the_screen_or_fails(tmp_path: Path, change
     report = run_agent_check(install(tmp_path, change), options)
     assert [(turn["status"], turn["reply"]) for turn in report.turns] == [(status, reply)]
     assert report.wrong_result
+
+
+def test_pending_check_delays_only_the_runs_of_its_profile(tmp_path: Path) -> None:
+    install(tmp_path)
+    data = tmp_path / "d"
+    for directory in ("agents.d", "checked-programs"):
+        (data / directory).mkdir(parents=True)
+    (data / "agents.d" / "logger.toml").write_text(PROFILE)
+    env = {"OAH_WORKER__PATH": f"{tmp_path}:/usr/bin:/bin", "OAH_WORKER__CHECK_PROFILES": "version"}
+    with (data / "checked-programs" / "logger.lock").open("w") as other_worker, mock_model() as model:
+        fcntl.flock(other_worker, fcntl.LOCK_EX)
+        with Fleet(data, workers=1, lease_seconds=30, env=env, starter=warm()) as fleet:
+            client = fleet.client
+            session = client.create_session("logger", env={"MODEL_URL": model.url})
+            held = client.submit(session["id"], "hi [[say:Checked.]]")["id"]
+            other = client.submit(client.create_session("exec")["id"], "true")["id"]
+            assert client.wait(other, timeout=60)["status"] == "completed"
+            assert client.run(held)["wait_reason"]["withdrawn"] == {PENDING: 1}
+            fcntl.flock(other_worker, fcntl.LOCK_UN)
+            client.wait(held, timeout=90)
+            assert client.output(held) == "Checked."

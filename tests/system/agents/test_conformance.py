@@ -240,14 +240,24 @@ def verify_context_too_long(stack: Stack, agent: str) -> None:
         assert session.complete("less [[say:Better.]]")["output"] == "Better."
 
 
-def verify_idle_timeout(stack: Stack, agent: str) -> None:
+def _assert_hung_call_ends(stack: Stack, agent: str, option: str, code: str) -> None:
+    """Assert that the timeout ends a call that reached the model. A slow start can use up a short timeout."""
     session = stack.session(agent)
-    _assert_ends(session, session.start_blocked(unique(), idle_timeout=8), "timed_out", "idle_timeout")
+    for seconds in (8, 24, 72):
+        word = unique()
+        stack.model.hold(word)
+        _assert_ends(session, session.submit(f"think about {word}", **{option: seconds}), "timed_out", code)
+        if stack.model.heard(word):
+            return
+    pytest.fail("every run timed out before it called the model")
+
+
+def verify_idle_timeout(stack: Stack, agent: str) -> None:
+    _assert_hung_call_ends(stack, agent, "idle_timeout", "idle_timeout")
 
 
 def verify_model_timeout(stack: Stack, agent: str) -> None:
-    session = stack.session(agent)
-    _assert_ends(session, session.start_blocked(unique(), step_timeout=2), "timed_out", "model_timeout")
+    _assert_hung_call_ends(stack, agent, "step_timeout", "model_timeout")
 
 
 def verify_step_timeout(stack: Stack, agent: str) -> None:

@@ -6,9 +6,11 @@ from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.pty.version_probe import VersionProbe
-from oah.bootstrap.worker import find_unusable_profiles
+from oah.bootstrap.worker import build_profile_checks, find_unusable_profiles
 from oah.core.dialogue.config.profile import Profile, parse_profile
 from oah.settings import Settings
+from oah.worker.capacity.profile_checks import PENDING
+from tests.support.waiting import eventually
 
 SHORT = timedelta(seconds=1)
 
@@ -78,7 +80,10 @@ def test_missing_or_unsupported_programs_are_withdrawn(tmp_path: Path) -> None:
             data_dir=tmp_path / "d",
             worker={"path": f"{tmp_path}:/usr/bin:/bin", "check_profiles": check},  # type: ignore[arg-type]
         )
-        return set(find_unusable_profiles(settings, catalogue, tuple(catalogue)))
+        checks = build_profile_checks(settings, list(catalogue.values()))
+        checks.start(lambda: None)
+        eventually(lambda: PENDING not in checks.unserved.values(), within=60)
+        return {*find_unusable_profiles(settings, catalogue, tuple(catalogue)), *checks.unserved}
 
     assert withdrawn("version") == {"new", "gone"}
     assert withdrawn("program") == {"gone"}
