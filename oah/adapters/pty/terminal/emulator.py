@@ -1,7 +1,7 @@
 """Terminal emulator that parses output immediately and renders it on demand.
 
 Parsing finds terminal queries, which need an immediate reply with the correct cursor position. Rendering with pyte is
-slow (about 0.5 MB/s), so text is buffered until the driver, a viewer or a query needs the screen. If the buffer
+slow, so text is buffered until the driver, a viewer or a query needs the screen. If the buffer
 overflows, older text is dropped at a line boundary. Memory use therefore stays bounded, and the screen is flagged as
 `damaged` until the program clears it.
 """
@@ -11,10 +11,13 @@ from __future__ import annotations
 import threading
 import unicodedata
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cache, lru_cache
 from typing import Any
 
 import pyte
+from pyte import charsets, modes
+from pyte.screens import Char
 from wcwidth import wcwidth
 
 from oah.adapters.pty.terminal.repaint import paint
@@ -49,7 +52,28 @@ class _Grid(pyte.Screen):
 
     def draw(self, data: str) -> None:
         """Draw text, omitting zero-width non-combining characters, after which pyte would drop the remaining text."""
-        super().draw(data if data.isascii() else "".join(self._drawable(data)))
+        if not data.isascii():
+            super().draw("".join(self._drawable(data)))
+        elif data.isprintable() and self._has_default_modes():
+            self._draw_ascii(data)
+        else:
+            super().draw(data)
+
+    def _has_default_modes(self) -> bool:
+        charset = self.g1_charset if self.charset else self.g0_charset
+        return charset is charsets.LAT1_MAP and modes.DECAWM in self.mode and modes.IRM not in self.mode
+
+    def _draw_ascii(self, data: str) -> None:
+        """Fill a row at a time with shared cells. pyte builds a new cell for every character."""
+        cursor, cell, start = self.cursor, _cell_factory(self.cursor.attrs), 0
+        while start < len(data):
+            if cursor.x >= self.columns:
+                self.carriage_return()
+                self.linefeed()
+            part = data[start : start + self.columns - cursor.x]
+            self.buffer[cursor.y].update(enumerate(map(cell, part), cursor.x))
+            cursor.x += len(part)
+            start += len(part)
 
     def _drawable(self, data: str) -> Iterator[str]:
         row, column = (self.cursor.y, self.cursor.x) if self.cursor.x else (self.cursor.y - 1, self.columns)
@@ -231,10 +255,15 @@ class ScreenEmulator:
             self._stream = pyte.Stream(self._active)
 
 
+@lru_cache(maxsize=64)
+def _cell_factory(attributes: Char) -> Callable[[str], Char]:
+    return cache(lambda char: attributes._replace(data=char))
+
+
 def _row_text(grid: Any, row: int) -> str:
     """Return a row as text. The second cell of a wide character is empty."""
     cells = grid.buffer[row]
-    return "".join(cells[column].data for column in range(grid.columns)).rstrip()
+    return "".join([cells[column].data for column in range(min(max(cells, default=-1) + 1, grid.columns))]).rstrip()
 
 
 def _is_wide(text: str) -> bool:

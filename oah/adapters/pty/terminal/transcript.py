@@ -1,7 +1,7 @@
 """Convert a terminal recording to plain text by replaying it through the screen emulator.
 
 The text is the main screen's scrollback followed by the final screen. A program on the alternate screen contributes
-only its last frame. Replay runs at about 0.5 MB/s, so only the end of a long recording is converted, and a notice
+only its last frame. Replay is CPU-bound, so only the end of a long recording is converted, and a notice
 reports the omission.
 """
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 from collections import deque
 from collections.abc import Iterable, Iterator
+from itertools import groupby
 
 from oah.adapters.pty.terminal.emulator import ScreenEmulator
 
@@ -43,7 +44,14 @@ def render_transcript(recording: Iterable[bytes]) -> Iterator[bytes]:
                 rows, columns = _parse_resize(dropped) or (rows, columns)
     if left_out:
         yield f"[{left_out} characters of output before this are left out; the recording has them]\n".encode()
-    yield from _replay(events, ScreenEmulator(rows=rows, columns=columns))
+    yield from _replay(_merge_output(events), ScreenEmulator(rows=rows, columns=columns))
+
+
+def _merge_output(events: Iterable[tuple[str, str]]) -> Iterator[tuple[str, str]]:
+    """Join consecutive output events. They are often a single line, and each would cost a capture of the screen."""
+    for kind, group in groupby(events, key=lambda event: event[0]):
+        texts = [text for _, text in group]
+        yield from ((kind, text) for text in (["".join(texts)] if kind == "o" else texts))
 
 
 def _replay(events: Iterable[tuple[str, str]], model: ScreenEmulator) -> Iterator[bytes]:
