@@ -129,7 +129,8 @@ class WebhookCalls(ClientBase):
 
         Args:
             webhook_id: ID of the webhook.
-            **changes: Any of `url`, `events`, `description`, `timeout_seconds`, `secret` and `active`.
+            **changes: Any of `url`, `events`, `description`, `timeout_seconds`, `secret` and `active`. With
+                `secret_overlap_seconds`, deliveries are also signed with the replaced secret for that long.
 
         Returns:
             The updated webhook.

@@ -45,6 +45,9 @@ class WebhookChanges(Body):
     description: str | None = Field(default=None, description="Free text that states its purpose.")
     timeout_seconds: Number = Field(default=0, description="Time allowed for the receiver to respond.")
     secret: str = Field(default="", description="Signing secret.")
+    secret_overlap_seconds: Number = Field(
+        default=0, description="How long deliveries are also signed with the secret that `secret` replaces."
+    )
     active: bool = Field(default=True, description="Whether events are delivered.")
 
 

@@ -112,6 +112,7 @@ def show(connection: Connection, /, webhook_id: str, *, as_json: bool) -> None:
 @click.option("--description", help="Description of the webhook's purpose.")
 @click.option("--timeout", type=DURATION, help="New timeout for each delivery attempt.")
 @click.option("--secret", help="New signing secret.")
+@click.option("--overlap", "secret_overlap_seconds", type=DURATION, help="Also sign with the old secret for this long.")
 @click.option("--on/--off", "active", default=None, help="Enable or disable the webhook.")
 @json_option
 @pass_connection

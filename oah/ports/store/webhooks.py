@@ -110,6 +110,7 @@ class DeliveryBatch:
     webhook_id: str
     url: str = ""
     secret: str = ""
+    previous_secret: str | None = None
     timeout: timedelta = timedelta(0)
     failures: int = 0
     sendings: tuple[ClaimedDelivery, ...] = ()
@@ -151,7 +152,7 @@ class WebhookStore(Protocol):
     def update_webhook(
         self, webhook_id: str, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str
     ) -> Webhook:
-        """Update `url`, `events`, `description`, `active`, `timeout` or `secret`.
+        """Update `url`, `events`, `description`, `active`, `timeout`, or `secret` with its `secret_overlap`.
 
         Enabling a webhook resets its failures and makes its pending deliveries due.
         """

@@ -119,6 +119,10 @@ def _build_request(found: DeliveryBatch, sending: ClaimedDelivery, version: str)
         "user-agent": f"oah-webhooks/{version}",
         "webhook-id": sending.id,
         "webhook-timestamp": str(timestamp),
-        "webhook-signature": signatures.sign(found.secret, message_id=sending.id, timestamp=timestamp, body=body),
+        "webhook-signature": " ".join(
+            signatures.sign(secret, message_id=sending.id, timestamp=timestamp, body=body)
+            for secret in (found.secret, found.previous_secret)
+            if secret
+        ),
     }
     return HttpRequest(found.url, body, headers, timeout=found.timeout)

@@ -22,6 +22,7 @@ TASK = "webhook"
 """Task name for webhook delivery, handled by `DeliverWebhook`."""
 NON_NULLABLE_FIELDS = ("url", "events", "timeout_seconds", "secret", "active")
 MAX_WEBHOOK_TIMEOUT = timedelta(seconds=30)
+MAX_SECRET_OVERLAP = timedelta(days=30)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +86,14 @@ def update(
     by: str,
 ) -> Webhook:
     """Update the given fields. Raises the same errors as `create`."""
-    return store.update_webhook(webhook_id, workspace_id, _validate_fields(changes, limits), by=by)
+    validated = _validate_fields(changes, limits)
+    if (seconds := validated.pop("secret_overlap_seconds", None)) is not None:
+        if "secret" not in validated:
+            raise InvalidRequest("secret_overlap_seconds requires a new secret")
+        if not 0 <= seconds <= MAX_SECRET_OVERLAP.total_seconds():
+            raise InvalidRequest(f"secret_overlap_seconds must be 0 to {MAX_SECRET_OVERLAP.total_seconds():.0f}")
+        validated["secret_overlap"] = timedelta(seconds=seconds)
+    return store.update_webhook(webhook_id, workspace_id, validated, by=by)
 
 
 def _validate_fields(changes: Mapping[str, Any], limits: Limits) -> dict[str, Any]:

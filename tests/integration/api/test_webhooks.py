@@ -108,3 +108,13 @@ def test_deliveries_of_a_workspace_through_the_client(api: Deployment) -> None:
     admin = api.client()
     assert {each["id"] for each in admin.webhooks()} == {webhook, theirs}
     assert [each["id"] for each in admin.webhooks(workspace="foreign")] == [theirs]
+
+
+def test_secret_overlap_is_bounded_and_needs_a_secret(api: Deployment) -> None:
+    with api.http("operator") as http:
+        path, new = (
+            http.post("/v1/webhooks", json={"url": URL}).headers["location"],
+            {"secret": encode_secret(b"k" * 24)},
+        )
+        for fields, seconds, status in ((new, 60, 200), ({}, 60, 400), (new, -1, 400), (new, 1e12, 400)):
+            assert http.patch(path, json={**fields, "secret_overlap_seconds": seconds}).status_code == status

@@ -13,6 +13,7 @@ from oah.adapters.system.ids import SystemIds
 from oah.core.model.run import RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy import egress
+from oah.core.policy.webhook_signatures import encode_secret
 from oah.core.policy.webhooks import Rules
 from oah.errors import InvalidRequest
 from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind
@@ -232,3 +233,16 @@ def test_invalid_webhook_change_is_rejected(clerk: StoreDriver, receiver: Receiv
         webhooks.update(clerk.store.webhooks, webhooks.Limits(INSIDE), desk.id, None, change, by="someone")
     assert refused.value.code == code
     assert clerk.store.webhooks.get_webhook(desk.id, None).url == receiver.url
+
+
+@pytest.mark.parametrize(("overlap", "count"), [(3600, 2), (0.000001, 1), (0, 1)])
+def test_replaced_secret_signs_until_the_overlap_ends(clerk: StoreDriver, receiver: Receiver, overlap, count) -> None:
+    desk, new = WebhookHarness(clerk, receiver.url), encode_secret(b"n" * 32)
+    for seconds in (3600, overlap):  # repeating the request must not displace the old secret
+        changes = {"secret": new, "secret_overlap_seconds": seconds}
+        webhooks.update(clerk.store.webhooks, webhooks.Limits(), desk.id, None, changes, by="someone")
+    desk.end_run("a")
+    desk.until_done()
+    got = receiver.got[0]
+    assert len(got.headers["webhook-signature"].split()) == count
+    assert all(got.verified(secret) for secret in (new, desk.secret)[:count])

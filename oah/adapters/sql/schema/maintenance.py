@@ -120,6 +120,9 @@ webhooks = Table(
     Column("off_reason", Text),
     Column("created_by", Text, nullable=False),
     Column("created_at", Timestamp, nullable=False),
+    # During a rotation, deliveries also carry a signature made with the previous secret.
+    Column("previous_secret", Text),
+    Column("previous_secret_until", Timestamp),
     Index("ix_webhooks_workspace_id", "workspace_id"),
 )
 # Every settle batch checks whether any webhook is active.

@@ -177,11 +177,15 @@ class DeliveryRepository(Repository):
             ).all()
             until = now_plus_us((webhook.timeout + hold) // MICROSECOND)
             sendings = tuple(_begin_attempt(connection, row, timestamp, until) for row in rows)
-            secret = connection.execute(select(webhooks.c.secret).where(webhooks.c.id == webhook_id)).scalar_one()
+            unexpired = case((webhooks.c.previous_secret_until > now(), webhooks.c.previous_secret))
+            secret, previous = connection.execute(
+                select(webhooks.c.secret, unexpired).where(webhooks.c.id == webhook_id)
+            ).one()
         return DeliveryBatch(
             webhook_id=webhook_id,
             url=webhook.url,
             secret=secret,
+            previous_secret=previous,
             timeout=webhook.timeout,
             failures=webhook.failures,
             sendings=sendings,

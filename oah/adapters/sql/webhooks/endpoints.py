@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Connection, Select, delete, insert, select, text, update
+from sqlalchemy import Connection, Select, case, delete, insert, select, text, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
-from oah.adapters.sql.columns import now
+from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import decode_json, duration_from_ms, to_datetime, to_optional_datetime
@@ -26,7 +26,7 @@ COLUMNS = (
     "id", "workspace_id", "url", "events", "description", "active", "timeout_ms", "failures", "not_before",
     "off_reason", "created_by", "created_at",
 )  # fmt: skip
-UPDATABLE_FIELDS = frozenset({"url", "events", "description", "active", "timeout", "secret"})
+UPDATABLE_FIELDS = frozenset({"url", "events", "description", "active", "timeout", "secret", "secret_overlap"})
 PENDING = webhook_deliveries.c.state == text("'pending'")
 MILLISECOND = timedelta(milliseconds=1)
 
@@ -93,6 +93,8 @@ class WebhookRepository(Repository):
             values["timeout_ms"] = values.pop("timeout") // MILLISECOND
         if "events" in values:
             values["events"] = list(values["events"])
+        if "secret" in values:
+            values |= _keep_previous_secret(values["secret"], values.pop("secret_overlap", None))
         if values.get("active"):
             values.update(failures=0, not_before=None, off_reason=None)
         with self._database.write() as connection:
@@ -115,6 +117,16 @@ class WebhookRepository(Repository):
             connection.execute(delete(webhook_deliveries).where(webhook_deliveries.c.webhook_id == webhook_id))
             audit_webhook(connection, found, by, "deleted", url=found.url)
             return found
+
+
+def _keep_previous_secret(secret: str, overlap: timedelta | None) -> dict[str, Any]:
+    """Build the values that keep the replaced secret for `overlap`. A repeated request keeps the same one."""
+    if not overlap:
+        return {"previous_secret": None, "previous_secret_until": None}
+    return {
+        "previous_secret": case((webhooks.c.secret == secret, webhooks.c.previous_secret), else_=webhooks.c.secret),
+        "previous_secret_until": now_plus_us(overlap // MICROSECOND),
+    }
 
 
 @row_decoder
