@@ -59,12 +59,10 @@ LIMITS = [
     ("pi*", "approval denial", "The program never asks for permission."),
     ("llm", "long_prompt", "The program reads one line at a time, so OAH rejects the prompt."),
     ("*-acp", "attach", "The terminal shows a log of the turn and takes no input."),
-    (
-        "opencode*",
-        "context_too_long",
-        "The program compacts the conversation and continues. A headless run returns the reply but still fails.",
-    ),
 ]
+
+COMPACTS = "opencode*"
+"""Profiles whose program recovers from an oversized prompt."""
 
 NO_REWIND = "opencode* llm*"
 """Profiles whose conversation is in a database, from which OAH cannot remove a turn."""
@@ -150,7 +148,9 @@ def render_page() -> str:
     lines += ["", "## Limits", "", *(f"{number}. {limit[2]}" for number, limit in enumerate(LIMITS, 1))]
     lines += [
         "",
-        "† Rollback starts a new conversation. After a recovery, the model may see the interrupted prompt twice.",
+        "† Rollback starts a new conversation. After a recovery, the prompt is sent again with a note to continue.",
+        "",
+        "‡ The program compacts the conversation instead, and the run completes.",
     ]
     return "\n".join(lines) + "\n"
 
@@ -160,6 +160,8 @@ def _cell(agent: str, behaviour: str) -> str:
         return f"({limit})"
     if behaviour not in json.loads(PASSED.read_text()).get(agent, "").split():
         return "?"
+    if behaviour == "context_too_long" and matches(agent, COMPACTS):
+        return "✓‡"
     return "✓†" if behaviour in ("rollback", "recovery") and matches(agent, NO_REWIND) else "✓"
 
 

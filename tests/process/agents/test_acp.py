@@ -12,6 +12,7 @@ import pytest
 
 from oah.adapters.pty.drivers.acp import pipes
 from oah.adapters.pty.host.connection import boottime
+from oah.adapters.pty.signals.checkpoint import REPEAT_NOTE
 from oah.errors import AgentError, InvalidRequest, LeaseError
 from oah.ports.agent import TurnRequest
 from oah.ports.store.commands import InputDelivery
@@ -214,6 +215,8 @@ def test_repeated_run_keeps_its_earlier_prompt_only_if_it_was_answered(
     desk.turn(first, "one")
     ref = desk.turn(first, script(*actions, ["exit", 1])).session_ref
     second = desk.open("full", home=str(tmp_path), session_ref=ref, run_id="run_2")
+    repeated = second.run_turn(TurnRequest(run_id="run_2", attempt=2, input="again"), HeldTurn())
+    assert repeated.output == "again" + (REPEAT_NOTE if kept else "")
     history = desk.turn(second, script(["history"])).output
     assert (history.startswith("one"), "exit" in history) == (True, kept)
 

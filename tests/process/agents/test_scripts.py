@@ -1,17 +1,21 @@
 """Test that ordinary scripts end, return all of their output and do not affect the session's next run."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 
-from oah.adapters.pty.drivers import input_hint
+from oah.adapters.pty.drivers import blocked_input
+from oah.adapters.pty.drivers.base import PtyAgent
 from oah.adapters.pty.terminal.io import BUFFER_BYTES
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.ports.agent import TurnStatus
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import Bench, bench
+from tests.support.terminals import LONG, Bench, bench
+
+READ_FOR_A_SECOND = "timeout --foreground 1 cat; echo $?"
 
 
 @pytest.fixture(scope="module")
@@ -102,14 +106,68 @@ def test_failure_under_errexit_reports_that_the_shell_exited(desk: Bench) -> Non
 def test_script_that_waits_for_input_says_so(
     desk: Bench, monkeypatch: pytest.MonkeyPatch, profile: str, script: str, hint: str
 ) -> None:
-    monkeypatch.setattr(input_hint, "QUIET_SECONDS", 0.0)
+    monkeypatch.setattr(blocked_input, "HINT_SECONDS", 0.0)
+    monkeypatch.setattr(blocked_input, "POLL_SECONDS", 0.0)
     result = desk.turn(desk.open(profile), script, control=HeldTurn(cancel_when=hint))
     assert result.status is TurnStatus.CANCELLED
     assert hint not in result.output
 
 
+def open_impatient(desk: Bench, monkeypatch: pytest.MonkeyPatch, profile: str) -> PtyAgent:
+    """Open an agent whose built-in wait for input is a thousand times shorter."""
+    monkeypatch.setattr(blocked_input, "POLL_SECONDS", 0.0)
+    agent = desk.open(profile)
+    agent.profile = replace(agent.profile, input_eof=agent.profile.input_eof / 1000)
+    return agent
+
+
+@pytest.mark.parametrize(
+    ("profile", "script"),
+    [
+        ("shell", "cat; read x || echo end"),
+        ("exec", "cat; read x || echo end"),
+        ("python", "try: input()\nexcept EOFError: print('end')"),
+    ],
+)
+def test_unanswered_read_gets_end_of_file(
+    desk: Bench, monkeypatch: pytest.MonkeyPatch, profile: str, script: str
+) -> None:
+    agent, control = open_impatient(desk, monkeypatch, profile), HeldTurn()
+    result = desk.turn(agent, script, control=control, timeout=None)
+    assert (result.status, result.output) == (TurnStatus.COMPLETED, "end\n")
+    assert control.text.count("sending end-of-file") == 1
+    if profile != "exec":
+        assert desk.turn(agent, script, timeout=None).output == "end\n"
+
+
+class AnnouncedWait(HeldTurn):
+    def idle_for(self, seen: timedelta) -> timedelta:
+        return timedelta(0)
+
+
+@pytest.mark.parametrize(("control", "timeout"), [(HeldTurn, 60), (AnnouncedWait, None)])
+def test_run_with_a_time_limit_or_an_announced_wait_gets_no_end_of_file(
+    desk: Bench, monkeypatch: pytest.MonkeyPatch, control: type[HeldTurn], timeout: float | None
+) -> None:
+    agent = open_impatient(desk, monkeypatch, "shell")
+    assert desk.turn(agent, READ_FOR_A_SECOND, control=control(), timeout=timeout).output == "124\n"
+
+
+def test_run_that_has_received_input_gets_no_end_of_file(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    agent = open_impatient(desk, monkeypatch, "shell")
+
+    class Answers(HeldTurn):
+        def on_output(self, text: str) -> None:
+            if "?" in text:
+                agent.live_view.send_keys(b"yes\n", LONG)
+
+    result = desk.turn(agent, f"echo '?'; read x; echo $x; {READ_FOR_A_SECOND}", control=Answers(), timeout=None)
+    assert result.output == "?\nyes\n124\n"
+
+
 def test_silent_script_gets_no_input_hint(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(input_hint, "QUIET_SECONDS", 0.0)
+    monkeypatch.setattr(blocked_input, "HINT_SECONDS", 0.0)
+    monkeypatch.setattr(blocked_input, "POLL_SECONDS", 0.0)
     control = HeldTurn()
     assert desk.once("sleep 60", control=control, timeout=1).status is TurnStatus.TIMED_OUT
     assert control.text == ""

@@ -13,6 +13,7 @@ from oah.bootstrap.program_gate import ProgramGate
 from oah.core.dialogue.config.profile import Profile, parse_profile
 from oah.testing.fleet import Fleet
 from oah.worker.capacity.profile_checks import PENDING
+from tests.support.terminals import bench
 from tests.support.warm import warm
 
 PROFILE = """
@@ -104,3 +105,13 @@ def test_pending_check_delays_only_the_runs_of_its_profile(tmp_path: Path) -> No
             fcntl.flock(other_worker, fcntl.LOCK_UN)
             client.wait(held, timeout=90)
             assert client.output(held) == "Checked."
+
+
+def test_prompt_wider_than_the_terminal_is_submitted(tmp_path: Path) -> None:
+    install(tmp_path)
+    (tmp_path / "logger.toml").write_text(PROFILE)
+    with bench(tmp_path, profiles=tmp_path) as desk, mock_model() as model:
+        agent = desk.open("logger", env={"PATH": str(tmp_path), "MODEL_URL": model.url})
+        result = desk.turn(agent, f"{list(range(100))} [[say:Read.]]")
+        desk.close_agents()
+    assert (result.status, result.output) == ("completed", "Read.")

@@ -18,10 +18,12 @@ from pathlib import Path
 import psutil
 import pytest
 
+from oah.adapters.pty.signals.checkpoint import REPEAT_NOTE
 from oah.errors import OahError
 from oah.testing.fleet import Fleet
 from tests.support.conformance import (
     ALLOW_TOOLS,
+    COMPACTS,
     NO_REWIND,
     SECONDS,
     AgentSession,
@@ -235,7 +237,10 @@ def _assert_ends(session: AgentSession, run_id: str, status: str, code: str) -> 
 
 def verify_context_too_long(stack: Stack, agent: str) -> None:
     session = stack.new_session(agent)
-    _assert_ends(session, session.submit("too much [[fail:400]]"), "failed", "provider_context_too_long")
+    if matches(agent, COMPACTS):
+        assert session.complete("too much [[fail:400]]")["output"].startswith("ANSWER")
+    else:
+        _assert_ends(session, session.submit("too much [[fail:400]]"), "failed", "provider_context_too_long")
     if not matches(agent, "codex*"):  # It would compact the conversation, which the mock model cannot do.
         assert session.complete("less [[say:Better.]]")["output"] == "Better."
 
@@ -263,7 +268,10 @@ def verify_model_timeout(stack: Stack, agent: str) -> None:
 def verify_step_timeout(stack: Stack, agent: str) -> None:
     session = stack.tool_session(agent)
     prompt = _script(session, "sleep 600").replace('{"cmd"', '{"yield_time_ms": 30000, "cmd"')
-    _assert_ends(session, session.submit(prompt, step_timeout=20), "timed_out", "step_timeout")
+    run_id = session.submit(prompt, step_timeout=20)
+    if (session.wait(run_id)["error"] or {}).get("code") == "model_timeout":  # The program was still starting.
+        run_id = session.submit(prompt, step_timeout=60)
+    _assert_ends(session, run_id, "timed_out", "step_timeout")
 
 
 def _processes_in(directory: Path) -> list[str]:
@@ -298,7 +306,10 @@ def verify_recovery(stack: Stack, agent: str) -> None:
     run = session.wait(run_id)
     assert run["status"] == "completed", run["error"]
     assert kept in session.history(interrupted)
-    assert session.history(interrupted).count(interrupted) == 1 or matches(agent, NO_REWIND)
+    if matches(agent, NO_REWIND):
+        assert session.history(interrupted).count(interrupted + REPEAT_NOTE) == 1
+    else:
+        assert session.history(interrupted).count(interrupted) == 1
 
 
 def verify_message(stack: Stack, agent: str) -> None:
@@ -319,10 +330,12 @@ def verify_wrong_key(stack: Stack, agent: str) -> None:
 
 
 def _impatient_session(stack: Stack, agent: str) -> AgentSession:
-    """Return a session whose program gives up on a failing provider within seconds, where it can be told to."""
+    """Return a session whose program gives up on a failing provider soon, where it can be told to."""
     session = stack.new_session(agent, CLAUDE_CODE_MAX_RETRIES="1")
     (session.repository / ".gemini").mkdir()
     (session.repository / ".gemini" / "settings.json").write_text('{"general": {"maxAttempts": 2}}')
+    (session.repository / ".qwen").mkdir()
+    (session.repository / ".qwen" / "settings.json").write_text('{"model": {"generationConfig": {"maxRetries": 0}}}')
     return session
 
 

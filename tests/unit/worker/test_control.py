@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 
 from oah.core.model.ids import SessionId
 from oah.core.model.run import ReadyClass, StopReason
+from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.ports.store.protocol import StopRequest
 from oah.worker.execution.turn_control import WorkerTurnControl
@@ -52,6 +54,17 @@ def test_idle_time_requires_confirmation_by_later_mark() -> None:
     assert desk.control.idle_for(6 * SECOND) == 6 * SECOND
     assert desk.control.idle_for(6 * SECOND) is None, "the next question is a new one"
     assert desk.marks == 2
+
+
+def test_steps_reset_the_idle_time() -> None:
+    desk = ControlHarness()
+    desk.control.settler = Mock()
+    for outcome in (None, StepOutcome.COMPLETED):
+        desk.control.on_step(StepReport("call", StepKind.TOOL, "make", outcome))
+        desk.now += 2
+        assert desk.control.idle_for(60 * SECOND) is None
+        desk.marked(desk.now)
+        assert desk.control.idle_for(60 * SECOND) == 2 * SECOND
 
 
 def test_activity_recorded_in_sql_reduces_idle_time() -> None:

@@ -52,6 +52,8 @@ def write_start_files(spec: AgentSpec, files: Sequence[StartFile]) -> None:
     """Create any missing home files that suppress first-run prompts. Raises AgentError `spawn_failed`."""
     for file in files:
         target = ConfinedFile(Path(spec.home), file.path, spec.uid, spec.gid)
+        if file.replaces:
+            _remove_if_unchanged(target, file.replaces.encode())
         if os.path.lexists(target.path) or (file.if_env and not spec.env.get(file.if_env)):
             continue
         try:
@@ -60,6 +62,12 @@ def write_start_files(spec: AgentSpec, files: Sequence[StartFile]) -> None:
             continue  # A linked directory holds the user's own configuration.
         except OSError as error:
             raise AgentError(f"cannot write {target.path}: {error.strerror}", code="spawn_failed") from error
+
+
+def _remove_if_unchanged(target: ConfinedFile, content: bytes) -> None:
+    with suppress(OSError), target.open() as existing:
+        if existing.read(len(content) + 1) == content:
+            target.unlink()
 
 
 def _render(spec: AgentSpec, file: StartFile) -> bytes:

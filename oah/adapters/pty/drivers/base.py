@@ -13,7 +13,7 @@ from pathlib import Path
 
 import oah
 from oah.adapters.pty.drivers import agent_files
-from oah.adapters.pty.drivers.input_hint import InputHint
+from oah.adapters.pty.drivers.blocked_input import BlockedInput
 from oah.adapters.pty.drivers.output_collector import OutputCollector
 from oah.adapters.pty.drivers.resume import Conversation
 from oah.adapters.pty.drivers.steering_queue import SteeringQueue
@@ -277,10 +277,17 @@ class PtyAgent:
 
         return OutputCollector(control.on_output, self.context.blobs, key, heard=on_text)
 
-    def create_input_hint(self, collector: OutputCollector) -> InputHint:
-        """Create the hint for a script that blocks on terminal input."""
-        session = self.spec.session_id if self.profile.steer else None
-        return InputHint(self.started_process.terminal, collector, steer_session=session)
+    def watch_input(self, request: TurnRequest, control: TurnControl, collector: OutputCollector) -> BlockedInput:
+        """Watch for a script that blocks on terminal input. A run with a time limit may wait until that limit."""
+        profile = self.profile
+        limited = request.timeout or request.deadline_in or request.idle or profile.idle
+        return BlockedInput(
+            self.started_process.terminal,
+            collector,
+            control,
+            steer_session=self.spec.session_id if profile.steer else None,
+            eof_after=None if limited else profile.input_eof,
+        )
 
     def drain(self, matcher: Matcher) -> None:
         """Read the output left after the process exits, until EOF or `DRAIN_SECONDS`.

@@ -48,12 +48,12 @@ class CommandAgent(PtyAgent):
         collector = self.create_collector(request, control, monitor)
         matcher = Matcher(process.terminal)
         matcher.set_listener(collector)
-        input_hint = self.create_input_hint(collector)
+        blocked_input = self.watch_input(request, control, collector)
         self.steering.begin()
         while not monitor.poll_finished():
             if isinstance(matcher.expect([]), TerminalEof):
                 process.wait(timedelta(seconds=SLICE_SECONDS))
-            input_hint.poll()
+            blocked_input.poll()
             collector.tick()
             self.steering.write_pending(process.terminal)
         self.drain(matcher)

@@ -28,6 +28,7 @@ from oah.core.dialogue.terminal.text import BoundedOutput, strip_escapes
 from oah.core.dialogue.transcripts.json_paths import parse_documents
 from oah.core.dialogue.turn_log import TurnLog, find_provider_error
 from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.provider_error import ProviderError, classify_provider_error
 from oah.core.model.result_source import ResultSource
 from oah.errors import AgentError, Broken, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
@@ -85,6 +86,7 @@ class HeadlessAgent(PtyAgent):
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         """See ports.agent.Agent."""
+        request = self.conversation.mark_repeat(request)
         text = self._sanitize_input(request.input, command=request.command)
         if isinstance(text, InputRejection):
             return self.fail_turn(AgentError(text.reason, code=text.code))
@@ -172,6 +174,8 @@ class HeadlessAgent(PtyAgent):
         parsed = parse_documents(written) if rules.reply is not None else ()
         reply = self._extract_plain_reply(written) if rules.reply is None else rules.reply.extract(parsed)
         error = rules.error.extract(parsed) if rules.error is not None else None
+        if _recovered_from_overflow(facts, log, error):
+            error, facts = None, replace(facts, exit_code=0)
         logged = bool(log.reply or log.error)
         fault = log.error or _detect_failure(facts, log.reply or reply, error, beside)
         if fault is not None and log.error is None and self.signal_rules is not None:
@@ -227,6 +231,12 @@ def _read_log(
         if signals.log.fatal:
             monitor.kill()
     collector.tick()
+
+
+def _recovered_from_overflow(facts: TurnFacts, log: TurnLog, error: str | None) -> bool:
+    """Return whether the program reports a context overflow although it compacted the conversation and replied."""
+    finished = facts.exited and not facts.killed and log.ended and bool(log.reply) and log.error is None
+    return finished and classify_provider_error(error or "") is ProviderError.CONTEXT_TOO_LONG
 
 
 def _explain_failure(fault: tuple[str, str], log: TurnLog) -> tuple[str, str]:

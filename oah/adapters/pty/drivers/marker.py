@@ -142,7 +142,7 @@ class MarkerAgent(PtyAgent):
             with ExitStack() as turn:
                 turn.callback(self.steering.end)
                 self._inject(request, monitor, turn)
-                facts = self._read_until_marker(monitor, collector, request)
+                facts = self._read_until_marker(monitor, collector, request, control)
         except AgentError as error:
             monitor.raise_if_fenced()
             if error.code == _PROMPT_BUSY_CODE and process.poll() is None and not monitor.killed:
@@ -213,13 +213,15 @@ class MarkerAgent(PtyAgent):
                 raise AgentError(f"an attached user's {what} at the prompt", code=_PROMPT_BUSY_CODE)
             time.sleep(0.05)
 
-    def _read_until_marker(self, watch: TurnMonitor, collector: OutputCollector, request: TurnRequest) -> TurnFacts:
+    def _read_until_marker(
+        self, watch: TurnMonitor, collector: OutputCollector, request: TurnRequest, control: TurnControl
+    ) -> TurnFacts:
         begin, end = (
             compile_re2(begin_pattern(self.nonce, self._turn)),
             compile_re2(end_pattern(self.nonce, self._turn)),
         )
         patterns = [end, begin]
-        input_hint = self.create_input_hint(collector)
+        blocked_input = self.watch_input(request, control, collector)
         self._matcher.set_listener(None)
         # A script that exits immediately can do so before its start marker has been read.
         while not watch.poll_finished() or (begin in patterns and self.started_process.empty):
@@ -239,7 +241,7 @@ class MarkerAgent(PtyAgent):
                 self._status = mark.status
                 self._matcher.set_listener(None)
                 return self.collect_facts(watch, status=mark.status, message=mark.message)
-            input_hint.poll()
+            blocked_input.poll()
             collector.tick()
             self.steering.write_pending(self.started_process.terminal)
         self.drain(self._matcher)

@@ -28,7 +28,7 @@ from oah.core.dialogue.transcripts.resume_rules import (
 )
 from oah.core.dialogue.transcripts.validation import TranscriptState, TranscriptValidation, validate_transcript
 from oah.errors import AgentError
-from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec, ResumeInfo
+from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec, ResumeInfo, TurnRequest
 
 TAIL_BYTES = 8 * 1024 * 1024
 """Bytes to inspect at the end of a transcript, where an interrupted write leaves damage."""
@@ -87,6 +87,10 @@ class Conversation:
         """Record the conversation's state before a turn, so that the next `begin` can remove that turn."""
         if self._checkpoint is not None:
             self._checkpoint.save(run_id, self.opening.session_ref, first=not self.is_resuming and not self._turns)
+
+    def mark_repeat(self, request: TurnRequest) -> TurnRequest:
+        """See `Checkpoint.mark_repeat`. A program without signals may not be a model, so its input is never changed."""
+        return self._checkpoint.mark_repeat(request) if self._checkpoint and self._has_signals else request
 
     def confirm_ref(self, ref: str | None) -> None:
         """Set the reference of the transcript that received this turn's prompt. It overrides any guess."""

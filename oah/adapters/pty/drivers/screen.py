@@ -179,6 +179,7 @@ class ScreenAgent(PtyAgent):
             self.write_run_env(request.env)
         except AgentError as error:
             return self.fail_turn(error)
+        request = self.conversation.mark_repeat(request)
         self.record_input(request.input)
         monitor = self.create_monitor(self.process, request, control)
         collector = self.create_collector(request, control, monitor)

@@ -57,10 +57,13 @@ def submit_text(
 
 
 def _observe_screen(screen: ScreenTerminal, plan: InjectionPlan, mark: int, changes: int) -> ScreenObservation:
-    snapshot = screen.capture()
+    snapshot, reading = screen.capture(), screen.classify()
+    left_prompt = screen.rules.screen.composer.at_cursor and reading.composer is None
+    shown = (screen.rules.injection.blind or left_prompt) and injection.is_shown(plan.text, snapshot, mark)
     return ScreenObservation(
-        screen.classify(),
-        shown=screen.rules.injection.blind and injection.is_shown(plan.text, snapshot, mark),
+        reading,
+        shown=shown,
+        wrapped=left_prompt and shown,
         moved=changes >= 0 and screen.model.changes != changes,
     )
 

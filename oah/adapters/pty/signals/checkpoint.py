@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import logging
+from dataclasses import replace
 from enum import Enum, auto
 from pathlib import Path
 from typing import Any
@@ -19,8 +20,9 @@ from oah.core.dialogue.config.signals import SignalRules
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
 from oah.core.dialogue.turn_log import TurnLog
-from oah.ports.agent import AgentSpec
+from oah.ports.agent import AgentSpec, TurnRequest
 
+REPEAT_NOTE = " (An earlier attempt at this request was interrupted. Continue it, and do not redo finished steps.)"
 _FILE = ".oah-checkpoint.json"
 _DIGEST_BYTES = 4096
 _log = logging.getLogger(__name__)
@@ -42,6 +44,7 @@ class Checkpoint:
         self._spec, self._signals = spec, signals
         self._file = ConfinedFile(Path(spec.home), _FILE, spec.uid, spec.gid)
         self._saved: dict[str, Any] = {}
+        self._kept_run: str | None = None
         self._logs = LogFiles(spec, Path(spec.home), signals.root if signals else "=".join(resume.root))
         patterns = (*signals.files, *signals.extra_files) if signals else (resume.record,)
         self._patterns = [each for each in patterns if each and not each.startswith(("{scratch}", "{stdout}"))]
@@ -50,6 +53,16 @@ class Checkpoint:
         """Record the transcript's size before a turn. `first` means that the conversation is still empty."""
         files = {file.name: [size, _digest(file, size)] for file, size in self._transcripts(ref).items()}
         self._write({"run": run_id, "first": first, "files": files})
+        self._kept_run = None
+
+    def mark_repeat(self, request: TurnRequest) -> TurnRequest:
+        """Add a note to the prompt if `restore` left an earlier attempt of its run in the conversation.
+
+        The prompt itself is always sent, because programs may drop an unfinished turn when they resume.
+        """
+        if request.run_id != self._kept_run or request.command:
+            return request
+        return replace(request, input=request.input + REPEAT_NOTE)
 
     def set_answered(self, *, answered: bool) -> None:
         """Record whether the model has responded in the saved turn, for drivers that do not read the transcript."""
@@ -74,11 +87,13 @@ class Checkpoint:
             return Rewind.UNCHANGED
         files = {file: marks.get(file.name, (0, "")) for file in self._transcripts(self._spec.session_ref)}
         repeated = run_id == self._spec.run_id
+        self._kept_run = run_id if repeated else None
         unanswered = repeated and (saved.get("answered") is False or self._is_unanswered(files))
         if not (unanswered if repeated else self._spec.is_voided(run_id)):
             return Rewind.UNCHANGED
         if not _truncate(files):
             return Rewind.UNCHANGED if repeated else Rewind.START_OVER
+        self._kept_run = None
         return Rewind.START_OVER if first else Rewind.TRUNCATED
 
     def _transcripts(self, ref: str | None) -> dict[ConfinedFile, int]:

@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 
+from oah.core.dialogue.terminal.key_mask import RunKeyMask
 from oah.core.dialogue.terminal.ring_buffer import RingBuffer
 from oah.errors import AgentError
 from oah.ports.terminal import OutputSink
@@ -55,6 +56,8 @@ class PtyTerminal:
         self._chunks: deque[bytes] = deque()
         self._size = 0
         self._replay_buffer = RingBuffer()
+        self._key_mask = RunKeyMask()
+        self.bytes_written = 0
         self.position = 0
         """Stream offset after the last consumed byte, counting dropped bytes."""
         self.input_lock = threading.RLock()
@@ -150,6 +153,7 @@ class PtyTerminal:
         while done < len(data):
             written = self._write_chunk(data[done : done + WRITE_CHUNK_BYTES])
             done += written
+            self.bytes_written += written
             if written:
                 continue
             left = end - time.monotonic()
@@ -356,7 +360,7 @@ class PtyTerminal:
                     self._ended = True
                     self._notify()
                     return False
-                self._buffer_output(data)
+                self._buffer_output(self._key_mask.feed(data))
         return True
 
     def _detect_prompt(self, size: int) -> None:

@@ -17,6 +17,7 @@ Keys:
     interrupt_again_seconds: Delay before a second interrupt key, for programs that ask for confirmation.
     ready_seconds: Startup timeout.
     idle_timeout_seconds: Maximum time without progress. Unlimited by default.
+    input_eof_seconds: Time after which a script that waits for input gets end-of-file. Never by default.
     cpu_is_progress: Whether CPU use by the process tree counts as progress.
     slot_weight: Worker slots used by one agent (default 1). Raise it for agents that need more memory.
     steer: Whether text may be typed during a turn. The program must discard unread input when the turn ends.
@@ -94,6 +95,7 @@ class Profile:
     cols: int = 100
     failed_code: str = "exit_nonzero"
     idle: timedelta | None = None
+    input_eof: timedelta | None = None
     cpu_is_progress: bool = False
     hooks: tuple[Hook, ...] = ()
     steer: bool = False
@@ -166,6 +168,7 @@ class ProfileTable(Schema):
     interrupt_again_seconds: Annotated[float | None, _POSITIVE] = None
     idle_timeout_seconds: Annotated[float | None, _POSITIVE] = None
     wait_timeout_seconds: Annotated[float | None, _POSITIVE] = None
+    input_eof_seconds: Annotated[float | None, _POSITIVE] = None
     cpu_is_progress: _Flag = False
     steer: _Flag = False
     messages: bool | None = Field(default=None, description="true or false")
@@ -231,6 +234,7 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
         cols=int(parsed.cols),
         ready=timedelta(seconds=parsed.ready_seconds),
         idle=_to_duration(parsed.idle_timeout_seconds),
+        input_eof=_to_duration(parsed.input_eof_seconds),
         interrupt_again=_to_duration(parsed.interrupt_again_seconds),
         wait=_to_duration(parsed.wait_timeout_seconds),
         hooks=parse_hooks(parsed.hooks or (), source=where),

@@ -30,12 +30,14 @@ class StartFile:
     Attributes:
         if_env: Create the file only if this variable is set.
         resume_from: A file in the working directory to copy instead of `text` when a conversation is resumed.
+        replaces: The text that an earlier version of the profile wrote. A file that still has it is updated.
     """
 
     path: str
     text: str
     if_env: str = ""
     resume_from: str = ""
+    replaces: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,7 +227,13 @@ def _parse_start_file(table: TableReader) -> StartFile:
     path = table.pop("path", str, "")
     if not path or path.startswith("/") or ".." in path.split("/"):
         raise table.missing_key_error("path (below HOME)")
-    found = StartFile(path, table.pop("text", str, ""), table.pop("if_env", str, ""), table.pop("resume_from", str, ""))
+    found = StartFile(
+        path,
+        table.pop("text", str, ""),
+        table.pop("if_env", str, ""),
+        table.pop("resume_from", str, ""),
+        table.pop("replaces", str, ""),
+    )
     if "/" in found.resume_from:
         raise table.error("resume_from", "expected the name of a file in the working directory")
     table.reject_unknown_keys()

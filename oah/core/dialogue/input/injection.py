@@ -236,12 +236,13 @@ class ScreenObservation:
     """The current screen, as input to the state machine.
 
     `shown` is the result of `is_shown` and is used only in blind mode. `moved` means that the screen has changed since
-    the submit key.
+    the submit key. `wrapped` means that the text is shown, but has moved the cursor off the line of a plain prompt.
     """
 
     reading: ScreenClassification
     shown: bool = False
     moved: bool = False
+    wrapped: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,7 +283,7 @@ def _advance_staging(
 ) -> tuple[InjectionState, InjectionAction]:
     if seen.reading.condition in (ScreenState.ASKING, ScreenState.BLOCKED):
         return delivery, InjectionEnded(InjectionOutcome.FAILED, "the input was not submitted: a dialog opened first")
-    staged = is_staged(delivery.plan.text, seen.reading.composer, rules) or (rules.blind and seen.shown)
+    staged = is_staged(delivery.plan.text, seen.reading.composer, rules) or (rules.blind and seen.shown) or seen.wrapped
     waited = now - delivery.at
     if staged and waited >= delivery.plan.pause.total_seconds():
         return _record_submit(delivery, now), Submit()

@@ -9,12 +9,13 @@ import pytest
 
 from oah.adapters.pty.drivers.agent_files import write_private_file, write_start_files
 from oah.adapters.pty.drivers.resume import Conversation
+from oah.adapters.pty.signals.checkpoint import REPEAT_NOTE
 from oah.adapters.pty.signals.expressions import compile_signal_rules
 from oah.adapters.pty.signals.reader import SignalReader
 from oah.core.dialogue.config.profile import parse_profile
 from oah.core.dialogue.config.screen_profile import StartFile
 from oah.errors import InvalidRequest
-from oah.ports.agent import AgentSpec
+from oah.ports.agent import AgentSpec, TurnRequest
 from oah.testing.turns import HeldTurn
 
 TEXT = """
@@ -148,3 +149,27 @@ def test_start_files_expand_variables_and_adopt_old_history(spec: AgentSpec) -> 
 def test_invalid_signals_name_the_key(old: str, new: str, key: str) -> None:
     with pytest.raises(InvalidRequest, match=f"tool.toml.*signals.{key}"):
         compile_signal_rules(parse_profile(TEXT.replace(old, new), source="tool.toml"))
+
+
+@pytest.mark.parametrize(("existing", "expected"), [("old", "new"), ("old, edited", "old, edited")])
+def test_outdated_start_file_is_replaced_unless_it_was_edited(spec: AgentSpec, existing: str, expected: str) -> None:
+    Path(spec.home, "settings").write_text(existing)
+    write_start_files(spec, [StartFile("settings", "new", replaces="old")])
+    assert Path(spec.home, "settings").read_text() == expected
+
+
+@pytest.mark.parametrize(("reply", "note"), [({}, ""), ({"reply": "half"}, REPEAT_NOTE)])
+def test_repeated_prompt_is_marked_if_the_earlier_turn_is_kept(spec: AgentSpec, reply: dict, note: str) -> None:
+    spec, log = replace(spec, session_ref=REF), Path(spec.home, ".tool", "logs", f"{REF}.jsonl")
+    log.parent.mkdir(parents=True)
+    log.write_text('{"user": "one", "reply": "done"}\n')
+    first, second = (Conversation(spec, PROFILE.tables, source="", signals=RULES) for _ in range(2))
+    first.begin()
+    first.save_checkpoint(spec.run_id)
+    log.write_text(log.read_text() + json.dumps({"user": "two", **reply}) + "\n")
+    second.begin()
+    request = TurnRequest(run_id=spec.run_id, attempt=2, input="two")
+    assert second.mark_repeat(request).input == f"two{note}"
+    assert second.mark_repeat(replace(request, command=True)).input == "two"
+    second.save_checkpoint(spec.run_id)
+    assert second.mark_repeat(request).input == "two"

@@ -148,6 +148,7 @@ class AcpAgent(PtyAgent):
         except AgentError as error:
             return self.fail_turn(error)
         process = self.started_process
+        request = self._checkpoint.mark_repeat(request)
         first = not (self._prompted or self.conversation.is_resuming)
         self._checkpoint.save(request.run_id, self.resume_info.session_ref, first=first)
         self._checkpoint.set_answered(answered=False)
