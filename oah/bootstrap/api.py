@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from datetime import timedelta
+from typing import TYPE_CHECKING
 
 from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.pty.profiles import load_profiles
@@ -16,7 +17,6 @@ from oah.api.context import ApiContext
 from oah.api.server import Server
 from oah.bootstrap.auto_answer import compile_workspace_rules
 from oah.bootstrap.controller import build_controller
-from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.jobs import create_job_queue
 from oah.bootstrap.messaging import build_messaging
 from oah.bootstrap.resources import (
@@ -30,7 +30,6 @@ from oah.bootstrap.resources import (
 from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.webhooks import build_webhook_limits
 from oah.bootstrap.workdir import build_session_files
-from oah.bootstrap.worker import build_worker
 from oah.core.model.ids import WorkerId
 from oah.core.policy import admission
 from oah.core.policy.children import ChildAllowlist, ChildBounds
@@ -42,7 +41,9 @@ from oah.runtime.group import ComponentGroup
 from oah.runtime.startup_gate import StartupGate
 from oah.services.runs import children
 from oah.settings import ChildSettings, Settings
-from oah.worker.worker import Worker
+
+if TYPE_CHECKING:
+    from oah.worker.worker import Worker
 
 log = logging.getLogger(__name__)
 
@@ -52,18 +53,7 @@ def run_api(settings: Settings, *, api_only: bool) -> int:
     if api_only:
         require_redis_server(settings, "oah-api --api-only")
     resources = open_resources(settings, process="api")
-    endpoints = [] if api_only else [_create_worker_endpoint(resources) for _ in range(settings.embedded_workers)]
-    workers = [build_worker(resources, endpoint=endpoint, api_url=lambda: server.url) for endpoint in endpoints]
-    jobs: JobQueue = NullJobQueue() if api_only and settings.jobs_inline else create_job_queue(resources)
-    app = create_app(_build_api_context(resources, workers, jobs, prepared=lambda: _check_started(startup_gate)))
-    server = Server(app, host=settings.api_host, port=settings.api_port)
-    server.bind()
-
-    def embedded_components() -> Sequence[Component]:
-        endpoint_servers = [endpoint.component for endpoint in endpoints]
-        return [] if api_only else [*build_controller(resources, endpoint=None, jobs=jobs), *endpoint_servers, *workers]
-
-    startup_gate = build_startup_gate(resources, "api-prelude", lambda: _prepare_api(resources), embedded_components)
+    server, startup_gate = build_api_service(resources, api_only=api_only)
     group = ComponentGroup([server, startup_gate], clock=resources.clock)
     grace = timedelta(seconds=5 if api_only else settings.worker.drain_grace_seconds)
     return run_process(
@@ -71,9 +61,32 @@ def run_api(settings: Settings, *, api_only: bool) -> int:
     )
 
 
-def _create_worker_endpoint(resources: ProcessResources) -> PrivateEndpoint:
-    """Create a loopback endpoint so that the API reaches an embedded worker like any other."""
-    return PrivateEndpoint(resources, host="127.0.0.1", port=0, reasons=list)
+def build_api_service(resources: ProcessResources, *, api_only: bool) -> tuple[Server, StartupGate]:
+    """Build the API's components in start order, and bind its port."""
+    settings = resources.settings
+    count = 0 if api_only else settings.embedded_workers
+    embedded = [_build_embedded_worker(resources, lambda: server.url) for _ in range(count)]
+    workers = [worker for _, worker in embedded]
+    jobs: JobQueue = NullJobQueue() if api_only and settings.jobs_inline else create_job_queue(resources)
+    app = create_app(_build_api_context(resources, workers, jobs, prepared=lambda: _check_started(startup_gate)))
+    server = Server(app, host=settings.api_host, port=settings.api_port)
+    server.bind()
+
+    def embedded_components() -> Sequence[Component]:
+        endpoint_servers = [endpoint for endpoint, _ in embedded]
+        return [] if api_only else [*build_controller(resources, endpoint=None, jobs=jobs), *endpoint_servers, *workers]
+
+    startup_gate = build_startup_gate(resources, "api-prelude", lambda: _prepare_api(resources), embedded_components)
+    return server, startup_gate
+
+
+def _build_embedded_worker(resources: ProcessResources, api_url: Callable[[], str]) -> tuple[Component, Worker]:
+    """Build a loopback endpoint and its worker, so that the API reaches an embedded worker like any other."""
+    from oah.bootstrap.endpoint import PrivateEndpoint
+    from oah.bootstrap.worker import build_worker
+
+    endpoint = PrivateEndpoint(resources, host="127.0.0.1", port=0, reasons=list)
+    return endpoint.component, build_worker(resources, endpoint=endpoint, api_url=api_url)
 
 
 def _build_child_rules(settings: ChildSettings) -> children.ChildRunRules:

@@ -22,7 +22,7 @@ from oah.settings import Settings
 
 
 def build_controller(
-    resources: ProcessResources, *, endpoint: ProbeConfig | None, jobs: JobQueue
+    resources: ProcessResources, *, endpoint: ProbeConfig | None, jobs: JobQueue, jobs_on_demand: bool = False
 ) -> Sequence[Component]:
     """Build the controller's components, including its job runners."""
     rules = build_controller_config(resources.settings, resources.recovery_overrides())
@@ -48,7 +48,8 @@ def build_controller(
         traces=build_trace_exporter(resources.settings.tracing, resources.store),
         schedules=build_scheduler(resources),
     )
-    return [*build_job_runners(resources, jobs), *_build_embedded_relay(resources), *create_controller(context)]
+    job_runners = build_job_runners(resources, jobs, on_demand=jobs_on_demand)
+    return [*job_runners, *_build_embedded_relay(resources), *create_controller(context)]
 
 
 def _build_embedded_relay(resources: ProcessResources) -> Sequence[Component]:
@@ -63,10 +64,16 @@ def run_controller(settings: Settings) -> int:
     """Run `oah-controller` and return its exit code."""
     require_redis_server(settings, "oah-controller")
     resources = open_resources(settings, process="controller")
-    section = settings.controller
+    group = ComponentGroup(build_controller_service(resources), clock=resources.clock)
+    return run_process(resources, group, grace=timedelta(seconds=5))
+
+
+def build_controller_service(resources: ProcessResources, *, jobs_on_demand: bool = False) -> Sequence[Component]:
+    """Build a controller with its own probe server, in start order."""
+    section = resources.settings.controller
     endpoint = ProbeConfig(section.host, section.port, resources.telemetry.exposition, resources.check_redis)
-    *components, probe = build_controller(resources, endpoint=endpoint, jobs=create_job_queue(resources))
-    startup_gate = build_startup_gate(resources, "controller-prelude", resources.store.migrate, lambda: components)
-    return run_process(
-        resources, ComponentGroup([probe, startup_gate], clock=resources.clock), grace=timedelta(seconds=5)
+    *components, probe = build_controller(
+        resources, endpoint=endpoint, jobs=create_job_queue(resources), jobs_on_demand=jobs_on_demand
     )
+    startup_gate = build_startup_gate(resources, "controller-prelude", resources.store.migrate, lambda: components)
+    return [probe, startup_gate]

@@ -30,9 +30,16 @@ from oah.settings import AuthMode, Settings
 def run_gateway(settings: Settings) -> int:
     """Run `oah-gateway` and return its exit code."""
     require_redis_server(settings, "oah-gateway")
+    resources = open_resources(settings, process="gateway")
+    group = ComponentGroup(build_gateway_service(resources), clock=resources.clock)
+    return run_process(resources, group, grace=timedelta(seconds=5))
+
+
+def build_gateway_service(resources: ProcessResources) -> Sequence[Component]:
+    """Build the gateway and its probe server in start order, and bind the gateway's port."""
+    settings = resources.settings
     config = build_gateway_config(settings)
     listener, tls = bind(config), tls_context(config)
-    resources = open_resources(settings, process="gateway")
     startup_gate = build_startup_gate(
         resources, "gateway-prelude", resources.store.migrate, lambda: build_gateway(resources, config, listener, tls)
     )
@@ -42,9 +49,7 @@ def run_gateway(settings: Settings) -> int:
         reasons=lambda: _readiness_failures(resources, startup_gate),
         metrics=resources.telemetry.exposition,
     )
-    return run_process(
-        resources, ComponentGroup([probe, startup_gate], clock=resources.clock), grace=timedelta(seconds=5)
-    )
+    return [probe, startup_gate]
 
 
 def build_gateway(

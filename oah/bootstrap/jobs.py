@@ -96,13 +96,21 @@ def build_job_reenqueuer(resources: ProcessResources, queue: JobQueue) -> Reenqu
     return ReenqueueStalled(queue, build_pending_queries(resources))
 
 
-def build_job_runners(resources: ProcessResources, queue: JobQueue) -> Sequence[Component]:
-    """Build the components that execute tasks: a thread for an inline queue, or else child processes."""
+def build_job_runners(resources: ProcessResources, queue: JobQueue, *, on_demand: bool) -> Sequence[Component]:
+    """Build the components that execute tasks: a thread for an inline queue, or else child processes.
+
+    With `on_demand`, the processes start when the first task is enqueued.
+    """
     if isinstance(queue, InlineJobQueue):
         return [_build_inline_runner(resources, queue)]
+    needed = _create_rq_queue(resources.settings).has_tasks if on_demand else lambda: True
     return [
         ChildProcess(
-            f"jobs-{number}", _child_command, env=lambda: _child_environment(resources.settings), clock=resources.clock
+            f"jobs-{number}",
+            _child_command,
+            env=lambda: _child_environment(resources.settings),
+            clock=resources.clock,
+            needed=needed,
         )
         for number in range(1, resources.settings.jobs.processes + 1)
     ]
@@ -121,7 +129,7 @@ def _build_inline_runner(resources: ProcessResources, queue: InlineJobQueue) -> 
 
 
 def _child_command(lifeline: int) -> Sequence[str]:
-    return (sys.executable, "-m", "oah.cli.child", str(lifeline), "job", "run")
+    return (sys.executable, "-P", "-m", "oah.cli.child", str(lifeline), "job", "run")
 
 
 def _child_environment(settings: Settings) -> Mapping[str, str]:

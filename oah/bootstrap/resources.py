@@ -161,11 +161,21 @@ def open_broker(settings: Settings) -> Broker:
 
 def open_resources(settings: Settings, *, process: str) -> ProcessResources:
     """Configure logging and open the adapters. Connections are lazy, and their users retry on failure."""
+    return open_adapters(settings, prepare_process(settings, process=process), process=process)
+
+
+def prepare_process(settings: Settings, *, process: str) -> dict[str, str]:
+    """Configure logging, secure the data directory and take the agents' secrets out of the environment."""
     configure(process=process, level=settings.log_level, form=settings.log_format)
     env_secrets = forget_secrets()
     for warning in find_ignored(Settings).values():
         log.warning("%s", warning)
     secure_data_dir(settings)
+    return env_secrets
+
+
+def open_adapters(settings: Settings, env_secrets: dict[str, str], *, process: str) -> ProcessResources:
+    """Open the adapters of one service, after `prepare_process`."""
     telemetry = PrometheusTelemetry(process=process, version=oah_version())
     clock, ids = SystemClock(), SystemIds()
     store = open_store(

@@ -2,16 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import timedelta
+from functools import cached_property
 
-from oah.adapters.http.sender import HttpCoreSender
 from oah.bootstrap.resources import ProcessResources, oah_version
 from oah.core.policy import egress, webhooks
-from oah.ports.http import HttpSender
+from oah.ports.http import HttpFailure, HttpRequest, HttpResponse, HttpSender
 from oah.services.webhooks.deliver import DeliverWebhook
 from oah.services.webhooks.endpoints import Limits
 from oah.settings import Settings
+
+
+class _LazySender:
+    """`HttpSender` that loads the HTTP libraries for its first request. Most workers never send one."""
+
+    def __init__(self, rules: egress.Rules) -> None:
+        self._rules = rules
+
+    @cached_property
+    def _sender(self) -> HttpSender:
+        from oah.adapters.http.sender import HttpCoreSender
+
+        return HttpCoreSender(self._rules)
+
+    def send(self, call: HttpRequest) -> HttpResponse | HttpFailure:
+        return self._sender.send(call)
+
+    def send_all(self, calls: Sequence[HttpRequest]) -> list[HttpResponse | HttpFailure]:
+        return self._sender.send_all(calls)
 
 
 def build_egress_rules(settings: Settings) -> egress.Rules:
@@ -22,7 +41,7 @@ def build_egress_rules(settings: Settings) -> egress.Rules:
 
 def create_http_sender(settings: Settings) -> HttpSender:
     """Create an HTTP client for user-supplied URLs that enforces the egress policy."""
-    return HttpCoreSender(build_egress_rules(settings))
+    return _LazySender(build_egress_rules(settings))
 
 
 def build_webhook_limits(settings: Settings) -> Limits:

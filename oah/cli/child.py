@@ -11,6 +11,8 @@ import signal
 import sys
 import threading
 
+from oah.cli.commands.serve import server_run, worker_run
+
 
 def _end_with_parent(fd: int) -> None:
     os.read(fd, 1)
@@ -23,9 +25,16 @@ def main() -> None:
     # Subprocesses must not inherit the pipe.
     os.set_inheritable(fd, False)  # noqa: FBT003  # the standard library takes it by position
     threading.Thread(target=_end_with_parent, args=(fd,), name="parent-watch", daemon=True).start()
-    from oah.cli.main import oah
+    # The long-lived children of `oah up` save memory by not loading the whole command tree.
+    match sys.argv[2:]:
+        case ["server", *options]:
+            server_run.main(args=options, prog_name="oah up")
+        case ["worker", "run", "--name", name]:
+            worker_run.main(args=["--name", name], prog_name="oah worker run")
+        case words:
+            from oah.cli.main import oah
 
-    oah.main(args=sys.argv[2:], prog_name="oah")
+            oah.main(args=words, prog_name="oah")
 
 
 if __name__ == "__main__":

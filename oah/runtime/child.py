@@ -24,12 +24,14 @@ log = logging.getLogger(__name__)
 STABLE_UPTIME = timedelta(seconds=30)
 """Uptime after which a child's restart backoff is reset."""
 RESTART_BACKOFF = Backoff(first=timedelta(milliseconds=500), cap=timedelta(seconds=15))
+NEEDED_POLL_SECONDS = 0.5
 
 
 class ChildProcess(ThreadComponent):
     """Component that keeps one child process running.
 
-    `command` builds the argument list from the pipe's file descriptor. The child inherits stdout and stderr.
+    `command` builds the argument list from the pipe's file descriptor. The child inherits stdout and stderr. Its
+    first start waits until `needed` returns true.
     """
 
     def __init__(
@@ -40,12 +42,14 @@ class ChildProcess(ThreadComponent):
         env: Callable[[], Mapping[str, str]],
         clock: Clock,
         backoff: Backoff = RESTART_BACKOFF,
+        needed: Callable[[], bool] = lambda: True,
     ) -> None:
         super().__init__(name)
         self._command = command
         self._env = env
         self._clock = clock
         self._backoff = backoff
+        self._needed = needed
         self._process_lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
         self._kill_timer: threading.Timer | None = None
@@ -60,6 +64,8 @@ class ChildProcess(ThreadComponent):
     def run(self) -> None:
         """Run the child, restarting it with backoff until stopped."""
         self.mark_started()
+        while not (self.stopping.is_set() or self._needed()):
+            self.stopping.wait(NEEDED_POLL_SECONDS)
         consecutive_exits = 0
         while not self.stopping.is_set():
             started_at = self._clock.monotonic()

@@ -70,6 +70,13 @@ class RqJobQueue:
         except (RedisError, OSError) as error:
             raise Unavailable(f"{self.address}: {error}", code="redis_unreachable") from error
 
+    def has_tasks(self) -> bool:
+        """Return whether a task is queued or scheduled, or False if Redis is unavailable."""
+        try:
+            return bool(self.queue.connection.exists(self.queue.key, self.queue.scheduled_job_registry.key))
+        except (RedisError, OSError):
+            return False
+
     def _enqueue(self, task: str, subject: str, delay: timedelta) -> None:
         job_id = make_job_id(task, subject)
         try:

@@ -77,3 +77,15 @@ def gateway_run(ctx: click.Context, /, *, host: str | None, gateway_port: int | 
         from oah.bootstrap.gateway import run_gateway
 
         ctx.exit(run_gateway(settings))
+
+
+@click.command("server", cls=ServeCommand)
+@click.option("--gateway", is_flag=True, help="Also run the gateway.")
+@click.pass_context
+def server_run(ctx: click.Context, /, *, gateway: bool) -> None:
+    """Run the API and a controller in one process. Only `oah up` starts this command."""
+    with pause_gc():
+        settings = load_settings()
+        from oah.bootstrap.server import run_server
+
+        ctx.exit(run_server(settings, gateway=gateway))

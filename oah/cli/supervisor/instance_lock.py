@@ -14,8 +14,11 @@ LOCK_FILENAME = "up.lock"
 
 
 @contextmanager
-def instance_lock(data_dir: Path) -> Iterator[None]:
-    """Lock the data directory until the block or the process ends. Raises `Conflict` (`already_up`)."""
+def instance_lock(data_dir: Path) -> Iterator[int]:
+    """Lock the data directory until the block or the process ends, and yield the descriptor of the lock.
+
+    Raises `Conflict` (`already_up`).
+    """
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     descriptor = os.open(data_dir / LOCK_FILENAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
@@ -30,6 +33,6 @@ def instance_lock(data_dir: Path) -> Iterator[None]:
             ) from None
         os.ftruncate(descriptor, 0)
         os.write(descriptor, f"{os.getpid()}\n".encode())
-        yield
+        yield descriptor
     finally:
         os.close(descriptor)

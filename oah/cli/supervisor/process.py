@@ -59,7 +59,7 @@ class ProcessStarter(Protocol):
 def spawn_child(words: Sequence[str], *, lifeline: int, env: Mapping[str, str], cwd: Path) -> subprocess.Popen[bytes]:
     """Start a child in a new interpreter. Raises `OSError` on failure."""
     return subprocess.Popen(
-        [sys.executable, "-m", "oah.cli.child", str(lifeline), *words],
+        [sys.executable, "-P", "-m", "oah.cli.child", str(lifeline), *words],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 from oah.cli.connection import ADMIN_KEY_FILE
-from oah.cli.probe_client import responds_ok
 from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
 from oah.errors import Conflict, Unavailable
 from oah.runtime.loop import Backoff
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 API = "api"
 CONTROLLER = "controller"
 GATEWAY = "gateway"
+SERVER = "server"
 WORKER = "worker"
 """Prefix of worker names."""
 EMBEDDED_URL = "embedded://"
@@ -57,6 +58,8 @@ class StackPlan:
     """Port of the NATS gateway, or None to run without one."""
     api_with_workers: bool = False
     """Run only one API process with an embedded worker."""
+    one_server: bool = False
+    """Run the API, the controller and the gateway in one process."""
     clean: bool = False
     """Hide the parent's `OAH_` variables and `oah.toml` from the children."""
     env: Mapping[str, str] = field(default_factory=dict)
@@ -89,13 +92,17 @@ class StackPlan:
     def specs(self) -> Iterator[ChildSpec]:
         """Yield the child specifications in start order."""
         env = self.environment()
-        yield ChildSpec(API, ["api"] if self.api_with_workers else ["api", "--api-only"], env)
         if self.api_with_workers:
+            yield ChildSpec(API, ["api"], env)
             return
-        if self.controller:
-            yield ChildSpec(CONTROLLER, ["controller", "run"], env)
-        if self.gateway_port is not None:
-            yield ChildSpec(GATEWAY, ["gateway", "run"], env)
+        if self.one_server:
+            yield ChildSpec(SERVER, ["server"] if self.gateway_port is None else ["server", "--gateway"], env)
+        else:
+            yield ChildSpec(API, ["api", "--api-only"], env)
+            if self.controller:
+                yield ChildSpec(CONTROLLER, ["controller", "run"], env)
+            if self.gateway_port is not None:
+                yield ChildSpec(GATEWAY, ["gateway", "run"], env)
         for number in range(1, self.workers + 1):
             yield self.worker(worker_name(number))
 
@@ -125,6 +132,7 @@ def plan_from_settings(settings: Settings, *, workers: int, slots: int | None, g
         data_dir=settings.data_dir,
         workers=workers,
         slots=slots,
+        one_server=True,
         host=settings.api_host,
         port=settings.api_port,
         gateway_port=settings.gateway_listens_at if gateway else None,
@@ -216,7 +224,7 @@ class LocalStack:
     @property
     def worker_names(self) -> tuple[str, ...]:
         """Names of the workers."""
-        return tuple(name for name in self._children if name not in (API, CONTROLLER, GATEWAY))
+        return tuple(name for name in self._children if name not in (API, CONTROLLER, GATEWAY, SERVER))
 
     def worker_pids(self) -> dict[str, int]:
         """Return the process IDs of running workers, including those that are stopping."""
@@ -272,7 +280,15 @@ class LocalStack:
         return not self.worker_names or any(is_ready(self.plan.data_dir, name, pid) for name, pid in pids.items())
 
     def _is_api_ready(self) -> bool:
-        return responds_ok(f"{self.plan.url}/readyz", timeout=2)
+        """Request `/readyz` on a plain socket, because urllib would add 8 MiB to the supervisor."""
+        url = urlsplit(self.plan.url)
+        try:
+            with socket.create_connection((url.hostname, self.plan.port), timeout=2) as connection:
+                connection.sendall(f"GET /readyz HTTP/1.0\r\nHost: {url.netloc}\r\n\r\n".encode())
+                with connection.makefile("rb") as response:
+                    return response.read().split()[1:2] == [b"200"]
+        except OSError:
+            return False
 
     def wait_ready(self, *, within: float, every: float = 0.05) -> None:
         """Block until the API is ready. Raises `Unavailable` on timeout or if a child exits."""

@@ -223,9 +223,9 @@ def test_children_end_when_the_parent_is_killed(start: Start) -> None:
     up = start("--workers", "1")
     up.wait_for("ready: ")
     children = psutil.Process(up.process.pid).children()
-    assert len(children) == 4
+    assert len(children) == 2
     up.process.kill()
-    eventually(lambda: _gone(children), within=30, what="api, controller, gateway and worker end by themselves")
+    eventually(lambda: _gone(children), within=30, what="the server and the worker end by themselves")
 
 
 def test_api_port_conflict_fails_immediately(short_tmp: Path) -> None:

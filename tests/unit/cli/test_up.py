@@ -2,9 +2,9 @@
 
 import pytest
 
-from oah.cli.commands.up import check_startup_failure
 from oah.cli.errors import Exit
 from oah.cli.supervisor.stack import ChildExit
+from oah.cli.supervisor.up import check_startup_failure
 
 
 @pytest.mark.parametrize(
