@@ -158,6 +158,19 @@ groups:
         annotations:
           summary: "Worker {{ $labels.instance }} is under {{ $labels.resource }} pressure"
           runbook_url: docs/how-to/runbooks.md#oahpressure
+      - alert: OahWorkerCheckFailed
+        expr: max by (namespace, oah_deployment, instance, check) (oah_worker_check_failed) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Worker {{ $labels.instance }} accepts no runs because its {{ $labels.check }} check fails"
+          runbook_url: docs/how-to/runbooks.md#oahworkercheckfailed
+      - alert: OahSessionsNotArchived
+        expr: sum by (namespace, oah_deployment, instance) (increase(oah_session_archive_failures_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Worker {{ $labels.instance }} holds the only copy of a session's files"
+          runbook_url: docs/how-to/runbooks.md#oahsessionsnotarchived
       - alert: OahOutcomesUnsettled
         expr: max by (namespace, oah_deployment, instance) (oah_outcomes_unsettled) > 0
         for: 5m

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from datetime import timedelta
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.blobs.retrying import RetryingBlobs
 from oah.errors import InvalidRequest
 from oah.ports.blobs import Blobs
+from oah.ports.clock import Clock
 from oah.ports.store.protocol import Store
 from oah.settings import Settings
 from oah.settings.blobs import DATABASE_BLOBS_URL, parse_s3_url
@@ -16,6 +20,13 @@ from oah.settings.blobs import DATABASE_BLOBS_URL, parse_s3_url
 def open_blobs(settings: Settings, store: Store) -> Blobs:
     """Create the deployment's blob store, which connects on first use. Raises InvalidRequest."""
     return open_blobs_at(settings.blobs_url or str(settings.blobs), store)
+
+
+def retry_uploads(settings: Settings, blobs: Blobs, clock: Clock, *, stopping: Callable[[], bool]) -> Blobs:
+    """Make a worker's uploads outlast an outage, unless blobs are simply files in its data directory."""
+    if not (settings.blobs_url or settings.blobs_dir):
+        return blobs
+    return RetryingBlobs(blobs, clock, wait=timedelta(seconds=settings.worker.upload_wait_seconds), stopping=stopping)
 
 
 def open_blobs_at(address: str, store: Store) -> Blobs:

@@ -1,8 +1,9 @@
-"""Assemble the worker's startup checks, which `oah doctor --direct` also runs."""
+"""Assemble the worker's checks, which `oah doctor --direct` also runs."""
 
 from __future__ import annotations
 
 import tempfile
+from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.pty.host.client import PtyHostClient
@@ -10,12 +11,15 @@ from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.blobs import open_blobs
 from oah.ports.blobs import Blobs
 from oah.ports.store.protocol import Store
+from oah.ports.telemetry import NullTelemetry, Telemetry
 from oah.ports.terminal import AgentHost
 from oah.settings import Settings
 from oah.worker.preflight import Preflight, check_blobs
 
 
-def build_preflight(settings: Settings, host: AgentHost, worker_id: str, blobs: Blobs | None) -> Preflight:
+def build_preflight(
+    settings: Settings, host: AgentHost, worker_id: str, blobs: Blobs | None, telemetry: Telemetry
+) -> Preflight:
     """Build the checks. The blob store is checked only if the settings name one."""
     return Preflight(
         host=host,
@@ -24,6 +28,14 @@ def build_preflight(settings: Settings, host: AgentHost, worker_id: str, blobs: 
         directory=settings.data_dir,
         uid=settings.worker.agent_uid,
         gid=settings.worker.agent_gid,
+        interval=timedelta(seconds=settings.worker.check_seconds),
+        writable=tuple(
+            filter(
+                None,
+                (settings.data_dir, settings.work_dir, settings.homes_dir if settings.homes_mode == "shared" else None),
+            )
+        ),
+        telemetry=telemetry,
         blobs=blobs if settings.blobs_url or settings.blobs_dir else None,
     )
 
@@ -34,7 +46,7 @@ def probe_spawn(settings: Settings) -> None:
         host = PtyHostClient(state_dir=Path(directory), worker_id="doctor", margin=settings.margin)
         host.start()
         try:
-            build_preflight(settings, host, "doctor", None)()
+            build_preflight(settings, host, "doctor", None, NullTelemetry())()
         finally:
             host.stop()
 

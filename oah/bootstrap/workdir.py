@@ -12,7 +12,6 @@ from oah.adapters.homes.workdir.local import HostDirectories
 from oah.adapters.websocket.files import RemoteDirectory
 from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.homes import build_home_directories
-from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.sandbox import list_hidden_paths
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import WorkerRegistry
@@ -32,12 +31,11 @@ def build_host_directories(settings: Settings) -> HostDirectories:
     )
 
 
-def build_change_tracker(resources: ProcessResources) -> GitChanges:
+def build_change_tracker(settings: Settings, blobs: Blobs) -> GitChanges:
     """Build the tracker that captures the diffs of runs."""
-    settings = resources.settings
     roots = build_home_directories(settings)
     return GitChanges(
-        blobs=resources.blobs,
+        blobs=blobs,
         work=roots.work,
         private=_private_directories(settings),
         limit=settings.limits.diff_bytes,

@@ -24,6 +24,7 @@ from oah.adapters.system.host_stats import HostStatsSampler
 from oah.adapters.system.process_stats import ProcessStatsSampler
 from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.auto_answer import WorkspaceRuleCache, build_wait_timeouts, compile_profile_rules
+from oah.bootstrap.blobs import retry_uploads
 from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.hardening import harden_worker
 from oah.bootstrap.homes import build_home_directories, build_local_home_cleanup
@@ -49,6 +50,7 @@ from oah.core.model.hook import Hook
 from oah.core.model.lane import Lane
 from oah.core.parsing.names import did_you_mean
 from oah.core.policy import claim_order, pressure, retry
+from oah.ports.blobs import Blobs
 from oah.runtime.group import ComponentGroup
 from oah.settings import PressureSettings, Settings
 from oah.worker.capacity.profile_checks import ProfileChecks
@@ -86,14 +88,15 @@ def build_worker(
     )
     loaded = read_catalogue(settings.data_dir / PROFILES_DIR)
     catalogue = loaded.profiles
+    blobs = retry_uploads(settings, resources.blobs, resources.clock, stopping=lambda: worker.stopping.is_set())
     agents = _build_agent_factory(
-        resources, identity, host, catalogue, endpoint.terminals if endpoint is not None else LiveViewRegistry()
+        resources, blobs, identity, host, catalogue, endpoint.terminals if endpoint is not None else LiveViewRegistry()
     )
     profiles = section.profiles or agents.profiles()
     withdrawn = find_unusable_profiles(settings, catalogue, profiles)
     withdrawn = {**withdrawn, **_find_unloaded_profiles(loaded, profiles)}
     gauge = ProcessStatsSampler()
-    homes = DirectoryHomes(build_home_directories(settings), resources.blobs)
+    homes = DirectoryHomes(build_home_directories(settings), blobs, telemetry=resources.telemetry)
     slots = section.slots
     context = WorkerContext(
         worker_id=worker_id,
@@ -146,7 +149,7 @@ def build_worker(
         data_dir=settings.data_dir,
         homes=homes,
         directories=build_host_directories(settings),
-        changes=build_change_tracker(resources),
+        changes=build_change_tracker(settings, blobs),
         place=homes.mark(),
         tidy=build_local_home_cleanup(resources),
         home_rules=_build_home_rules(settings, catalogue),
@@ -163,12 +166,13 @@ def build_worker(
         takes_messages=_build_message_support(catalogue),
         message_attempts=settings.mail.max_attempts,
         wait_timeout=build_wait_timeouts(settings, catalogue),
-        preflight=build_preflight(settings, host, worker_id, resources.blobs),
+        preflight=build_preflight(settings, host, worker_id, resources.blobs, resources.telemetry),
         on_ready=identity.mark_ready,
         on_drain=on_drain or _keep_running,
         embedded=on_drain is None,
     )
-    return Worker(context)
+    worker: Worker = Worker(context)
+    return worker
 
 
 def _find_unloaded_profiles(catalogue: ProfileCatalogue, wanted: Sequence[str]) -> dict[str, str]:
@@ -271,12 +275,12 @@ def _build_home_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> C
 
 def _build_agent_factory(
     resources: ProcessResources,
+    blobs: Blobs,
     identity: Identity,
     host: PtyHostClient,
     catalogue: Mapping[str, Profile],
     lives: LiveViewRegistry,
 ) -> AgentsByProfile:
-    blobs = resources.blobs
     writer = RecordingWriter()
     writer.start()
     limits = resources.settings.limits
@@ -305,7 +309,7 @@ def run_worker(settings: Settings) -> int:
         resources,
         host=section.host,
         port=section.port,
-        reasons=lambda: list_store_failures(resources) if worker.ready() else [worker.unready_reason],
+        reasons=lambda: worker.unready_reasons() or list_store_failures(resources),
         stuck=lambda: worker.liveness.stuck(),
         pages={"/pool": lambda: worker.slot_scaler.view()},
     )

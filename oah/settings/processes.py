@@ -54,6 +54,10 @@ class WorkerSettings(Section):
     """Idle time after which a slot is closed."""
     stuck_seconds: float = Field(default=60, gt=0)
     """The liveness check fails if the claim loop stalls for this long."""
+    check_seconds: float = Field(default=30, gt=0, le=86_400)
+    """Interval between checks that the worker can start agents, write session files and store blobs."""
+    upload_wait_seconds: float = Field(default=120, ge=0, le=86_400)
+    """How long runs wait for an unavailable blob store before they end without their recordings and archives."""
     pressure: PressureSettings = PressureSettings()
     parked: int | None = Field(default=None, ge=0)
     """Maximum number of warm agents. Defaults to twice `slots`."""

@@ -68,7 +68,7 @@ def send_heartbeat(
         slots_max=context.rules.slots,
         weight=slots.used,
         weights=scaler.shares.weights,
-        pressure=scaler.pressure.names,
+        pressure=(*scaler.pressure.names, *map(str, context.preflight.failures if context.preflight else ())),
         memory_ratio=usage.memory or 0.0,
         load_ratio=usage.load or 0.0,
         disk_ratio=usage.disk or 0.0,

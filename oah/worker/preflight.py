@@ -1,17 +1,31 @@
-"""Checks that a worker must pass before it registers, so that a misconfigured one fails no runs."""
+"""Check that this worker can complete runs: before it registers, periodically, and after a failed launch.
+
+While a check fails, the worker is not ready and claims nothing, so runs wait or go elsewhere instead of failing.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import logging
 import secrets
-from dataclasses import dataclass
+import tempfile
+import threading
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from datetime import timedelta
 from pathlib import Path
 
+from oah.core.model.worker import WorkerCheck
 from oah.errors import OahError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
+from oah.ports.telemetry import NullTelemetry, Telemetry
 from oah.ports.terminal import AgentHost, SpawnSpec
 
+log = logging.getLogger(__name__)
+
 _DEADLINE_SECONDS = 60
+_RETRY_INTERVAL = timedelta(seconds=2)
 _SPAWN_HINT = (
     "running agents under another uid needs root with the capabilities SETUID, SETGID, KILL, CHOWN, FOWNER and "
     "DAC_OVERRIDE, and a data directory that the uid can reach"
@@ -20,10 +34,7 @@ _SPAWN_HINT = (
 
 @dataclass(slots=True, kw_only=True)
 class Preflight:
-    """Starts a process in `directory` as an agent is started, and writes to `blobs` if given.
-
-    `failure` describes the last failed check for the readiness probe.
-    """
+    """Starts a process in `directory` as an agent is started, and writes to `writable` and `blobs`. Thread-safe."""
 
     host: AgentHost
     clock: Clock
@@ -31,19 +42,77 @@ class Preflight:
     directory: Path
     uid: int | None
     gid: int | None
+    interval: timedelta
+    writable: tuple[Path, ...] = ()
     blobs: Blobs | None = None
-    failure: str | None = None
+    telemetry: Telemetry = field(default_factory=NullTelemetry)
+    failures: Mapping[WorkerCheck, Unavailable] = field(default_factory=dict, init=False)
+    _checked_at: float = field(default=0.0, init=False)
+    _callbacks: list[Callable[[], None]] = field(default_factory=list, init=False)
+    _lock: threading.Lock = field(default_factory=threading.Lock, init=False)
 
     def __call__(self) -> None:
         """Run the checks. Raises Unavailable."""
-        try:
-            self._check_spawn()
-            if self.blobs is not None:
-                check_blobs(self.blobs)
-        except Unavailable as error:
-            self.failure = error.message
-            raise
-        self.failure = None
+        for error in self.check().values():
+            raise error
+
+    def add_change_callback(self, callback: Callable[[], None]) -> None:
+        """Call `callback`, in the checking thread, whenever the set of failed checks changes."""
+        self._callbacks.append(callback)
+
+    def check_if_due(self) -> timedelta:
+        """Run the checks if their last result is too old, and return the time until the next call."""
+        if self._time_until_due() <= timedelta(0):
+            # A spawn that times out restarts the PTY host, so a routine check does not put live agents at risk.
+            self.check(spawn=WorkerCheck.SPAWN in self.failures or not self.host.live_agent_ids())
+        return self._time_until_due()
+
+    def check(self, *, spawn: bool = True) -> Mapping[WorkerCheck, Unavailable]:
+        """Run the checks and return those that fail."""
+        checks = {WorkerCheck.SPAWN: self._check_spawn} if spawn else {}
+        checks |= {WorkerCheck.FILES: self._check_files, WorkerCheck.BLOBS: self._check_blobs}
+        requested_at = self.clock.monotonic()
+        with self._lock:
+            if self.failures and self._checked_at > requested_at:  # slots must not each wait for the same timeout
+                return self.failures
+            failures = {}
+            for name, check in checks.items():
+                try:
+                    check()
+                except Unavailable as error:
+                    failures[name] = error
+            self._record(failures)
+        return failures
+
+    def _time_until_due(self) -> timedelta:
+        interval = min(self.interval, _RETRY_INTERVAL) if self.failures else self.interval
+        return interval - timedelta(seconds=self.clock.monotonic() - self._checked_at)
+
+    def _record(self, failures: Mapping[WorkerCheck, Unavailable]) -> None:
+        before, self.failures, self._checked_at = self.failures, failures, self.clock.monotonic()
+        for name in WorkerCheck:
+            self.telemetry.gauge("oah_worker_check_failed", int(name in failures), check=str(name))
+        if before.keys() == failures.keys():
+            return
+        if failures:
+            log.error("accepting no runs: %s", "; ".join(map(str, failures.values())))
+        else:
+            log.info("all checks pass again")
+        for callback in self._callbacks:
+            callback()
+
+    def _check_files(self) -> None:
+        for directory in self.writable:
+            try:
+                # A missing directory is created by the first run that needs it.
+                with contextlib.suppress(FileNotFoundError), tempfile.TemporaryFile(dir=directory) as file:
+                    file.write(b"probe")
+            except OSError as error:
+                raise Unavailable(f"cannot write to {directory}: {error.strerror}", code="home_unavailable") from error
+
+    def _check_blobs(self) -> None:
+        if self.blobs is not None:
+            check_blobs(self.blobs)
 
     def _check_spawn(self) -> None:
         spec = SpawnSpec(
@@ -64,6 +133,8 @@ class Preflight:
         except OahError as error:
             hint = error.hint if self.uid is None else _SPAWN_HINT
             raise Unavailable(f"cannot start agents: {error.message}", code="spawn_failed", hint=hint) from error
+        except OSError as error:
+            raise Unavailable(f"cannot start agents: {error}", code="spawn_failed") from error
         self.host.kill(spec.agent_id)
         process.terminal.close()
 

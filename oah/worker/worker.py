@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import threading
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 
 from oah.core.model.ids import SessionId, WorkerId
-from oah.core.model.worker import WorkerState
+from oah.core.model.worker import WorkerState, describe_pressure
 from oah.errors import Unavailable
 from oah.ports.store.types import RunTransitionResult
 from oah.ports.terminal import HostLost
@@ -60,6 +61,7 @@ class Worker(ThreadComponent):
         self._started_at: datetime = context.clock.now()
         self._phase = WorkerState.STARTING
         self._crash: BaseException | None = None
+        self._pressure_lock = threading.Lock()
         self.table = LeaseTable(lease=rules.lease, margin=rules.margin)
         self._dispatch_loops = (
             [DispatchLoop("engine")] if context.one_engine else [DispatchLoop("settler"), DispatchLoop("claimer")]
@@ -98,7 +100,7 @@ class Worker(ThreadComponent):
             execute=self._execute,
             freed=self._on_slot_freed,
             crashed=self._on_slot_crash,
-            on_pressure=lambda *, under: self._claim_gate.set_pressure(under=under),
+            on_pressure=self._update_pressure,
             is_accepting=lambda: self._claimer.accepting,
             resumable_profiles=self._waiting.resumable_profiles,
             ready_warm_profiles=self._ready_warm_profiles,
@@ -219,7 +221,17 @@ class Worker(ThreadComponent):
             self._scaler_loop,
             self._build_loop("keeper", self._evictor, second),
             self._build_loop("tidy", self._clean_homes, rules.tidy),
+            *self._build_check_loops(),
         ]
+
+    def _build_check_loops(self) -> list[Loop]:
+        preflight = self._context.preflight
+        if preflight is None:
+            return []
+        loop = self._build_loop("checks", preflight.check_if_due, preflight.interval)
+        preflight.add_change_callback(self._update_pressure)
+        preflight.add_change_callback(loop.wake)
+        return [loop]
 
     def _configure_dispatch_loops(self) -> None:
         self.liveness = LivenessCheck(self._context.clock, self._dispatch_loops, limit=self._context.rules.stuck)
@@ -247,15 +259,23 @@ class Worker(ThreadComponent):
     def _draining(self) -> bool:
         return self._shutdown.drains.active or self._phase is WorkerState.STOPPING
 
-    def ready(self) -> bool:
-        """Return whether the worker has started, is not draining and has no failing loops."""
-        return self._phase is WorkerState.IDLE and not self._draining and all(not loop.failures for loop in self._loops)
-
-    @property
-    def unready_reason(self) -> str:
-        """The explanation for a failing readiness probe."""
+    def failed_checks(self) -> list[str]:
+        """Return the error message of each failed preflight check."""
         preflight = self._context.preflight
-        return preflight.failure if preflight and preflight.failure else f"the worker is {self.state}"
+        return [] if preflight is None else [error.message for error in preflight.failures.values()]
+
+    def unready_reasons(self) -> list[str]:
+        """Return the reasons why the readiness probe fails, apart from the state of SQL and Redis."""
+        reasons = self.failed_checks() + [f"the {loop.name} loop is failing" for loop in self._loops if loop.failures]
+        if self._phase is not WorkerState.IDLE:
+            reasons.append(f"the worker is {self.state}")
+        elif self._draining:
+            reasons.append("the worker is draining")
+        if not self._context.served_lanes:
+            reasons.append("the worker can serve none of its profiles; `oah worker show` lists the reasons")
+        if (pressure := self.slot_scaler.pressure) and not self._slots.working:
+            reasons.append(describe_pressure(pressure.names))
+        return reasons
 
     def report(self) -> None:
         """Send a heartbeat to the registry. Raises `Unavailable`."""
@@ -352,6 +372,11 @@ class Worker(ThreadComponent):
             finally:
                 self._cordons()
 
+    def _update_pressure(self, *, under: bool = False) -> None:
+        """Stop claiming while a resource is under pressure or a check fails. Two threads report these."""
+        with self._pressure_lock:
+            self._claim_gate.set_pressure(under=under or bool(self.slot_scaler.pressure or self.failed_checks()))
+
     def _cordon_self(self, reason: str) -> None:
         log.error("cordoned: %s", reason)
         self._cordons.cordon_until_restart()
@@ -408,7 +433,7 @@ class Worker(ThreadComponent):
         if part.failure is not None:
             self._crash = self._crash or part.failure
 
-    def _build_loop(self, name: str, work: Callable[[], None], interval: timedelta) -> Loop:
+    def _build_loop(self, name: str, work: Callable[[], timedelta | None], interval: timedelta) -> Loop:
         context = self._context
         cap = min(timedelta(seconds=1), context.rules.period)
         return Loop(

@@ -36,6 +36,8 @@ FAULTS = {
     "OahAgentsFenced": {'oah_agents_killed_total{reason="deadman"}': "0+1"},
     "OahRepairs": {"oah_reconcile_repairs_total": "0+1"},
     "OahPressure": {"oah_worker_pressure": 1},
+    "OahWorkerCheckFailed": {"oah_worker_check_failed": 1},
+    "OahSessionsNotArchived": {"oah_session_archive_failures_total": "0+1"},
     "OahOutcomesUnsettled": {"oah_outcomes_unsettled": 1},
     "OahRolloutFailed": {'oah_rollouts_total{state="failed"}': "0+1"},
     "OahRolloutStuck": {"oah_rollouts_open": 1},

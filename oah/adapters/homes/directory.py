@@ -26,6 +26,7 @@ from oah.errors import AgentError, OahError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
 from oah.ports.sandbox import Sandbox
+from oah.ports.telemetry import NullTelemetry, Telemetry
 
 log = logging.getLogger(__name__)
 TRAVERSABLE_MODE = 0o711
@@ -66,7 +67,11 @@ class HomeDirectories:
 class DirectoryHomes:
     """`Homes` implementation called from slot threads. The session lease serialises calls for one session."""
 
-    def __init__(self, directories: HomeDirectories, blobs: Blobs, *, host: str | None = None) -> None:
+    def __init__(
+        self, directories: HomeDirectories, blobs: Blobs, *, host: str | None = None, telemetry: Telemetry | None = None
+    ) -> None:
+        self._telemetry = telemetry or NullTelemetry()
+        self._telemetry.count("oah_session_archive_failures_total", 0)  # lets increase() see the first failure
         self._directories = directories
         self._blobs = blobs
         self._work = WorkArchives(
@@ -126,6 +131,7 @@ class DirectoryHomes:
             state = replace(state, archive=self._save_home(Path(place.home), rules, prefix))
         except (ArchiveTooLarge, OSError, OahError, ValueError, RecursionError) as error:
             log.warning("session %s could not be archived and stays on this host: %s", session.id, error)
+            self._telemetry.count("oah_session_archive_failures_total")
         _write_archive_key(Path(place.home), state.archive)
         # The previous archive is needed until this one is settled. Keys of this generation or later also stay, because
         # another worker may have taken over the session during a slow upload.

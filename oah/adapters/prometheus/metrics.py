@@ -309,6 +309,12 @@ _WORKERS = (
         resource=of("memory", "load", "disk"),
     ),
     gauge(
+        "oah_worker_check_failed",
+        "1 while a failed check stops this worker from accepting runs",
+        check=of("spawn", "files", "blobs"),
+    ),
+    counter("oah_session_archive_failures_total", "Runs after which the session's files exist only on this worker"),
+    gauge(
         "oah_worker_usage",
         "Fraction of memory or disk in use, or runnable threads per CPU",
         resource=of("memory", "load", "disk"),

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 import click
@@ -18,7 +19,7 @@ from oah.cli.configuration import find_ignored_settings
 from oah.cli.connection import Connection, load_client_settings, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
 from oah.cli.doctor.consistency import check_consistency, check_epoch
-from oah.cli.doctor.execution import examine_blobs, examine_isolation, examine_registry, examine_spawn
+from oah.cli.doctor.execution import examine_blobs, examine_isolation, examine_spawn
 from oah.cli.doctor.findings import (
     ClockReading,
     Finding,
@@ -38,6 +39,7 @@ from oah.cli.doctor.servers import check_database_server, check_redis_server
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.errors import Exit
 from oah.cli.output import STATUS_COLOURS, Document, emit_json, json_option
+from oah.core.model.worker import describe_pressure
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.errors import InvalidRequest, OahError
 from oah.services.monitoring import wait_reasons
@@ -128,13 +130,19 @@ def check_workers(workers: Sequence[Document]) -> Iterator[Finding]:
     """Check that workers can take runs and that all use this release."""
     accepting = [worker for worker in workers if not (worker.get("cordoned") or worker.get("draining"))]
     if not workers:
-        yield fail("workers", "no workers are running, so runs cannot start", "start oah-worker")
+        yield fail(
+            "workers",
+            "no workers are running, so runs cannot start",
+            "start oah-worker, or read the log of a worker that does not become ready",
+        )
     elif not accepting:
         yield fail(
             "workers",
             f"all {len(workers)} workers are cordoned or draining, so runs cannot start",
             "oah worker uncordon",
         )
+    elif all(worker.get("withdrawn") and not worker.get("profiles") for worker in accepting):
+        yield fail("workers", "the workers can serve none of their profiles", "oah worker show lists the reasons")
     else:
         yield from _check_capacity(accepting, len(workers))
     versions = Counter(str(worker.get("version")) for worker in workers)
@@ -165,9 +173,9 @@ def _check_capacity(accepting: Sequence[Document], workers: int) -> Iterator[Fin
     if healthy:
         yield ok("workers", f"{len(healthy)} of {workers} accepting runs, {slots} slots")
     if under_pressure:
-        resources = sorted({str(each) for worker in under_pressure for each in worker["pressure"]})
-        message = f"{len(under_pressure)} of {workers} workers accept no runs ({', '.join(resources)} too high)"
-        hint = "see oah worker list; add machines, reduce slots, or raise the OAH_WORKER__PRESSURE__* thresholds"
+        resources = describe_pressure(each for worker in under_pressure for each in worker["pressure"])
+        message = f"{len(under_pressure)} of {workers} workers accept no runs ({resources})"
+        hint = "see oah worker list and the workers' logs; OAH_WORKER__PRESSURE__* sets the resource thresholds"
         yield warn("pressure", message, hint) if healthy else fail("pressure", message, hint)
 
 
@@ -250,7 +258,7 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             yield from examine_clocks(store, broker, margin=settings.margin.total_seconds())
             yield from check_epoch(store, broker)
             yield from check_leader({"leader": broker.leader()})
-            yield from examine_registry(broker)
+            yield from check_workers([asdict(worker) for worker in broker.list_workers()])
             yield from check_poison(broker)
             yield from check_consistency(store, broker, lease=settings.lease, pause=time.sleep).findings()
             yield from check_diagnosis(

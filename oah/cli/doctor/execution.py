@@ -1,4 +1,4 @@
-"""Direct checks of what a run needs besides the queue: a worker, an agent process and the blob store."""
+"""Direct checks of what a run needs besides the queue: an isolated agent process and the blob store."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from oah.cli.doctor.findings import Finding, fail, ok, warn
 
 if TYPE_CHECKING:
-    from oah.ports.broker.protocol import Broker
     from oah.ports.store.protocol import Store
     from oah.settings import Settings
 
@@ -31,15 +30,6 @@ def examine_spawn(settings: Settings) -> Iterator[Finding]:
     if settings.worker.agent_uid is not None or settings.worker.name is not None:
         probe_spawn(settings)
         yield ok("spawn", "agent processes can be started")
-
-
-def examine_registry(broker: Broker) -> Iterator[Finding]:
-    """Warn if no worker accepts runs. That is expected only while every pool is scaled to zero."""
-    accepting = [each for each in broker.list_workers() if not (each.cordoned or each.draining or each.pressure)]
-    if accepting:
-        yield ok("workers", f"{len(accepting)} accepting runs")
-    else:
-        yield warn("workers", "no worker accepts runs", "check `oah worker list`, and the workers' logs and /readyz")
 
 
 def examine_isolation(settings: Settings) -> Iterator[Finding]:

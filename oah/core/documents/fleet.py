@@ -44,7 +44,7 @@ class Worker(TypedDict):
     busy: Annotated[int, "Number of active runs."]
     weight: Annotated[int, "Slots that the active runs occupy."]
     weights: Annotated[dict[str, int], "Slots per run, by profile."]
-    pressure: Annotated[list[str], "Overloaded resources that block new runs."]
+    pressure: Annotated[list[str], "Overloaded resources and failed checks that block new runs."]
     parked: Annotated[int, "Number of warm agents."]
     profiles: Annotated[list[str], "Agent profiles that it serves."]
     withdrawn: Annotated[dict[str, str], "Profiles that it cannot serve, with the reasons."]

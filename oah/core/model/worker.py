@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -19,6 +19,20 @@ class WorkerState(StrEnum):
     IDLE = "idle"
     BUSY = "busy"
     STOPPING = "stopping"
+
+
+class WorkerCheck(StrEnum):
+    """Checks that a worker must pass to accept runs: it can start a process, write session files and store blobs."""
+
+    SPAWN = "spawn"
+    FILES = "files"
+    BLOBS = "blobs"
+
+
+def describe_pressure(names: Iterable[str]) -> str:
+    """Describe the entries of `WorkerReport.pressure`."""
+    checks = set(map(str, WorkerCheck))
+    return ", ".join(f"{name} check failed" if name in checks else f"{name} too high" for name in sorted(set(names)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +77,7 @@ class WorkerReport:
     weights: Mapping[str, int] = field(default_factory=dict)
     """Slot weights of profiles that use more than one slot."""
     pressure: tuple[str, ...] = ()
-    """Resources under pressure (`memory`, `load`, `disk`). The worker accepts no new runs while any is listed."""
+    """Resources under pressure (`memory`, `load`, `disk`) and each failed `WorkerCheck`. Any entry blocks new runs."""
     memory_ratio: float = 0.0
     """Fraction of the host's or cgroup's memory in use."""
     load_ratio: float = 0.0

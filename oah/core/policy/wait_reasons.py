@@ -18,7 +18,7 @@ from oah.core.model.ids import RunId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunStatus
 from oah.core.model.session import HoldReason
-from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.model.worker import WorkerReport, WorkerState, describe_pressure
 
 MAX_WITHDRAWAL_REASONS = 5
 """Maximum number of distinct profile withdrawal reasons to report."""
@@ -59,7 +59,7 @@ class WaitCode(StrEnum):
     GLOBAL_CAP = "global_cap"
     """The deployment is at its cap. Data: `active`, `max_active_runs`."""
     PRESSURE = "pressure"
-    """All eligible workers are under resource pressure. Data: `lane`, `workers`, `resources`."""
+    """All eligible workers are under resource pressure or fail a check. Data: `lane`, `workers`, `resources`."""
     NO_FREE_SLOT = "no_free_slot"
     """No slot is available.
 
@@ -208,7 +208,7 @@ def _build_cap_reason(cap: CapUsage, lane: Lane) -> WaitReason:
 def _build_pressure_reason(workers: Sequence[WorkerReport], lane: Lane) -> WaitReason:
     resources = sorted({resource for worker in workers for resource in worker.pressure})
     data = {"lane": str(lane), "workers": len(workers), "resources": resources}
-    text = f"every worker of lane {lane} is under resource pressure ({', '.join(resources)})"
+    text = f"every worker of lane {lane} is under pressure ({describe_pressure(resources)})"
     return WaitReason(WaitCode.PRESSURE, text, data)
 
 

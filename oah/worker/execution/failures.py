@@ -23,6 +23,8 @@ CLOSE_GRACE = timedelta(seconds=2)
 NOT_STARTED = ("deadline_passed", "host_away")
 """Error codes for an expired lease or a missing PTY host. Nothing ran, so the run is released without penalty."""
 
+_POSSIBLE_WORKER_FAULTS = ("spawn_failed", "home_unavailable")
+
 
 class FailureHandler:
     """Builds abnormal attempt results. `cordon` is called with a reason when an agent cannot be killed."""
@@ -42,7 +44,7 @@ class FailureHandler:
 
     def handle_launch_error(self, assignment: Assignment, begun: float, error: OahError) -> ExecutionResult:
         """Build the result for an agent that could not be launched."""
-        if error.code in NOT_STARTED:
+        if error.code in NOT_STARTED or self._is_worker_at_fault(error):
             return ReleasedAttempt(assignment.fence, assignment.ready_class)
         if isinstance(error, Unavailable):
             return OrphanedAttempt(assignment.fence, "host_lost")
@@ -50,6 +52,11 @@ class FailureHandler:
             return self.handle_unkillable(assignment, begun, "fresh")
         outcome = Outcome(RunStatus.FAILED, error=RunError(error.code, error.message), agent="fresh")
         return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
+
+    def _is_worker_at_fault(self, error: OahError) -> bool:
+        """Run the worker's checks. A failed one stops claiming, so a released run does not come straight back."""
+        preflight = self._context.preflight
+        return error.code in _POSSIBLE_WORKER_FAULTS and preflight is not None and bool(preflight.check())
 
     def handle_late_start(self, assignment: Assignment, begun: float, reason: TimeoutReason) -> ExecutionResult:
         """Time out a run before launch. Any warm agent is closed, because parking it again requires a turn."""

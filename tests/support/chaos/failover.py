@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import tempfile
-import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -20,19 +19,16 @@ class FailoverEnvironment(ChaosEnvironment):
     def __init__(self, directory: Path, fleet: Fleet, group: SentinelGroup, pair: PostgresPair) -> None:
         super().__init__(directory, fleet, group, pair.primary, pair.database, {})
         self._pair = pair
-        self._busy = {"redis": threading.Lock(), "sql": threading.Lock()}
 
     @contextmanager
     def _redis(self, action: Action) -> Iterator[None]:
-        with self._busy["redis"]:
-            self.redis.fail_over(crash=action.harm is FaultKind.REDIS_FAILOVER)
+        self.redis.fail_over(crash=action.harm is FaultKind.REDIS_FAILOVER)
         yield
 
     @contextmanager
     def _sql(self, action: Action) -> Iterator[None]:
-        with self._busy["sql"]:
-            self._pair.switch_over()
-            self.postgres = self._pair.primary
+        self._pair.switch_over()
+        self.postgres = self._pair.primary
         yield
 
     def heal(self) -> None:

@@ -186,7 +186,7 @@ def _actions(chance: random.Random, seconds: float) -> list[Action]:
     at = chance.uniform(1.0, 2.0)
     while at < seconds:
         action = _action(chance, at, _length(chance, seconds - at))
-        resource = _resource(action)
+        resource = resource_of(action)
         if free.get(resource, 0.0) <= at:
             rest = next((rest for name, rest in _REST.items() if resource.startswith(name)), 1.0)
             free[resource] = at + action.seconds + rest
@@ -212,7 +212,8 @@ def _length(chance: random.Random, left: float) -> float:
     return min(chance.uniform(1.1, 2.0) * LEASE if long else chance.uniform(0.05, 0.8) * LEASE, max(left, 0.5))
 
 
-def _resource(action: Action) -> str:
+def resource_of(action: Action) -> str:
+    """Name the server, process or network path that a fault affects."""
     if action.harm.startswith("redis"):
         return "redis"
     return "postgres" if action.harm.startswith("sql") else action.target

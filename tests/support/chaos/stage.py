@@ -18,7 +18,7 @@ from oah.errors import OahError
 from oah.testing import processes
 from oah.testing.fleet import Fleet
 from oah.testing.profiles import install_testing_agents
-from tests.support.chaos.plan import CONTROLLERS, LEASE, NEAR, POOLS, Action, FaultKind
+from tests.support.chaos.plan import CONTROLLERS, LEASE, NEAR, POOLS, Action, FaultKind, resource_of
 from tests.support.proxy import Loss, Proxy
 from tests.support.scenes import StoreProxies, create_store_proxies
 from tests.support.shifted_clock import ShiftedPostgres, ShiftedRedis, shifted_postgres
@@ -65,6 +65,7 @@ class ChaosEnvironment:
         self._meant: set[str] = set()
         """Processes that were stopped on purpose and will be restarted."""
         self._lock = threading.Lock()
+        self._resource_locks: dict[str, threading.Lock] = {}
 
     def log(self, text: str) -> None:
         """Append a timestamped line to the action log."""
@@ -85,9 +86,10 @@ class ChaosEnvironment:
         """Inject a fault, wait and undo it. Run this in its own thread. Setting `healing` ends the wait early."""
         self.log(f"{action.harm} {action.target} {action.amount or ''} for {action.seconds:.2f}")
         try:
-            with self._doing(action):
+            # On a loaded machine, undoing a fault can take longer than the pause that the plan leaves after it.
+            with self._resource_locks.setdefault(resource_of(action), threading.Lock()), self._doing(action):
                 healing.wait(action.seconds)
-        except (OahError, ProcessLookupError, AssertionError) as error:
+        except Exception as error:
             self.faults.append(f"{action}: {type(error).__name__} {error}")
         self.log(f"  over: {action.harm} {action.target}")
 

@@ -127,6 +127,8 @@ def test_clock_skew_and_jumps_are_reported() -> None:
 def test_worker_leader_and_queue_problems_are_reported() -> None:
     worker = {"slots": 4, "version": "0.1.0"}
     assert not _bad(check_workers([worker]))
+    without_agents = {**worker, "profiles": [], "withdrawn": {"codex": "not installed"}}
+    assert [level for level, _ in _bad(check_workers([without_agents]))] == ["error"]
     assert [level for level, _ in _bad(check_workers([]))] == ["error"]
     assert [level for level, _ in _bad(check_workers([{**worker, "cordoned": True}]))] == ["error"]
     short = {**worker, "pressure": ["memory"]}

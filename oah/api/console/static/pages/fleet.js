@@ -44,7 +44,7 @@ function Pools() {
 
 function workerState(worker) {
   return html`<${Badge} state=${["draining", "cordoned"].find((flag) => worker[flag]) ?? worker.state} />
-    ${worker.pressure.length > 0 && html`<br /><small>High ${worker.pressure.join(", ")}</small>`}`;
+    ${worker.pressure.length > 0 && html`<br /><small>Blocked by ${worker.pressure.join(", ")}</small>`}`;
 }
 
 function Workers() {

@@ -1,0 +1,120 @@
+"""Retry a worker's uploads, so that a short outage of the blob store loses no recording, output or archive."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from typing import TypeVar
+
+from oah.errors import Unavailable
+from oah.ports.blobs import Blobs
+from oah.ports.clock import Clock
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+_RETRY_SECONDS = 1.0
+_CACHED_SIZES = 4096
+
+
+class RetryingBlobs:
+    """Implements ports.blobs.Blobs. Thread-safe.
+
+    Writes and listings block until the outage has lasted for `wait`, or until `stopping` returns true. All calls share
+    that time, so a run with several uploads is delayed only once. Reads and deletions are not retried.
+    """
+
+    def __init__(
+        self,
+        blobs: Blobs,
+        clock: Clock,
+        *,
+        wait: timedelta,
+        stopping: Callable[[], bool],
+        sleep: Callable[[float], None] = time.sleep,
+    ) -> None:
+        self._blobs = blobs
+        self._clock = clock
+        self._wait = wait.total_seconds()
+        self._stopping = stopping
+        self._sleep = sleep
+        self._lock = threading.Lock()
+        self._sizes: dict[str, int] = {}
+        self._outage_began = self._last_failure = -math.inf
+
+    def put(self, key: str, data: bytes) -> None:
+        """See ports.blobs.Blobs."""
+        self._take_size(key)
+        self._retry(lambda: self._blobs.put(key, data))
+        self._record_write(key, len(data))
+
+    def append(self, key: str, data: bytes) -> int:
+        """Append exactly once, although a failed attempt may have stored some or all of the data."""
+        start = self._take_size(key) or self._retry(lambda: self._blobs.size(key)) or 0
+
+        def append_rest() -> int:
+            stored = (self._blobs.size(key) or 0) - start
+            return self._blobs.append(key, data[max(stored, 0) :])
+
+        size = self._retry(lambda: self._blobs.append(key, data), then=append_rest)
+        self._record_write(key, size)
+        return size
+
+    def keys(self, prefix: str = "") -> Iterator[str]:
+        """See ports.blobs.Blobs."""
+        return iter(self._retry(lambda: list(self._blobs.keys(prefix))))
+
+    def get(self, key: str, *, limit: int | None = None) -> bytes | None:
+        """See ports.blobs.Blobs."""
+        return self._blobs.get(key, limit=limit)
+
+    def chunks(self, key: str, *, offset: int = 0, size: int = 65536) -> Iterator[bytes]:
+        """See ports.blobs.Blobs."""
+        return self._blobs.chunks(key, offset=offset, size=size)
+
+    def size(self, key: str) -> int | None:
+        """See ports.blobs.Blobs."""
+        return self._blobs.size(key)
+
+    def delete(self, key: str) -> bool:
+        """See ports.blobs.Blobs."""
+        self._take_size(key)
+        return self._blobs.delete(key)
+
+    def _retry(self, operation: Callable[[], T], *, then: Callable[[], T] | None = None) -> T:
+        deadline = math.inf
+        while True:
+            try:
+                return operation()
+            except Unavailable as error:
+                deadline = min(deadline, self._record_failure(error))
+                if self._clock.monotonic() >= deadline or self._stopping():
+                    raise
+            self._sleep(_RETRY_SECONDS)
+            operation = then or operation
+
+    def _record_failure(self, error: Unavailable) -> float:
+        """Return the time at which retries end for the current outage."""
+        now = self._clock.monotonic()
+        with self._lock:
+            if now - self._last_failure > self._wait:
+                log.warning("retrying uploads for up to %g s: %s", self._wait, error.message)
+                self._outage_began = now
+            self._last_failure = now
+            return self._outage_began + self._wait
+
+    def _record_write(self, key: str, size: int) -> None:
+        """End any outage, and cache the size so that the next append needs no extra request."""
+        with self._lock:
+            self._last_failure = -math.inf
+            self._sizes[key] = size
+            if len(self._sizes) > _CACHED_SIZES:
+                del self._sizes[next(iter(self._sizes))]
+
+    def _take_size(self, key: str) -> int | None:
+        with self._lock:
+            return self._sizes.pop(key, None)
