@@ -92,7 +92,9 @@ class age_us(FunctionElement[int]):  # noqa: N801
 @compiles(age_us, "postgresql")
 def _age_postgresql(element: age_us, compiler: SQLCompiler, **kw: Any) -> str:
     timestamp = compiler.process(element.clauses, **kw)
-    return f"CAST(extract(epoch FROM clock_timestamp() - {timestamp}) * 1000000 AS bigint)"
+    # One infinite value would fail the whole statement. Unlike LEAST and GREATEST, these functions preserve NULL.
+    finite = f"timestamptz_larger(timestamptz_smaller({timestamp}, '9999-12-31Z'), '0001-01-02Z')"
+    return f"CAST(extract(epoch FROM clock_timestamp() - {finite}) * 1000000 AS bigint)"
 
 
 @compiles(age_us, "sqlite")

@@ -11,6 +11,7 @@ from sqlalchemy import Connection, Integer, Table, Text, and_, delete, func, lit
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.rows import session_from_row, to_datetime
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
@@ -36,7 +37,7 @@ class PauseRepository(Repository):
         """List all pauses, ordered by group."""
         with self._database.read() as connection:
             rows = connection.execute(select(pauses).order_by(pauses.c.kind, pauses.c.subject))
-            return [_pause_from_row(row) for row in rows]
+            return decode_readable(_pause_from_row, rows)
 
     def list_over_budget(self) -> list[WorkspaceId]:
         """List the workspaces whose budget is exhausted. They are dispatched as if paused."""
@@ -65,7 +66,7 @@ class PauseRepository(Repository):
         """List the global and per-profile caps. Workspace caps are stored with the workspace."""
         with self._database.read() as connection:
             rows = connection.execute(select(caps).order_by(caps.c.kind, caps.c.subject))
-            return [_cap_from_row(row) for row in rows]
+            return decode_readable(_cap_from_row, rows)
 
     def set_cap(self, group: Group, max_active_runs: int, *, by: str) -> Cap:
         """Set a group's cap. Setting the same value again has no effect."""
@@ -129,17 +130,12 @@ class PausesAndCaps:
 
 def read_pauses_and_caps(connection: Connection) -> PausesAndCaps:
     """Read all pauses and caps in one query, and count running runs in a second if there are caps."""
-    nulls = literal(None, Text), literal(None, Integer)
+    nulls = literal(None, Text), literal(None, Integer).label("max_active_runs")
     of_pauses = select(pauses.c.kind, pauses.c.subject, pauses.c.by, pauses.c.at, pauses.c.reason, nulls[1])
     of_caps = select(caps.c.kind, caps.c.subject, caps.c.by, caps.c.at, nulls[0], caps.c.max_active_runs)
     rows = connection.execute(union_all(of_pauses, of_caps)).all()
-    paused, capped = [], []
-    for kind, subject, by, at, reason, limit in rows:
-        group, when = Group(GroupKind(kind), subject), to_datetime(at)
-        if limit is None:
-            paused.append(Pause(group, by, when, reason))
-        else:
-            capped.append(Cap(group, limit, by, when))
+    paused = decode_readable(_pause_from_row, (row for row in rows if row.max_active_runs is None))
+    capped = decode_readable(_cap_from_row, (row for row in rows if row.max_active_runs is not None))
     running = _count_running(connection) if capped else {}
     return PausesAndCaps(tuple(sorted(paused, key=_group_key)), tuple(sorted(capped, key=_group_key)), running)
 
@@ -148,7 +144,7 @@ def find_paused_sessions(rows: Sequence[tuple[str, str]], sessions_: Mapping[str
     """Return the locked sessions that belong to a paused group."""
     if not rows:
         return set()
-    groups = [Group(GroupKind(kind), subject) for kind, subject in rows]
+    groups = decode_readable(_group_from_row, rows)
     found = {name: session_from_row(row) for name, row in sessions_.items()}
     return {
         name for name, each in found.items() if any(group.contains(each.lane, each.workspace_id) for group in groups)
@@ -189,9 +185,16 @@ def _audit(connection: Connection, by: str, action: str, group: Group, data: dic
     write_audit_entries(connection, [build_audit_entry(by, f"{group.kind}.{action}", group.name, data)])
 
 
+@row_decoder
+def _group_from_row(row: tuple[str, str]) -> Group:
+    return Group(GroupKind(row[0]), row[1])
+
+
+@row_decoder
 def _pause_from_row(row: Any) -> Pause:
     return Pause(Group(GroupKind(row.kind), row.subject), row.by, to_datetime(row.at), row.reason)
 
 
+@row_decoder
 def _cap_from_row(row: Any) -> Cap:
     return Cap(Group(GroupKind(row.kind), row.subject), row.max_active_runs, row.by, to_datetime(row.at))

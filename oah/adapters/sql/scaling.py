@@ -10,6 +10,7 @@ from sqlalchemy import Connection, insert, select, text, update
 from sqlalchemy.exc import IntegrityError
 
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.fleet.commands import insert_worker_command
@@ -142,6 +143,7 @@ def _deserialize_removals(written: Mapping[str, Any]) -> dict[str, PendingRemova
     }
 
 
+@row_decoder
 def _decision_from_row(row: Any) -> ScaleDecision:
     return ScaleDecision(
         id=row.id,

@@ -4,6 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from oah.core.model.group import Group, GroupKind
 from oah.errors import Conflict
 from oah.ports.store.protocol import NothingEligible, RunFilter
 from tests.support.store_driver import accepted, started
@@ -46,3 +47,38 @@ def test_timestamp_beyond_the_year_9999_is_read_as_the_latest_one(clerk):
     clerk.behind.query("UPDATE runs SET deadline_at = ?", 2**62 if clerk.url.startswith("sqlite") else "infinity")
     [run] = clerk.store.runs.list_runs(RunFilter()).items
     assert run.deadline_at == clerk.start().run.deadline_at == datetime.max.replace(tzinfo=UTC)
+
+
+def test_infinite_due_time_does_not_block_the_outbox(clerk):
+    clerk.submit("s1", "bad")
+    clerk.submit("s1", "good")
+    clerk.behind.query(
+        "UPDATE runs SET due_at = ? WHERE id = 'bad'", 2**62 if clerk.url.startswith("sqlite") else "infinity"
+    )
+    assert "good" in [each.run.id for each in clerk.store.queues.pending_enqueue("e", older_than=timedelta(0), limit=9)]
+
+
+def test_pause_or_cap_of_an_unknown_kind_is_ignored(clerk):
+    pauses, other = clerk.store.pauses, Group(GroupKind.PROFILE, "other")
+    for group in (Group(GroupKind.PROFILE, "bad"), other):
+        pauses.pause_group(group, by="test")
+        pauses.set_cap(group, 1, by="test")
+    for table in ("pauses", "caps"):
+        clerk.behind.query(f"UPDATE {table} SET kind = 'unknown' WHERE subject = 'bad'")
+    assert [each.group for each in (*pauses.list_pauses(), *pauses.list_caps())] == [other, other]
+    assert clerk.submit().id == clerk.start().run.id
+
+
+def test_owner_of_an_unreadable_run_is_still_listed(clerk):
+    clerk.submit()
+    clerk.start()
+    clerk.behind.query("UPDATE runs SET class = 'unknown', stop_reason = 'unknown', cancel_requested_at = created_at")
+    assert [(each.session_id, each.cancel_requested) for each in clerk.store.owners.list_owners()] == [("s1", True)]
+
+
+def test_lookups_accept_more_ids_than_a_statement_has_parameters(clerk):
+    clerk.submit()
+    clerk.start()
+    store, ids = clerk.store, ["s1", "w.1", *map(str, range(66_000))]
+    assert len(store.owners.get_owners(ids)) == len(store.owners.list_owners_by_worker(ids)) == 1
+    assert list(store.sessions.get_session_workspaces(ids)) == list(store.sessions.get_session_agents(ids)) == ["s1"]

@@ -49,7 +49,7 @@ def decode_readable(decode: Callable[[Any], T], rows: Iterable[Any]) -> list[T]:
         try:
             decoded.append(decode(row))
         except UnreadableRow as error:
-            _log_once(error.message)
+            _log_once(f"skipping a row: {error.message}")
     return decoded
 
 
@@ -61,6 +61,15 @@ def load_json_or_text(text: str) -> Any:
         return text
 
 
+def decode_or(decode: Callable[[Any], T], value: Any, default: T) -> T:
+    """Decode a value, or log it and return `default`. Use this where omitting the row would block other rows."""
+    try:
+        return decode(value)
+    except _DECODING_ERRORS as error:
+        _log_once(f"ignoring a stored value that cannot be decoded: {error}")
+        return default
+
+
 @lru_cache(maxsize=1_024)
 def _log_once(message: str) -> None:
-    log.error("skipping a row: %s", message)
+    log.error("%s", message)

@@ -9,6 +9,7 @@ from sqlalchemy import Connection, Select, insert, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.agent_enqueue import record_steer_result
@@ -97,7 +98,9 @@ class CommandRepository(Repository):
         )
         with self._database.write() as connection:
             rows = sorted(connection.execute(taken).all(), key=lambda row: int(row.id))
-        return [_command_from_row(worker_id, row) for row in rows if row.kind in _KNOWN_KINDS]
+        return decode_readable(
+            lambda row: _command_from_row(row, worker_id), (row for row in rows if row.kind in _KNOWN_KINDS)
+        )
 
     def complete_command(self, command_id: int, delivery: InputDelivery) -> int:
         """Record a steer command's result and return the event number, or 0 if it was already recorded."""
@@ -151,7 +154,8 @@ def _select_run_commands() -> Select[Any]:
     )
 
 
-def _command_from_row(worker_id: WorkerId, row: Any) -> WorkerCommand:
+@row_decoder
+def _command_from_row(row: Any, worker_id: WorkerId) -> WorkerCommand:
     run_id = None if row.run_id is None else RunId(row.run_id)
     return WorkerCommand(
         row.id, worker_id, CommandKind(row.kind), row.given_by, run_id, row.attempt, dict(row.data or {})

@@ -15,6 +15,7 @@ from sqlalchemy import Connection, Select, and_, bindparam, case, func, insert, 
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import RUN_COLUMNS, run_from_row, session_from_row
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
@@ -328,7 +329,7 @@ class RequeueRepository(Repository):
                 .order_by(runs.c.session_id, runs.c.position)
                 .limit(sample)
             )
-            return RequeueCount(int(total), [run_from_row(row) for row in connection.execute(first)])
+            return RequeueCount(int(total), decode_readable(run_from_row, connection.execute(first)))
 
     def stage_requeue_by_filter(self, fence: JobFence, where: RequeueFilter, *, last: str, limit: int = 5_000) -> None:
         """Add the next page of matching runs to the job's items, paginating by session and position."""

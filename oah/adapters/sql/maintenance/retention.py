@@ -186,7 +186,11 @@ class RetentionRepository(Repository):
             )
             homes = select(sessions.c.id, sessions.c.home).where(sessions.c.id.in_([row.id for row in window]))
             found = connection.execute(homes).all() if window else []
-        archived = [row.id for row in found if row.home and (row.home.get("archive") or row.home.get("generation"))]
+        archived = [
+            row.id
+            for row in found
+            if isinstance(row.home, dict) and (row.home.get("archive") or row.home.get("generation"))
+        ]
         return ExpiredArchiveBatch(tuple(SessionId(each) for each in archived), _next_cursor(window, limit))
 
     def clear_archive_refs(self, sessions_: Sequence[SessionId]) -> None:

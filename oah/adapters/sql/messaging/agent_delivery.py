@@ -12,12 +12,14 @@ from typing import Any
 
 from sqlalchemy import Connection, func, select, update
 
+from oah.adapters.sql.db.decoding import decode_or, row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
-from oah.adapters.sql.db.rows import decode_json, to_datetime, to_optional_datetime
+from oah.adapters.sql.db.rows import to_datetime, to_optional_datetime
 from oah.adapters.sql.db.text import sanitize_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.messaging.agent_enqueue import UNSETTLED, fail_pending_messages, release_ended_claims
 from oah.adapters.sql.messaging.agent_transitions import EventNumbers, fail_message, transition_message
+from oah.adapters.sql.messaging.rows import decode_sender
 from oah.adapters.sql.messaging.wakes import (
     ACTIVE,
     create_wake_run,
@@ -105,7 +107,7 @@ class AgentMessageRepository(Repository):
                 )
             ).all()
         exhausted_senders = {
-            (decode_json(row.sender) or {}).get("session_id") for row in seen if row.attempts >= most_attempts
+            decode_sender(row.sender).get("session_id") for row in seen if row.attempts >= most_attempts
         }
         with self._transaction(
             {fence.session_id, *(SessionId(each) for each in exhausted_senders if each)}
@@ -230,7 +232,7 @@ def find_sender_sessions(connection: Connection, ids: Sequence[SessionId]) -> se
     found = connection.execute(
         select(message_columns.sender).where(message_columns.session_id.in_(ids), message_columns.state.in_(UNSETTLED))
     ).scalars()
-    named = {(decode_json(sender) or {}).get("session_id") for sender in found}
+    named = {decode_sender(sender).get("session_id") for sender in found}
     return {SessionId(each) for each in named if each}
 
 
@@ -351,15 +353,16 @@ def _load_contents(connection: Connection, ids: Sequence[str]) -> Mapping[str, A
     return {row.id: row for row in found}
 
 
+@row_decoder
 def agent_message_from_row(row: Any, content: Any = None) -> AgentMessage:
     """Build an `AgentMessage` from a row and, if loaded, its content."""
-    sender = decode_json(row.sender) or {}
+    sender = decode_sender(row.sender)
     return AgentMessage(
         message_id=MessageId(row.message_id),
         workspace_id=WorkspaceId(row.workspace_id),
         session_id=SessionId(row.session_id),
         seq=row.seq,
-        mode=MessageMode(row.mode),
+        mode=decode_or(MessageMode, row.mode, MessageMode.WAIT),
         state=MessageState(row.state),
         delivery_id=DeliveryId(row.delivery_id),
         attempts=row.attempts,
@@ -375,5 +378,5 @@ def agent_message_from_row(row: Any, content: Any = None) -> AgentMessage:
         reason=row.reason,
         payload=b"" if content is None else bytes(content.payload),
         headers=b"" if content is None else bytes(content.headers),
-        priority=Priority.NORMAL if content is None else Priority(content.priority),
+        priority=Priority.NORMAL if content is None else decode_or(Priority, content.priority, Priority.NORMAL),
     )

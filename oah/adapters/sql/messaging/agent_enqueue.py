@@ -14,7 +14,6 @@ from typing import Any
 from sqlalchemy import and_, select, update
 
 from oah.adapters.sql.columns import MICROSECOND, now_plus_us
-from oah.adapters.sql.db.rows import decode_json
 from oah.adapters.sql.db.statements import CommandRow
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.messaging.agent_transitions import (
@@ -25,6 +24,7 @@ from oah.adapters.sql.messaging.agent_transitions import (
     requeue_message,
     transition_message,
 )
+from oah.adapters.sql.messaging.rows import decode_sender
 from oah.adapters.sql.messaging.wakes import (
     CLAIMED_BY_ACTIVE_ATTEMPT,
     insert_queued_run,
@@ -173,7 +173,7 @@ def _route_message(
     accepted = None
     if worker_id is None:
         accepted = wake_or_fail_pending(
-            transaction, session, told_of, pause=pause, by_run=bool((decode_json(row.sender) or {}).get("run_id"))
+            transaction, session, told_of, pause=pause, by_run=bool(decode_sender(row.sender).get("run_id"))
         )
     number = max(told_of.get(session.id, 0), 0 if accepted is None else accepted.event_number)
     return QueuedForAgent(number, accepted, worker_id)
@@ -189,7 +189,7 @@ def steer_active_turn(transaction: Transaction, session: Session, row: Any, text
     active = transaction.hot.active_run(session.id)
     if active is None or active.stopping or active.waiting or active.worker_id is None:
         return None
-    sender = decode_json(row.sender) or {}
+    sender = decode_sender(row.sender)
     data = json.dumps({"text": text, "message_id": row.message_id, "sender": sender}, ensure_ascii=False)
     command = CommandRow(
         active.worker_id, CommandKind.STEER, sender.get("by", ""), active.run_id, active.attempt, data, row.delivery_id
@@ -230,7 +230,7 @@ def fail_pending_messages(
     rows = transaction.connection.execute(
         select(agent_messages).where(*match_pending_messages(session_id)).order_by(agent_messages.c.seq)
     ).all()
-    origins = {row.message_id: (decode_json(row.sender) or {}).get("session_id") for row in rows}
+    origins = {row.message_id: decode_sender(row.sender).get("session_id") for row in rows}
     unlocked_senders = {each for each in origins.values() if each is not None and each not in transaction.sessions}
     existing = select(sessions.c.id).where(sessions.c.id.in_(unlocked_senders))
     deferred_senders = set(transaction.connection.execute(existing).scalars()) if unlocked_senders else set()

@@ -12,9 +12,9 @@ from typing import Any
 from sqlalchemy import insert, select, update
 
 from oah.adapters.sql.columns import now
-from oah.adapters.sql.db.rows import decode_json
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
+from oah.adapters.sql.messaging.rows import decode_sender
 from oah.adapters.sql.messaging.wakes import new_id
 from oah.adapters.sql.schema.maintenance import webhook_deliveries, webhooks
 from oah.adapters.sql.schema.messaging import agent_messages, messages
@@ -110,7 +110,7 @@ def fail_message(transaction: Transaction, row: Any, code: str, *, told_of: Even
     content = transaction.connection.execute(
         select(messages.c.payload, messages.c.headers, messages.c.priority).where(messages.c.id == row.message_id)
     ).first()
-    sender = decode_json(row.sender) or {}
+    sender = decode_sender(row.sender)
     letter: dict[str, Any] = {
         "id": f"dl_{row.delivery_id}",
         "workspace_id": row.workspace_id,

@@ -27,6 +27,7 @@ from sqlalchemy import (
     update,
 )
 
+from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.messaging.dead_letters import dead_letter_message
 from oah.adapters.sql.messaging.read import MessageCandidate, select_new_messages, take_within_limits
@@ -171,7 +172,7 @@ class QueueGroupRepository(Repository):
             ids = connection.execute(free).scalars().all()
             if not ids:
                 return 0
-            extended = update(group_leases).where(group_leases.c.lease_id.in_(ids), match)
+            extended = update(group_leases).where(in_values(connection, group_leases.c.lease_id, ids), match)
             return connection.execute(extended.values(until=at + lease)).rowcount
 
     def release_holder(self, holder: str) -> list[tuple[MailboxId, int]]:
@@ -186,7 +187,9 @@ class QueueGroupRepository(Repository):
             self._database.prefer_index_scans(connection)
             boxes = lock_mailboxes(connection, mailbox_ids)
             rows = connection.execute(
-                select(group_leases).where(group_leases.c.holder == holder, group_leases.c.mailbox_id.in_(boxes))
+                select(group_leases).where(
+                    group_leases.c.holder == holder, in_values(connection, group_leases.c.mailbox_id, boxes)
+                )
             ).all()
             for row in rows:
                 release_group_lease(transaction, boxes[row.mailbox_id], row, until=None)

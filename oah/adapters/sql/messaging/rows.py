@@ -7,7 +7,7 @@ by ID, then the workspace's mailbox counter (see `quota.py`).
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 from sqlalchemy import (
@@ -22,7 +22,8 @@ from sqlalchemy import (
 )
 
 from oah.adapters.sql.columns import in_values, now
-from oah.adapters.sql.db.rows import decode_json, to_datetime
+from oah.adapters.sql.db.decoding import decode_or
+from oah.adapters.sql.db.rows import decode_json, duration_from_ms, to_datetime
 from oah.adapters.sql.db.transaction import pick_columns
 from oah.adapters.sql.schema.messaging import LIVE, group_leases, mailboxes, messages
 from oah.core.model.ids import MailboxId, MessageId, SessionId, WorkspaceId
@@ -63,7 +64,7 @@ def mailbox_from_row(row: Any) -> Mailbox:
         public=bool(row.public),
         description=row.description,
         session_id=None if row.session_id is None else SessionId(row.session_id),
-        ttl=None if row.ttl_ms is None else timedelta(milliseconds=row.ttl_ms),
+        ttl=decode_or(duration_from_ms, row.ttl_ms, None),
         max_messages=row.max_messages,
         last_seq=row.last_seq,
         messages=row.messages,
@@ -79,16 +80,21 @@ def message_from_row(row: Any) -> Message:
         id=MessageId(row.id),
         mailbox_id=MailboxId(row.mailbox_id),
         seq=row.seq or 0,
-        priority=Priority(row.priority),
+        priority=decode_or(Priority, row.priority, Priority.NORMAL),
         sender=row.sender,
         key=row.key,
-        tags=tuple(decode_json(row.tags) or ()),
+        tags=decode_or(lambda tags: tuple(map(str, decode_json(tags) or ())), row.tags, ()),
         sent_at=to_datetime(row.sent_at),
         expires_at=row.expires_at,
         size=row.size,
         payload=bytes(getattr(row, "payload", b"")),
         headers=bytes(getattr(row, "headers", b"")),
     )
+
+
+def decode_sender(value: Any) -> dict[str, Any]:
+    """Decode the `sender` column of an agent's message. An invalid one counts as an unknown sender."""
+    return decode_or(lambda sender: {**(decode_json(sender) or {})}, value, {})
 
 
 def read_database_time(connection: Connection) -> datetime:

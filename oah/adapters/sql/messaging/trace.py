@@ -7,6 +7,7 @@ from typing import Any
 
 from sqlalchemy import Connection, Text, cast, select
 
+from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import EVENT_COLUMNS, event_from_row, to_datetime, to_optional_datetime
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.messaging.agent_delivery import agent_message_from_row
@@ -134,5 +135,5 @@ def _read_events(connection: Connection, agent: AgentMessage) -> Sequence[Event]
         .order_by(c.at, c.number)
         .limit(MAX_EVENTS)
     )
-    found = [event_from_row(row) for row in rows]
+    found = decode_readable(event_from_row, rows)
     return [event for event in found if event.data.get("message_id") == agent.message_id]

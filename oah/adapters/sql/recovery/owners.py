@@ -10,6 +10,7 @@ from sqlalchemy import Connection, Select, and_, select
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, in_values
 from oah.adapters.sql.db.database import Database
+from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.runs import runs, session_owners, sessions, workers, workspaces
@@ -45,18 +46,17 @@ class OwnerRepository(Repository):
 
     def list_owners_by_worker(self, workers: Sequence[WorkerId]) -> list[OwnerRow]:
         """Return all owner rows of the given worker incarnations."""
-        statement = _select_owners().where(session_owners.c.worker_id.in_(workers))
         with self._database.read() as connection:
+            statement = _select_owners().where(in_values(connection, session_owners.c.worker_id, workers))
             return read_owners(self._database, connection, statement)
 
     def filter_names_owning_sessions(self, names: Collection[str], *, host: str | None = None) -> set[str]:
         """Return the worker names of which any incarnation owns a session, optionally on one host."""
         statement = select(workers.c.name).join(session_owners, session_owners.c.worker_id == workers.c.id).distinct()
-        statement = statement.where(workers.c.name.in_(list(names)))
         if host is not None:
             statement = statement.where(workers.c.host == host)
         with self._database.read() as connection:
-            return set(connection.execute(statement).scalars())
+            return set(connection.execute(statement.where(in_values(connection, workers.c.name, names))).scalars())
 
 
 def read_session_owners(database: Database, connection: Connection, ids: Iterable[str]) -> list[OwnerRow]:
@@ -78,7 +78,10 @@ def read_owners(database: Database, connection: Connection, statement: Select[An
 
 def is_cancellation(stop_reason: str | None) -> bool:
     """Return whether a stop applies to the whole run. A step or model timeout applies only to its attempt."""
-    return TimeoutReason.from_stop_reason(None if stop_reason is None else StopReason(stop_reason)) is None
+    return (
+        TimeoutReason.from_stop_reason(None if stop_reason is None else decode_or(StopReason, stop_reason, None))
+        is None
+    )
 
 
 def parse_seen_at(text: str) -> datetime:
@@ -121,6 +124,7 @@ def _select_owners() -> Select[Any]:
 
 
 def _owner_from_row(row: Any, waiting: ReadyClass | None) -> OwnerRow:
+    """Decode leniently: a session whose owner row was skipped would pass for unowned."""
     return OwnerRow(
         session_id=SessionId(row.session_id),
         worker_id=WorkerId(row.worker_id),
@@ -130,7 +134,7 @@ def _owner_from_row(row: Any, waiting: ReadyClass | None) -> OwnerRow:
         age=timedelta(microseconds=max(0, row.age)),
         lane=Lane(row.pool, row.agent),
         workspace_id=WorkspaceId(row.workspace_id),
-        ready_class=waiting if row.run_id is None else ReadyClass(row.run_class),
+        ready_class=waiting if row.run_id is None else decode_or(ReadyClass, row.run_class, ReadyClass.BACKGROUND),
         run_id=None if row.run_id is None else RunId(row.run_id),
         run_status=None if row.run_id is None else RunStatus(row.status),
         attempt=row.attempt or 0,

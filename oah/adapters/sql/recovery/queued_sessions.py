@@ -12,7 +12,7 @@ from typing import Any
 
 from sqlalchemy import Connection, select, text, update
 
-from oah.adapters.sql.columns import MICROSECOND, age_us, now
+from oah.adapters.sql.columns import MICROSECOND, age_us, in_values, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.rows import RUN_COLUMNS, run_from_row
 from oah.adapters.sql.db.statements import SessionQueueState
@@ -151,7 +151,7 @@ class QueueRepository(Repository):
             return []
         queue_states = self._database.statements(connection).read_queue_states(ids)
         owners = {owner.session_id: owner for owner in read_session_owners(self._database, connection, ids)}
-        rows = connection.execute(_select_queue_heads(ids)).all()
+        rows = connection.execute(_select_queue_heads().where(in_values(connection, sessions.c.id, ids))).all()
         return decode_readable(
             lambda row: _queued_session_from_row(row, queue_states[row.id], owners.get(SessionId(row.id)), epoch),
             (row for row in rows if row.id in queue_states),
@@ -183,7 +183,7 @@ def _select_run_sessions(ids: Sequence[RunId]) -> Any:
     return select(runs.c.session_id).where(runs.c.id.in_(ids)).distinct()
 
 
-def _select_queue_heads(ids: Sequence[str]) -> Any:
+def _select_queue_heads() -> Any:
     """Build a query for each session's lane and first eligible run, using probes of ix_runs_eligible."""
 
     def first(column: Any) -> Any:
@@ -203,20 +203,16 @@ def _select_queue_heads(ids: Sequence[str]) -> Any:
         .correlate(sessions)
         .scalar_subquery()
     )
-    return (
-        select(
-            sessions.c.id,
-            sessions.c.pool,
-            sessions.c.agent,
-            sessions.c.workspace_id,
-            first(runs.c.id).label("first_run"),
-            first(age_us(runs.c.queued_at)).label("age"),
-            first(runs.c.dispatched_epoch).label("epoch"),
-            any_run_epoch.label("other_epoch"),
-        )
-        .where(sessions.c.id.in_(ids))
-        .order_by(sessions.c.id)
-    )
+    return select(
+        sessions.c.id,
+        sessions.c.pool,
+        sessions.c.agent,
+        sessions.c.workspace_id,
+        first(runs.c.id).label("first_run"),
+        first(age_us(runs.c.queued_at)).label("age"),
+        first(runs.c.dispatched_epoch).label("epoch"),
+        any_run_epoch.label("other_epoch"),
+    ).order_by(sessions.c.id)
 
 
 @row_decoder

@@ -109,7 +109,6 @@ class ChildRunRepository(Repository):
             select(child.c.id, parent.c.cancel_requested_by)
             .select_from(child.join(parent, parent.c.id == child.c.parent_run_id))
             .where(
-                child.c.parent_run_id.in_(list(parents)),
                 child.c.parent_run_id.is_not(None),
                 child.c.status.in_(LIVE),
                 child.c.cancel_requested_at.is_(None),
@@ -120,4 +119,5 @@ class ChildRunRepository(Repository):
             .limit(limit)
         )
         with self._database.read() as connection:
+            statement = statement.where(in_values(connection, child.c.parent_run_id, parents))
             return [ChildToCancel(RunId(row[0]), row[1] or "") for row in connection.execute(statement)]

@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import Connection, bindparam, insert, select, update
 
-from oah.adapters.sql.columns import MICROSECOND, now
+from oah.adapters.sql.columns import MICROSECOND, in_values, now
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import encode_json, require_storable
@@ -89,14 +89,18 @@ class SessionRepository(Repository):
 
     def get_session_workspaces(self, session_ids: Collection[SessionId]) -> dict[SessionId, WorkspaceId]:
         """Return the workspace of each session that exists."""
-        statement = select(sessions.c.id, sessions.c.workspace_id).where(sessions.c.id.in_(session_ids))
         with self._database.read() as connection:
+            statement = select(sessions.c.id, sessions.c.workspace_id).where(
+                in_values(connection, sessions.c.id, session_ids)
+            )
             return {row.id: row.workspace_id for row in connection.execute(statement)}
 
     def get_session_agents(self, session_ids: Collection[SessionId]) -> dict[SessionId, str]:
         """Return the agent profile of each session."""
         with self._database.read() as connection:
-            rows = connection.execute(select(sessions.c.id, sessions.c.agent).where(sessions.c.id.in_(session_ids)))
+            rows = connection.execute(
+                select(sessions.c.id, sessions.c.agent).where(in_values(connection, sessions.c.id, session_ids))
+            )
             return {row.id: row.agent for row in rows}
 
     def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
