@@ -147,12 +147,16 @@ def test_rolled_back_settle_creates_no_delivery(clerk: StoreDriver, monkeypatch:
     with clerk.store._database.hot() as sql:  # type: ignore[attr-defined]
         statements = type(sql)
 
-    def power_cut(sql: Any, sessions: Any) -> None:
-        seen.extend(sql._cursor.execute("SELECT type FROM webhook_deliveries").fetchall())
+    enqueue = statements.enqueue_webhook_deliveries
+
+    def power_cut(sql, events):
+        enqueue(sql, events)
+        fetch = sql._cursor.fetch if clerk.url.startswith("postgres") else sql._cursor.execute
+        seen.extend(fetch("SELECT type FROM webhook_deliveries"))
         raise RuntimeError("power cut")
 
     with monkeypatch.context() as patched, pytest.raises(RuntimeError):
-        patched.setattr(statements, "read_queue_states", power_cut)
+        patched.setattr(statements, "enqueue_webhook_deliveries", power_cut)
         clerk.settle(start)
     assert seen == [("run.completed",)], "it was written in the transaction of the event"
     assert list_deliveries(clerk) == []

@@ -1,4 +1,4 @@
-"""Bound the PostgreSQL and Redis round trips of a run. Each SQL statement, BEGIN and COMMIT is one round trip."""
+"""Bound the PostgreSQL and Redis round trips of a run."""
 
 import threading
 from collections import Counter
@@ -31,7 +31,9 @@ def api(postgres_url, valkey_server, tmp_path):
 
 
 def is_statement(connection, operation, *_):
-    """Exclude the setup of a connection, and the pool's rollback after a commit, which sends nothing."""
+    """Exclude the setup of a connection, and the waits that have no request of their own."""
+    if operation.__name__ == "receive_early":
+        return False
     idle = connection.pgconn.transaction_status == TransactionStatus.IDLE
     return connection.reused and not (idle and operation.__name__ == "_rollback_gen")
 
@@ -85,7 +87,7 @@ def test_batch_costs_the_round_trips_of_one_run(api):
     sessions = [client.create_session("shell")["id"] for _ in range(32)]
     run_batch(api, sessions)  # Load the scripts and fill the caches.
 
-    expected = {"submit": {"sql": 5}, "start": {"redis": 1, "sql": 4}, "settle": {"sql": 6, "redis": 1}}
+    expected = {"submit": {"sql": 3}, "start": {"redis": 1, "sql": 3}, "settle": {"sql": 2, "redis": 1}}
     assert run_batch(api, sessions[:1]) == expected
     assert run_batch(api, sessions) == expected
 
@@ -97,7 +99,7 @@ def test_batch_looks_up_unknown_sessions_together(api):
     with round_trips() as counts:
         entries = client.submit_many(items + invalid)
 
-    assert counts == {"sql": 3 + 5}
+    assert counts == {"sql": 3 + 3}
     assert ["error" in entry for entry in entries] == [False] * 8 + [True] * 3
     assert api.store.stats.count_queued_runs() == 8
 
@@ -108,7 +110,7 @@ def test_wait_reads_a_finished_run_once(api):
     api.work(run["session_id"])
     with round_trips() as counts:
         assert client.wait(run)["status"] == "completed"
-    assert counts == {"sql": 3}
+    assert counts == {"sql": 1}
 
 
 def test_array_parameters_preserve_text(api):

@@ -61,6 +61,10 @@ class Database(ABC):
         """Open a write transaction for the hot-path statements."""
 
     @abstractmethod
+    def lookup(self) -> AbstractContextManager[Statements]:
+        """Provide the hot-path statements that only read. Each may see a different snapshot."""
+
+    @abstractmethod
     def write(self) -> AbstractContextManager[Connection]:
         """Open a write transaction."""
 

@@ -30,6 +30,10 @@ class InstrumentedDatabase(Database):
         """Open a hot-path transaction, timed with the label `hot`."""
         return self._timed("hot", self._database.hot())
 
+    def lookup(self) -> AbstractContextManager[Statements]:
+        """Provide the hot-path queries, timed with the label `read`."""
+        return self._timed("read", self._database.lookup())
+
     def write(self) -> AbstractContextManager[Connection]:
         """Open a write transaction, timed with the label `write`."""
         return self._timed("write", self._database.write())

@@ -6,15 +6,18 @@ converts to model objects.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Protocol
 
-from oah.adapters.sql.db.rows import decode_json
+from oah.adapters.sql.db.decoding import row_decoder
+from oah.adapters.sql.db.rows import decode_holds, decode_json
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.core.model.session import HoldReason, Session
-from oah.core.policy.rate_limit import Rate
+from oah.core.model.session import HoldReason, SessionState
+from oah.core.policy.rate_limit import Rate, build_rate
 from oah.ports.store.protocol import RunFence
 
 
@@ -22,7 +25,10 @@ from oah.ports.store.protocol import RunFence
 class SubmitSession:
     """A locked session and its counters, updated as each run in a submit batch is accepted."""
 
-    session: Session
+    workspace_id: WorkspaceId
+    lane: Lane
+    state: SessionState
+    held: bool
     next_position: int
     queued_in_workspace: int
     workspace_cap: int | None
@@ -32,6 +38,31 @@ class SubmitSession:
     """Next position at the front of the queue; counts down."""
     rate: Rate | None = None
     """The workspace's submit rate limit."""
+
+
+SUBMIT_COLUMNS = """s.id, s.workspace_id, s.pool, s.agent, s.state, s.holds, s.next_position, s.queued_count,
+  s.event_seq, s.front_position, w.max_queued_runs, w.runs_per_minute, w.runs_burst"""
+"""The columns of session `s` and its workspace `w` that a submit needs."""
+
+
+@row_decoder
+def submit_session_from_row(row: Sequence[Any]) -> SubmitSession:
+    """Decode `SUBMIT_COLUMNS`, followed by the workspace's number of queued runs."""
+    _, workspace, pool, agent, state, holds, position, queued, number, front, cap, per_minute, burst, total = row
+    lane, rate = Lane(pool, agent), build_rate(per_minute, burst)
+    return SubmitSession(
+        workspace,
+        lane,
+        SessionState(state),
+        bool(decode_holds(holds)),
+        position,
+        total,
+        cap,
+        queued,
+        number,
+        front,
+        rate,
+    )
 
 
 class ParentRow(NamedTuple):
@@ -136,24 +167,26 @@ class ClaimRow(NamedTuple):
     token: str
     suspect_place: bool
     held: bool
+    number: int
+    """The session's next event number."""
 
 
 class StartRow(NamedTuple):
-    """Result of a start: the owner, the first eligible run and the started run, if any.
+    """Result of a start: the started run, or else the owner and the first eligible run.
 
     The owner comes from the owner row or, failing that, from the active run.
     """
 
     session_id: str
-    owner_worker: str | None
-    owner_token: str | None
-    owner_parked: bool
-    owner_age_us: int | None
-    active: bool
-    first_run: str | None
-    number: int
-    reason: str | None
-    run: Sequence[Any] | None
+    owner_worker: str | None = None
+    owner_token: str | None = None
+    owner_parked: bool = False
+    owner_age_us: int | None = None
+    active: bool = False
+    first_run: str | None = None
+    number: int = 0
+    reason: str | None = None
+    run: Sequence[Any] | None = None
 
 
 class SettleRow(NamedTuple):
@@ -178,6 +211,8 @@ class SettleRow(NamedTuple):
     session_ref: str | None = None
     """None leaves the session's value unchanged. The same applies to `home`, which is JSON."""
     home: str | None = None
+    report: str | None = None
+    """JSON that replaces the run's report."""
 
 
 class FencedRow(NamedTuple):
@@ -189,6 +224,8 @@ class FencedRow(NamedTuple):
     status: str | None
     number: int
     voided: bool = False
+    queue_state: SessionQueueState | None = None
+    """The state after the write, if the statement returns it."""
 
 
 class OutputRow(NamedTuple):
@@ -297,7 +334,10 @@ class Statements(Protocol):
         """Return the target run of each request that became a steer command."""
         ...
 
-    def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, InsertedRun]: ...
+    def insert_runs(self, runs: Sequence[RunRow]) -> Callable[[], dict[str, InsertedRun]]:
+        """Insert runs. The returned function gives their timing, and costs no round trip after the commit."""
+        ...
+
     def mark_enqueued(self, runs: Sequence[str], epoch: str) -> None: ...
     def start(self, worker: str, epoch: str, claims: Sequence[ClaimRow]) -> list[StartRow]: ...
     def settle(self, rows: Sequence[SettleRow]) -> list[FencedRow]: ...
@@ -313,6 +353,10 @@ class Statements(Protocol):
     def read_queue_states(self, sessions: Sequence[str]) -> dict[str, SessionQueueState]: ...
     def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
         """Replace a session's holds, given as end times in microseconds by reason, and update its `held` flag."""
+        ...
+
+    def read_run(self, run: str) -> Sequence[Any] | None:
+        """Return a run's values in `RUN_COLUMNS` order, followed by its heartbeat."""
         ...
 
     def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:

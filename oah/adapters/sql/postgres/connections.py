@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
+from functools import cached_property
 from typing import Any, TypeVar
 
 import psycopg
@@ -28,6 +29,7 @@ from oah.adapters.sql.columns import EARLIEST, LATEST
 from oah.adapters.sql.db.database import MarkedOwners, RunSignal
 from oah.adapters.sql.db.errors import translate_sql_errors
 from oah.adapters.sql.postgres.options import TIMEOUTS, split_options, timeout_seconds
+from oah.adapters.sql.postgres.pipeline import Pipeline, Query
 from oah.core.parsing.masking import mask_url
 from oah.errors import InvalidRequest, Unavailable
 
@@ -37,7 +39,9 @@ CONNECT_SECONDS = 2
 RESPONSE_MARGIN_SECONDS = 5
 """How much longer the client waits than `statement_timeout`, so that a responsive server times out first."""
 UNLIMITED_SECONDS = 86_400
-BEGIN = b"BEGIN ISOLATION LEVEL READ COMMITTED; SHOW transaction_read_only"
+STALE_AFTER_SECONDS = 2
+"""A pooled connection that does not answer BEGIN within this time is replaced."""
+BEGIN = ("BEGIN ISOLATION LEVEL READ COMMITTED", "SHOW transaction_read_only")
 SERVER_SETTINGS = {
     "timezone": "UTC",
     "datestyle": "ISO",
@@ -63,12 +67,12 @@ KEEPALIVE_SETTINGS = {
 }
 
 MARK = """
-WITH c AS MATERIALIZED (SELECT * FROM unnest(%(sessions)s::text[], %(tokens)s::text[]) AS c(session_id, token)),
-l AS MATERIALIZED (SELECT session_id, claim_token, worker_id FROM session_owners
-  WHERE session_id = ANY(%(sessions)s::text[]) FOR NO KEY UPDATE SKIP LOCKED)
-UPDATE session_owners o SET seen_at = clock_timestamp()
-FROM c JOIN l ON l.session_id = c.session_id AND l.claim_token = c.token AND l.worker_id = %(worker)s
-WHERE o.session_id = ANY(%(sessions)s::text[]) AND o.session_id = l.session_id RETURNING o.session_id
+WITH l AS MATERIALIZED (SELECT o.session_id FROM unnest(%(sessions)s::text[], %(tokens)s::text[]) AS c(id, token)
+  CROSS JOIN LATERAL (SELECT session_id, claim_token, worker_id FROM session_owners WHERE session_id = c.id
+    LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED) o
+  WHERE o.claim_token = c.token AND o.worker_id = %(worker)s)
+UPDATE session_owners SET seen_at = clock_timestamp()
+WHERE session_id = ANY(ARRAY(SELECT session_id FROM l)) RETURNING session_id
 """
 MARK_ONE = """
 UPDATE session_owners SET seen_at = clock_timestamp()
@@ -95,7 +99,13 @@ class BoundedConnection(psycopg.Connection[Any]):
     behind_pooler = False
     reused = False
     """Whether a transaction was begun before, so that the connection may have gone stale since."""
-    _begin_query = BEGIN
+    connector: Connector
+    generation: int
+    _begin_statements: tuple[str, ...] = BEGIN
+
+    @cached_property
+    def _batches(self) -> Pipeline:
+        return Pipeline(self)
 
     def configure(self, settings: dict[str, str]) -> None:
         """Apply settings to the session or, behind a pooler, to each future transaction.
@@ -107,12 +117,48 @@ class BoundedConnection(psycopg.Connection[Any]):
         self.behind_pooler = not self._query(self._render_settings(settings, local=False) + is_direct)[0]
         if self.behind_pooler:
             self.prepare_threshold = None
-            self._begin_query = BEGIN + b"; " + self._render_settings(settings, local=True)
+            self._begin_statements = (*BEGIN, self._render_settings(settings, local=True).decode())
 
     def begin(self, timeout: float | None = None) -> None:
         """Begin a transaction in one round trip. Raises `OperationalError` unless the server accepts writes."""
         self.reused = True
-        if self._query(self._begin_query, timeout)[1] == b"on":
+        self._require_primary(read_only=self._query("; ".join(self._begin_statements).encode(), timeout)[1] == b"on")
+
+    def begin_with(self, queries: Sequence[Query], timeout: float | None) -> None:
+        """Send BEGIN and the queries together, and wait only for BEGIN. If it fails, close the connection and raise."""
+        begin = [Query(statement) for statement in self._begin_statements]
+        try:
+            if self.reused and self.generation != self.connector.generation:
+                raise psycopg.OperationalError("the connection is expired")
+            self.reused = True
+            self._batches.send(queries, early=begin)
+            self.wait(self._batches.receive_early(len(begin)), timeout=timeout)
+            self._require_primary(read_only=begin[1].rows == [("on",)])
+        except (psycopg.DataError, UnicodeError):  # Nothing was sent.
+            raise
+        except BaseException:
+            self.close()
+            raise
+
+    def exchange(self, queries: Sequence[Query]) -> None:
+        """Execute the queries in one round trip."""
+        try:
+            self._batches.send(queries)
+        except psycopg.OperationalError:
+            self.close()
+            raise
+        self.receive()
+
+    def receive(self) -> None:
+        """Wait for the results of the queries that were sent."""
+        try:
+            self.wait(self._batches.receive())
+        finally:
+            if not self.closed and self.pgconn.pipeline_status:  # Results are still outstanding.
+                self.close()
+
+    def _require_primary(self, *, read_only: bool) -> None:
+        if read_only:
             raise psycopg.OperationalError(f"the server at {self.info.host} is read-only, and OAH needs the primary")
 
     def _render_settings(self, settings: dict[str, str], *, local: bool) -> bytes:
@@ -180,12 +226,17 @@ class Connector:
     """Factory for the different kinds of connection to one server."""
 
     def __init__(self, url: str) -> None:
+        self.generation = 0
         self._info = _parse_url(url)
         self._overrides, self._info["options"] = split_options(str(self._info.get("options") or ""))
         hosts = str(self._info.get("host") or "")
         # A single host may be a pooler, which can announce an outdated role. BEGIN checks the role in any case.
         if not hosts or "," in hosts:
             self._info.setdefault("target_session_attrs", "read-write")
+
+    def expire_connections(self, generation: int) -> None:
+        """Make the hot-path connections up to a generation fail their next BEGIN without waiting for the server."""
+        self.generation = max(self.generation, generation + 1)
 
     def open(
         self,
@@ -208,6 +259,7 @@ class Connector:
         }
         limit = timeout_seconds("statement_timeout", settings["statement_timeout"]) or UNLIMITED_SECONDS
         connection = BoundedConnection.connect(**parameters, autocommit=autocommit, prepare_threshold=prepare)
+        connection.connector, connection.generation = self, self.generation
         connection.answer_within = answer_within or limit + RESPONSE_MARGIN_SECONDS
         connection.adapters.register_loader("timestamptz", ClampingTimestampLoader)
         try:

@@ -1,44 +1,129 @@
-"""Execute hot-path statements, whose parameters are mostly arrays with one element per run.
-
-psycopg inspects and converts list elements one by one in Python, and parses statements over 4 kB on every call. That
-costs more than the server needs to execute them. Here each statement is parsed once and arrays are sent as literals.
-"""
+"""Cursors for the hot-path statements. They differ in when they send a statement."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping, Sequence
-from datetime import datetime
-from functools import cache
-from typing import Any
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any, Protocol
 
-from psycopg import Connection, RawCursor
+import psycopg
+from psycopg.pq import TransactionStatus
+from sqlalchemy import Engine, PoolProxiedConnection
 
-_PLACEHOLDER = re.compile(r"%\((\w+)\)s")
+from oah.adapters.sql.db.database import commit_or_raise
+from oah.adapters.sql.postgres.connections import STALE_AFTER_SECONDS, BoundedConnection
+from oah.adapters.sql.postgres.pipeline import Query
 
-
-class BatchCursor:
-    """Cursor for constant statements with `%(name)s` placeholders. The server infers the type of each array."""
-
-    def __init__(self, connection: Connection[Any]) -> None:
-        self._cursor: RawCursor[Any] = RawCursor(connection)
-
-    def execute(self, statement: str, arguments: Mapping[str, Any] | None = None) -> RawCursor[Any]:
-        """Execute a statement and return the cursor with its rows."""
-        query, names = _number_placeholders(statement)
-        values = [arguments[name] for name in names] if arguments else []
-        return self._cursor.execute(query, [_array_literal(v) if isinstance(v, list) else v for v in values])
+Arguments = Mapping[str, Any] | None
 
 
-@cache
-def _number_placeholders(statement: str) -> tuple[bytes, tuple[str, ...]]:
-    names = tuple(dict.fromkeys(_PLACEHOLDER.findall(statement)))
-    return _PLACEHOLDER.sub(lambda match: f"${names.index(match[1]) + 1}", statement).encode(), names
+class BatchCursor(Protocol):
+    """Cursor for constant statements with `%(name)s` placeholders."""
+
+    def defer(self, statement: str, arguments: Arguments = None) -> Callable[[], list[Any]]:
+        """Execute a statement no later than the next one or the commit. Return a function that gets its rows."""
+        ...
+
+    def fetch(self, statement: str, arguments: Arguments = None) -> list[Any]:
+        """Execute a statement and return its rows."""
+        return self.defer(statement, arguments)()
 
 
-def _array_literal(values: Sequence[str | int | datetime | None]) -> str:
-    elements = [
-        "NULL" if value is None else '"' + str(value).replace("\\", "\\\\").replace('"', '\\"') + '"'
-        for value in values
-    ]
-    return "{" + ",".join(elements) + "}"
+class SharedCursor(BatchCursor):
+    """Sends each statement immediately, because SQLAlchemy statements run in the same transaction."""
+
+    def __init__(self, connection: BoundedConnection) -> None:
+        self._connection = connection
+
+    def defer(self, statement: str, arguments: Arguments = None) -> Callable[[], list[Any]]:
+        """Execute a statement now."""
+        query = Query(statement, arguments)
+        self._connection.exchange([query])
+        return lambda: query.rows or []
+
+
+class TransactionCursor(BatchCursor):
+    """Runs its own transaction, and holds statements back until a result is needed.
+
+    BEGIN travels with the first statements and is the health check. If it fails on a pooled connection, those
+    statements are repeated on a new one. That is safe because the COMMIT of a write is never among them.
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._pooled: PoolProxiedConnection | None = None
+        self._unsent: list[Query] = []
+
+    def defer(self, statement: str, arguments: Arguments = None) -> Callable[[], list[Any]]:
+        """Queue a statement."""
+        query = Query(statement, arguments)
+        self._unsent.append(query)
+
+        def rows() -> list[Any]:
+            if query.rows is None:
+                self._flush()
+            return query.rows or []
+
+        return rows
+
+    def commit(self) -> None:
+        """Send the queued statements and COMMIT. Raises `InDoubt` if the connection breaks."""
+        if self._pooled is None:
+            self._flush()
+        self._unsent.append(Query("COMMIT", prepare=False))
+        commit_or_raise(self._flush, lambda: self._connection.closed)
+
+    def close(self) -> None:
+        """Roll back unless committed, and return the connection to the pool."""
+        if self._pooled is None:
+            return
+        connection = self._connection
+        if connection.pgconn.transaction_status != TransactionStatus.IDLE:
+            with suppress(psycopg.Error):
+                connection.rollback()
+            if connection.pgconn.transaction_status != TransactionStatus.IDLE:
+                self._pooled.invalidate()
+        self._pooled.close()
+        self._pooled = None
+
+    @property
+    def _connection(self) -> BoundedConnection:
+        connection = None if self._pooled is None else self._pooled.driver_connection
+        assert isinstance(connection, BoundedConnection)  # created by Connector
+        return connection
+
+    def _flush(self) -> None:
+        queries, self._unsent = self._unsent, []
+        if self._pooled is not None:
+            self._connection.exchange(queries)
+            return
+        while not self._begin(queries):
+            self.close()
+        self._connection.receive()
+
+    def _begin(self, queries: list[Query]) -> bool:
+        """Send BEGIN and the queries on a pooled connection. Return False if that connection was stale."""
+        self._pooled = self._engine.raw_connection()
+        connection = self._connection
+        reused = connection.reused
+        try:
+            connection.begin_with(queries, STALE_AFTER_SECONDS if reused else None)
+        except psycopg.Error:
+            if not (reused and connection.closed):
+                raise
+            connection.connector.expire_connections(connection.generation)  # They lead to the same server.
+            return False
+        return True
+
+
+class LookupCursor(TransactionCursor):
+    """Runs each statement, which must not write, as a whole transaction in one round trip."""
+
+    def fetch(self, statement: str, arguments: Arguments = None) -> list[Any]:
+        """Execute a query and return its rows."""
+        rows = self.defer(statement, arguments)
+        self.defer("ROLLBACK")
+        try:
+            return rows()
+        finally:
+            self.close()

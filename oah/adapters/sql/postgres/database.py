@@ -4,26 +4,24 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager
 from datetime import timedelta
 from typing import Any
 
 import psycopg
-from sqlalchemy import Connection, Engine, PoolProxiedConnection, create_engine, event, exc, text
+from sqlalchemy import Connection, Engine, create_engine, event, exc, text
 from sqlalchemy.pool import NullPool, QueuePool
 
 from oah.adapters.sql.db.database import Database, MarkedOwners, commit_or_raise
-from oah.adapters.sql.db.errors import translate_sql_error, translate_sql_errors
-from oah.adapters.sql.postgres.connections import BoundedConnection, Connector, MarkConnection
-from oah.adapters.sql.postgres.cursor import BatchCursor
+from oah.adapters.sql.db.errors import translate_sql_errors
+from oah.adapters.sql.postgres.connections import STALE_AFTER_SECONDS, BoundedConnection, Connector, MarkConnection
+from oah.adapters.sql.postgres.cursor import BatchCursor, LookupCursor, SharedCursor, TransactionCursor
 from oah.adapters.sql.postgres.diagnostics import read_server_facts
 from oah.adapters.sql.postgres.execution import PostgresExecution
 from oah.adapters.sql.postgres.outbox import PostgresOutbox
 from oah.adapters.sql.postgres.submit import PostgresSubmit
 
 COUNTER_SHARDS = 8
-STALE_AFTER_SECONDS = 2
-"""A pooled connection that does not answer BEGIN within this time is replaced."""
 MIGRATION_LOCK = 0x0A4_5C4E
 """Key of the advisory lock under which migrations run."""
 
@@ -45,35 +43,25 @@ class PostgresDatabase(Database):
         self.url = url
         self.part = os.getpid() % COUNTER_SHARDS
         connector = Connector(url)
-        self._hot_engine = _create_engine(connector.open_hot, dispatch_pool or pool)
+        self._hot_engine = _create_engine(connector.open_hot, dispatch_pool or pool, pool_reset_on_return=None)
         self._default_engine = _create_engine(connector.open_default, pool)
         self._migration_engine = _create_engine(connector.open_for_migration, None)
+        for engine in (self._default_engine, self._migration_engine):
+            event.listen(engine, "checkout", _begin_on_checkout)
         self._mark_connection = MarkConnection(connector)
 
     @contextmanager
     def hot(self) -> Iterator[PostgresStatements]:
         """Open a transaction on a raw connection, since SQLAlchemy's overhead exceeds the cost of a small batch."""
-        with translate_sql_errors():
-            proxied = self._hot_engine.raw_connection()
-        connection = proxied.driver_connection
-        assert isinstance(connection, BoundedConnection)  # created by Connector
-        try:
-            yield PostgresStatements(BatchCursor(connection), self.part)
-            commit_or_raise(connection.commit, lambda: connection.closed)
-        except BaseException as error:
-            self._roll_back(proxied, connection)
-            mapped = translate_sql_error(error)
-            if mapped is error:
-                raise
-            raise mapped from error
-        finally:
-            proxied.close()
+        with translate_sql_errors(), closing(TransactionCursor(self._hot_engine)) as cursor:
+            yield PostgresStatements(cursor, self.part)
+            cursor.commit()
 
-    def _roll_back(self, proxied: PoolProxiedConnection, connection: BoundedConnection) -> None:
-        with suppress(Exception):
-            connection.rollback()
-        if connection.closed:
-            proxied.invalidate()
+    @contextmanager
+    def lookup(self) -> Iterator[PostgresStatements]:
+        """Run each hot-path query as its own transaction."""
+        with translate_sql_errors():
+            yield PostgresStatements(LookupCursor(self._hot_engine), self.part)
 
     @contextmanager
     def write(self) -> Iterator[Connection]:
@@ -95,7 +83,7 @@ class PostgresDatabase(Database):
         assert isinstance(driver, BoundedConnection)  # created by Connector
         if not connection.in_transaction():
             connection.begin()
-        return PostgresStatements(BatchCursor(driver), self.part)
+        return PostgresStatements(SharedCursor(driver), self.part)
 
     def prefer_index_scans(self, connection: Connection) -> None:
         """Disable sequential scans, sorts and JIT until the transaction ends."""
@@ -130,14 +118,11 @@ class PostgresDatabase(Database):
         self._default_engine.dispose()
 
 
-def _create_engine(connect: Callable[[], BoundedConnection], pool_size: int | None) -> Engine:
-    """Create an engine whose connections are handed out with their transaction already begun."""
+def _create_engine(connect: Callable[[], BoundedConnection], pool_size: int | None, **options: Any) -> Engine:
     pooling: dict[str, Any] = {"poolclass": NullPool}
     if pool_size is not None:
         pooling = {"poolclass": QueuePool, "pool_size": pool_size, "max_overflow": 0, "pool_timeout": 10}
-    engine = create_engine("postgresql+psycopg://", creator=connect, **pooling)
-    event.listen(engine, "checkout", _begin_on_checkout)
-    return engine
+    return create_engine("postgresql+psycopg://", creator=connect, **pooling, **options)
 
 
 def _begin_on_checkout(connection: BoundedConnection, *_: object) -> None:

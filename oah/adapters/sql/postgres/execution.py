@@ -44,77 +44,90 @@ SELECT kind, subject FROM pauses
 UNION ALL SELECT 'workspace', workspace_id FROM budgets WHERE exhausted_until > now()
 """
 
+_FIRST_ELIGIBLE = """(SELECT id, status, deferred, recovery_attempts FROM runs
+  WHERE session_id = c.session_id AND status = 'queued' AND NOT deferred ORDER BY position LIMIT 1)"""
+_ACTIVE_RUN = "FROM runs WHERE session_id = c.session_id AND status IN ('running', 'waiting_tool') LIMIT 1"
+
 START = f"""
-WITH c AS MATERIALIZED (SELECT * FROM unnest(%(sessions)s::text[], %(tokens)s::text[], %(suspects)s::bool[],
-  %(helds)s::bool[]) AS c(session_id, token, suspect_place, held)),
-v AS MATERIALIZED (SELECT c.session_id, c.token, c.suspect_place, c.held, o.worker_id AS o_worker,
-    o.claim_token AS o_token, o.parked, o.seen_at, a.id AS a_id, a.worker_id AS a_worker, a.claim_token AS a_token,
-    a.started_at AS a_since, q.id, q.status, q.deferred, q.recovery_attempts, q.queued_reason
-  FROM c
-  LEFT JOIN LATERAL (SELECT * FROM session_owners WHERE session_id = c.session_id LIMIT 1) o ON true
-  LEFT JOIN LATERAL (SELECT id, worker_id, claim_token, started_at FROM runs
-    WHERE session_id = c.session_id AND status IN ('running', 'waiting_tool') LIMIT 1) a ON true
-  LEFT JOIN LATERAL (SELECT id, status, deferred, recovery_attempts, queued_reason FROM runs
-    WHERE session_id = c.session_id AND status = 'queued' AND NOT deferred ORDER BY position LIMIT 1) q ON true),
-p AS MATERIALIZED (SELECT * FROM v WHERE id IS NOT NULL AND a_id IS NULL AND (o_token IS NULL OR o_token = token)
-  AND (recovery_attempts = 0 OR suspect_place) AND NOT held),
+WITH p AS MATERIALIZED (SELECT c.token, c.number, q.id, q.status, q.deferred
+  FROM unnest(%(session_id)s::text[], %(token)s::text[], %(suspect_place)s::bool[], %(held)s::bool[],
+    %(number)s::bigint[]) AS c(session_id, token, suspect_place, held, number)
+  CROSS JOIN LATERAL {_FIRST_ELIGIBLE} q
+  WHERE NOT c.held AND (q.recovery_attempts = 0 OR c.suspect_place) AND (SELECT true {_ACTIVE_RUN}) IS NULL
+    AND coalesce((SELECT claim_token FROM session_owners WHERE session_id = c.session_id), c.token) = c.token),
 st AS (UPDATE runs r SET status = 'running', attempt = r.attempt + 1, worker_id = %(worker)s, claim_token = p.token,
     started_at = clock_timestamp(), ended_at = NULL, dispatched_epoch = %(epoch)s
   FROM p WHERE r.id = ANY(ARRAY[p.id]) AND (r.status, r.deferred) IS NOT DISTINCT FROM (p.status, p.deferred)
-  RETURNING {join_columns(RUN_COLUMNS, "r.")}, p.queued_reason AS reason),
-sq AS (UPDATE sessions s SET event_seq = s.event_seq + 1, queued_count = s.queued_count - 1
-  FROM st WHERE s.id = ANY(ARRAY[st.session_id]) RETURNING s.id, s.event_seq),
+  RETURNING p.number, r.queued_reason AS reason, {join_columns(RUN_COLUMNS, "r.")}),
+sq AS (UPDATE sessions SET event_seq = event_seq + 1, queued_count = queued_count - 1
+  WHERE id = ANY(ARRAY(SELECT session_id FROM st))),
 wc AS (INSERT INTO workspace_counters (workspace_id, part, queued)
   SELECT workspace_id, %(part)s::smallint, -count(*) FROM st GROUP BY workspace_id ORDER BY workspace_id
   ON CONFLICT (workspace_id, part) DO UPDATE SET queued = workspace_counters.queued + excluded.queued),
 ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
-  SELECT st.session_id, sq.event_seq, st.id, st.attempt, 'run.started',
-    jsonb_build_object('worker_id', st.worker_id, 'reason', st.reason), st.started_at
-  FROM st JOIN sq ON sq.id = st.session_id),
+  SELECT session_id, number, id, attempt, 'run.started',
+    jsonb_build_object('worker_id', worker_id, 'reason', reason), started_at FROM st),
 ra AS (INSERT INTO run_attempts (run_id, attempt, reason, worker_id, claim_token, started_at)
   SELECT id, attempt, reason, worker_id, claim_token, started_at FROM st),
 ow AS (INSERT INTO session_owners (session_id, worker_id, claim_token, parked, seen_at)
   SELECT session_id, worker_id, claim_token, false, clock_timestamp() FROM st
   ON CONFLICT (session_id) DO UPDATE
     SET worker_id = excluded.worker_id, claim_token = excluded.claim_token, parked = false, seen_at = excluded.seen_at)
-SELECT v.session_id, coalesce(v.o_worker, v.a_worker), coalesce(v.o_token, v.a_token), coalesce(v.parked, false),
-  (extract(epoch FROM clock_timestamp() - coalesce(v.seen_at, v.a_since)) * 1000000)::bigint,
-  v.a_id IS NOT NULL, v.id, coalesce(sq.event_seq, 0), st.reason, {join_columns(RUN_COLUMNS, "st.")}
-FROM v LEFT JOIN st ON st.session_id = v.session_id LEFT JOIN sq ON sq.id = v.session_id
+SELECT * FROM st
 """
 
-# Fence check: fetch the runs by primary key first, then compare the attempt, token and status.
-_FENCED = """
-q AS MATERIALIZED (SELECT id, session_id, attempt, claim_token, status FROM runs WHERE id = ANY(%(run_id)s::text[])),
-p AS MATERIALIZED (SELECT c.*, q.status AS was FROM c JOIN q ON q.id = c.run_id AND q.session_id = c.session_id
-    AND q.attempt = c.attempt AND q.claim_token = c.token AND q.status IN ('running', 'waiting_tool'))"""
+NOT_STARTED = f"""
+SELECT c.session_id, coalesce(o.worker_id, a.worker_id), coalesce(o.claim_token, a.claim_token),
+  coalesce(o.parked, false),
+  (extract(epoch FROM clock_timestamp() - coalesce(o.seen_at, a.started_at)) * 1000000)::bigint, a.id IS NOT NULL, q.id
+FROM unnest(%(sessions)s::text[]) AS c(session_id)
+LEFT JOIN LATERAL (SELECT * FROM session_owners WHERE session_id = c.session_id LIMIT 1) o ON true
+LEFT JOIN LATERAL (SELECT id, worker_id, claim_token, started_at {_ACTIVE_RUN}) a ON true
+LEFT JOIN LATERAL {_FIRST_ELIGIBLE} q ON true
+"""
+
+# Matches run `r` to fence `c`. The concatenation hides the status from the planner, which leaves only the primary key.
+_FENCE = """r.id = ANY(ARRAY[c.run_id]) AND r.status || '' IN ('running', 'waiting_tool')
+  AND (r.session_id, r.attempt, r.claim_token) IS NOT DISTINCT FROM (c.session_id, c.attempt, c.token)"""
+_FENCED = f"p AS MATERIALIZED (SELECT c.*, r.status AS was FROM c JOIN runs r ON {_FENCE})"
+
+# The arguments of `build_queue_state` for session `s`.
+_QUEUE_COLUMNS = """CASE WHEN f.recovery_attempts >= 1 THEN 'suspect' WHEN f.class_rank = 0 THEN f.class
+    WHEN f.class_rank > 0 THEN (SELECT class FROM runs WHERE session_id = s.id AND status = 'queued' AND NOT deferred
+      ORDER BY class_rank LIMIT 1) END,
+  s.held, s.holds, (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint), s.event_seq,
+  coalesce(f.priority, 0)"""
+_QUEUE_HEAD = """LEFT JOIN LATERAL (SELECT recovery_attempts, priority, class, class_rank FROM runs
+  WHERE session_id = s.id AND status = 'queued' AND NOT deferred ORDER BY position LIMIT 1) f ON true"""
 
 SETTLE = f"""
-WITH c AS MATERIALIZED (SELECT * FROM unnest(%(session_id)s::text[], %(run_id)s::text[], %(attempt)s::int[],
+WITH up AS (UPDATE runs r SET status = c.status, ended_at = clock_timestamp(),
+    result = CASE WHEN r.voided THEN NULL ELSE c.result END,
+    result_blob = CASE WHEN r.voided THEN NULL ELSE c.result_blob END,
+    exit_code = c.exit_code, error_code = c.error_code, error_message = c.error_message, worker_id = NULL,
+    claim_token = NULL, failed_attempts = r.failed_attempts + (c.status IN ('failed', 'timed_out'))::int,
+    report = coalesce(c.report::jsonb, r.report)
+  FROM unnest(%(session_id)s::text[], %(run_id)s::text[], %(attempt)s::int[],
     %(token)s::text[], %(status)s::text[], %(result)s::text[], %(result_blob)s::text[], %(exit_code)s::int[],
     %(error_code)s::text[], %(error_message)s::text[], %(recording_blob)s::text[], %(agent)s::text[],
     %(keep_owner)s::bool[], %(data)s::text[], %(agent_reason)s::text[], %(home_mode)s::text[],
-    %(session_ref)s::text[], %(home)s::text[]) WITH ORDINALITY
+    %(session_ref)s::text[], %(home)s::text[], %(report)s::text[]) WITH ORDINALITY
   AS c(session_id, run_id, attempt, token, status, result, result_blob, exit_code, error_code, error_message,
-    recording_blob, agent, keep_owner, data, agent_reason, home_mode, session_ref, home, n)),
-{_FENCED},
-up AS (UPDATE runs r SET status = p.status, ended_at = clock_timestamp(),
-    result = CASE WHEN r.voided THEN NULL ELSE p.result END,
-    result_blob = CASE WHEN r.voided THEN NULL ELSE p.result_blob END,
-    exit_code = p.exit_code, error_code = p.error_code, error_message = p.error_message, worker_id = NULL,
-    claim_token = NULL, failed_attempts = r.failed_attempts + (p.status IN ('failed', 'timed_out'))::int
-  FROM p WHERE r.id = ANY(ARRAY[p.run_id]) AND r.attempt = p.attempt AND r.status IS NOT DISTINCT FROM p.was
-  RETURNING p.*, r.ended_at, r.voided, r.cancel_requested_by, r.stop_reason),
+    recording_blob, agent, keep_owner, data, agent_reason, home_mode, session_ref, home, report, n)
+  WHERE {_FENCE}
+  RETURNING c.n, c.session_id, c.run_id, c.attempt, c.token, c.status, c.recording_blob, c.agent, c.keep_owner,
+    c.agent_reason, c.home_mode, c.session_ref, c.home, r.ended_at, r.voided,
+    CASE c.status WHEN 'cancelled' THEN c.data::jsonb || jsonb_strip_nulls(jsonb_build_object(
+      'by', r.cancel_requested_by, 'reason', r.stop_reason)) ELSE c.data::jsonb END AS data),
 sq AS (UPDATE sessions s SET event_seq = s.event_seq + 1,
     state = CASE WHEN s.state = 'closing' AND s.queued_count = 0 THEN 'closed' ELSE s.state END,
     closed_at = CASE WHEN s.state = 'closing' AND s.queued_count = 0 THEN up.ended_at ELSE s.closed_at END,
     session_ref = coalesce(up.session_ref, s.session_ref), home = coalesce(up.home::jsonb, s.home)
-  FROM up WHERE s.id = ANY(ARRAY[up.session_id]) RETURNING s.id, s.event_seq),
+  FROM up WHERE s.id = ANY(ARRAY[up.session_id])
+  RETURNING s.id, s.event_seq, s.held, s.holds, up.n, up.run_id, up.attempt, up.status, up.data, up.ended_at,
+    up.voided),
 ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
-  SELECT up.session_id, sq.event_seq, up.run_id, up.attempt, 'run.' || up.status,
-    CASE up.status WHEN 'cancelled' THEN up.data::jsonb || jsonb_strip_nulls(jsonb_build_object(
-      'by', up.cancel_requested_by, 'reason', up.stop_reason)) ELSE up.data::jsonb END, up.ended_at
-  FROM up JOIN sq ON sq.id = up.session_id),
+  SELECT id, event_seq, run_id, attempt, 'run.' || status, data, ended_at FROM sq),
 ra AS (UPDATE run_attempts a SET ended_at = up.ended_at, outcome = up.status, agent = up.agent,
     recording_blob = up.recording_blob, agent_reason = coalesce(up.agent_reason, a.agent_reason),
     home = coalesce(up.home_mode, a.home)
@@ -125,7 +138,8 @@ dl AS (DELETE FROM session_owners o USING up
 pk AS (UPDATE session_owners o SET parked = true FROM up
   WHERE o.session_id = ANY(ARRAY[up.session_id]) AND o.claim_token = up.token
     AND up.keep_owner)
-SELECT up.n, up.status, sq.event_seq, up.voided FROM up JOIN sq ON sq.id = up.session_id
+SELECT s.n, s.status, s.voided, (SELECT true FROM webhooks WHERE active LIMIT 1), {_QUEUE_COLUMNS}
+FROM sq s {_QUEUE_HEAD}
 """
 
 # True if the run has no stop request, or only a timeout of the attempt being released.
@@ -185,16 +199,7 @@ ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, 
 SELECT o.n, sq.base + o.i FROM o JOIN sq ON sq.id = o.session_id
 """
 
-QUEUE_STATE = """
-SELECT s.id, CASE WHEN f.recovery_attempts >= 1 THEN 'suspect' ELSE h.class END, s.held, s.holds,
-  (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, s.event_seq, coalesce(f.priority, 0)
-FROM sessions s
-LEFT JOIN LATERAL (SELECT recovery_attempts, priority FROM runs
-  WHERE session_id = s.id AND status = 'queued' AND NOT deferred ORDER BY position LIMIT 1) f ON true
-LEFT JOIN LATERAL (SELECT class FROM runs WHERE session_id = s.id AND status = 'queued' AND NOT deferred
-  ORDER BY class_rank LIMIT 1) h ON true
-WHERE s.id = ANY(%(sessions)s)
-"""
+QUEUE_STATE = f"SELECT s.id, {_QUEUE_COLUMNS} FROM sessions s {_QUEUE_HEAD} WHERE s.id = ANY(%(sessions)s)"
 
 ACTIVE_SESSIONS = """
 SELECT a.session_id FROM unnest(%(sessions)s::text[]) AS c(id) CROSS JOIN LATERAL (SELECT session_id FROM runs
@@ -213,6 +218,12 @@ HOLD = "UPDATE sessions SET holds = %(holds)s::jsonb, held = %(held)s WHERE id =
 
 READ_RUNS = f"SELECT {join_columns(RUN_COLUMNS)} FROM runs WHERE id = ANY(%(runs)s)"
 
+READ_RUN = f"""
+SELECT {join_columns(RUN_COLUMNS)}, (SELECT seen_at FROM session_owners o
+  WHERE o.session_id = r.session_id AND o.claim_token = r.claim_token AND r.status IN ('running', 'waiting_tool'))
+FROM runs r WHERE id = %(run)s
+"""
+
 DROP_OWNERS = """
 DELETE FROM session_owners o USING unnest(%(sessions)s::text[], %(tokens)s::text[]) AS c(session_id, token)
 WHERE o.session_id = ANY(ARRAY[c.session_id]) AND o.claim_token = c.token
@@ -228,39 +239,41 @@ class PostgresExecution:
     _cursor: BatchCursor
     _part: int
     _any_paused = False
+    _may_have_webhooks: bool
 
     def lock(self, sessions: Sequence[str]) -> dict[str, Sequence[Any]]:
         """Lock sessions in ID order and return their latest row versions, even after a lock wait."""
-        rows = self._cursor.execute(LOCK, {"sessions": list(sessions)}).fetchall()
+        rows = self._cursor.fetch(LOCK, {"sessions": list(sessions)})
         self._any_paused = any(row[-1] for row in rows)
         return {row[0]: row[:-1] for row in rows}
 
     def read_pauses(self) -> list[tuple[str, str]]:
         """Return all pauses, skipping the query if the locking statement found none."""
-        return self._cursor.execute(PAUSES).fetchall() if self._any_paused else []
+        return self._cursor.fetch(PAUSES) if self._any_paused else []
 
     def lock_only(self, sessions: Sequence[str]) -> None:
         """Lock sessions in ID order without reading them."""
-        self._cursor.execute(LOCK_ONLY, {"sessions": list(sessions)})
+        self._cursor.defer(LOCK_ONLY, {"sessions": list(sessions)})
 
     def start(self, worker: str, epoch: str, claims: Sequence[ClaimRow]) -> list[StartRow]:
         """Select and start each session's first eligible run, using this statement's snapshot."""
-        arguments = {
-            "sessions": [claim.session_id for claim in claims],
-            "tokens": [claim.token for claim in claims],
-            "suspects": [claim.suspect_place for claim in claims],
-            "helds": [claim.held for claim in claims],
-            "worker": worker,
-            "epoch": epoch,
-            "part": self._part,
-        }
-        rows = self._cursor.execute(START, arguments).fetchall()
-        return [StartRow._make((*row[:9], row[9:] if row[9] is not None else None)) for row in rows]
+        arguments: dict[str, Any] = dict(zip(ClaimRow._fields, zip(*claims, strict=True), strict=True))
+        started = self._cursor.fetch(START, arguments | {"worker": worker, "epoch": epoch, "part": self._part})
+        rows = [StartRow(row[3], number=row[0], reason=row[1], run=row[2:]) for row in started]
+        if len(rows) < len(claims):
+            others = {claim.session_id for claim in claims} - {row.session_id for row in rows}
+            rows += [StartRow(*row) for row in self._cursor.fetch(NOT_STARTED, {"sessions": list(others)})]
+        return rows
 
     def settle(self, rows: Sequence[SettleRow]) -> list[FencedRow]:
         """Settle runs under the fence and return the results in input order."""
-        arguments = dict(zip(SettleRow._fields, map(list, zip(*rows, strict=True)), strict=True))
-        return self._execute_fenced(SETTLE, arguments, len(rows))
+        arguments = dict(zip(SettleRow._fields, zip(*rows, strict=True), strict=True))
+        results = [FencedRow(None, 0)] * len(rows)
+        for n, status, voided, any_webhook, *columns in self._cursor.fetch(SETTLE, arguments):
+            self._may_have_webhooks = bool(any_webhook)
+            state = build_queue_state(*columns)
+            results[n - 1] = FencedRow(status, state.number, voided, state)
+        return results
 
     def release(self, fences: Sequence[RunFence]) -> list[FencedRow]:
         """Requeue runs under the fence, or cancel them if requested, and return the results in input order."""
@@ -271,45 +284,46 @@ class PostgresExecution:
             "token": [fence.token for fence in fences],
             "part": self._part,
         }
-        return self._execute_fenced(RELEASE, arguments, len(fences))
+        results = [FencedRow(None, 0)] * len(fences)
+        for n, status, number, voided in self._cursor.fetch(RELEASE, arguments):
+            results[n - 1] = FencedRow(status, number, voided)
+        return results
 
     def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]:
         """Append output events and return their numbers in input order, with None where the fence failed."""
-        arguments = dict(zip(OutputRow._fields, map(list, zip(*rows, strict=True)), strict=True))
+        arguments = dict(zip(OutputRow._fields, zip(*rows, strict=True), strict=True))
         numbers: list[int | None] = [None] * len(rows)
-        for n, number in self._cursor.execute(OUTPUT, arguments):
+        for n, number in self._cursor.fetch(OUTPUT, arguments):
             numbers[n - 1] = number
         return numbers
 
     def read_queue_states(self, sessions: Sequence[str]) -> dict[str, SessionQueueState]:
         """Read each session's queue state with a few index probes."""
-        rows = self._cursor.execute(QUEUE_STATE, {"sessions": list(sessions)}).fetchall()
+        rows = self._cursor.fetch(QUEUE_STATE, {"sessions": list(sessions)})
         return {row[0]: build_queue_state(*row[1:]) for row in rows}
 
     def active_sessions(self, sessions: Sequence[str]) -> set[str]:
         """Return the given sessions that have an active run."""
-        return {row[0] for row in self._cursor.execute(ACTIVE_SESSIONS, {"sessions": list(sessions)})}
+        return {row[0] for row in self._cursor.fetch(ACTIVE_SESSIONS, {"sessions": list(sessions)})}
 
     def mark_enqueued(self, runs: Sequence[str], epoch: str) -> None:
         """Mark queued runs as enqueued in this epoch, skipping locked rows."""
-        self._cursor.execute(MARK_ENQUEUED, {"runs": list(runs), "epoch": epoch})
+        self._cursor.defer(MARK_ENQUEUED, {"runs": list(runs), "epoch": epoch})
 
     def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
         """Replace the holds of a locked session."""
         arguments = {"session": session, "holds": json.dumps(holds), "held": 1 if holds else 0}
-        self._cursor.execute(HOLD, arguments)
+        self._cursor.defer(HOLD, arguments)
+
+    def read_run(self, run: str) -> Sequence[Any] | None:
+        """Return a run's values in `RUN_COLUMNS` order, followed by its heartbeat."""
+        return next(iter(self._cursor.fetch(READ_RUN, {"run": run})), None)
 
     def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
         """Return run rows by ID."""
-        return {row[0]: row for row in self._cursor.execute(READ_RUNS, {"runs": list(runs)})}
+        return {row[0]: row for row in self._cursor.fetch(READ_RUNS, {"runs": list(runs)})}
 
     def drop_owners(self, worker: str, sessions: Sequence[tuple[str, str]]) -> set[str]:
         """Delete the owner rows that have no active run and return their session IDs."""
         arguments = {"sessions": [s for s, _ in sessions], "tokens": [t for _, t in sessions], "worker": worker}
-        return {row[0] for row in self._cursor.execute(DROP_OWNERS, arguments)}
-
-    def _execute_fenced(self, statement: str, arguments: dict[str, Any], count: int) -> list[FencedRow]:
-        results = [FencedRow(None, 0)] * count
-        for n, status, number, voided in self._cursor.execute(statement, arguments):
-            results[n - 1] = FencedRow(status, number, voided)
-        return results
+        return {row[0] for row in self._cursor.fetch(DROP_OWNERS, arguments)}

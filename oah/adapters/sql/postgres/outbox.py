@@ -31,10 +31,12 @@ class PostgresOutbox:
     """PostgreSQL statements that enqueue webhook deliveries in the events' transaction."""
 
     _cursor: BatchCursor
+    _may_have_webhooks = True
+    """False once a statement of this transaction has found no active webhook."""
 
     def enqueue_webhook_deliveries(self, events: Sequence[tuple[str, int]]) -> None:
         """Insert a delivery for each event and each active webhook subscribed to it."""
-        if not events:
+        if not (events and self._may_have_webhooks):
             return
         arguments = {"sessions": [session for session, _ in events], "numbers": [number for _, number in events]}
-        self._cursor.execute(ENQUEUE_DELIVERIES, arguments)
+        self._cursor.defer(ENQUEUE_DELIVERIES, arguments)

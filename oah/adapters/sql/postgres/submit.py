@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from oah.adapters.sql.db.rows import SESSION_COLUMNS, join_columns, session_from_row
 from oah.adapters.sql.db.statements import (
+    SUBMIT_COLUMNS,
     ActiveRow,
     CommandRow,
     IdempotencyKeyRow,
@@ -14,17 +14,17 @@ from oah.adapters.sql.db.statements import (
     ParentRow,
     RunRow,
     SubmitSession,
+    submit_session_from_row,
 )
 from oah.adapters.sql.postgres.cursor import BatchCursor
 from oah.adapters.sql.schema.runs import CHILD, IS_ATTEMPT_TIMEOUT, LIVE_CHILD
 from oah.core.policy.children import MAX_TREE_DEPTH
-from oah.core.policy.rate_limit import build_rate
 
 LOCK_FOR_SUBMIT = f"""
-SELECT {join_columns(SESSION_COLUMNS, "s.")}, s.next_position, s.front_position,
-  (SELECT ARRAY[w.max_queued_runs, w.runs_per_minute, w.runs_burst] FROM workspaces w WHERE w.id = s.workspace_id),
+SELECT {SUBMIT_COLUMNS},
   (SELECT coalesce(sum(k.queued), 0)::bigint FROM workspace_counters k WHERE k.workspace_id = s.workspace_id)
-FROM sessions s WHERE s.id = ANY(%(sessions)s) ORDER BY s.id FOR NO KEY UPDATE OF s
+FROM sessions s CROSS JOIN LATERAL (SELECT * FROM workspaces WHERE id = s.workspace_id LIMIT 1) w
+WHERE s.id = ANY(%(sessions)s) ORDER BY s.id FOR NO KEY UPDATE OF s
 """
 
 # Insert in key order so that batches with overlapping keys cannot deadlock.
@@ -154,22 +154,8 @@ class PostgresSubmit:
 
         Session counters are current; the workspace count is read from the statement's snapshot without a lock.
         """
-        found: dict[str, SubmitSession] = {}
-        width = len(SESSION_COLUMNS)
-        for row in self._cursor.execute(LOCK_FOR_SUBMIT, {"sessions": list(sessions)}):
-            session = session_from_row(row[:width])
-            position, front, (cap, per_minute, burst), queued = row[width:]
-            found[session.id] = SubmitSession(
-                session,
-                position,
-                queued,
-                cap,
-                session.queued_count,
-                session.event_seq,
-                front,
-                build_rate(per_minute, burst),
-            )
-        return found
+        rows = self._cursor.fetch(LOCK_FOR_SUBMIT, {"sessions": list(sessions)})
+        return {row[0]: submit_session_from_row(row) for row in rows}
 
     def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
         """Reserve idempotency keys and return those that already existed.
@@ -183,63 +169,63 @@ class PostgresSubmit:
             "hashes": [key.request_hash for key in keys],
             "runs": [key.run_id for key in keys],
         }
-        reserved = set(self._cursor.execute(RESERVE_KEYS, arguments).fetchall())
+        reserved = set(self._cursor.fetch(RESERVE_KEYS, arguments))
         existing = [key for key in keys if (key.workspace_id, key.key) not in reserved]
         if not existing:
             return {}
         parameters = {"workspaces": [key.workspace_id for key in existing], "keys": [key.key for key in existing]}
-        rows = self._cursor.execute(EXISTING_KEYS, parameters).fetchall()
+        rows = self._cursor.fetch(EXISTING_KEYS, parameters)
         return {(row[0], row[1]): IdempotencyKeyRow(*row) for row in rows}
 
     def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None:
         """Release the idempotency keys of rejected runs."""
         parameters = {"workspaces": [key.workspace_id for key in keys], "keys": [key.key for key in keys]}
-        self._cursor.execute(DROP_KEYS, parameters)
+        self._cursor.defer(DROP_KEYS, parameters)
 
     def lock_rates(self, workspaces: Sequence[str]) -> tuple[dict[str, int], int]:
         """Lock and read rate limit rows in ID order. Lock order: sessions, idempotency keys, rate limits, counters."""
         parameters = {"workspaces": list(workspaces)}
-        self._cursor.execute(ENSURE_RATES, parameters)
-        full_at = dict(self._cursor.execute(LOCK_RATES, parameters).fetchall())
-        return full_at, self._cursor.execute(CLOCK).fetchall()[0][0]
+        self._cursor.defer(ENSURE_RATES, parameters)
+        full_at = dict(self._cursor.fetch(LOCK_RATES, parameters))
+        return full_at, self._cursor.fetch(CLOCK)[0][0]
 
     def save_rates(self, full_at: Mapping[str, int]) -> None:
         """Update the locked rate limit rows."""
-        self._cursor.execute(SAVE_RATES, {"workspaces": list(full_at), "ahead": list(full_at.values())})
+        self._cursor.defer(SAVE_RATES, {"workspaces": list(full_at), "ahead": list(full_at.values())})
 
     def read_parents(self, runs: Sequence[str]) -> dict[str, ParentRow]:
         """Read parent runs and their child counts from a snapshot taken after the session locks."""
-        rows = self._cursor.execute(PARENTS, {"runs": list(runs)}).fetchall()
+        rows = self._cursor.fetch(PARENTS, {"runs": list(runs)})
         return {row[0]: ParentRow(*row[1:]) for row in rows}
 
     def active_run(self, session: str) -> ActiveRow | None:
         """Return the session's active run, if any."""
-        row = self._cursor.execute(ACTIVE_RUN, {"session": session}).fetchone()
-        return None if row is None else ActiveRow(*row)
+        rows = self._cursor.fetch(ACTIVE_RUN, {"session": session})
+        return ActiveRow(*rows[0]) if rows else None
 
     def stop_run(self, run: str, by: str, reason: str, *, void: bool) -> None:
         """Request a stop of a run whose session is locked."""
-        self._cursor.execute(STOP_RUN, {"run": run, "by": by, "reason": reason, "void": void})
+        self._cursor.defer(STOP_RUN, {"run": run, "by": by, "reason": reason, "void": void})
 
     def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
         """Append an event with a preassigned number to a locked session."""
         names = ("session", "number", "run", "attempt", "kind", "data")
-        self._cursor.execute(APPEND_EVENT, dict(zip(names, (session, number, run, attempt, kind, data), strict=True)))
+        self._cursor.defer(APPEND_EVENT, dict(zip(names, (session, number, run, attempt, kind, data), strict=True)))
 
     def insert_command(self, command: CommandRow) -> None:
         """Insert a worker command. The caller notifies the worker."""
-        self._cursor.execute(PUT_COMMAND, command._asdict())
+        self._cursor.defer(PUT_COMMAND, command._asdict())
 
     def find_steer_targets(self, requests: Sequence[str]) -> dict[str, str]:
         """Return the target run of each request that became a steer command."""
-        return dict(self._cursor.execute(STEER_TARGETS, {"requests": list(requests)}).fetchall())
+        return dict(self._cursor.fetch(STEER_TARGETS, {"requests": list(requests)}))
 
-    def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, InsertedRun]:
+    def insert_runs(self, runs: Sequence[RunRow]) -> Callable[[], dict[str, InsertedRun]]:
         """Insert runs and their events and update the session and workspace counters, in one statement."""
-        arguments: dict[str, Any] = dict(zip(RunRow._fields, map(list, zip(*runs, strict=True)), strict=True))
+        arguments: dict[str, Any] = dict(zip(RunRow._fields, zip(*runs, strict=True), strict=True))
         arguments["part"] = self._part
-        rows = self._cursor.execute(INSERT, arguments).fetchall()
-        return {
+        rows = self._cursor.defer(INSERT, arguments)
+        return lambda: {
             run_id: InsertedRun(created, due, due - created if deferred else None, start_by)
-            for run_id, created, due, deferred, start_by in rows
+            for run_id, created, due, deferred, start_by in rows()
         }

@@ -23,7 +23,7 @@ from oah.adapters.sql.db.statements import (
     StartRow,
     Statements,
 )
-from oah.adapters.sql.db.text import sanitize_optional_text, sanitize_text
+from oah.adapters.sql.db.text import sanitize_json, sanitize_optional_text, sanitize_text
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.pauses import find_paused_sessions
 from oah.adapters.sql.runs.retries import QueuedRetry, find_deferred_run, queue_retry
@@ -56,6 +56,8 @@ from oah.ports.store.protocol import (
 log = logging.getLogger(__name__)
 HOLDS_INDEX = SESSION_COLUMNS.index("holds")
 HOME_INDEX = SESSION_COLUMNS.index("home")
+EVENT_SEQ_INDEX = SESSION_COLUMNS.index("event_seq")
+QUEUED_COUNT_INDEX = SESSION_COLUMNS.index("queued_count")
 MISSING_SESSION_STATE = SessionQueueState(waiting=None, held=False, holds={}, now_us=0, number=0)
 
 
@@ -93,6 +95,7 @@ class AttemptRepository(Repository):
                     claim.token,
                     claim.suspect_place,
                     session in elsewhere or session in paused or locked[session][HOLDS_INDEX] not in ({}, "{}"),
+                    locked[session][EVENT_SEQ_INDEX] + 1,
                 )
                 for session, claim in claims_by_session.items()
                 if session in locked
@@ -156,13 +159,21 @@ class AttemptRepository(Repository):
         """
         if not settlements:
             return []
-        if any(each.retry is not None or each.outcome.report or each.outcome.uploads_saved for each in settlements):
+        if any(
+            each.retry is not None or _must_merge_report(each) or each.outcome.uploads_saved for each in settlements
+        ):
             return self._settle_or_retry(settlements)
         with self._database.hot() as sql:
             ids = sorted({settlement.fence.session_id for settlement in settlements})
             sql.lock_only(ids)
             done = _apply_settlements(sql, settlements)
-            queue_states = sql.read_queue_states(ids)
+            queue_states: dict[str, SessionQueueState] = {
+                each.fence.session_id: row.queue_state
+                for each, row in zip(settlements, done, strict=True)
+                if row.queue_state is not None and each.hold is None
+            }
+            if len(queue_states) < len(ids):
+                queue_states = sql.read_queue_states(ids)
         return _build_write_results([settlement.fence.session_id for settlement in settlements], done, queue_states)
 
     def _settle_or_retry(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
@@ -181,7 +192,7 @@ class AttemptRepository(Repository):
                 for index in range(len(settlements))
             ]
             applied = [each for each, row in zip(settlements, done, strict=True) if row.status is not None]
-            record_reports(transaction, applied)
+            record_reports(transaction, [each for each in applied if _must_merge_report(each)])
             for settlement in applied:
                 if settlement.outcome.uploads_saved:
                     delete_written_uploads(transaction.connection, settlement.fence.session_id)
@@ -298,9 +309,10 @@ def _build_start_reply(
     """
     if row.run is not None:
         assert row.reason is not None  # set with the run
-        before = session_from_row(session)
-        updated = replace(before, event_seq=row.number, queued_count=before.queued_count - 1)
-        return StartedRun(updated, run_from_row(row.run), StartReason(row.reason), row.number)
+        updated = list(session)
+        updated[EVENT_SEQ_INDEX] = row.number
+        updated[QUEUED_COUNT_INDEX] -= 1
+        return StartedRun(session_from_row(updated), run_from_row(row.run), StartReason(row.reason), row.number)
     foreign = row.owner_token is not None and row.owner_token != claim.token
     if row.active or foreign:
         return AlreadyActive(
@@ -336,6 +348,12 @@ def _apply_settlements(sql: Statements, settlements: Sequence[Settlement]) -> li
     return done
 
 
+def _must_merge_report(settlement: Settlement) -> bool:
+    """Return whether the report adds to usage totals or to other attempts. If not, it is written with the outcome."""
+    report = settlement.outcome.report
+    return bool(report) and (bool(report.usage) or settlement.fence.attempt > 1 or settlement.retry is not None)
+
+
 def _build_settle_row(settlement: Settlement) -> SettleRow:
     outcome, fence = settlement.outcome, settlement.fence
     if not outcome.status.terminal:
@@ -345,8 +363,12 @@ def _build_settle_row(settlement: Settlement) -> SettleRow:
     data: dict[str, Any] = {} if outcome.exit_code is None else {"exit_code": outcome.exit_code}
     if outcome.output_cut:
         data["output_cut"] = True
-    if outcome.report.usage:
-        data["usage"] = asdict(outcome.report.usage)
+    report = None
+    if outcome.report:
+        if outcome.report.usage:
+            data["usage"] = asdict(outcome.report.usage)
+        if not _must_merge_report(settlement):
+            report = json.dumps(sanitize_json(outcome.report.to_dict()))
     if code is not None:
         data["error"] = {"code": code, "message": message}
     return SettleRow(
@@ -368,6 +390,7 @@ def _build_settle_row(settlement: Settlement) -> SettleRow:
         home_mode=sanitize_optional_text(outcome.home_mode),
         session_ref=sanitize_optional_text(outcome.session_ref),
         home=None if outcome.home is None else json.dumps(outcome.home.to_dict()),
+        report=report,
     )
 
 

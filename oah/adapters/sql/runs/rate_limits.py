@@ -17,7 +17,7 @@ class BatchRateLimiter:
 
     def __init__(self, sql: Statements, sessions: Iterable[SubmitSession]) -> None:
         self._sql = sql
-        self._rates = {s.session.workspace_id: s.rate for s in sessions if s.rate is not None}
+        self._rates = {s.workspace_id: s.rate for s in sessions if s.rate is not None}
         self._full_at, self._now = sql.lock_rates(sorted(self._rates)) if self._rates else ({}, 0)
         self._updated: dict[str, int] = {}
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Select, bindparam, case, func, null, or_, select, update
+from sqlalchemy import Select, case, func, null, or_, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import from_us, now
@@ -20,6 +20,7 @@ from oah.adapters.sql.db.rows import (
     session_from_row,
     step_from_row,
 )
+from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.runs.list_filters import list_conditions
@@ -47,8 +48,8 @@ class RunRepository(Repository):
 
     def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
         """Return a run, or raise `NotFound` if it is missing or in another workspace."""
-        with self._database.read() as connection:
-            return _get_run(connection, run_id, workspace_id)
+        with self._database.lookup() as sql:
+            return _get_run(sql, run_id, workspace_id)
 
     def list_runs(self, where: RunFilter) -> Page[Run]:
         """List matching runs, newest first."""
@@ -73,7 +74,7 @@ class RunRepository(Repository):
                     conditions.append(runs.c.status.in_(where.status))
                 if where.workspace_id is not None:  # The concatenation keeps SQLite on the narrower index.
                     conditions.append(runs.c.workspace_id.concat("") == where.workspace_id)
-            statement = _select_runs(EXCERPT_COLUMNS).where(*conditions)
+            statement = _select_runs().where(*conditions)
             return fetch_page(
                 connection,
                 statement,
@@ -87,7 +88,7 @@ class RunRepository(Repository):
     def list_session_queue(self, session_id: SessionId, *, limit: int) -> list[Run]:
         """Return the session's active run, then its queued runs by position, with deferred runs last."""
         statement = (
-            _select_runs(EXCERPT_COLUMNS)
+            _select_runs()
             .where(runs.c.session_id == session_id, runs.c.status.in_([*ACTIVE, "queued"]))
             .order_by(case((runs.c.status == "queued", 1), else_=0), runs.c.deferred, runs.c.position)
             .limit(limit)
@@ -134,11 +135,11 @@ class RunRepository(Repository):
                 return CancelReply(run, CancelResult.TOO_LATE)
             if run.status.active:
                 request_run_stop(transaction, run_id, by=by, reason=reason)
-                marked = _get_run(transaction.connection, run_id, workspace_id)
+                marked = _get_run(transaction.hot, run_id, workspace_id)
                 return CancelReply(marked, CancelResult.SIGNALLED, owner=run.worker_id, lane=lane)
             unheld = clear_backoff_for_run(transaction, run)
             number = cancel_queued_run(transaction, run, by=by, reason=reason)
-            cancelled = _get_run(transaction.connection, run_id, workspace_id)
+            cancelled = _get_run(transaction.hot, run_id, workspace_id)
             result = build_write_result(
                 transaction.read_queue_state(run.session_id), applied=True, status=cancelled.status, number=number
             )
@@ -154,15 +155,14 @@ class RunRepository(Repository):
             audit_data = {"note": note, "workspace_id": run.workspace_id}
             write_audit_entries(transaction.connection, [build_audit_entry(by, "run.noted", run_id, audit_data)])
             transaction.connection.execute(update(runs).where(runs.c.id == run_id).values(note=note))
-            return _get_run(transaction.connection, run_id, workspace_id)
+            return _get_run(transaction.hot, run_id, workspace_id)
 
     @contextmanager
     def _locked_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Iterator[tuple[Transaction, Run]]:
         """Lock the run's session and yield the transaction with the run as read under the lock."""
-        with self._database.read() as connection:
-            session_id = _get_run(connection, run_id, workspace_id).session_id
+        session_id = self.get_run(run_id, workspace_id).session_id
         with self._transaction([session_id]) as transaction:
-            yield transaction, _get_run(transaction.connection, run_id, workspace_id)
+            yield transaction, _get_run(transaction.hot, run_id, workspace_id)
 
 
 def request_run_stop(transaction: Transaction, run_id: RunId, *, by: str, reason: StopReason) -> None:
@@ -222,7 +222,6 @@ def clear_backoff(transaction: Transaction, session_id: SessionId) -> bool:
     return left != holds and not left
 
 
-FULL_COLUMNS = tuple(pick_columns(runs, RUN_COLUMNS))
 EXCERPT_COLUMNS = tuple(
     func.substr(column, 1, INPUT_EXCERPT_CHARS + 1)
     if column.name == "input"
@@ -233,8 +232,8 @@ EXCERPT_COLUMNS = tuple(
 )
 
 
-def _select_runs(columns: Sequence[ColumnElement[Any]] = FULL_COLUMNS) -> Select[Any]:
-    return select(*columns, session_owners.c.seen_at).select_from(
+def _select_runs() -> Select[Any]:
+    return select(*EXCERPT_COLUMNS, session_owners.c.seen_at).select_from(
         runs.outerjoin(
             session_owners,
             (session_owners.c.session_id == runs.c.session_id)
@@ -248,12 +247,8 @@ def _run_with_heartbeat(row: Any) -> Run:
     return run_from_row(row[:-1], row[-1])
 
 
-_RUN_BY_ID = _select_runs().where(runs.c.id == bindparam("id"))
-"""Built once, because every read of a run uses it."""
-
-
-def _get_run(connection: Connection, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
-    row = connection.execute(_RUN_BY_ID, {"id": run_id}).first()
+def _get_run(sql: Statements, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
+    row = sql.read_run(run_id)
     found = None if row is None else _run_with_heartbeat(row)
     if found is None or (workspace_id is not None and found.workspace_id != workspace_id):
         raise NotFound(f"run {run_id} not found")

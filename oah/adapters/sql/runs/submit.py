@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, NamedTuple
@@ -92,7 +92,7 @@ class SubmitBatch:
         self._limits = limits
         parents = {new.parent.session_id for new, *_ in members if new.parent is not None}
         self._sessions = sql.lock_for_submit(sorted({item.new.session_id for item in members} | parents))
-        self._queued_by_workspace = {s.session.workspace_id: s.queued_in_workspace for s in self._sessions.values()}
+        self._queued_by_workspace = {s.workspace_id: s.queued_in_workspace for s in self._sessions.values()}
         self._results: list[AcceptedRun | RequestError | None] = [None] * len(members)
         self._rows: dict[int, RunRow] = {}
         self._stopped: dict[int, InterruptedRun] = {}
@@ -101,6 +101,10 @@ class SubmitBatch:
 
     def run(self) -> list[AcceptedRun | RequestError]:
         """Evaluate each item, write the accepted runs and return all results."""
+        return self.write()()
+
+    def write(self) -> Callable[[], list[AcceptedRun | RequestError]]:
+        """Evaluate and write the items. Call the returned function after the commit to get their results."""
         first_by_key = self._index_keys()
         self._replay(first_by_key)
         busy = self._find_busy_sessions()
@@ -109,13 +113,14 @@ class SubmitBatch:
         for index, item in enumerate(self._items):
             if self._results[index] is None and first_by_key.get(item.key or ("", ""), index) == index:
                 self._decide(index, item, busy)
-        self._write()
+        self._rate_limiter.write()
+        inserted = self._sql.insert_runs(list(self._rows.values())) if self._rows else dict
         self._release_unused_keys(first_by_key)
-        return [self._resolve_result(index, item, first_by_key) for index, item in enumerate(self._items)]
+        return lambda: self._collect_results(inserted(), first_by_key)
 
     def _find_session(self, item: BatchItem) -> SubmitSession | None:
         found = self._sessions.get(item.new.session_id)
-        return found if found is not None and found.session.workspace_id == item.new.workspace_id else None
+        return found if found is not None and found.workspace_id == item.new.workspace_id else None
 
     def _index_keys(self) -> dict[tuple[str, str], int]:
         """Return the index of the first item with each idempotency key, and reject items with an unknown session."""
@@ -257,8 +262,8 @@ class SubmitBatch:
     def _check_admission(
         self, new: NewRun, state: SubmitSession, busy: set[str], *, queues: bool
     ) -> RequestError | None:
-        if state.session.state is not SessionState.OPEN:
-            return Conflict(f"session {new.session_id} is {state.session.state}", code="session_closed")
+        if state.state is not SessionState.OPEN:
+            return Conflict(f"session {new.session_id} is {state.state}", code="session_closed")
         if new.on_busy is OnBusy.REJECT and (state.queued or new.session_id in busy):
             return Conflict(f"session {new.session_id} has queued or active runs", code="session_busy")
         if not queues:
@@ -276,11 +281,9 @@ class SubmitBatch:
         refused = None if new.parent is None else self._child_limits.try_admit(new.parent)
         return refused or self._rate_limiter.try_admit(new.workspace_id)
 
-    def _write(self) -> None:
-        if not self._rows:
-            return
-        self._rate_limiter.write()
-        inserted = self._sql.insert_runs(list(self._rows.values()))
+    def _collect_results(
+        self, inserted: Mapping[str, InsertedRun], first_by_key: dict[tuple[str, str], int]
+    ) -> list[AcceptedRun | RequestError]:
         for index, row in self._rows.items():
             timing = inserted[row.id]
             run = _build_run(self._items[index].new, row, timing)
@@ -288,6 +291,7 @@ class SubmitBatch:
             self._results[index] = (
                 replace(accepted, stopped=self._stopped[index]) if index in self._stopped else accepted
             )
+        return [self._resolve_result(index, item, first_by_key) for index, item in enumerate(self._items)]
 
     def _release_unused_keys(self, first_by_key: dict[tuple[str, str], int]) -> None:
         """Release the idempotency keys that this batch reserved for runs it then rejected."""
@@ -318,7 +322,7 @@ class SubmitBatch:
     def _build_accepted(
         self, run: Run, due_in: timedelta | None, *, number: int = 0, replayed: bool = False
     ) -> AcceptedRun:
-        lane = self._sessions[run.session_id].session.lane
+        lane = self._sessions[run.session_id].lane
         return AcceptedRun(run, lane, ReadyClass(run.run_class.value), due_in, number, replayed)
 
 
@@ -346,12 +350,12 @@ class SubmissionRepository(Repository):
             return []
         try:
             with self._database.hot() as sql:
-                results = SubmitBatch(sql, members, limits).run()
+                results = SubmitBatch(sql, members, limits).write()
         except RequestError as error:
             if len(members) == 1:
                 return [error]
             return [self._submit_batch([item], limits)[0] for item in members]
-        return results
+        return results()
 
     def mark_enqueued(self, runs: Sequence[RunId], epoch: EpochId) -> None:
         """Mark runs as enqueued in the broker in this epoch, skipping locked rows."""
@@ -393,7 +397,7 @@ def _initial_wait_code(new: NewRun, state: SubmitSession, before: int) -> WaitCo
     """Return the wait reason known at submit time, if any. Querying the run later gives the full reason."""
     if new.delay is not None or new.due_at is not None:
         return WaitCode.DELAYED
-    if state.session.holds:
+    if state.held:
         return WaitCode.SESSION_HELD
     return WaitCode.BEHIND_RUN if before else None
 

@@ -122,6 +122,12 @@ class SqliteDatabase(Database):
         with translate_sql_errors(), self._readers.connect() as connection:
             yield connection
 
+    @contextmanager
+    def lookup(self) -> Iterator[SqliteStatements]:
+        """Provide the hot-path queries on a reader's connection."""
+        with self.read() as connection:
+            yield self.statements(connection)
+
     def statements(self, connection: Connection) -> SqliteStatements:
         """Return the hot-path statements bound to the connection's transaction."""
         driver = connection.connection.driver_connection

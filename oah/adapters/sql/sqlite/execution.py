@@ -60,6 +60,12 @@ FENCED = """
 SELECT cancel_requested_at IS NOT NULL, cancel_requested_by, stop_reason, voided FROM runs
 WHERE id = ? AND session_id = ? AND attempt = ? AND claim_token = ? AND status IN ('running', 'waiting_tool')
 """
+RUN_WITH_HEARTBEAT = f"""
+SELECT {join_columns(RUN_COLUMNS)}, (SELECT seen_at FROM session_owners o
+  WHERE o.session_id = r.session_id AND o.claim_token = r.claim_token AND r.status IN ('running', 'waiting_tool'))
+FROM runs r WHERE id = ?
+"""
+SAVE_REPORT = "UPDATE runs SET report = ? WHERE id = ?"
 SETTLE = """
 UPDATE runs SET status = ?, ended_at = ?, result = ?, result_blob = ?, exit_code = ?, error_code = ?, error_message = ?,
   worker_id = NULL, claim_token = NULL, failed_attempts = failed_attempts + ? WHERE id = ?
@@ -186,6 +192,8 @@ class SqliteExecution:
         self._cursor.execute(EVENT, (row.session_id, number, row.run_id, row.attempt, f"run.{row.status}", data, now))
         ended = (now, row.status, row.agent, row.recording_blob, row.agent_reason, row.home_mode)
         self._cursor.execute(END_ATTEMPT, (*ended, row.run_id, row.attempt))
+        if row.report is not None:
+            self._cursor.execute(SAVE_REPORT, (row.report, row.run_id))
         if row.session_ref is not None or row.home is not None:
             self._cursor.execute(SAVE_RESUME_STATE, (row.session_ref, row.home, row.session_id))
         self._cursor.execute(PARK if row.keep_owner else DELETE_OWNER, (row.session_id, row.token))
@@ -255,6 +263,10 @@ class SqliteExecution:
     def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
         """Replace a session's holds."""
         self._cursor.execute(HOLD, (json.dumps(holds), 1 if holds else 0, session))
+
+    def read_run(self, run: str) -> Sequence[Any] | None:
+        """Return a run's values in `RUN_COLUMNS` order, followed by its heartbeat."""
+        return next(iter(self._cursor.execute(RUN_WITH_HEARTBEAT, (run,)).fetchall()), None)
 
     def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
         """Return run rows by ID."""

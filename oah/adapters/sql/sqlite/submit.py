@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 
 from oah.adapters.sql.columns import from_us, to_us
-from oah.adapters.sql.db.rows import SESSION_COLUMNS, join_columns, session_from_row
 from oah.adapters.sql.db.statements import (
+    SUBMIT_COLUMNS,
     ActiveRow,
     CommandRow,
     IdempotencyKeyRow,
@@ -17,15 +17,14 @@ from oah.adapters.sql.db.statements import (
     ParentRow,
     RunRow,
     SubmitSession,
+    submit_session_from_row,
 )
 from oah.adapters.sql.schema.runs import IS_ATTEMPT_TIMEOUT
 from oah.adapters.sql.sqlite.connections import now_us
 from oah.core.policy.children import MAX_TREE_DEPTH
-from oah.core.policy.rate_limit import build_rate
 
 SESSION = f"""
-SELECT {join_columns(SESSION_COLUMNS, "s.")}, s.next_position, s.front_position, w.max_queued_runs,
-  w.runs_per_minute, w.runs_burst,
+SELECT {SUBMIT_COLUMNS},
   (SELECT coalesce(sum(k.queued), 0) FROM workspace_counters k WHERE k.workspace_id = s.workspace_id)
 FROM sessions s JOIN workspaces w ON w.id = s.workspace_id WHERE s.id = ?
 """
@@ -104,24 +103,8 @@ class SqliteSubmit:
 
     def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]:
         """Read the sessions with their counters and workspace limits."""
-        found: dict[str, SubmitSession] = {}
-        width = len(SESSION_COLUMNS)
-        for session_id in sessions:
-            row = self._cursor.execute(SESSION, (session_id,)).fetchone()
-            if row is not None:
-                session = session_from_row(row[:width])
-                position, front, cap, per_minute, burst, queued = row[width:]
-                found[session.id] = SubmitSession(
-                    session,
-                    position,
-                    queued,
-                    cap,
-                    session.queued_count,
-                    session.event_seq,
-                    front,
-                    build_rate(per_minute, burst),
-                )
-        return found
+        rows = [row for session in sessions for row in self._cursor.execute(SESSION, (session,)).fetchall()]
+        return {row[0]: submit_session_from_row(row) for row in rows}
 
     def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
         """Reserve idempotency keys and return those that already existed."""
@@ -175,7 +158,7 @@ class SqliteSubmit:
         found = ((request, self._cursor.execute(STEER_TARGET, (request,)).fetchone()) for request in requests)
         return {request: row[0] for request, row in found if row is not None}
 
-    def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, InsertedRun]:
+    def insert_runs(self, runs: Sequence[RunRow]) -> Callable[[], dict[str, InsertedRun]]:
         """Insert runs and their events and update the session and workspace counters."""
         now = now_us()
         results = {run.id: self._insert(run, now) for run in runs}
@@ -184,7 +167,7 @@ class SqliteSubmit:
             self._cursor.execute(COUNT_SESSION, (count - front, front, count, count, session))
         for workspace, count in Counter(run.workspace_id for run in runs).items():
             self._cursor.execute(COUNT_WORKSPACE, (workspace, count))
-        return results
+        return lambda: results
 
     def _insert(self, run: RunRow, now: int) -> InsertedRun:
         due = None
