@@ -121,7 +121,7 @@ class PrivateServer:
         with (self.directory / "keeper.log").open("ab") as log:
             subprocess.run(
                 [
-                    *(sys.executable, "-I", supervisor.__file__, str(self.socket), str(self.directory)),
+                    *(sys.executable, "-I", "-S", supervisor.__file__, str(self.socket), str(self.directory)),
                     *(str(self._idle.total_seconds()), *start),
                 ],
                 env={name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ},

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import oah
 from oah.adapters.pty.drivers import agent_files
@@ -21,10 +22,9 @@ from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
 from oah.adapters.pty.host.client import PtyHostClient
 from oah.adapters.pty.host.cpu_usage import cpu_seconds
 from oah.adapters.pty.host.process import PtyProcess
-from oah.adapters.pty.host.spawn_request import NONINTERACTIVE_ENV
+from oah.adapters.pty.host.spawn_request import DEFAULT_PATH, NONINTERACTIVE_ENV
 from oah.adapters.pty.signals.expressions import compile_signal_rules
 from oah.adapters.pty.signals.reader import SignalReader
-from oah.adapters.pty.terminal.emulator import ScreenEmulator
 from oah.adapters.pty.terminal.idle_pump import IdlePump
 from oah.adapters.pty.terminal.live_view import LiveView, LiveViewRegistry
 from oah.adapters.pty.terminal.matching import Matcher, TerminalEof
@@ -42,9 +42,11 @@ from oah.ports.sandbox import Confinement, Sandbox
 from oah.ports.store.commands import InputDelivery
 from oah.ports.terminal import ExitCause, SpawnSpec
 
+if TYPE_CHECKING:
+    from oah.adapters.pty.terminal.emulator import ScreenEmulator
+
 DRAIN_SECONDS = 2.0
 """Maximum time spent reading the remaining output after the process exits."""
-DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _KERNEL_BUFFER_BYTES = 128 * 1024
 """Upper bound on the unread output that the kernel holds for one terminal."""
 _MAX_RECORDED_INPUT = 65536

@@ -10,13 +10,13 @@ from oah.adapters.pty.drivers.base import DriverContext
 from oah.adapters.pty.drivers.command import CommandAgent
 from oah.adapters.pty.drivers.headless import HeadlessAgent
 from oah.adapters.pty.drivers.marker import MarkerAgent
-from oah.adapters.pty.drivers.screen import ScreenAgent
 from oah.core.dialogue.config.profile import Kind, Profile
 from oah.errors import NotFound
 from oah.ports.agent import AgentSpec
 
 if TYPE_CHECKING:
     from oah.adapters.pty.drivers.acp.agent import AcpAgent
+    from oah.adapters.pty.drivers.screen import ScreenAgent
 
 PtyDriver: TypeAlias = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent | AcpAgent"
 
@@ -27,10 +27,16 @@ def _create_acp_agent(spec: AgentSpec, profile: Profile, context: DriverContext)
     return AcpAgent(spec, profile, context)
 
 
+def _create_screen_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> ScreenAgent:
+    from oah.adapters.pty.drivers.screen import ScreenAgent  # noqa: PLC0415 - loads the terminal emulator
+
+    return ScreenAgent(spec, profile, context)
+
+
 _DRIVERS: Mapping[Kind, Callable[[AgentSpec, Profile, DriverContext], PtyDriver]] = {
     Kind.MARKER: MarkerAgent,
     Kind.COMMAND: CommandAgent,
-    Kind.SCREEN: ScreenAgent,
+    Kind.SCREEN: _create_screen_agent,
     Kind.HEADLESS: HeadlessAgent,
     Kind.ACP: _create_acp_agent,
 }

@@ -10,6 +10,7 @@ from oah.adapters.pty.hostside.tree import TAG_NAME
 from oah.errors import AgentError
 from oah.ports.terminal import SpawnSpec
 
+DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 NONINTERACTIVE_ENV = {
     "PAGER": "cat",
     "GIT_PAGER": "cat",

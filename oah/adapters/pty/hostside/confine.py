@@ -16,10 +16,12 @@ from oah.adapters.pty.hostside.libc import PR_SET_NO_NEW_PRIVS, call, prctl
 _SIGPIPE = 13  # importing `signal` would double the start time of `main`
 
 
-def confine(mechanism: str | None, rules: dict[str, str], uid: int | None, gid: int | None) -> None:
+def confine(
+    mechanism: str | None, rules: dict[str, str], uid: int | None, gid: int | None, parent: int | None = None
+) -> None:
     """Apply a `ports.sandbox.Confinement` and change the user. Change directory afterwards. Raises OSError."""
     if mechanism == "root namespaces":
-        namespaces.enter_as_root(rules)
+        namespaces.enter_as_root(rules, parent)
         landlock.restrict_signals()
     elif mechanism == "Landlock":
         landlock.restrict_paths(rules)

@@ -1,4 +1,4 @@
-"""Start a program in a new pseudo-terminal, reporting exec errors through a pipe.
+"""Start a program in a new pseudo-terminal, reporting exec errors through a socket.
 
 Use this only in a single-threaded process: forking with threads is unsafe, and PDEATHSIG fires when the forking thread
 exits.
@@ -14,7 +14,7 @@ import fcntl
 import marshal
 import os
 import resource
-import signal
+import socket
 import struct
 import termios
 
@@ -24,7 +24,10 @@ from oah.adapters.pty.hostside.tree import RLIMIT_LOCKS
 
 TYPE_CHECKING = False  # not importing `typing` speeds up host startup
 if TYPE_CHECKING:
+    import signal
     from typing import Any
+else:
+    import _signal as signal  # The public module converts each signal mask to enums, which takes as long as the fork.
 
 IGNORED_BY_HOST = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP)
 _ALSO_RESET = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGCHLD, signal.SIGTTIN, signal.SIGTTOU, signal.SIGQUIT)
@@ -34,7 +37,8 @@ _SIGNALS_TO_RESET = (*IGNORED_BY_HOST, *_ALSO_RESET)
 class ForkedChild:
     """A forked child that may not have called exec yet.
 
-    The `errors` pipe yields EOF if exec succeeded, or a marshalled (step, errno) tuple if setup failed.
+    The `errors` socket yields EOF if exec succeeded, or a marshalled (step, errno) tuple if setup failed. A
+    `namespaces.MAP_REQUEST` may come first.
     """
 
     __slots__ = ("errors", "master", "pid")
@@ -52,7 +56,8 @@ def fork_in_terminal(spec: dict[str, Any], tag: int) -> ForkedChild:
         if spec["uid"] is not None:
             os.fchmod(slave, 0o620)
             os.fchown(slave, spec["uid"], spec["gid"] if spec["gid"] is not None else -1)
-        reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        reader, writer = (end.detach() for end in socket.socketpair(type=socket.SOCK_SEQPACKET))
+        os.set_blocking(reader, False)
     except OSError:
         os.close(master)
         os.close(slave)
@@ -61,7 +66,7 @@ def fork_in_terminal(spec: dict[str, Any], tag: int) -> ForkedChild:
     try:
         pid = os.fork()
         if pid == 0:
-            _run_child(spec, tag, host, slave, writer)
+            _run_child(spec, tag, host, slave, reader, writer)
     except OSError:
         os.close(master)
         os.close(reader)
@@ -73,10 +78,11 @@ def fork_in_terminal(spec: dict[str, Any], tag: int) -> ForkedChild:
     return ForkedChild(pid, master, reader)
 
 
-def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, writer: int) -> None:
+def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, reader: int, writer: int) -> None:
     """Set up the child process and exec the program. Never returns."""
     step = "terminal"
     try:
+        os.close(reader)
         os.setsid()
         fcntl.ioctl(slave, termios.TIOCSCTTY, 0)
         for number in (0, 1, 2):
@@ -86,7 +92,7 @@ def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, writer: in
         _set_tag(tag)
         os.umask(0o022)
         step = "sandbox" if spec.get("sandbox") else "user"
-        confine(spec.get("sandbox"), spec.get("paths") or {}, spec["uid"], spec["gid"])
+        confine(spec.get("sandbox"), spec.get("paths") or {}, spec["uid"], spec["gid"], writer)
         step = "limits"
         _apply_limits(spec.get("limits") or {})
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)

@@ -38,7 +38,7 @@ import socket
 import sys
 import time
 
-from oah.adapters.pty.hostside import forking, libc, tree
+from oah.adapters.pty.hostside import forking, libc, namespaces, tree
 from oah.adapters.pty.hostside.deadman import Deadman
 from oah.adapters.pty.hostside.pidfd import open_pidfd_if_supported
 
@@ -59,7 +59,7 @@ def boottime() -> float:
 
 
 class Agent:
-    """An agent's process tree and state: starting (error pipe open), running, or being killed (`cause` set)."""
+    """An agent's process tree and state: starting (error socket open), running, or being killed (`cause` set)."""
 
     def __init__(self, agent_id: str, number: int, forked: forking.ForkedChild, tag: int) -> None:
         self.agent_id, self.number, self.forked = agent_id, number, forked
@@ -216,17 +216,24 @@ class Host:
         self.poller.register(forked.errors, select.EPOLLIN)
 
     def finish_spawn(self, agent: Agent) -> None:
-        """Read the child's error pipe and report the result of the spawn.
+        """Read the child's error socket and report the result of the spawn.
 
-        EOF means that exec succeeded or the child was killed first. Any data describes a failure.
+        EOF means that exec succeeded or the child was killed first. Other than a request to map IDs, any data describes
+        a failure.
         """
         errors = agent.forked.errors
         try:
             error = os.read(errors, 4096)
         except BlockingIOError:
             return
-        # Unregister before closing. Another child that has not called exec yet may hold a copy of the pipe, and epoll
-        # would keep reporting it under a descriptor number that may be reused.
+        except ConnectionResetError:  # killed before it read the reply below
+            error = b""
+        if error == namespaces.MAP_REQUEST:
+            if agent.status is None:
+                namespaces.answer_map_request(agent.forked.pid, errors)
+            return
+        # Unregister before closing. Another child that has not called exec yet may hold a copy of the socket, and
+        # epoll would keep reporting it under a descriptor number that may be reused.
         self.poller.unregister(errors)
         del self.by_error_fd[errors]
         os.close(errors)

@@ -11,6 +11,7 @@ import os
 
 from oah.adapters.pty.hostside.libc import PR_SET_DUMPABLE, call, open_exact, prctl
 
+MAP_REQUEST, _MAPPED, _NOT_MAPPED = b"?", b"+", b"-"
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
 _MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_REC, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x4000, 0x80000
 _LOCKED_FLAGS = 0x2 | 0x4 | 0x8
@@ -28,14 +29,39 @@ def enter_as_user(rules: dict[str, str]) -> None:
     _apply(rules)
 
 
-def enter_as_root(rules: dict[str, str]) -> None:
+def enter_as_root(rules: dict[str, str], parent: int | None) -> None:
     """Apply the rules with CAP_SYS_ADMIN, then give up control of the mounts. Raises OSError.
 
     All IDs stay mapped, so root keeps its access to other users' files. Only a process outside the new user namespace
-    can write such a map, hence the short-lived child.
+    can write such a map. `parent` is a socket on which to ask the PTY host for it. Without one, a short-lived child
+    writes the map.
     """
     call("unshare", _CLONE_NEWNS)
     _apply(rules)
+    if parent is None:
+        mapped = _unshare_user_with_child()
+    else:
+        call("unshare", _CLONE_NEWUSER)
+        os.write(parent, MAP_REQUEST)
+        mapped = os.read(parent, 1) == _MAPPED
+    if not mapped:
+        raise OSError(errno.EPERM, "cannot map user IDs")
+
+
+def answer_map_request(pid: int, child: int) -> None:
+    """Map all IDs for a child that sent `MAP_REQUEST`, and reply on its socket. It must not have been reaped."""
+    reply = _MAPPED
+    try:
+        _map_all_ids(pid)
+    except OSError:
+        reply = _NOT_MAPPED
+    try:
+        os.write(child, reply)
+    except OSError:
+        pass  # The child was killed.
+
+
+def _unshare_user_with_child() -> bool:
     reader, writer = os.pipe()
     target = os.getpid()
     mapper = os.fork()
@@ -53,8 +79,7 @@ def enter_as_root(rules: dict[str, str]) -> None:
         os.close(writer)
         os.close(reader)
         status = os.waitpid(mapper, 0)[1]
-    if status:
-        raise OSError(errno.EPERM, "cannot map user IDs")
+    return status == 0
 
 
 def _map_all_ids(pid: int) -> None:

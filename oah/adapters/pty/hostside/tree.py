@@ -92,29 +92,44 @@ def send_signal(pid: int, signum: int) -> bool:
 
 
 class Scanner:
-    """Scan /proc for tree members. Tags are cached, because a process cannot raise its tag."""
+    """Scan /proc for tree members.
+
+    An unrelated process never becomes a member, so it is read once and later scans only list it. The inode number of
+    its directory changes if the PID is reused. Tags are cached too, because a process cannot raise its tag.
+    """
 
     def __init__(self, own_session: int) -> None:
         self.own_session = own_session
-        self._tags: dict[tuple[int, int], int] = {}
-        self._listed: set[str] = set()
+        self._tags: dict[int, int] = {}
+        self._inodes: dict[str, int] = {}
+        self._table: dict[int, Process] = {}
 
-    def read_processes(self) -> dict[int, Process]:
-        """Return all processes, keyed by PID."""
-        found: dict[int, Process] = {}
-        names = os.listdir("/proc")
-        self._listed = set(names)
-        for name in names:
-            if name.isdigit():
-                process = read_process(int(name))
-                if process is not None:
-                    found[process.pid] = process
-        return found
+    def _update_table(self) -> set[int]:
+        """List /proc, read the processes that are new or have lost their parent, and return their PIDs."""
+        with os.scandir("/proc") as entries:
+            inodes = {entry.name: entry.inode() for entry in entries}
+        changed = {int(name) for name, _ in inodes.items() ^ self._inodes.items() if name.isdigit()}
+        self._inodes = inodes
+        if changed:
+            changed.update([pid for pid, process in self._table.items() if process.ppid in changed])
+        self._read(changed)
+        return changed
+
+    def _read(self, pids: set[int]) -> None:
+        for pid in pids:
+            before, process = self._table.get(pid), read_process(pid)
+            if process is None or before is None or process.start != before.start:
+                self._tags.pop(pid, None)
+            if process is not None:
+                self._table[pid] = process
+            else:
+                self._table.pop(pid, None)
+                self._inodes.pop(str(pid), None)  # If it is still listed, the next scan tries again.
 
     def stop_new_members(self, tree: Tree) -> None:
         """Stop tagged processes that appeared after the last scan began. This is much faster than a full scan."""
         tags = range(tree.tag, tree.tag + (TAG_BLOCK if tree.block else 1))
-        seen = self._listed
+        seen = set(self._inodes)
         for _ in range(_NEW_PROCESS_PASSES if tree.tag else 0):
             listed = set(os.listdir("/proc"))
             for pid in map(int, filter(str.isdigit, listed - seen)):
@@ -124,11 +139,10 @@ class Scanner:
 
     def tag(self, process: Process) -> int:
         """Return the process's tag, or 0 if it has none."""
-        key = (process.pid, process.start)
-        tag = self._tags.get(key)
+        tag = self._tags.get(process.pid)
         if tag is None:
             tag = _read_rlimit_tag(process.pid) or _read_environ_tag(process.pid)
-            self._tags[key] = tag
+            self._tags[process.pid] = tag
         return tag
 
     def members(self, trees: list[Tree], *, orphans_of: int = 0, stop: bool = False) -> dict[int, list[Process]]:
@@ -137,8 +151,11 @@ class Scanner:
         With `stop`, each member receives SIGSTOP as it is found. Children of the process `orphans_of` that match no
         tree are assigned to the first tree.
         """
-        table = self.read_processes()
-        self._tags = {key: tag for key, tag in self._tags.items() if key[0] in table and table[key[0]].start == key[1]}
+        fresh = self._update_table()
+        candidates = self._find_direct_members(self._table, trees, orphans_of=orphans_of, stop=False)
+        self._add_related_members(self._table, candidates, stop=False)
+        self._read(candidates.keys() - fresh)
+        table = {pid: self._table[pid] for pid in sorted(candidates) if pid in self._table}
         owner = self._find_direct_members(table, trees, orphans_of=orphans_of, stop=stop)
         self._add_related_members(table, owner, stop=stop)
         found: dict[int, list[Process]] = {index: [] for index in range(len(trees))}
@@ -173,6 +190,8 @@ class Scanner:
 
     def _add_related_members(self, table: dict[int, Process], owner: dict[int, int], *, stop: bool) -> None:
         """Transitively add the children and Unix session peers of known members."""
+        if not owner:
+            return
         children: dict[int, list[Process]] = {}
         session_peers: dict[int, list[Process]] = {}
         for process in table.values():

@@ -10,9 +10,8 @@ import threading
 import time
 from contextlib import suppress
 from datetime import timedelta
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from oah.adapters.pty.terminal.emulator import ScreenEmulator
 from oah.adapters.pty.terminal.io import PtyTerminal
 from oah.core.dialogue.frames import Snapshot
 from oah.core.dialogue.input.draft import estimate_draft_length, submits_line
@@ -20,6 +19,9 @@ from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.ids import SessionId
 from oah.errors import AgentError
 from oah.ports.attach import ViewState
+
+if TYPE_CHECKING:
+    from oah.adapters.pty.terminal.emulator import ScreenEmulator
 
 _REPLAY_CHUNK_BYTES = 64 * 1024
 _REPLAY_TAIL_BYTES = 64 * 1024
@@ -39,12 +41,17 @@ class _LazyEmulator:
 
     def __init__(self, terminal: PtyTerminal, *, rows: int, columns: int) -> None:
         self._terminal = terminal
-        self._model = ScreenEmulator(rows=rows, columns=columns)
+        self._rows, self._columns = rows, columns
         self._offset = 0
         self._lock = threading.Lock()
+        self._model: ScreenEmulator | None = None
 
     def catch_up(self) -> ScreenEmulator:
+        from oah.adapters.pty.terminal.emulator import ScreenEmulator  # noqa: PLC0415 - most agents need none
+
         with self._lock:
+            if self._model is None:
+                self._model = ScreenEmulator(rows=self._rows, columns=self._columns)
             first = max(self._terminal.oldest_offset(), self._terminal.end - _REPLAY_TAIL_BYTES)
             if self._offset < first:
                 self._offset = first

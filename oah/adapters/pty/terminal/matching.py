@@ -13,7 +13,6 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Protocol
 
 import pexpect
-import re2
 from pexpect.spawnbase import SpawnBase
 
 from oah.errors import InvalidRequest
@@ -97,6 +96,8 @@ class TerminalEof:
 
 def compile_re2(pattern: str) -> Any:
     """Compile an RE2 pattern. Raises InvalidRequest `invalid_profile` if RE2 rejects it."""
+    import re2  # noqa: PLC0415 - with the C++ runtime, it takes 2.5 MiB
+
     options = re2.Options()
     options.log_errors = False
     try:

@@ -11,8 +11,10 @@ import json
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import groupby
+from typing import TYPE_CHECKING
 
-from oah.adapters.pty.terminal.emulator import ScreenEmulator
+if TYPE_CHECKING:
+    from oah.adapters.pty.terminal.emulator import ScreenEmulator
 
 MAX_REPLAY_BYTES = 2 * 1024 * 1024
 """Maximum amount of output to replay, taken from the end of the recording."""
@@ -24,6 +26,8 @@ _MAX_DIMENSION = 1_000
 
 def render_transcript(recording: Iterable[bytes]) -> Iterator[bytes]:
     """Yield an asciicast recording as UTF-8 text. Invalid events are skipped, since a recording may be truncated."""
+    from oah.adapters.pty.terminal.emulator import ScreenEmulator  # noqa: PLC0415 - the API rarely needs it
+
     rows, columns = _DEFAULT_SIZE
     events: deque[tuple[str, str]] = deque()
     size = left_out = 0
