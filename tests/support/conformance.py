@@ -48,6 +48,7 @@ BEHAVIOURS = {
     "wrong_key": "401 fails as `provider_authentication`",
     "rate_limit": "429 fails as `provider_rate_limit`",
     "unavailable": "500 fails as `provider_unavailable`",
+    "unreachable": "A refused connection fails as `provider_unavailable`",
     "check": "`oah agent check` passes",
 }
 
@@ -172,12 +173,14 @@ def unique() -> str:
 class AgentSession:
     """A session of a real agent in a new git repository."""
 
-    def __init__(self, client: Client, model: MockModel, agent: str, root: Path, *, key: str = "dummy", **env: str):
+    def __init__(
+        self, client: Client, model: MockModel, agent: str, root: Path, *, key: str = "dummy", url: str = "", **env: str
+    ):
         self.client, self.model, self.agent = client, model, agent
         self.program = PROGRAMS[program_of(agent)]
         self.repository = root / "repo"
         subprocess.run(["git", "init", "-q", self.repository], check=True)
-        provider = environment(agent, model.url, root / "config", key=key)
+        provider = environment(agent, url or model.url, root / "config", key=key)
         del provider["PATH"]  # The worker has to find the program.
         env = {**provider, "OAH_AGENT_ARGS": ASK_FOR_TOOLS.get(agent, ""), **env}
         self.id = client.create_session(agent, cwd=str(self.repository), env=env)["id"]

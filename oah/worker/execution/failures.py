@@ -50,7 +50,7 @@ class FailureHandler:
             return OrphanedAttempt(assignment.fence, "host_lost")
         if error.code == "agent_unkillable":
             return self.handle_unkillable(assignment, begun, "fresh")
-        outcome = Outcome(RunStatus.FAILED, error=RunError(error.code, error.message), agent="fresh")
+        outcome = Outcome(RunStatus.FAILED, error=_to_run_error(error), agent="fresh")
         return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
 
     def _is_worker_at_fault(self, error: OahError) -> bool:
@@ -71,7 +71,7 @@ class FailureHandler:
         """Close the agent and fail the attempt before its first turn."""
         if not agent.close(CLOSE_GRACE):
             return self.handle_unkillable(assignment, begun, kind)
-        outcome = Outcome(RunStatus.FAILED, error=RunError(error.code, error.message), agent=kind)
+        outcome = Outcome(RunStatus.FAILED, error=_to_run_error(error), agent=kind)
         return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
 
     def handle_drain(self, assignment: Assignment, begun: float, kind: str, *, asked: bool) -> ExecutionResult:
@@ -107,3 +107,7 @@ class FailureHandler:
     def elapsed_since(self, begun: float) -> float:
         """Return the seconds elapsed since a monotonic timestamp."""
         return max(self._context.clock.monotonic() - begun, 0.0)
+
+
+def _to_run_error(error: OahError) -> RunError:
+    return RunError(error.code, f"{error.message}; {error.hint}" if error.hint else error.message)

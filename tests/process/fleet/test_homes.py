@@ -190,6 +190,7 @@ def test_a_session_works_in_a_worktree_of_its_own(arena: FleetHarness) -> None:
         ("failed", "not_a_repository"),
         ("failed", "repository_not_allowed"),
     ]
+    assert "OAH_WORKER__REPOSITORIES" in rows[-1]["error_message"]
     assert arena.fleet.client.session(session)["worktree"] == {"repo": str(repo), "ref": "main"}
 
 

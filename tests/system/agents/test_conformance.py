@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import subprocess
 import sys
 import tempfile
@@ -329,9 +330,9 @@ def verify_wrong_key(stack: Stack, agent: str) -> None:
     _assert_ends(session, session.submit("hello"), "failed", "provider_authentication")
 
 
-def _impatient_session(stack: Stack, agent: str) -> AgentSession:
+def _impatient_session(stack: Stack, agent: str, **options: str) -> AgentSession:
     """Return a session whose program gives up on a failing provider soon, where it can be told to."""
-    session = stack.new_session(agent, CLAUDE_CODE_MAX_RETRIES="1")
+    session = stack.new_session(agent, CLAUDE_CODE_MAX_RETRIES="1", **options)
     (session.repository / ".gemini").mkdir()
     (session.repository / ".gemini" / "settings.json").write_text('{"general": {"maxAttempts": 2}}')
     (session.repository / ".qwen").mkdir()
@@ -347,6 +348,13 @@ def verify_rate_limit(stack: Stack, agent: str) -> None:
 def verify_unavailable(stack: Stack, agent: str) -> None:
     session = _impatient_session(stack, agent)
     _assert_ends(session, session.submit("hello [[fail:500]]"), "failed", "provider_unavailable")
+
+
+def verify_unreachable(stack: Stack, agent: str) -> None:
+    with socket.socket() as closed:  # A bound port without a listener refuses connections.
+        closed.bind(("127.0.0.1", 0))
+        session = _impatient_session(stack, agent, url=f"http://127.0.0.1:{closed.getsockname()[1]}")
+        _assert_ends(session, session.submit("hello"), "failed", "provider_unavailable")
 
 
 def verify_check(stack: Stack, agent: str) -> None:

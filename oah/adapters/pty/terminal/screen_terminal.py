@@ -18,6 +18,7 @@ from oah.core.dialogue.config.screen_profile import ScreenProfile
 from oah.core.dialogue.screens import turn
 from oah.core.dialogue.screens.classify import ScreenClassification, classify_screen
 from oah.core.dialogue.terminal.screen import Screen
+from oah.core.dialogue.terminal.text import strip_escapes
 from oah.errors import AgentError
 
 PUMP_INTERVAL = timedelta(seconds=0.1)
@@ -128,7 +129,9 @@ class ScreenTerminal:
         if self.terminal.dropped != self._lost:
             self._lost = self.terminal.dropped
             self.model.mark_gap()
-        self.output_at = self.polled_at
+        spinner = self.rules.idle_spinner
+        if not spinner or strip_escapes(data.decode(errors="replace")).strip(spinner):
+            self.output_at = self.polled_at
         answers = self.model.feed(data, upto=self.terminal.position)
         if answers:
             self.terminal.write(answers, patience)

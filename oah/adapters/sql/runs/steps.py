@@ -121,7 +121,13 @@ class StepRepository(Repository):
         """
         with self._fenced_run(inside, active=False) as (transaction, run):
             if run.status is not RunStatus.WAITING_TOOL:
-                raise Conflict(f"the run is {run.status} and is not waiting for input", code="run_not_waiting")
+                raise Conflict(
+                    f"the run is {run.status} and is not waiting for input",
+                    code="run_not_waiting",
+                    hint="to type into a running script, steer its session"
+                    if run.status is RunStatus.RUNNING
+                    else None,
+                )
             _require_unparked(transaction, run)
             transaction.connection.execute(
                 insert(worker_commands).values(

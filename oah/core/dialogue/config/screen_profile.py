@@ -73,6 +73,7 @@ class ScreenProfile:
     version_argv: tuple[str, ...] = ()
     versions: tuple[str, ...] = ()
     release: timedelta = timedelta(seconds=ASSUME_READY_SECONDS)
+    idle_spinner: str = ""
 
 
 def parse_screen_profile(table: Mapping[str, Any], compile_: Compile, *, source: str) -> ScreenProfile:
@@ -108,6 +109,7 @@ def parse_screen_profile(table: Mapping[str, Any], compile_: Compile, *, source:
         headless=_parse_headless(top.pop_table("headless")) if "headless" in table else None,
         version_argv=version.pop_strings("argv"),
         versions=version.pop_strings("known"),
+        idle_spinner=screen.pop("idle_spinner", str, ""),
         release=timedelta(seconds=screen.pop("ready_without", (int, float), ASSUME_READY_SECONDS)),
     )
     for each in (screen, version, top):

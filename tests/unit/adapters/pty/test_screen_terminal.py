@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from datetime import timedelta
 from typing import Any, cast
+from unittest.mock import Mock
 
 from oah.adapters.pty.terminal import screen_terminal
 from oah.adapters.pty.terminal.emulator import ScreenEmulator
@@ -31,8 +32,8 @@ class Program:
         self.late = 0.0
         return said
 
-    def screen(self) -> ScreenTerminal:
-        return ScreenTerminal(cast(Any, self), ScreenEmulator(rows=4, columns=20), cast(Any, None))
+    def screen(self, idle_spinner: str = "") -> ScreenTerminal:
+        return ScreenTerminal(cast(Any, self), ScreenEmulator(rows=4, columns=20), Mock(idle_spinner=idle_spinner))
 
 
 def test_processing_time_does_not_count_as_quiet(monkeypatch: Any) -> None:
@@ -56,3 +57,13 @@ def test_late_wakeup_triggers_another_read(monkeypatch: Any) -> None:
     screen._read_chunk(SOON, SOON)
     assert screen.quiet_seconds == 0
     assert "onetwo" in screen.capture().text
+
+
+def test_idle_spinner_counts_as_quiet(monkeypatch: Any) -> None:
+    program = Program(monkeypatch)
+    screen = program.screen("⠋⠙")
+    for output, is_quiet in (("\x1b[2;1H⠙\x1b[0m", True), ("⠋ text", False)):
+        program.now += 30
+        program.said.append(output.encode())
+        screen.catch_up()
+        assert (screen.quiet_seconds >= 30) is is_quiet
