@@ -75,9 +75,9 @@ class ApiState:
         return commit(self.context.store.submissions, runs, self.context.limits)
 
     def _on_committed(self, accepted: Sequence[AcceptedRun]) -> None:
-        for item in accepted:
-            if not item.replayed and item.steer is None:
-                self.context.telemetry.count("oah_runs_submitted_total", class_=str(item.run.run_class))
+        classes = [item.run.run_class for item in accepted if not item.replayed and item.steer is None]
+        for run_class in set(classes):
+            self.context.telemetry.count("oah_runs_submitted_total", classes.count(run_class), class_=str(run_class))
         self.enqueuer.put(accepted)
 
     @contextmanager
@@ -127,10 +127,14 @@ class ApiState:
         found = self._workspaces.get(session_id)
         if found is None:
             found = self.context.store.sessions.get_session(session_id, None).workspace_id
-            if len(self._workspaces) >= MAX_CACHED_SESSIONS:
-                self._workspaces.clear()
-            self._workspaces[session_id] = found
+            self.cache_workspace(session_id, found)
         return found
+
+    def cache_workspace(self, session_id: SessionId, workspace_id: WorkspaceId) -> None:
+        """Add a session to the cache of `get_session_workspace`."""
+        if len(self._workspaces) >= MAX_CACHED_SESSIONS:
+            self._workspaces.clear()
+        self._workspaces[session_id] = workspace_id
 
     def prefetch_workspaces(self, session_ids: Collection[SessionId]) -> None:
         """Fill the cache of `get_session_workspace` with one query. Raises `Unavailable`."""

@@ -9,8 +9,8 @@ Any request can raise an error from `oah.errors`: a `RequestError` for a problem
 
 from __future__ import annotations
 
+import os
 import time
-import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from datetime import datetime, timedelta
@@ -696,7 +696,7 @@ def _try_cleanup(action: Callable[..., object], *args: Any, **kwargs: Any) -> No
 
 def new_idempotency_key() -> str:
     """Generate a random idempotency key."""
-    return uuid.uuid4().hex
+    return os.urandom(16).hex()
 
 
 def _run_events_path(run_id: Ref) -> str:

@@ -8,13 +8,14 @@ returns as `waiting` and occupies no thread until `resume` is called.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from datetime import timedelta
 from enum import StrEnum
 from typing import Protocol
 
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import Question
+from oah.core.model.record import record
 from oah.core.model.result_source import ResultSource
 from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
@@ -38,7 +39,7 @@ class AgentKind(StrEnum):
     """A new process started without the context of earlier runs."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class ResumeInfo:
     """Whether and how an agent resumed its conversation.
 
@@ -49,6 +50,7 @@ class ResumeInfo:
         resumable: Whether the profile supports resuming. If not, there is nothing to report.
     """
 
+    _: KW_ONLY
     kind: AgentKind = AgentKind.FRESH
     reason: str | None = None
     session_ref: str | None = None
@@ -69,7 +71,7 @@ class KillEscalation:
     terminate: timedelta = timedelta(seconds=5)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class AgentSpec:
     """Parameters for opening an agent.
 
@@ -83,6 +85,7 @@ class AgentSpec:
         own_cwd: Whether `cwd` belongs to the session and is created if missing.
     """
 
+    _: KW_ONLY
     agent_id: str
     session_id: str
     workspace_id: str
@@ -103,7 +106,7 @@ class AgentSpec:
     """Looks up whether an earlier run of the session was rolled back. May raise Unavailable."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class TurnRequest:
     """Input and limits for one turn.
 
@@ -119,6 +122,7 @@ class TurnRequest:
         delivered: Called once in the slot thread after verified or unverified delivery. Must not block.
     """
 
+    _: KW_ONLY
     run_id: str
     attempt: int
     input: str
@@ -183,7 +187,7 @@ class TurnStatus(StrEnum):
     WAITING = "waiting"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class TurnResult:
     """The outcome of a turn.
 
@@ -209,6 +213,7 @@ class TurnResult:
         source: Where the status and reply were read, or None if the agent gave no result.
     """
 
+    _: KW_ONLY
     status: TurnStatus
     output: str = ""
     output_blob: str | None = None

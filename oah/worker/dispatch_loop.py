@@ -41,7 +41,8 @@ class DispatchLoop(ThreadComponent):
 
     def wake(self) -> None:
         """Wake the loop to check for work."""
-        self._wakeup.set()
+        if not self._wakeup.is_set():
+            self._wakeup.set()
 
     def report_progress(self) -> None:
         """Report progress from within a long step, so that the liveness check keeps passing."""

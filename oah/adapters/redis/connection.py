@@ -13,7 +13,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import timedelta
 from typing import Any, Protocol
 
@@ -26,6 +26,7 @@ from oah.adapters.redis import errors
 from oah.adapters.redis.discovery import PrimaryTracker
 from oah.adapters.redis.keys import KeySpace
 from oah.adapters.redis.scripts import Script, Value, load
+from oah.core.model.record import record
 from oah.errors import Broken, InvalidRequest, Unavailable
 from oah.ports.broker.protocol import BrokerOptions
 from oah.ports.telemetry import Telemetry
@@ -59,7 +60,7 @@ class RedisEndpoint(Protocol):
         """Keyword arguments for the connection class."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ScriptCall:
     """A script name and its arguments."""
 

@@ -55,6 +55,7 @@ def create_session(body: SessionBody, api_state: ApiStateDep, caller: Caller, ke
         context.store.access, context.clock, context.ids, request, agents=agents, rules=context.rules
     )
     stored = sessions.save(context.store.sessions, session, key, body.model_dump(exclude_defaults=True))
+    api_state.cache_workspace(stored.id, stored.workspace_id)
     return _created_response(stored, replayed=stored.id != session.id)
 
 

@@ -10,7 +10,7 @@ from fastapi import Path, Query
 from pydantic import AfterValidator, AwareDatetime, BaseModel, ConfigDict, Field, ValidationInfo, field_validator
 
 from oah.core.model.drain import AtDeadline, DrainOptions
-from oah.core.model.ids import KeyId, RunId, SessionId
+from oah.core.model.ids import KeyId, SessionId
 from oah.core.model.message import WakeMode
 from oah.core.model.run import OnBusy, OrderMode, RunClass
 from oah.core.model.workspace import Scope
@@ -157,29 +157,16 @@ class RunBody(Body):
 
     def to_request(self, session_id: str, key: str | None) -> SubmitRequest:
         """Convert to a submit request. Raises `NotFound` if the parent run ID is malformed."""
-        return SubmitRequest(
-            session_id=SessionId(session_id),
-            input=self.input,
-            run_class=self.run_class or (RunClass.INTERACTIVE if self.parent_run_id is None else RunClass.SUBAGENT),
-            delay_seconds=self.delay_seconds,
-            run_at=self.run_at,
-            timeout_seconds=self.timeout_seconds,
-            deadline=self.deadline,
-            start_timeout_seconds=self.start_timeout_seconds,
-            idle_timeout_seconds=self.idle_timeout_seconds,
-            step_timeout_seconds=self.step_timeout_seconds,
-            max_retries=self.max_retries,
-            retry=None if self.retry is None else self.retry.model_dump(exclude_none=True),
-            recovery_strategy=None if self.recovery is None else self.recovery.strategy,
-            recovery_max_attempts=None if self.recovery is None else self.recovery.max_attempts,
-            order=self.order,
-            priority=self.priority,
-            on_busy=self.on_busy,
-            parent_run_id=None if self.parent_run_id is None else RunId(_validate_id(self.parent_run_id)),
-            command=self.command,
-            metadata=self.metadata,
-            idempotency_key=key,
-        )
+        given = {name: getattr(self, name) for name in self.model_fields_set}
+        if retry := given.get("retry"):
+            given["retry"] = retry.model_dump(exclude_none=True)
+        if recovery := given.pop("recovery", None):
+            given.update(recovery_strategy=recovery.strategy, recovery_max_attempts=recovery.max_attempts)
+        if (parent := given.get("parent_run_id")) is not None:
+            _validate_id(parent)
+        run_class = given.get("run_class") or (RunClass.INTERACTIVE if parent is None else RunClass.SUBAGENT)
+        given.update(session_id=session_id, idempotency_key=key, run_class=run_class)
+        return SubmitRequest(**given)
 
 
 class BatchItem(RunBody):

@@ -7,7 +7,7 @@ probe per second and no thread.
 from __future__ import annotations
 
 import threading
-from collections import ChainMap, Counter
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from datetime import timedelta
@@ -50,7 +50,7 @@ class EventTailer(ThreadComponent):
         self._lock = threading.Lock()
         self._cursors: dict[SessionId, int] = {}
         self._readers: Counter[SessionId] = Counter()
-        self._recent_hints: ChainMap[SessionId, int] = ChainMap()
+        self._recent_hints: list[dict[SessionId, int]] = [{}]
         """Hints from the current and the previous poll interval."""
 
     def tail(self, session_id: SessionId, position: int) -> int:
@@ -64,7 +64,7 @@ class EventTailer(ThreadComponent):
 
     def last_hint(self, session_id: SessionId) -> int:
         """Return the event number in the session's latest hint, or 0 if there was none recently."""
-        return self._recent_hints.get(session_id, 0)
+        return max(hints.get(session_id, 0) for hints in self._recent_hints)
 
     def unwatch(self, session_id: SessionId) -> None:
         """Remove one reader, and stop polling the session if it was the last."""
@@ -85,14 +85,20 @@ class EventTailer(ThreadComponent):
         last = self._clock.monotonic()
         while not self.stopping.is_set():
             hints = dict(self._wait_for_hints())
-            self._recent_hints.update(hints)
+            self._remember(hints)
             self._on_hints(hints)
             now = self._clock.monotonic()
             poll_all = now - last >= POLL_INTERVAL.total_seconds()
             if poll_all:
                 last = now
-                self._recent_hints = ChainMap({}, self._recent_hints.maps[0])
+                self._recent_hints = [{}, self._recent_hints[0]]
             self._read(None if poll_all else hints)
+
+    def _remember(self, hints: dict[SessionId, int]) -> None:
+        """Keep each session's highest hint, because processes publish theirs with different delays."""
+        current = self._recent_hints[0]
+        for session_id, number in hints.items():
+            current[session_id] = max(number, current.get(session_id, 0))
 
     def _wait_for_hints(self) -> list[tuple[SessionId, int]]:
         try:

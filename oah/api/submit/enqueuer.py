@@ -8,12 +8,14 @@ run also marks it.
 from __future__ import annotations
 
 import logging
+import math
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import timedelta
 
-from oah.core.model.ids import EpochId, RunId
+from oah.core.model.ids import EpochId, RunId, SessionId
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
@@ -27,6 +29,8 @@ BATCH_SIZE = 500
 MAX_PENDING = 20_000
 FLUSH_AFTER = timedelta(seconds=1)
 """Half the age at which the relay enqueues an unmarked run again."""
+HINT_DELAY_SECONDS = 0.02
+"""How long the hints for `run.queued` events are gathered. Every published message wakes every API process."""
 
 
 class Enqueuer(ThreadComponent):
@@ -45,6 +49,8 @@ class Enqueuer(ThreadComponent):
         self._unmarked: list[RunId] = []
         self._unmarked_epoch: EpochId | None = None
         self._unmarked_since = 0.0
+        self._hints: list[tuple[SessionId, int]] = []
+        self._hints_due_at = math.inf
         self.dropped = 0
         """Number of runs left to the relay because they could not be enqueued."""
 
@@ -67,15 +73,28 @@ class Enqueuer(ThreadComponent):
         self.mark_started()
         while not self.stopping.is_set():
             self._enqueue(self._take_batch())
+            if self._clock.monotonic() >= self._hints_due_at:
+                self._publish_hints()
             if len(self._unmarked) >= BATCH_SIZE or self._seconds_until_flush() <= 0:
                 self._flush()
         self._enqueue(self._take_batch())
+        self._publish_hints()
         self._flush()
+
+    def _add_hints(self, hints: Sequence[tuple[SessionId, int]]) -> None:
+        self._hints += hints
+        self._hints_due_at = min(self._hints_due_at, self._clock.monotonic() + HINT_DELAY_SECONDS)
+
+    def _publish_hints(self) -> None:
+        hints, self._hints, self._hints_due_at = self._hints, [], math.inf
+        with suppress(Unavailable, LeaseError):  # Event streams also poll SQL.
+            self._broker.publish_event_hints(hints)
 
     def _take_batch(self) -> list[AcceptedRun]:
         with self._changed:
             if not self._pending and not self.stopping.is_set():
-                self._changed.wait(self._seconds_until_flush() if self._unmarked else None)
+                due_in = min(self._seconds_until_flush(), self._hints_due_at - self._clock.monotonic())
+                self._changed.wait(due_in if self._unmarked or self._hints else None)
             return [self._pending.popleft() for _ in range(min(BATCH_SIZE, len(self._pending)))]
 
     def _seconds_until_flush(self) -> float:
@@ -87,7 +106,9 @@ class Enqueuer(ThreadComponent):
         if not batch:
             return
         try:
-            epoch_id = enqueue_accepted(self._broker, self._store, self._last_epoch or self._epoch(), batch)
+            epoch_id = enqueue_accepted(
+                self._broker, self._store, self._last_epoch or self._epoch(), batch, publish=self._add_hints
+            )
         except (Unavailable, LeaseError) as error:
             self._drop_pending(len(batch), error)
             return

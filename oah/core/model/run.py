@@ -10,6 +10,7 @@ from typing import Any
 
 from oah.core.model.home import SessionHome
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
+from oah.core.model.record import record
 from oah.core.model.report import EMPTY_REPORT, RunReport
 
 
@@ -147,7 +148,7 @@ class RunError:
     message: str
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Run:
     """A full row of `runs`, used outside the dispatch hot path."""
 
@@ -251,7 +252,7 @@ class Step:
     outcome: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Outcome:
     """The result of an attempt, as reported by the worker."""
 

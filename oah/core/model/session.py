@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime
 from enum import StrEnum
 from typing import Any
@@ -13,6 +13,7 @@ from oah.core.model.home import SessionHome, Worktree
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
+from oah.core.model.record import record
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
 EnvValue = str | Mapping[str, str]
@@ -53,7 +54,7 @@ class Placement(StrEnum):
     HELD = "held"
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Session:
     """A row of ``sessions``."""
 

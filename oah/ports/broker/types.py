@@ -9,12 +9,13 @@ from enum import StrEnum
 from oah.core.model.group import Group
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
+from oah.core.model.record import record
 from oah.core.model.run import ReadyClass
 from oah.core.model.session import HoldReason, Placement
 from oah.errors import OahError
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class EnqueueRequest:
     """An eligible or delayed run to enqueue."""
 
@@ -45,7 +46,7 @@ class EnsureRequest:
     """Priority of the first eligible run. Higher values go first within a class and workspace."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class PlacementResult:
     """A session's placement after a call. `owner` is the worker to notify if a parked session has new work."""
 
@@ -62,7 +63,7 @@ class HoldRequest:
     until_in: timedelta | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ClaimRequest:
     """Request to claim up to `want` sessions, searching lanes and classes in `order`."""
 
@@ -80,7 +81,7 @@ class ClaimRequest:
     """Among the worker's parked sessions, claim only those with pending work in class `resume`."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ClaimedSession:
     """A claimed session. If it was `parked` on this worker, it keeps its existing token."""
 
@@ -90,7 +91,7 @@ class ClaimedSession:
     ready_class: ReadyClass
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ClaimReply:
     """Result of a claim that did not raise `EpochMismatch` or `Rebuilding`."""
 
@@ -157,7 +158,7 @@ class TargetPlacement(StrEnum):
     HELD = "held"
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class FreeRequest:
     """Request to free a session after its run has settled. Runs enqueued during the lease remain pending."""
 
@@ -171,7 +172,7 @@ class FreeRequest:
     priority: int = 0
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class FreeResult:
     """A session's placement after its lease was given up.
 

@@ -10,6 +10,7 @@ from typing import Any, Generic, TypeVar
 
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
+from oah.core.model.record import record
 from oah.core.model.run import (
     OnBusy,
     OrderMode,
@@ -31,7 +32,7 @@ T = TypeVar("T")
 # --- submit ---------------------------------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class NewRun:
     """A run to submit. `request_hash` identifies the request body used with an idempotency key."""
 
@@ -78,7 +79,7 @@ class InterruptedRun:
     worker_id: WorkerId | None
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class AcceptedRun:
     """A committed run with the data needed to enqueue it. `replayed` marks the result of an earlier submit."""
 
@@ -105,7 +106,7 @@ class SubmitLimits:
 # --- start ----------------------------------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class StartClaim:
     """A claimed session to start.
 
@@ -119,7 +120,7 @@ class StartClaim:
     place: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class StartedRun:
     """Start result: the session's first eligible run is now running under the caller's token."""
 
@@ -180,7 +181,7 @@ StartReply = (
 # --- settle, release ------------------------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class RunFence:
     """Identifies an attempt. A write succeeds only if the attempt and token match and the run is active."""
 
@@ -198,7 +199,7 @@ class RetryPlan:
     max_retries: int
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Settlement:
     """The outcome of an attempt.
 
@@ -226,7 +227,7 @@ class DeferredRun:
     due_in: timedelta
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class RunTransitionResult:
     """Session state after a settle, release or cancel, which determines its placement in the broker."""
 

@@ -37,6 +37,8 @@ class ClaimSessions:
             self.telemetry.count("oah_claims_total", answer="error")
             raise
         self.telemetry.count("oah_claims_total", answer="ok" if reply.sessions else "empty")
-        for claimed in reply.sessions:
-            self.telemetry.count("oah_sessions_claimed_total", kind="parked" if claimed.parked else "new")
+        parked = sum(claimed.parked for claimed in reply.sessions)
+        for kind, count in (("parked", parked), ("new", len(reply.sessions) - parked)):
+            if count:
+                self.telemetry.count("oah_sessions_claimed_total", count, kind=kind)
         return reply

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from oah.core.model.ids import ClaimToken, EpochId, SessionId
+from oah.core.model.record import record
 from oah.core.model.session import HoldReason
 from oah.errors import Backpressure, InDoubt, Unavailable
 from oah.ports.broker.epochs import EpochSource
@@ -16,7 +17,7 @@ from oah.ports.telemetry import Telemetry
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class SettledSession:
     """A session to free in Redis, with its SQL result and whether its agent stays warm."""
 

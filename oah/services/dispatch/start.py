@@ -181,5 +181,6 @@ class StartRuns:
             self.broker.release(epoch, gone)
 
     def _record_metrics(self, replies: Sequence[StartReply]) -> None:
-        for reply in replies:
-            self.telemetry.count("oah_starts_total", answer=_RESULT_LABELS[type(reply)])
+        kinds = list(map(type, replies))
+        for kind in set(kinds):
+            self.telemetry.count("oah_starts_total", kinds.count(kind), answer=_RESULT_LABELS[kind])

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import KW_ONLY, field
 from datetime import datetime
 from typing import Any
 
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
+from oah.core.model.record import record
 from oah.core.model.retry_schema import parse_retry_options
 from oah.core.model.run import COMMAND_METADATA_KEY, OnBusy, OrderMode, RunClass
 from oah.core.policy import admission
@@ -24,11 +25,14 @@ from oah.ports.store.protocol import AcceptedRun, NewRun, RunStore, Store, Submi
 from oah.services.dispatch.placement import SessionPlacement
 from oah.services.dispatch.relay import build_enqueue_entry
 
+_CANONICAL_JSON = json.JSONEncoder(sort_keys=True, separators=(",", ":"))
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+
+@record
 class SubmitRequest:
     """An unvalidated request to submit a run."""
 
+    _: KW_ONLY
     session_id: SessionId
     input: str
     run_class: RunClass = RunClass.INTERACTIVE
@@ -115,6 +119,8 @@ def prepare(
 
 def _build_metadata(asked: SubmitRequest, rules: admission.Rules) -> Mapping[str, Any]:
     """Validate metadata, rejecting the reserved key so that forwarded metadata cannot enable commands."""
+    if not (asked.metadata or asked.command):
+        return {}
     if COMMAND_METADATA_KEY in asked.metadata:
         raise InvalidRequest(f"metadata key {COMMAND_METADATA_KEY!r} is reserved", hint="set command: true instead")
     own = {COMMAND_METADATA_KEY: True} if asked.command else {}
@@ -156,7 +162,7 @@ def fingerprint(asked: SubmitRequest) -> str:
         **({"command": True} if asked.command else {}),
         **({"priority": asked.priority} if asked.priority else {}),
     }
-    return hashlib.sha256(json.dumps(body, sort_keys=True, separators=(",", ":")).encode()).hexdigest()
+    return hashlib.sha256(_CANONICAL_JSON.encode(body).encode()).hexdigest()
 
 
 def commit(store: SubmissionStore, runs: Sequence[NewRun], limits: SubmitLimits) -> list[AcceptedRun | RequestError]:
@@ -168,12 +174,17 @@ def commit(store: SubmissionStore, runs: Sequence[NewRun], limits: SubmitLimits)
 
 
 def enqueue_accepted(
-    broker: Broker, store: Store, epoch: EpochId | None, accepted: Sequence[AcceptedRun]
+    broker: Broker,
+    store: Store,
+    epoch: EpochId | None,
+    accepted: Sequence[AcceptedRun],
+    *,
+    publish: Callable[[Sequence[tuple[SessionId, int]]], None] | None = None,
 ) -> EpochId | None:
     """Enqueue committed runs and notify the owners of parked sessions.
 
     Returns the epoch used, or None if there is no epoch or nothing to enqueue. After `Unavailable`, `Backpressure` or
-    `LeaseError`, the relay retries.
+    `LeaseError`, the relay retries. `publish` receives the event hints instead of the broker.
     """
     fresh = [one for one in accepted if not one.replayed and one.steer is None]
     if epoch is None or not fresh:
@@ -190,5 +201,5 @@ def enqueue_accepted(
     newest: dict[SessionId, int] = {}
     for one in fresh:
         newest[one.run.session_id] = max(one.event_number, newest.get(one.run.session_id, 0))
-    broker.publish_event_hints(list(newest.items()))
+    (publish or broker.publish_event_hints)(list(newest.items()))
     return epoch

@@ -37,7 +37,8 @@ class Slots:
         self._crashed = crashed
         self._weigh = weigh
         self._queue: queue.SimpleQueue[Assignment | _Stop] = queue.SimpleQueue()
-        self._lock = threading.Condition()
+        self._lock = threading.RLock()
+        self._all_idle = threading.Condition(self._lock)
         self._working: list[Assignment] = []
         self._lent: set[int] = set()
         self._used = 0
@@ -123,13 +124,15 @@ class Slots:
     def wait_idle(self, timeout: float) -> bool:
         """Wait for all assignments to finish. Return False after `timeout` seconds."""
         with self._lock:
-            return self._lock.wait_for(lambda: not self._working, timeout)
+            return self._all_idle.wait_for(lambda: not self._working, timeout)
 
     def _adjust_threads(self) -> None:
         """Keep one thread per slot and per lending assignment, and at least one per assignment. Requires the lock."""
         if not self._started:
             return
         wanted = max(self._size + len(self._lent), len(self._working))
+        if wanted == self._threads:
+            return
         for _ in range(wanted - self._threads):
             self._thread_serial += 1
             threading.Thread(target=self._run, name=f"slot-{self._thread_serial}", daemon=True).start()
@@ -152,5 +155,6 @@ class Slots:
                     self._used -= 0 if id(item) in self._lent else self._weigh(item)
                     self._lent.discard(id(item))
                     self._adjust_threads()
-                    self._lock.notify_all()
+                    if not self._working:
+                        self._all_idle.notify_all()
             self._freed()

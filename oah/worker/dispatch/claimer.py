@@ -129,7 +129,9 @@ class Claimer:
 
     def slot_freed(self, *, deaf: bool) -> None:
         """Handle a freed slot. `deaf` means that the listener was not watching every lane."""
-        if self._more or deaf or self._shares.mixed:
+        if self.has_backlog and self._work_available.is_set():
+            self._wake()
+        elif self._more or deaf or self._shares.mixed:
             self.notify_work()
 
     def claim_capacity(self) -> int:
@@ -283,7 +285,7 @@ class Claimer:
             self.notify_work()  # Redis also left a wake token for other workers
         elif self._shares.has_remaining and self.new_run_capacity() > 0:
             self._work_available.set()  # try lanes of another weight
-        elif reply.more_left:
+        elif reply.more_left and self._slots.size < self._context.rules.slots:
             self.on_full()
 
     def _abandon_claim(self) -> None:

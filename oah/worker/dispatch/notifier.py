@@ -14,6 +14,11 @@ from oah.errors import LeaseError, Unavailable
 from oah.runtime.component import ThreadComponent
 from oah.worker.context import WorkerContext
 
+GATHER_SECONDS = 0.02
+"""How long the notification of a start may wait for others, and the gap between messages under sustained load."""
+BURST = 8
+"""Number of messages that are sent without a gap."""
+
 
 class Notifier(ThreadComponent):
     """Thread-safe batcher for Redis notifications."""
@@ -23,6 +28,7 @@ class Notifier(ThreadComponent):
         self._context = context
         self._lock = threading.Lock()
         self._wakeup = threading.Event()
+        self._urgent = threading.Event()
         self._started_sessions: list[SessionId] = []
         self._pending_events: dict[SessionId, int] = {}
 
@@ -31,14 +37,20 @@ class Notifier(ThreadComponent):
         hints = list(hints)
         with self._lock:
             self._started_sessions.extend(session_id for session_id, _ in hints)
-        self.notify_events(hints)
+        self._add(hints)
 
     def notify_events(self, hints: Iterable[tuple[SessionId, int]]) -> None:
         """Queue notifications that events up to these numbers are committed."""
+        self._add(hints)
+        if not self._urgent.is_set():
+            self._urgent.set()
+
+    def _add(self, hints: Iterable[tuple[SessionId, int]]) -> None:
         with self._lock:
             for session_id, number in hints:
                 self._pending_events[session_id] = max(number, self._pending_events.get(session_id, 0))
-        self._wakeup.set()
+        if not self._wakeup.is_set():
+            self._wakeup.set()
 
     def interrupt(self) -> None:
         """Unblock the thread so that it can stop."""
@@ -47,10 +59,15 @@ class Notifier(ThreadComponent):
     def run(self) -> None:
         """Publish until stopped, then flush once more."""
         self.mark_started()
+        now, busy_until = self._context.clock.monotonic, 0.0
         while not self.stopping.is_set():
             self._wakeup.wait()
+            overloaded = busy_until - now() > BURST * GATHER_SECONDS
+            (self.stopping if overloaded else self._urgent).wait(GATHER_SECONDS)
             self._wakeup.clear()
+            self._urgent.clear()
             self._flush()
+            busy_until = min(max(busy_until, now()), now() + BURST * GATHER_SECONDS) + GATHER_SECONDS
         self._flush()
 
     def _flush(self) -> None:

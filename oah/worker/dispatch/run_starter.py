@@ -194,6 +194,8 @@ class RunStarter:
             self._release_claims(claimed)
             raise
         self._assign(claimed, replies, begun_at)
+        if all(isinstance(reply, StartedRun) for reply in replies):
+            return
         broker_updated = self._start.place(claimed, replies, in_doubt=in_doubt)
         self._drop_claims(
             [c for c, r in zip(claimed, replies, strict=True) if not isinstance(r, StartedRun)], told=broker_updated

@@ -6,6 +6,7 @@ takes that agent before launching another.
 
 from __future__ import annotations
 
+import itertools
 import logging
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -36,6 +37,8 @@ class AgentLauncher:
         self._table = table
         self._warm_agents = parked
         self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
+        self._agent_numbers = itertools.count(int(context.ids.nonce()[:11], 16))
+        """Starts at a random value, so that agent IDs differ between workers."""
 
     def __call__(self, assignment: Assignment, entry: LeaseEntry) -> tuple[Agent, str]:
         """Return an agent and its kind, such as `warm` or `resumed`.
@@ -113,7 +116,7 @@ class AgentLauncher:
         fresh_because: str | None,
     ) -> Agent:
         run, session = assignment.started.run, assignment.started.session
-        agent_id = f"{session.id}.{self._context.ids.nonce()[:12]}"
+        agent_id = f"{session.id}.{next(self._agent_numbers):012x}"
         self._table.set_agent(session.id, entry.token, agent_id)
         deadline = self._table.deadline(session.id, entry.token)
         if deadline is None:

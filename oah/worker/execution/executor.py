@@ -93,7 +93,7 @@ class AttemptExecutor:
             return
         if isinstance(ending, FinishedAttempt):
             settlement = self._with_retry(assignment, self._reporter.finish(assignment, ending.settlement))
-            ending = replace(ending, settlement=settlement, assignment=assignment)
+            ending = FinishedAttempt(settlement, ending.ready_class, ending.seconds, ending.agent, assignment)
         kept = isinstance(ending, SuspendedAttempt) or (
             isinstance(ending, FinishedAttempt) and ending.agent is not None
         )
@@ -103,6 +103,8 @@ class AttemptExecutor:
         self._settler.queue_results(ending)
 
     def _with_retry(self, assignment: Assignment, settlement: Settlement) -> Settlement:
+        if settlement.outcome.status is RunStatus.COMPLETED:
+            return settlement
         run, profile = assignment.started.run, assignment.started.session.lane.profile
         return self._retries(settlement, run, profile, left=time_until_deadline(self._context, assignment))
 
@@ -153,7 +155,7 @@ class AttemptExecutor:
     def _complete_empty_wake(self, assignment: Assignment, begun: float) -> ExecutionResult | None:
         """Complete a wake that needs no agent, keeping any warm agent."""
         session_id = assignment.fence.session_id
-        if not self.messages.skip_wake(assignment, warm=session_id in self._warm_agents.sessions()):
+        if not self.messages.skip_wake(assignment, warm=session_id in self._warm_agents):
             return None
         try:
             agent = self._warm_agents.take(session_id)

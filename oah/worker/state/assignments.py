@@ -9,6 +9,7 @@ from oah.core.model.drain import AtDeadline
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.message import AgentMessage
 from oah.core.model.question import Question
+from oah.core.model.record import record
 from oah.core.model.result_source import ResultSource
 from oah.core.model.run import ReadyClass, RunKind
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
@@ -32,7 +33,7 @@ class SuspendedTurn:
     """When the wait began, in monotonic seconds."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Assignment:
     """A started run and its execution state.
 
@@ -89,7 +90,7 @@ class Assignment:
         return self.lost or self.give_back
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class FinishedAttempt:
     """An outcome to settle. `agent` is set if the agent stays warm."""
 
@@ -118,7 +119,7 @@ class OrphanedAttempt:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class EvictedAgent:
     """A closed warm agent whose owner row must be removed. If `empty` is false, the session is also held."""
 

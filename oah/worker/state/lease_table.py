@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import StrEnum
+from operator import attrgetter
 
 from oah.core.model.ids import ClaimToken, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
@@ -337,7 +338,7 @@ class LeaseTable:
     def suspects(self) -> int:
         """The number of previously recovered runs that this worker is executing."""
         with self._lock:
-            return sum(1 for e in self._entries.values() if e.suspect)
+            return sum(map(attrgetter("suspect"), self._entries.values()))
 
     def has_unconfirmed(self) -> bool:
         """Return whether any lease that Redis reported as lost awaits a SQL check."""
@@ -354,7 +355,7 @@ class LeaseTable:
             self._entries[claim.session_id] = LeaseEntry(
                 claim.session_id, claim.token, LeasePhase.CLAIMED, claim.ready_class, sent_at
             )
-            return replace(claim, parked=False)  # this worker has no warm agent for it
+            return replace(claim, parked=False) if claim.parked else claim  # this worker has no warm agent for it
         if entry.token != claim.token:
             # Redis lost the existing lease. Keep the entry; the start is refused unless SQL has no owner either.
             return replace(claim, parked=False)

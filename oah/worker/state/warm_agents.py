@@ -9,11 +9,11 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
 
 from oah.core.model.ids import ClaimToken, SessionId
+from oah.core.model.record import record
 from oah.errors import AgentError
 from oah.ports.agent import Agent
 from oah.ports.clock import Clock
@@ -22,7 +22,7 @@ CLOSE_GRACE = timedelta(seconds=2)
 """Grace period for closing a warm agent. It is short because the agent is idle."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class WarmAgent:
     """An idle agent. `since` is in monotonic seconds."""
 
@@ -116,6 +116,9 @@ class WarmAgents:
                 with self._lock:
                     self._evicting.discard(session_id)
                     self._lock.notify_all()
+
+    def __contains__(self, session_id: SessionId) -> bool:
+        return session_id in self._warm
 
     def __len__(self) -> int:
         with self._lock:

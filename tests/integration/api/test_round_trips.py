@@ -20,6 +20,7 @@ from oah.services.dispatch.settle import SettledSession, SettleRuns
 from oah.settings import AuthMode
 from tests.support import eventually
 from tests.support.api import EPOCH, WORKER, deploy
+from tests.support.store_driver import StoreDriver
 
 
 @pytest.fixture
@@ -92,9 +93,11 @@ def test_batch_costs_the_round_trips_of_one_run(api):
     assert run_batch(api, sessions) == expected
 
 
-def test_batch_looks_up_unknown_sessions_together(api):
+def test_batch_looks_up_unknown_sessions_together(api, postgres_url):
     client = api.client()
-    items = [{"session_id": client.create_session("shell"), "input": "x"} for _ in range(8)]
+    items = [{"session_id": api.ids.new("ses"), "input": "x"} for _ in range(8)]
+    for item in items:  # The API caches the sessions that it creates itself.
+        StoreDriver(api.store, postgres_url).session(item["session_id"])
     invalid = [{"session_id": name, "input": "x"} for name in ("a\0", ["a"], None)]
     with round_trips() as counts:
         entries = client.submit_many(items + invalid)

@@ -15,6 +15,7 @@ from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.rows import decode_holds, decode_json
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.lane import Lane
+from oah.core.model.record import record
 from oah.core.model.run import ReadyClass
 from oah.core.model.session import HoldReason, SessionState
 from oah.core.policy.rate_limit import Rate, build_rate
@@ -238,7 +239,7 @@ class OutputRow(NamedTuple):
     data: str
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class SessionQueueState:
     """A session's highest waiting class and holds, with the database time at which they were read."""
 
