@@ -77,6 +77,7 @@ ROUTERS = (
     messages.router,
     session_messages.router,
 )
+BUSIEST = (submit.router, requeue.router, runs.router)
 
 
 def create_app(context: ApiContext) -> FastAPI:
@@ -97,8 +98,9 @@ def create_app(context: ApiContext) -> FastAPI:
     app = FastAPI(lifespan=lifespan, openapi_url=None)
     app.state.oah = state
     problems.install(app)
-    for router in ROUTERS:
-        app.include_router(router)
+    # Routes are tried in order, and `include_router` would match each request twice.
+    for router in sorted(ROUTERS, key=lambda router: router not in BUSIEST):
+        app.router.routes += router.routes
     install_docs(app, ROUTERS, context.version)
     install_console(app)
     # Middleware runs in reverse order of registration, so metrics and authentication come first.

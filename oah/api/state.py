@@ -181,3 +181,8 @@ async def get_api_state(request: Request) -> ApiState:
 
 
 ApiStateDep = Annotated[ApiState, Depends(get_api_state)]
+
+
+def get_state_and_caller(request: Request) -> tuple[ApiState, Principal]:
+    """Return the values of `ApiStateDep` and `Caller`, for routes too busy to resolve them as dependencies."""
+    return request.app.state.oah, request.state.principal

@@ -218,9 +218,10 @@ class Transport:
         elif body is not None:
             content, headers = encode_body(body), {**headers, "content-type": "application/json"}
         try:
-            return self._http.build_request(
-                method, path, content=content, params=encode_query(params), headers=headers, timeout=timeout
-            )
+            # Given a relative URL and parameters, httpx would parse the URL three times.
+            query = str(httpx.QueryParams(encode_query(params))) if params else ""
+            url = f"{self.url}{path}?{query}" if query else self.url + path
+            return self._http.build_request(method, url, content=content, headers=headers, timeout=timeout)
         except (httpx.InvalidURL, UnicodeError) as error:
             raise InvalidRequest(f"an ID or filter cannot be sent in a URL: {error}") from None
 

@@ -10,6 +10,9 @@ import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+YOUNG_OBJECTS = 5_000
+"""Allocations between collections. At the default of 700, a batch of runs is scanned several times while in use."""
+
 
 @contextmanager
 def pause_gc() -> Iterator[None]:
@@ -24,4 +27,5 @@ def pause_gc() -> Iterator[None]:
 def freeze_gc() -> None:
     """Exclude all existing objects from future collections, and enable the collector."""
     gc.freeze()
+    gc.set_threshold(YOUNG_OBJECTS)
     gc.enable()

@@ -111,8 +111,11 @@ class Script:
         encoded += [argument.encode(value) for argument, value in zip(self.args, args, strict=True)]
         for name, arguments in self.groups.items():
             encoded.append(str(len(groups[name])))
-            for item in groups[name]:
-                encoded += [argument.encode(value) for argument, value in zip(arguments, item, strict=True)]
+            encoded += [
+                value if type(value) is str and argument.type == "text" else argument.encode(value)
+                for item in groups[name]
+                for argument, value in zip(arguments, item, strict=True)
+            ]
         return encoded
 
 

@@ -13,6 +13,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable
+from functools import lru_cache
 
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
 _DIGIT_PAIRS = [high + low for high in _ALPHABET for low in _ALPHABET]
@@ -41,7 +42,7 @@ class SystemIds:
             else:
                 self._tail += 1
             number = (self._last_ms << _RANDOM_BITS) | self._tail
-        return f"{kind}_{_base32(number)}"
+        return f"{kind}_{_leading_digits(number >> 10)}{_DIGIT_PAIRS[number & 1023]}"
 
     def nonce(self) -> str:
         """Return 128 random bits as 32 hex digits."""
@@ -52,5 +53,7 @@ class SystemIds:
         return self._random.random()
 
 
-def _base32(number: int) -> str:
-    return "".join([_DIGIT_PAIRS[number >> shift & 1023] for shift in range(5 * _LENGTH - 10, -1, -10)])
+@lru_cache(maxsize=1)
+def _leading_digits(number: int) -> str:
+    """Encode all but the last two digits, which consecutive IDs share."""
+    return "".join([_DIGIT_PAIRS[number >> shift & 1023] for shift in range(5 * _LENGTH - 20, -1, -10)])

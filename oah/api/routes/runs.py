@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from fastapi import APIRouter, Query
+from fastapi import APIRouter, Query, Request
 from pydantic import AwareDatetime, BeforeValidator
 from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response, StreamingResponse
@@ -33,7 +33,7 @@ from oah.api.schemas.responses import (
     step_document,
 )
 from oah.api.schemas.results import report_fields
-from oah.api.state import ApiState, ApiStateDep
+from oah.api.state import ApiState, ApiStateDep, get_state_and_caller
 from oah.core import documents
 from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
 from oah.core.model.ids import RunId, SessionId
@@ -109,8 +109,9 @@ def list_runs(
 
 
 @router.get("/runs/{run_id}", **returns(documents.RunDetail), **needs_scope_or_parent(Scope.READ))
-async def get_run(run_id: PathId, state: ApiStateDep, caller: Caller, wait_seconds: WaitSeconds = 0) -> Response:
+async def get_run(run_id: PathId, request: Request, wait_seconds: WaitSeconds = 0) -> Response:
     """Get a run with its wait reason and pending question."""
+    state, caller = get_state_and_caller(request)
     run = await state.streams.completion.wait(lambda: get_visible_run(state, caller, run_id), wait_seconds)
     if run.status.terminal:
         return json_response({**run_document(run), "question": None})

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Annotated, Any
 
-from fastapi import APIRouter, Header
+from fastapi import APIRouter, Header, Request
 from pydantic import ValidationError
 from starlette.responses import Response
 
@@ -16,7 +15,7 @@ from oah.api.openapi.responses import returns
 from oah.api.schemas.requests import BatchBody, BatchItem, PathId, RunBody
 from oah.api.schemas.requests import session_id as parse_session_id
 from oah.api.schemas.responses import Document, json_response, receipt_document
-from oah.api.state import ApiState, ApiStateDep
+from oah.api.state import ApiState, ApiStateDep, get_state_and_caller
 from oah.core import documents
 from oah.core.model.ids import SessionId
 from oah.core.model.run import OnBusy
@@ -32,14 +31,13 @@ IdempotencyKey = Annotated[str | None, Header(alias="Idempotency-Key")]
 
 
 @router.post("/sessions/{session_id}/runs", **returns(documents.SubmitReceipt, 202), **needs_scope_or_parent(Scope.RUN))
-def submit_run(
-    session_id: PathId, body: RunBody, state: ApiStateDep, caller: Caller, key: IdempotencyKey = None
-) -> Response:
+def submit_run(session_id: PathId, body: RunBody, request: Request, key: IdempotencyKey = None) -> Response:
     """Submit a run. It is committed before the response is sent.
 
     With `on_busy=steer`, the text may be delivered to the session's active run instead. With a run key, the new run is
     a child of that run and must use a session that the run created.
     """
+    state, caller = get_state_and_caller(request)
     new_run = _prepare(state, caller, body, session_id, key)
     if new_run.on_busy is OnBusy.STEER:
         with state.reserve_steer():
@@ -57,16 +55,23 @@ def _accepted_response(accepted: AcceptedRun, extra: Document) -> Response:
 
 def _prepare(state: ApiState, caller: Principal, body: RunBody, session_id: str, key: str | None) -> NewRun:
     context = state.context
-    validate = partial(prepare, context.store.runs, context.clock, context.ids, rules=context.rules, by=caller.actor)
     if caller.fence is None:
-        request = body.to_request(session_id, key)
-        return validate(request, workspace_id=caller.workspace_id or state.get_session_workspace(request.session_id))
-    run_lineage = get_run_lineage(state, caller.fence)
-    child_body = body.model_copy(update={"parent_run_id": body.parent_run_id or caller.fence.run_id})
-    return validate(
-        run_lineage.prepare_submit(child_body.to_request(session_id, key)),
-        workspace_id=run_lineage.workspace_id,
-        parent=run_lineage.parent,
+        request, parent = body.to_request(session_id, key), None
+        workspace_id = caller.workspace_id or state.get_session_workspace(request.session_id)
+    else:
+        run_lineage = get_run_lineage(state, caller.fence)
+        child_body = body.model_copy(update={"parent_run_id": body.parent_run_id or caller.fence.run_id})
+        request = run_lineage.prepare_submit(child_body.to_request(session_id, key))
+        workspace_id, parent = run_lineage.workspace_id, run_lineage.parent
+    return prepare(
+        context.store.runs,
+        context.clock,
+        context.ids,
+        request,
+        workspace_id=workspace_id,
+        rules=context.rules,
+        by=caller.actor,
+        parent=parent,
     )
 
 

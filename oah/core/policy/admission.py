@@ -51,7 +51,7 @@ def validate_text(text: str, *, what: str, limit: int, empty: bool = True) -> st
     """
     if "\0" in text:
         raise InvalidRequest(f"{what} contains a NUL character", code="invalid_text")
-    if _SURROGATE.search(text):
+    if not text.isascii() and _SURROGATE.search(text):
         raise InvalidRequest(f"{what} contains a lone surrogate and is not valid Unicode", code="invalid_text")
     if not empty and not text.strip():
         raise InvalidRequest(f"{what} is empty", code="empty_input" if what == "input" else "invalid_request")

@@ -56,6 +56,8 @@ def sanitize_json(value: Any) -> Any:
 
 def require_storable(**texts: str | None) -> None:
     """Raise `InvalidRequest` naming the first argument that cannot be stored. Use this for user input."""
+    if is_storable("".join(filter(None, texts.values()))):
+        return
     for name, text in texts.items():
         if text is not None and not is_storable(text):
             raise InvalidRequest(

@@ -385,7 +385,7 @@ def _build_settle_row(settlement: Settlement) -> SettleRow:
         recording_blob=sanitize_optional_text(outcome.recording_blob),
         agent=sanitize_text(outcome.agent),
         keep_owner=settlement.keep_owner,
-        data=json.dumps(data, ensure_ascii=False),
+        data=json.dumps(data),
         agent_reason=sanitize_optional_text(outcome.agent_reason),
         home_mode=sanitize_optional_text(outcome.home_mode),
         session_ref=sanitize_optional_text(outcome.session_ref),

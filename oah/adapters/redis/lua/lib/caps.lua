@@ -8,7 +8,12 @@ local caps
 -- Whether any lane is waiting on a cap, cached for this call.
 local any_full
 
-local function profile_of(lane) return 'profile:' .. (string.match(lane, '/([^@]+)') or '') end
+local profiles = {}
+
+local function profile_of(lane)
+  profiles[lane] = profiles[lane] or 'profile:' .. (string.match(lane, '/([^@]+)') or '')
+  return profiles[lane]
+end
 
 local function pool_of(lane) return 'pool:' .. (string.match(lane, '^[^/]+') or '') end
 
@@ -23,7 +28,9 @@ local function reached(group)
 end
 
 -- Return whether a cap currently blocks claims from the lane.
-local function full(lane) return reached('all') or reached(profile_of(lane)) or reached(pool_of(lane)) end
+local function full(lane)
+  return reached('all') or next(caps) and (reached(profile_of(lane)) or reached(pool_of(lane)))
+end
 
 -- Register the lane to be woken when capacity is available.
 local function wait_for_cap(lane)

@@ -20,8 +20,10 @@ local function set_aside(key)
   end
 end
 
+local try_call, type = redis.pcall, type
+
 local function call(command, key, ...)
-  local answer = redis.pcall(command, key, ...)
+  local answer = try_call(command, key, ...)
   if type(answer) ~= 'table' or not answer.err then return answer end
   local words = tostring(answer.err)
   for _, sign in ipairs(UNREADABLE) do
@@ -33,10 +35,15 @@ local function call(command, key, ...)
   return error(words)
 end
 
--- Format numbers explicitly, because Lua would print large ones with an exponent.
+local formatted = {}
+
+-- Format numbers explicitly, because Lua would print large ones with an exponent. A batch repeats the same few.
 local function number(value)
-  if value == math.floor(value) then return string.format('%.0f', value) end
-  return string.format('%.6f', value)
+  if not formatted[value] then
+    if value ~= math.floor(value) then return string.format('%.6f', value) end
+    formatted[value] = string.format('%.0f', value)
+  end
+  return formatted[value]
 end
 
 local clock

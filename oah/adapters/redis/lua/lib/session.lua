@@ -14,35 +14,50 @@ local function sound(s)
   return (s.state == 'leased' or s.state == 'parked') and s.worker and s.token
 end
 
+-- `old` has the stored values in FIELDS order, with false for a missing one. One constructor sizes the table once.
+local function build_session(sid, old)
+  return {
+    id = sid, old = old, state = old[1] or nil, lane = old[2] or nil, ws = old[3] or nil, class = old[4] or nil,
+    score = old[5] or nil, worker = old[6] or nil, token = old[7] or nil, request = old[8] or nil,
+    counter = old[9] or nil, heard = old[10] or nil, ['until'] = old[11] or nil, reasons = old[12] or nil,
+    priority = old[13] or nil,
+  }
+end
+
 local function load_session(sid)
-  local values = call('HMGET', key_session(sid), unpack(FIELDS))
-  local s = {id = sid, old = {}}
-  local any = false
-  for n, field in ipairs(FIELDS) do
-    if values[n] then s[field], s.old[field], any = values[n], values[n], true end
+  local s = build_session(sid, call('HMGET', key_session(sid), unpack(FIELDS)))
+  if sound(s) then return s end
+  for n = 1, #FIELDS do
+    if s.old[n] then
+      set_aside(key_session(sid))
+      s = build_session(sid, {})
+      break
+    end
   end
-  if any and not sound(s) then
-    set_aside(key_session(sid))
-    s = {id = sid, old = {}}
-  end
-  if not s.state then s.state = 'idle' end
+  s.state = 'idle'
   return s
 end
 
+-- Scratch lists of save_session, reused to save allocations.
+local changed_fields, gone_fields = {}, {}
+
 local function save_session(s)
-  local changed, gone = {}, {}
-  for _, field in ipairs(FIELDS) do
+  local old, changed, gone = s.old, 0, 0
+  for n = 1, #FIELDS do
+    local field = FIELDS[n]
     local value = s[field]
     if value == nil then
-      if s.old[field] then gone[#gone + 1] = field end
-    elseif value ~= s.old[field] then
-      changed[#changed + 1] = field
-      changed[#changed + 1] = value
+      if old[n] then
+        gone = gone + 1
+        gone_fields[gone], old[n] = field, false
+      end
+    elseif value ~= old[n] then
+      changed = changed + 2
+      changed_fields[changed - 1], changed_fields[changed], old[n] = field, value, value
     end
-    s.old[field] = value
   end
-  if #gone > 0 then call('HDEL', key_session(s.id), unpack(gone)) end
-  if #changed > 0 then call('HSET', key_session(s.id), unpack(changed)) end
+  if gone > 0 then call('HDEL', key_session(s.id), unpack(gone_fields, 1, gone)) end
+  if changed > 0 then call('HSET', key_session(s.id), unpack(changed_fields, 1, changed)) end
 end
 
 local function forget_session(s)

@@ -5,10 +5,11 @@
 -- Whether any workspace is capped, cached for this call.
 local any_capped
 
-local function groups_of(s) return 'ws:' .. s.ws, profile_of(s.lane), 'all' end
-
 local function enter_slot(s)
-  for _, group in ipairs({groups_of(s)}) do call('SADD', key_active(group), s.id) end
+  local workspace, profile, all = 'ws:' .. s.ws, profile_of(s.lane), 'all'
+  call('SADD', key_active(workspace), s.id)
+  call('SADD', key_active(profile), s.id)
+  call('SADD', key_active(all), s.id)
 end
 
 local function at_cap(ws, cap)
@@ -52,6 +53,9 @@ local function leave_group(group, sid)
 end
 
 local function leave_slot(s)
-  for _, group in ipairs({groups_of(s)}) do leave_group(group, s.id) end
+  local workspace, profile, all = 'ws:' .. s.ws, profile_of(s.lane), 'all'
+  if call('SREM', key_active(workspace), s.id) == 1 then uncap(s.ws) end
+  call('SREM', key_active(profile), s.id)
+  call('SREM', key_active(all), s.id)
   wake_unfull()
 end
