@@ -43,6 +43,7 @@ def build_sandbox(settings: Settings) -> KernelSandbox | None:
         ),
         homes=tuple(map(Path, _resolve(data / "homes", shared))),
         work=tuple(map(Path, _resolve(settings.work_dir or data / "work", shared and shared / ".work"))),
+        project=_find_project(settings) if mechanism == "Landlock" else None,
         uid=section.agent_uid,
         gid=section.agent_gid,
     )
@@ -99,6 +100,11 @@ def _find_landlock_gap(settings: Settings) -> tuple[str, str] | None:
             f"agents are not isolated: Landlock cannot hide {conflict} inside a directory that agents write to",
             "allow user namespaces, or keep OAH's data outside the project and the temporary directory",
         )
+    if project := _find_project(settings):
+        return (
+            f"agents are not isolated if they work in {project}: Landlock cannot hide .oah from them",
+            "allow user namespaces, or move .oah to a place such as ~/.local/state/oah and set OAH_DATA_DIR",
+        )
     abi = landlock.abi_version()
     if abi < landlock.TRUNCATE_ABI:
         return "agents can truncate hidden files", "allow user namespaces, or use Linux 6.2 or later"
@@ -112,10 +118,16 @@ def _find_landlock_gap(settings: Settings) -> tuple[str, str] | None:
 
 
 def _find_landlock_conflict(settings: Settings) -> str | None:
-    """Return a hidden path that would make Landlock forbid new files in the project or the temporary directory."""
-    project = settings.data_dir.parent if settings.data_dir.name == ".oah" else None
-    needed = _resolve(tempfile.gettempdir(), project)
-    return next((path for path in list_hidden_paths(settings) if any(is_within(path, each) for each in needed)), None)
+    """Return a hidden path that would make Landlock forbid new files in the temporary directory."""
+    temporary = os.path.realpath(tempfile.gettempdir())
+    return next((path for path in list_hidden_paths(settings) if is_within(path, temporary)), None)
+
+
+def _find_project(settings: Settings) -> Path | None:
+    """Return the project that holds the default data directory. Landlock cannot hide that and allow files beside it."""
+    project = settings.data_dir.parent.resolve()
+    holds_data = any(is_within(path, str(project)) for path in list_hidden_paths(settings))
+    return project if settings.data_dir.name == ".oah" and holds_data else None
 
 
 def _database_files(settings: Settings) -> list[str]:

@@ -119,3 +119,21 @@ def test_agent_reaches_its_project_but_not_oah_or_another_workspace(worker, shor
 
         assert finish(other, other.create_session("exec", cwd=work)["id"], "cat f")["error"]["code"] == "cwd_forbidden"
     assert output(client, client.create_session("exec", cwd=work)["id"], "cat f") == ["x"]
+
+
+def test_landlock_exposes_a_projects_data_directory_only_to_sessions_in_that_project(short_tmp, start_fleet):
+    project = create_repository(short_tmp / "p", {"a.txt": b"one\n"})
+    prefix, env = WORKERS["landlock"]
+    fleet = start_fleet(name="p/.oah", workers=1, lease_seconds=30, ready_within=120, env=env, starter=starter(prefix))
+    client = fleet.client
+    [pid] = output(client, client.create_session("shell")["id"], "echo $$")
+    commands = {
+        "create": "echo x > new && cat new",
+        "project": f"cat {project}/a.txt",
+        "key": f"cat {fleet.data_dir}/admin.key",
+        "other-environment": f"cat /proc/{pid}/environ",
+    }
+    assert succeeding(client, client.create_session("shell")["id"], commands) == {"create", "project"}
+    inside = client.create_session("shell", cwd=str(project))["id"]
+    assert succeeding(client, inside, commands) == {"create", "project", "key"}
+    assert any(f"not isolated if they work in {project}" in line for line in fleet.lines(1))

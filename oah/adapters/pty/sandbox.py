@@ -25,12 +25,16 @@ _PROBE_SECONDS = 60
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KernelSandbox:
-    """Implements `Sandbox`. `homes` and `work` are the resolved roots of the sessions' directories."""
+    """Implements `Sandbox`. `homes` and `work` are the resolved roots of the sessions' directories.
+
+    `project` is a directory whose hidden paths the mechanism cannot hide from sessions that work in it.
+    """
 
     mechanism: Mechanism | None
     policy: PathPolicy
     homes: tuple[Path, ...] = ()
     work: tuple[Path, ...] = ()
+    project: Path | None = None
     uid: int | None = None
     gid: int | None = None
 
@@ -50,11 +54,14 @@ class KernelSandbox:
                 code="cwd_forbidden",
                 hint="choose another directory, or share this one with all agents in OAH_WORKER__SHARED_PATHS",
             )
+        if self.project and (self.project.is_relative_to(path) or path.is_relative_to(self.project)):
+            return self.project
         return Path("/")  # already accessible, so nothing is added
 
     def confinement(self, own: Sequence[Path]) -> Confinement | None:
         """See ports.sandbox.Sandbox."""
-        return None if self.mechanism is None else Confinement(self.mechanism, self.policy.rules(map(str, own)))
+        policy = self.policy.exposing(str(self.project)) if self.project in own else self.policy
+        return None if self.mechanism is None else Confinement(self.mechanism, policy.rules(map(str, own)))
 
     def wrap(self, argv: Sequence[str], cwd: Path, own: Sequence[Path]) -> Sequence[str] | None:
         """See ports.sandbox.Sandbox."""

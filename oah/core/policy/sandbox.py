@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal, TypeAlias
 
 Access: TypeAlias = Literal["hidden", "read", "write"]
@@ -28,6 +28,10 @@ class PathPolicy:
             if access != inherited and (inherited, access) != ("write", "read"):
                 rules[path] = access
         return rules
+
+    def exposing(self, root: str) -> PathPolicy:
+        """Return a policy that hides nothing below `root`."""
+        return replace(self, hidden=tuple(path for path in self.hidden if not is_within(path, root)))
 
     def hides(self, path: str) -> bool:
         """Return whether the path is hidden from a session that does not own it."""

@@ -64,5 +64,5 @@ def test_missing_isolation_warns_by_default_and_is_fatal_when_required(monkeypat
         sandbox.prepare_isolation(required)
 
     assert "agents are not isolated" in caplog.text
-    assert sandbox.build_sandbox(default).confinement(()) is None
+    assert (sandbox.build_sandbox(default).confinement(()) is None) == (mechanism is None)
     assert [next(examine_isolation(each)).level for each in (default, required)] == [Level.WARNING, Level.ERROR]
