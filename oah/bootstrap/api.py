@@ -126,7 +126,12 @@ def _build_api_context(
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
         body_bytes=limits.body_bytes,
         batch_runs=limits.batch_runs,
-        ready={"database": resources.store.check, "redis": resources.check_redis, "start": prepared},
+        ready={
+            "database": resources.store.check,
+            "redis": resources.check_redis,
+            "start": prepared,
+            **({"workers": lambda: _check_workers(workers)} if workers else {}),
+        },
         stuck=lambda: [reason for worker in workers for reason in worker.liveness.stuck()],
         local_workers=lambda: frozenset(WorkerId(worker.id) for worker in workers),
         jobs=jobs,
@@ -139,6 +144,13 @@ def _build_api_context(
         subagent_reserve=settings.scale.subagent_reserve,
         version=oah_version(),
     )
+
+
+def _check_workers(workers: Sequence[Worker]) -> None:
+    """Raise Unavailable if every embedded worker fails a check."""
+    failures = [worker.failed_checks() for worker in workers]
+    if all(failures):
+        raise Unavailable("; ".join(failures[0]))
 
 
 def _check_started(startup_gate: StartupGate) -> None:

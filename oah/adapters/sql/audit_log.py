@@ -83,5 +83,5 @@ def _entry_from_row(row: Any) -> AuditRow:
         action=row.action,
         subject=row.subject,
         workspace_id=None if row.workspace_id is None else WorkspaceId(row.workspace_id),
-        data=row.data or {},
+        data=dict(row.data or {}),
     )

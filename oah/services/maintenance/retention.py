@@ -6,6 +6,7 @@ as a missing recording and the next scan removes. The opposite order would leak 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -17,6 +18,8 @@ from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.store.retention import RetentionCursor, RetentionStore
 from oah.ports.telemetry import Telemetry
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
@@ -78,11 +81,13 @@ class RetentionPruner:
         self, age: timedelta, after: RetentionCursor | None, *, dry_run: bool
     ) -> tuple[int, RetentionCursor | None]:
         found = self.store.find_expired_recordings(age, after=after, limit=self.window)
-        if found.items and not dry_run:
-            for each in found.items:
-                self.blobs.delete(each.key)
-            self.store.clear_recording_refs(found.items)
-        return len(found.items), found.mark
+        if dry_run or not found.items:
+            return len(found.items), found.mark
+        deleted = sum(self.blobs.delete(each.key) for each in found.items)
+        if missing := len(found.items) - deleted:
+            log.warning("%d expired recordings were not found; check that workers use the same blob store", missing)
+        self.store.clear_recording_refs(found.items)
+        return deleted, found.mark
 
     def _prune_homes(
         self, age: timedelta, after: RetentionCursor | None, *, dry_run: bool

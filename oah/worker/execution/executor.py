@@ -23,7 +23,7 @@ from oah.services.access.run_keys import run_key
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.settler import Settler
 from oah.worker.execution.agent_launcher import AgentLauncher
-from oah.worker.execution.failures import CLOSE_GRACE, NOT_STARTED, FailureHandler
+from oah.worker.execution.failures import CLOSE_GRACE, FailureHandler
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.message_delivery import MessageDeliverer, NextAction
 from oah.worker.execution.reporter import AttemptReporter
@@ -340,7 +340,7 @@ class AttemptExecutor:
         if result.error_code == "host_lost":
             self._failures.count_kill("host_lost")
             return OrphanedAttempt(assignment.fence, "host_lost")
-        if result.error_code in NOT_STARTED:
+        if self._failures.should_release(result.error_code):
             return ReleasedAttempt(assignment.fence, assignment.ready_class)
         if assignment.give_back and result.status in (TurnStatus.FAILED, TurnStatus.WAITING):
             return self._failures.handle_drain(assignment, begun, kind, asked=False)

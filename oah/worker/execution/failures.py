@@ -23,7 +23,7 @@ CLOSE_GRACE = timedelta(seconds=2)
 NOT_STARTED = ("deadline_passed", "host_away")
 """Error codes for an expired lease or a missing PTY host. Nothing ran, so the run is released without penalty."""
 
-_POSSIBLE_WORKER_FAULTS = ("spawn_failed", "home_unavailable")
+_POSSIBLE_WORKER_FAULTS = ("spawn_failed", "home_unavailable", "worktree_failed", "upload_failed", "agent_error")
 
 
 class FailureHandler:
@@ -44,7 +44,7 @@ class FailureHandler:
 
     def handle_launch_error(self, assignment: Assignment, begun: float, error: OahError) -> ExecutionResult:
         """Build the result for an agent that could not be launched."""
-        if error.code in NOT_STARTED or self._is_worker_at_fault(error):
+        if error.code in NOT_STARTED or (error.code in _POSSIBLE_WORKER_FAULTS and self._fails_checks()):
             return ReleasedAttempt(assignment.fence, assignment.ready_class)
         if isinstance(error, Unavailable):
             return OrphanedAttempt(assignment.fence, "host_lost")
@@ -53,10 +53,14 @@ class FailureHandler:
         outcome = Outcome(RunStatus.FAILED, error=_to_run_error(error), agent="fresh")
         return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
 
-    def _is_worker_at_fault(self, error: OahError) -> bool:
+    def should_release(self, error_code: str | None) -> bool:
+        """Return whether a turn's program did not start, through no fault of the run."""
+        return error_code in NOT_STARTED or (error_code == "spawn_failed" and self._fails_checks())
+
+    def _fails_checks(self) -> bool:
         """Run the worker's checks. A failed one stops claiming, so a released run does not come straight back."""
         preflight = self._context.preflight
-        return error.code in _POSSIBLE_WORKER_FAULTS and preflight is not None and bool(preflight.check())
+        return preflight is not None and bool(preflight.check())
 
     def handle_late_start(self, assignment: Assignment, begun: float, reason: TimeoutReason) -> ExecutionResult:
         """Time out a run before launch. Any warm agent is closed, because parking it again requires a turn."""

@@ -14,7 +14,7 @@ from sqlalchemy import Connection, case, func, insert, or_, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
-from oah.adapters.sql.db.decoding import row_decoder
+from oah.adapters.sql.db.decoding import decode_or, row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.text import encode_json, require_storable, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository
@@ -218,7 +218,9 @@ class JobRepository(Repository):
                     .group_by(table.c.kind, table.c.state)
                 )
                 ended = {
-                    (kind, JobState(state)): int(count) for kind, state, count in connection.execute(finished_query)
+                    (kind, known): int(count)
+                    for kind, state, count in connection.execute(finished_query)
+                    if (known := decode_or(JobState, state, None))
                 }
         queued, running = (found.get(state, 0) for state in OPEN)
         return JobStats(queued=queued, running=running, ended=ended, until=until)
@@ -251,5 +253,5 @@ def _get_job(connection: Connection, job_id: str, workspace_id: WorkspaceId | No
 
 @row_decoder
 def _job_from_row(row: Any) -> Job:
-    values = dict(row._mapping)
-    return Job(**{**values, "state": JobState(row.state), "arguments": row.arguments or {}})
+    values = {**row._mapping, "result": None if row.result is None else dict(row.result)}
+    return Job(**{**values, "state": JobState(row.state), "arguments": dict(row.arguments or {})})

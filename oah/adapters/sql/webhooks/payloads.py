@@ -11,6 +11,7 @@ from typing import Any
 
 from sqlalchemy import Connection, select
 
+from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import decode_json, to_optional_datetime
 from oah.adapters.sql.schema.maintenance import webhook_deliveries
 from oah.adapters.sql.schema.runs import run_attempts, run_events, runs, sessions
@@ -62,7 +63,7 @@ def build_webhook_payload(connection: Connection, delivery_id: str) -> str:
         .outerjoin(sessions, sessions.c.id == webhook_deliveries.c.session_id)
         .where(webhook_deliveries.c.id == delivery_id)
     ).one()
-    data = decode_json(row.data) or {}
+    data = decode_or(lambda value: dict(decode_json(value) or {}), row.data, {})
     document: dict[str, Any] = {
         "id": row.id,
         "type": row.type,
@@ -73,7 +74,7 @@ def build_webhook_payload(connection: Connection, delivery_id: str) -> str:
         "number": row.number if row.session_id else None,
         "session": None
         if row.agent is None
-        else {"agent": row.agent, "pool": row.pool, "labels": decode_json(row.labels)},
+        else {"agent": row.agent, "pool": row.pool, "labels": decode_or(decode_json, row.labels, None)},
         "run": None if row.run_id is None else _build_run_summary(row, data),
         "data": data if len(json.dumps(data)) <= MAX_EVENT_DATA_BYTES else {"truncated": True},
     }
@@ -88,7 +89,7 @@ def _build_run_summary(row: Any, data: dict[str, Any]) -> dict[str, Any]:
         "class": row.run_class,
         "attempt": row.event_attempt,
         "parent_run_id": row.parent_run_id,
-        "metadata": decode_json(row.run_metadata),
+        "metadata": decode_or(decode_json, row.run_metadata, None),
         "worker_id": row.worker_id,
         "created_at": _format_timestamp(row.run_created_at),
         "started_at": _format_timestamp(row.started_at),
