@@ -53,10 +53,10 @@ from oah.core.policy import claim_order, pressure, retry
 from oah.ports.blobs import Blobs
 from oah.runtime.group import ComponentGroup
 from oah.settings import PressureSettings, Settings
-from oah.worker.capacity.profile_checks import ProfileChecks
 from oah.worker.context import WorkerContext, WorkerRules
 from oah.worker.control.drain import resolve_shutdown_grace
 from oah.worker.identity import Identity, reserve_name
+from oah.worker.profile_checks import ProfileChecks
 from oah.worker.worker import Worker
 
 _log = logging.getLogger(__name__)

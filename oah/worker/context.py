@@ -29,8 +29,8 @@ from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
 from oah.ports.workdir import ChangeTracker, LocalDirectories
 from oah.services.recovery.recover import RecoverOwners
-from oah.worker.capacity.profile_checks import ProfileChecks
 from oah.worker.preflight import Preflight
+from oah.worker.profile_checks import ProfileChecks
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,7 +12,7 @@ from oah.bootstrap.agent_check import AgentCheckOptions, run_agent_check
 from oah.bootstrap.program_gate import ProgramGate
 from oah.core.dialogue.config.profile import Profile, parse_profile
 from oah.testing.fleet import Fleet
-from oah.worker.capacity.profile_checks import PENDING
+from oah.worker.profile_checks import PENDING
 from tests.support.terminals import bench
 from tests.support.warm import warm
 

@@ -9,7 +9,7 @@ from oah.adapters.pty.version_probe import VersionProbe
 from oah.bootstrap.worker import build_profile_checks, find_unusable_profiles
 from oah.core.dialogue.config.profile import Profile, parse_profile
 from oah.settings import Settings
-from oah.worker.capacity.profile_checks import PENDING
+from oah.worker.profile_checks import PENDING
 from tests.support.waiting import eventually
 
 SHORT = timedelta(seconds=1)
