@@ -262,7 +262,7 @@ class RecoveryStore(Protocol):
 class StatsStore(RunStatsStore, Protocol):
     """Count runs and sessions, and repair the queued-run counters."""
 
-    def get_counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta) -> StoreCounts: ...
+    def get_counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta, ended: bool = True) -> StoreCounts: ...
 
 
 class AccessStore(Protocol):

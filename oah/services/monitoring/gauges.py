@@ -61,7 +61,9 @@ class QueueGauges:
     _unserved: frozenset[str] = field(default_factory=frozenset)
 
     def __post_init__(self) -> None:
-        self._count = AdaptiveCache(self.clock, lambda: count_queue(self.store.stats, self.broker, lease=self.lease))
+        self._count = AdaptiveCache(
+            self.clock, lambda: count_queue(self.store.stats, self.broker, lease=self.lease, ended=False)
+        )
 
     def __call__(self) -> None:
         """Update the gauges from SQL, the broker and the worker registry, in that order."""

@@ -99,10 +99,10 @@ class QueueCounts:
         return max(0, self.ready_sessions - self.counts.ready_sessions)
 
 
-def count_queue(store: StatsStore, broker: Broker, *, lease: timedelta) -> QueueCounts:
-    """Count the queue in Redis and SQL. The cost grows with the backlog. Raises `Unavailable`."""
+def count_queue(store: StatsStore, broker: Broker, *, lease: timedelta, ended: bool = True) -> QueueCounts:
+    """Count the queue in Redis and SQL. With `ended`, the cost grows with the history. Raises `Unavailable`."""
     ready = sum(depth.sessions for depth in broker.queue_stats().ready)
-    return QueueCounts(store.get_counts(None, lease=lease), ready)
+    return QueueCounts(store.get_counts(None, lease=lease, ended=ended), ready)
 
 
 def build_queue_snapshot(
@@ -197,7 +197,7 @@ def load_recovery_overview(
     return RecoveryOverview(
         figures=stats,
         quarantine=latest.items,
-        stale_owners=stats_store.get_counts(workspace_id, lease=lease).stale_owners,
+        stale_owners=stats_store.get_counts(workspace_id, lease=lease, ended=False).stale_owners,
     )
 
 

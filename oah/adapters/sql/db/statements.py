@@ -31,7 +31,6 @@ class SubmitSession:
     state: SessionState
     held: bool
     next_position: int
-    queued_in_workspace: int
     workspace_cap: int | None
     queued: int
     number: int
@@ -48,8 +47,8 @@ SUBMIT_COLUMNS = """s.id, s.workspace_id, s.pool, s.agent, s.state, s.holds, s.n
 
 @row_decoder
 def submit_session_from_row(row: Sequence[Any]) -> SubmitSession:
-    """Decode `SUBMIT_COLUMNS`, followed by the workspace's number of queued runs."""
-    _, workspace, pool, agent, state, holds, position, queued, number, front, cap, per_minute, burst, total = row
+    """Decode `SUBMIT_COLUMNS`."""
+    _, workspace, pool, agent, state, holds, position, queued, number, front, cap, per_minute, burst = row
     lane, rate = Lane(pool, agent), build_rate(per_minute, burst)
     return SubmitSession(
         workspace,
@@ -57,7 +56,6 @@ def submit_session_from_row(row: Sequence[Any]) -> SubmitSession:
         SessionState(state),
         bool(decode_holds(holds)),
         position,
-        total,
         cap,
         queued,
         number,
@@ -296,6 +294,7 @@ class Statements(Protocol):
         """Lock sessions in ID order without reading them."""
         ...
 
+    def count_queued(self, workspaces: Sequence[str]) -> Callable[[], dict[str, int]]: ...
     def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]: ...
     def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
         """Reserve idempotency keys, waiting for concurrent reservations, and return those that already existed."""

@@ -5,17 +5,27 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from datetime import datetime, timedelta
+from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, case, distinct, exists, func, select, text
+from sqlalchemy import ColumnElement, Connection, Select, exists, func, select, text
 
 from oah.adapters.sql.columns import MICROSECOND, age_us
 from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.recovery.owners import ACTIVE
-from oah.adapters.sql.schema.runs import RECOVERED, runs, session_owners, sessions, workspace_counters
+from oah.adapters.sql.runs.listing import in_workspace, select_queued_count
+from oah.adapters.sql.schema.runs import (
+    CLASS_RANKS,
+    ELIGIBLE,
+    QUEUED,
+    RECOVERED,
+    runs,
+    session_owners,
+    sessions,
+)
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.lane import Lane
-from oah.core.model.run import RecoveryState, RunStatus
+from oah.core.model.run import RecoveryState, RunClass, RunStatus
 from oah.ports.store.protocol import StoreCounts
 from oah.ports.store.stats import LaneRunCounts, RecoveryStats
 
@@ -32,43 +42,41 @@ LANE_RUNS = (
 class StatsRepository(Repository):
     """Repository for run and session statistics."""
 
-    def get_counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta) -> StoreCounts:
+    def get_counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta, ended: bool = True) -> StoreCounts:
         """Count runs and sessions in one workspace or in all.
 
-        This scans rows, so call it every few seconds rather than on every request.
+        Queued runs are taken from counters. The cost grows with the sessions and their deferred and subagent runs, and
+        with the whole history unless `ended` is false. Call this every few seconds rather than on every request.
         """
         workspace_filter: list[ColumnElement[bool]] = (
             [] if workspace_id is None else [runs.c.workspace_id == workspace_id]
         )
-        by_status = select(runs.c.status, func.count()).where(*workspace_filter).group_by(runs.c.status)
+        statuses = [status for status in RunStatus if status in ACTIVE or (ended and status.terminal)]
+        by_status = (
+            select(runs.c.status, func.count())
+            .where(in_workspace(workspace_id), runs.c.status.in_(statuses))
+            .group_by(runs.c.status)
+        )
         waiting = (
             select(func.count()).select_from(runs).where(text("status = 'queued' AND deferred"), *workspace_filter)
         )
+        queued = select(select_queued_count(workspace_id).scalar_subquery(), waiting.scalar_subquery())
         owners = select(func.count()).select_from(session_owners)
         if workspace_id is not None:
             owners = owners.join(sessions, sessions.c.id == session_owners.c.session_id).where(
                 sessions.c.workspace_id == workspace_id
             )
         stale = owners.where(age_us(session_owners.c.seen_at) > lease // MICROSECOND)
-        eligible = text("runs.status = 'queued' AND NOT runs.deferred")
-        owned = exists().where(session_owners.c.session_id == sessions.c.id)
-        ready = (
-            select(
-                func.count(),
-                func.coalesce(func.sum(case((runs.c["class"] == "subagent", 1), else_=0)), 0),
-                func.count(distinct(runs.c.session_id)),
-            )
-            .select_from(runs.join(sessions, sessions.c.id == runs.c.session_id))
-            .where(eligible, sessions.c.held == 0, ~owned, *workspace_filter)
-        )
-        waits = exists().where(runs.c.session_id == session_owners.c.session_id, eligible)
-        locked = owners.where(waits)
+        first_eligible = select(runs.c.position).where(runs.c.session_id == session_owners.c.session_id, text(ELIGIBLE))
+        locked = owners.where(first_eligible.order_by(runs.c.position).limit(1).scalar_subquery().is_not(None))
         with self._database.read() as connection:
-            ready_runs, ready_subagents, ready_sessions = connection.execute(ready).one()
-            found = {RunStatus(status): int(count) for status, count in connection.execute(by_status)}
-            deferred = _read_count(connection, waiting)
+            self._database.prefer_index_scans(connection)
+            ready_runs, ready_subagents, ready_sessions = connection.execute(_select_ready(workspace_id)).one()
+            found = dict.fromkeys(statuses, 0)
+            found.update((RunStatus(status), int(count)) for status, count in connection.execute(by_status))
+            found[RunStatus.QUEUED], deferred = map(int, connection.execute(queued).one())
             return StoreCounts(
-                runs={status: found.get(status, 0) for status in RunStatus},
+                runs={status: found[status] for status in RunStatus if status in found},
                 queued_eligible=found.get(RunStatus.QUEUED, 0) - deferred,
                 deferred=deferred,
                 active_sessions=sum(found.get(RunStatus(status), 0) for status in ACTIVE),
@@ -83,7 +91,7 @@ class StatsRepository(Repository):
     def count_queued_runs(self) -> int:
         """Add up the workspaces' counters of queued runs."""
         with self._database.read() as connection:
-            return _read_count(connection, select(func.coalesce(func.sum(workspace_counters.c.queued), 0)))
+            return _read_count(connection, select_queued_count(None))
 
     def count_runs_by_lane(self) -> dict[Lane, LaneRunCounts]:
         """Count the running and waiting runs of each lane."""
@@ -134,6 +142,27 @@ class StatsRepository(Repository):
             newest_quarantined_at=max((to_datetime(row[4]) for row in quarantined if row[4]), default=None),
             newest_recovered_at=None if latest is None else datetime.fromisoformat(latest),
         )
+
+
+def _select_ready(workspace_id: WorkspaceId | None) -> Select[Any, Any, Any]:
+    """Build a query for the ready runs, subagent runs and sessions, with two probes of ix_runs_waiting per session."""
+
+    def count(condition: str) -> ColumnElement[int]:
+        where = (runs.c.session_id == sessions.c.id, text(f"{QUEUED} AND {condition}"))
+        return select(func.count()).select_from(runs).where(*where).scalar_subquery()
+
+    # Unlike `deferred` and `NOT deferred`, these conditions do not let the planner use another partial index.
+    per_session = select(
+        (sessions.c.queued_count - count("deferred = (SELECT true)")).label("eligible"),
+        count(f"deferred = (SELECT false) AND class_rank = {CLASS_RANKS[RunClass.SUBAGENT]}").label("subagents"),
+    ).where(
+        sessions.c.queued_count > 0, sessions.c.held == 0, ~exists().where(session_owners.c.session_id == sessions.c.id)
+    )
+    if workspace_id is not None:
+        per_session = per_session.where(sessions.c.workspace_id == workspace_id)
+    ready = per_session.cte().prefix_with("MATERIALIZED").c
+    sums = (func.coalesce(func.sum(column), 0) for column in (ready.eligible, ready.subagents))
+    return select(*sums, func.count()).where(ready.eligible > 0)
 
 
 def _read_count(connection: Connection, statement: object) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -21,7 +22,9 @@ from oah.adapters.sql.postgres.execution import PostgresExecution
 from oah.adapters.sql.postgres.outbox import PostgresOutbox
 from oah.adapters.sql.postgres.submit import PostgresSubmit
 
-COUNTER_SHARDS = 8
+COUNTER_SHARDS = 128
+TRANSACTIONS_PER_SHARD = 128
+"""An update reads all versions of its row that an old snapshot keeps alive, so a process moves from shard to shard."""
 MIGRATION_LOCK = 0x0A4_5C4E
 """Key of the advisory lock under which migrations run."""
 
@@ -42,6 +45,7 @@ class PostgresDatabase(Database):
     def __init__(self, url: str, *, pool: int = 8, dispatch_pool: int | None = None) -> None:
         self.url = url
         self.part = os.getpid() % COUNTER_SHARDS
+        self._transactions = itertools.count()
         connector = Connector(url)
         self._hot_engine = _create_engine(connector.open_hot, dispatch_pool or pool, pool_reset_on_return=None)
         self._default_engine = _create_engine(connector.open_default, pool)
@@ -54,7 +58,8 @@ class PostgresDatabase(Database):
     def hot(self) -> Iterator[PostgresStatements]:
         """Open a transaction on a raw connection, since SQLAlchemy's overhead exceeds the cost of a small batch."""
         with translate_sql_errors(), closing(TransactionCursor(self._hot_engine)) as cursor:
-            yield PostgresStatements(cursor, self.part)
+            shard = (self.part + next(self._transactions) // TRANSACTIONS_PER_SHARD) % COUNTER_SHARDS
+            yield PostgresStatements(cursor, shard)
             cursor.commit()
 
     @contextmanager

@@ -98,7 +98,7 @@ _QUEUE_COLUMNS = """CASE WHEN f.recovery_attempts >= 1 THEN 'suspect' WHEN f.cla
   s.held, s.holds, (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint), s.event_seq,
   coalesce(f.priority, 0)"""
 _QUEUE_HEAD = """LEFT JOIN LATERAL (SELECT recovery_attempts, priority, class, class_rank FROM runs
-  WHERE session_id = s.id AND status = 'queued' AND NOT deferred ORDER BY position LIMIT 1) f ON true"""
+  WHERE session_id = s.id AND status = 'queued' AND NOT deferred {} ORDER BY position LIMIT 1) f ON true"""
 
 SETTLE = f"""
 WITH up AS (UPDATE runs r SET status = c.status, ended_at = clock_timestamp(),
@@ -124,8 +124,8 @@ sq AS (UPDATE sessions s SET event_seq = s.event_seq + 1,
     closed_at = CASE WHEN s.state = 'closing' AND s.queued_count = 0 THEN up.ended_at ELSE s.closed_at END,
     session_ref = coalesce(up.session_ref, s.session_ref), home = coalesce(up.home::jsonb, s.home)
   FROM up WHERE s.id = ANY(ARRAY[up.session_id])
-  RETURNING s.id, s.event_seq, s.held, s.holds, up.n, up.run_id, up.attempt, up.status, up.data, up.ended_at,
-    up.voided),
+  RETURNING s.id, s.event_seq, s.held, s.holds, s.queued_count, up.n, up.run_id, up.attempt, up.status, up.data,
+    up.ended_at, up.voided),
 ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
   SELECT id, event_seq, run_id, attempt, 'run.' || status, data, ended_at FROM sq),
 ra AS (UPDATE run_attempts a SET ended_at = up.ended_at, outcome = up.status, agent = up.agent,
@@ -139,7 +139,7 @@ pk AS (UPDATE session_owners o SET parked = true FROM up
   WHERE o.session_id = ANY(ARRAY[up.session_id]) AND o.claim_token = up.token
     AND up.keep_owner)
 SELECT s.n, s.status, s.voided, (SELECT true FROM webhooks WHERE active LIMIT 1), {_QUEUE_COLUMNS}
-FROM sq s {_QUEUE_HEAD}
+FROM sq s {_QUEUE_HEAD.format("AND s.queued_count <> 0")}
 """
 
 # True if the run has no stop request, or only a timeout of the attempt being released.
@@ -199,7 +199,7 @@ ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, 
 SELECT o.n, sq.base + o.i FROM o JOIN sq ON sq.id = o.session_id
 """
 
-QUEUE_STATE = f"SELECT s.id, {_QUEUE_COLUMNS} FROM sessions s {_QUEUE_HEAD} WHERE s.id = ANY(%(sessions)s)"
+QUEUE_STATE = f"SELECT s.id, {_QUEUE_COLUMNS} FROM sessions s {_QUEUE_HEAD.format('')} WHERE s.id = ANY(%(sessions)s)"
 
 ACTIVE_SESSIONS = """
 SELECT a.session_id FROM unnest(%(sessions)s::text[]) AS c(id) CROSS JOIN LATERAL (SELECT session_id FROM runs

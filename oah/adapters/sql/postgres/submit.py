@@ -20,9 +20,13 @@ from oah.adapters.sql.postgres.cursor import BatchCursor
 from oah.adapters.sql.schema.runs import CHILD, IS_ATTEMPT_TIMEOUT, LIVE_CHILD
 from oah.core.policy.children import MAX_TREE_DEPTH
 
+COUNT_QUEUED = """
+SELECT c.id, (SELECT coalesce(sum(queued), 0)::bigint FROM workspace_counters WHERE workspace_id = c.id)
+FROM unnest(%(workspaces)s::text[]) AS c(id)
+"""
+
 LOCK_FOR_SUBMIT = f"""
-SELECT {SUBMIT_COLUMNS},
-  (SELECT coalesce(sum(k.queued), 0)::bigint FROM workspace_counters k WHERE k.workspace_id = s.workspace_id)
+SELECT {SUBMIT_COLUMNS}
 FROM sessions s CROSS JOIN LATERAL (SELECT * FROM workspaces WHERE id = s.workspace_id LIMIT 1) w
 WHERE s.id = ANY(%(sessions)s) ORDER BY s.id FOR NO KEY UPDATE OF s
 """
@@ -149,11 +153,13 @@ class PostgresSubmit:
     _cursor: BatchCursor
     _part: int
 
-    def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]:
-        """Lock sessions in ID order and read their counters.
+    def count_queued(self, workspaces: Sequence[str]) -> Callable[[], dict[str, int]]:
+        """Count the queued runs of each workspace without a lock, and return a function that gets the result."""
+        rows = self._cursor.defer(COUNT_QUEUED, {"workspaces": list(workspaces)})
+        return lambda: dict(rows())
 
-        Session counters are current; the workspace count is read from the statement's snapshot without a lock.
-        """
+    def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]:
+        """Lock sessions in ID order and read their counters."""
         rows = self._cursor.fetch(LOCK_FOR_SUBMIT, {"sessions": list(sessions)})
         return {row[0]: submit_session_from_row(row) for row in rows}
 

@@ -10,14 +10,22 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from sqlalchemy import ColumnElement, Select, Table, select, text, true, union_all
+from sqlalchemy import ColumnElement, FromClause, Select, Table, func, select, text, true, union_all
 
 from oah.adapters.sql.db.pagination import MAX_PAGE_SIZE, after_cursor
-from oah.adapters.sql.schema.runs import UNSUCCESSFUL, runs, workspaces
+from oah.adapters.sql.schema.runs import QUEUED, UNSUCCESSFUL, runs, workspace_counters, workspaces
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.run import RunStatus
 
 UNFINISHED = tuple(status for status in RunStatus if not status.terminal)
+MAX_SORTED_QUEUE = 1_000
+"""Up to this many queued runs are sorted for a page. More are read in order from an index that all workspaces share."""
+
+
+def select_queued_count(workspace_id: WorkspaceId | None) -> Select[Any]:
+    """Build a query that adds up the counters of queued runs in one workspace or in all."""
+    total = select(func.coalesce(func.sum(workspace_counters.c.queued), 0))
+    return total if workspace_id is None else total.where(workspace_counters.c.workspace_id == workspace_id)
 
 
 def in_workspace(workspace_id: WorkspaceId | None) -> ColumnElement[bool]:
@@ -35,6 +43,8 @@ class PageCandidates:
     workspace_id: WorkspaceId | None
     cursor: str | None
     limit: int
+    queued: int = 0
+    """The result of `select_queued_count`, if queued runs are listed."""
 
     def of(self, table: Table, conditions: Sequence[Any]) -> ColumnElement[bool]:
         """Match the newest rows that meet the conditions."""
@@ -49,6 +59,8 @@ class PageCandidates:
         )
 
     def _with_status(self, status: RunStatus, conditions: Sequence[Any]) -> Select[Any]:
+        if status is RunStatus.QUEUED and self.queued > MAX_SORTED_QUEUE:
+            return self._newest_queued(conditions)
         if status in UNFINISHED:
             matching = select(runs.c.id).where(in_workspace(self.workspace_id), runs.c.status == status, *conditions)
             return matching.correlate(None)
@@ -58,19 +70,33 @@ class PageCandidates:
         return self._newest(runs, [text(UNSUCCESSFUL), runs.c.status == status, *conditions])
 
     def _newest(self, table: Table, conditions: Sequence[Any]) -> Select[Any]:
-        newest = (
+        newest = self._page(table, [table.c.workspace_id == (self.workspace_id or workspaces.c.id), *conditions])
+        return select(newest.subquery().c.id) if self.workspace_id else self._for_each(workspaces, table, newest)
+
+    def _newest_queued(self, conditions: Sequence[Any]) -> Select[Any]:
+        """Select the newest runs of each epoch in ix_runs_dispatched. A skip scan finds the few epochs."""
+        epoch = runs.c.dispatched_epoch
+        first = select(epoch).where(text(QUEUED)).order_by(epoch).limit(1).correlate_except(runs)
+        epochs = select(first.scalar_subquery().label("id")).cte("epochs", recursive=True)
+        following = first.where(epoch > epochs.c.id).scalar_subquery()
+        epochs = epochs.union_all(select(following).where(epochs.c.id.is_not(None)))
+        if self.workspace_id:  # The concatenation rules out the workspace indexes.
+            conditions = [runs.c.workspace_id.concat("") == self.workspace_id, *conditions]
+        return self._for_each(epochs, runs, self._page(runs, [text(QUEUED), epoch == epochs.c.id, *conditions]))
+
+    def _page(self, table: Table, conditions: Sequence[Any]) -> Select[Any]:
+        page = (
             select(table.c.id)
-            .where(table.c.workspace_id == (self.workspace_id or workspaces.c.id), *conditions)
+            .where(*conditions)
             .order_by(table.c.created_at.desc(), table.c.id.desc())
             .limit(min(self.limit, MAX_PAGE_SIZE) + 1)
-            .correlate(workspaces)
         )
-        if self.cursor is not None:
-            newest = newest.where(after_cursor(table, self.cursor))
-        if self.workspace_id:
-            return select(newest.subquery().c.id)
+        return page if self.cursor is None else page.where(after_cursor(table, self.cursor))
+
+    def _for_each(self, groups: FromClause, table: Table, page: Select[Any]) -> Select[Any]:
+        page = page.correlate(groups)
         if self.dialect == "postgresql":
-            lateral = newest.lateral()
-            return select(lateral.c.id).select_from(workspaces.join(lateral, true()))
+            lateral = page.lateral()
+            return select(lateral.c.id).select_from(groups.join(lateral, true()))
         rows = table.alias()  # SQLite has no LATERAL. An outer join fixes the join order.
-        return select(rows.c.id).select_from(workspaces.outerjoin(rows, rows.c.id.in_(newest)))
+        return select(rows.c.id).select_from(groups.outerjoin(rows, rows.c.id.in_(page)))

@@ -24,7 +24,7 @@ from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.runs.list_filters import list_conditions
-from oah.adapters.sql.runs.listing import PageCandidates
+from oah.adapters.sql.runs.listing import PageCandidates, select_queued_count
 from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
@@ -67,7 +67,12 @@ class RunRepository(Repository):
             if where.matching is not None:
                 conditions += list_conditions(connection, runs, where.matching)
             if where.session_id is None and where.parent_run_id is None:
-                candidates = PageCandidates(connection.dialect.name, where.workspace_id, where.cursor, where.limit)
+                queued = 0
+                if RunStatus.QUEUED in where.status:
+                    queued = connection.execute(select_queued_count(where.workspace_id)).scalar_one()
+                candidates = PageCandidates(
+                    connection.dialect.name, where.workspace_id, where.cursor, where.limit, queued
+                )
                 conditions = [candidates.of_runs(where.status, conditions)]
             else:
                 if where.status:

@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 
 from oah.adapters.sql.columns import MICROSECOND
+from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.rows import run_from_row
 from oah.adapters.sql.db.statements import (
     ActiveRow,
@@ -22,6 +23,7 @@ from oah.adapters.sql.db.statements import (
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.runs.child_limits import ChildLimits
+from oah.adapters.sql.runs.queued_counts import RecentQueuedCounts, has_headroom
 from oah.adapters.sql.runs.rate_limits import BatchRateLimiter
 from oah.adapters.sql.schema.runs import CLASS_RANKS
 from oah.core.model.event import EventType
@@ -32,6 +34,7 @@ from oah.core.policy.wait_reasons import WaitCode
 from oah.errors import Conflict, Forbidden, InvalidRequest, LimitReached, NotFound, RequestError
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.protocol import AcceptedRun, InterruptedRun, NewRun, SubmitLimits
+from oah.ports.telemetry import Telemetry
 
 NEEDS_ACTIVE = (OnBusy.INTERRUPT, OnBusy.ROLLBACK, OnBusy.STEER)
 MILLISECOND = timedelta(milliseconds=1)
@@ -86,13 +89,17 @@ def validate_new_run(new: NewRun) -> BatchItem | RequestError:
 class SubmitBatch:
     """Submits processed in one transaction, evaluated in order against the locked sessions."""
 
-    def __init__(self, sql: Statements, members: Sequence[BatchItem], limits: SubmitLimits) -> None:
+    def __init__(
+        self,
+        sql: Statements,
+        members: Sequence[BatchItem],
+        limits: SubmitLimits,
+        recent: RecentQueuedCounts | None = None,
+    ) -> None:
         self._sql = sql
         self._items = members
         self._limits = limits
-        parents = {new.parent.session_id for new, *_ in members if new.parent is not None}
-        self._sessions = sql.lock_for_submit(sorted({item.new.session_id for item in members} | parents))
-        self._queued_by_workspace = {s.workspace_id: s.queued_in_workspace for s in self._sessions.values()}
+        self._sessions, self._queued_by_workspace = self._lock_and_count(recent or RecentQueuedCounts())
         self._results: list[AcceptedRun | RequestError | None] = [None] * len(members)
         self._rows: dict[int, RunRow] = {}
         self._stopped: dict[int, InterruptedRun] = {}
@@ -117,6 +124,28 @@ class SubmitBatch:
         inserted = self._sql.insert_runs(list(self._rows.values())) if self._rows else dict
         self._release_unused_keys(first_by_key)
         return lambda: self._collect_results(inserted(), first_by_key)
+
+    def _lock_and_count(self, recent: RecentQueuedCounts) -> tuple[dict[str, SubmitSession], dict[str, int]]:
+        """Lock the sessions and, in the same round trip, count the queued runs of their workspaces."""
+        runs = [item.new for item in self._items]
+        reused = {each: recent.get(each) for each in {new.workspace_id for new in runs}}
+        unknown = [each for each, count in reused.items() if count is None]
+        pending = self._sql.count_queued(unknown) if unknown else dict
+        parents = {new.parent.session_id for new in runs if new.parent is not None}
+        sessions = self._sql.lock_for_submit(sorted({new.session_id for new in runs} | parents))
+        counts = pending()
+        for workspace, state in {s.workspace_id: s for s in sessions.values() if s.workspace_id in reused}.items():
+            count, limit = reused[workspace], self._workspace_limit(state)
+            if count is not None and has_headroom(count, limit):
+                counts[workspace] = count
+                continue
+            if count is not None:  # The limit was lowered.
+                counts |= self._sql.count_queued([workspace])()
+            recent.offer(workspace, counts[workspace], limit=limit)
+        return sessions, counts
+
+    def _workspace_limit(self, state: SubmitSession) -> int:
+        return self._limits.queued_per_workspace if state.workspace_cap is None else state.workspace_cap
 
     def _find_session(self, item: BatchItem) -> SubmitSession | None:
         found = self._sessions.get(item.new.session_id)
@@ -273,7 +302,7 @@ class SubmitBatch:
                 f"session {new.session_id} is full: it has {state.queued} queued runs",
                 hint="retry after some have finished",
             )
-        cap = self._limits.queued_per_workspace if state.workspace_cap is None else state.workspace_cap
+        cap = self._workspace_limit(state)
         if self._queued_by_workspace[new.workspace_id] >= cap:
             return LimitReached(
                 f"workspace {new.workspace_id} has reached its limit of {cap} queued runs", code="quota_exceeded"
@@ -335,6 +364,10 @@ def submit_in_transaction(sql: Statements, new: NewRun, limits: SubmitLimits) ->
 class SubmissionRepository(Repository):
     """Repository for submitting runs and marking them as enqueued."""
 
+    def __init__(self, database: Database, telemetry: Telemetry) -> None:
+        super().__init__(database, telemetry)
+        self._recent_counts = RecentQueuedCounts()
+
     def submit(self, runs: Sequence[NewRun], *, limits: SubmitLimits) -> list[AcceptedRun | RequestError]:
         """Submit runs in one transaction.
 
@@ -350,7 +383,7 @@ class SubmissionRepository(Repository):
             return []
         try:
             with self._database.hot() as sql:
-                results = SubmitBatch(sql, members, limits).write()
+                results = SubmitBatch(sql, members, limits, self._recent_counts).write()
         except RequestError as error:
             if len(members) == 1:
                 return [error]

@@ -24,10 +24,10 @@ from oah.adapters.sql.sqlite.connections import now_us
 from oah.core.policy.children import MAX_TREE_DEPTH
 
 SESSION = f"""
-SELECT {SUBMIT_COLUMNS},
-  (SELECT coalesce(sum(k.queued), 0) FROM workspace_counters k WHERE k.workspace_id = s.workspace_id)
+SELECT {SUBMIT_COLUMNS}
 FROM sessions s JOIN workspaces w ON w.id = s.workspace_id WHERE s.id = ?
 """
+COUNT_QUEUED = "SELECT coalesce(sum(queued), 0) FROM workspace_counters WHERE workspace_id = ?"
 RESERVE_KEY = """
 INSERT INTO idempotency_keys (workspace_id, key, request_hash, run_id, created_at) VALUES (?, ?, ?, ?, now_us())
 ON CONFLICT (workspace_id, key) DO NOTHING
@@ -100,6 +100,11 @@ class SqliteSubmit:
     """SQLite statements for submitting runs."""
 
     _cursor: sqlite3.Cursor
+
+    def count_queued(self, workspaces: Sequence[str]) -> Callable[[], dict[str, int]]:
+        """Count the queued runs of each workspace, and return a function that gets the result."""
+        counts = {each: self._cursor.execute(COUNT_QUEUED, (each,)).fetchall()[0][0] for each in workspaces}
+        return lambda: counts
 
     def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]:
         """Read the sessions with their counters and workspace limits."""

@@ -1,0 +1,42 @@
+"""Test that the shortcuts for large backlogs give the same answers."""
+
+import pytest
+
+from oah.adapters.sql.runs import listing, queued_counts
+from oah.core.model.run import RunStatus
+from oah.ports.store.protocol import RunFilter, SubmitLimits
+
+
+@pytest.mark.parametrize("workspace", [None, "default"])
+def test_long_queue_is_listed_in_order_across_epochs(clerk, monkeypatch, workspace):
+    monkeypatch.setattr(listing, "MAX_SORTED_QUEUE", 0)
+    clerk.store.access.create_workspace("ws2", "two", weight=1, max_active_runs=None, max_queued_runs=None)
+    runs = [clerk.submit().id for _ in range(10)]
+    other = clerk.submit(clerk.session("s2", workspace="ws2"), workspace_id="ws2").id
+    clerk.store.submissions.mark_enqueued(runs[::3], "a")
+    clerk.store.submissions.mark_enqueued(runs[1::3], "b")
+    clerk.settle(clerk.start())
+    clerk.start()
+
+    listed, cursor, statuses = [], None, (RunStatus.QUEUED, RunStatus.RUNNING)
+    for _ in range(5):
+        page = clerk.store.runs.list_runs(RunFilter(workspace_id=workspace, status=statuses, limit=2, cursor=cursor))
+        listed, cursor = listed + [run.id for run in page.items], page.next_cursor
+    assert (listed[::-1], cursor) == (runs[1:] + ([] if workspace else [other]), None)
+
+
+def test_lowered_workspace_limit_applies_immediately(clerk):
+    clerk.submit()
+    clerk.submit()
+    first, second = clerk.send(clerk.new(), clerk.new(), limits=SubmitLimits(queued_per_workspace=3))
+    assert (first.run.position, second.code) == (3, "quota_exceeded")
+
+
+def test_count_is_reused_only_briefly_and_far_below_the_limit():
+    now = 100.0
+    recent = queued_counts.RecentQueuedCounts(lambda: now)
+    recent.offer("far", 7, limit=100_000)
+    recent.offer("near", 60_000, limit=100_000)
+    assert (recent.get("far"), recent.get("near")) == (7, None)
+    now += queued_counts.REUSE_SECONDS
+    assert recent.get("far") is None

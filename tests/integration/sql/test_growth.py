@@ -1,0 +1,59 @@
+"""Bound how the pages that PostgreSQL reads grow with the backlog and under another client's old snapshot."""
+
+from contextlib import closing, contextmanager
+from datetime import timedelta
+
+import psycopg
+
+from oah.adapters.sql.runs import listing, queued_counts
+from oah.adapters.sql.store import open_store
+from oah.core.model.run import RunStatus
+from oah.ports.store.protocol import RunFilter
+from tests.support import eventually
+from tests.support.store_driver import StoreDriver
+
+CLIENTS = """SELECT FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
+    AND backend_type = 'client backend' AND application_name <> 'snapshot'"""
+PAGES = "SELECT heap_blks_hit + heap_blks_read FROM pg_statio_user_tables WHERE relname = 'workspace_counters'"
+ROWS = """SELECT seq_tup_read + (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes i WHERE i.relid = t.relid)
+    FROM pg_stat_user_tables t WHERE relname = 'runs'"""
+
+
+@contextmanager
+def measured(url, statistic, costs):
+    """Yield a driver, and append the statistic's increase to `costs`. A backend publishes it when it exits."""
+    with closing(open_store(url)) as store:
+        clerk = StoreDriver(store, url)
+        clerk.behind.query("ALTER TABLE runs SET (autovacuum_enabled = false)")
+        clerk.behind.query("ALTER TABLE workspace_counters SET (autovacuum_enabled = false)")
+        [(before,)] = clerk.behind.query(statistic)
+        yield clerk
+    eventually(lambda: not clerk.behind.query(CLIENTS), within=60)
+    costs.append(clerk.behind.query(statistic)[0][0] - before)
+
+
+def test_old_snapshot_does_not_make_runs_read_old_counters(postgres_fresh_url, monkeypatch):
+    monkeypatch.setattr(queued_counts, "REUSE_SECONDS", 3600)  # Keep the machine's speed out of the result.
+    runs, costs = 600, []
+    with psycopg.connect(postgres_fresh_url, application_name="snapshot") as other:
+        other.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM workspaces")
+        with measured(postgres_fresh_url, PAGES, costs) as clerk:
+            for session in [clerk.session(f"s{n}") for n in range(20)] * (runs // 20):
+                clerk.submit(session)
+                clerk.settle(clerk.start(session))
+    clerk.audit()
+    # Each of two updates touches a page three times. With one row and a sum per submit, a run averages 17 pages.
+    assert 2 <= costs[0] / runs <= 8
+
+
+def test_gauges_and_lists_do_not_read_the_backlog(postgres_fresh_url):
+    costs, backlog = [], 4 * listing.MAX_SORTED_QUEUE
+    with measured(postgres_fresh_url, ROWS, []) as clerk:
+        sessions = [clerk.session(f"s{n}") for n in range(20)]
+        clerk.send(*(clerk.new(session) for session in sessions * (backlog // 20)))
+        clerk.behind.query("VACUUM ANALYZE")
+    with measured(postgres_fresh_url, ROWS, costs) as clerk:
+        counts = clerk.store.stats.get_counts(None, lease=timedelta(seconds=30), ended=False)
+        page = clerk.store.runs.list_runs(RunFilter(workspace_id=None, status=(RunStatus.QUEUED,), limit=10))
+    assert (counts.runs[RunStatus.QUEUED], counts.ready_runs, len(page.items)) == (backlog, backlog, 10)
+    assert 10 <= costs[0] <= 200
