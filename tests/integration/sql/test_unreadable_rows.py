@@ -82,3 +82,21 @@ def test_lookups_accept_more_ids_than_a_statement_has_parameters(clerk):
     store, ids = clerk.store, ["s1", "w.1", *map(str, range(66_000))]
     assert len(store.owners.get_owners(ids)) == len(store.owners.list_owners_by_worker(ids)) == 1
     assert list(store.sessions.get_session_workspaces(ids)) == list(store.sessions.get_session_agents(ids)) == ["s1"]
+
+
+def test_unknown_status_does_not_break_the_counts(clerk):
+    clerk.submit("s1", "good")
+    clerk.submit("s1", "bad")
+    clerk.start()
+    clerk.behind.query("UPDATE runs SET status = 'unknown' WHERE id = 'bad'")
+    assert clerk.store.stats.get_counts(None, lease=timedelta(seconds=30)).runs["running"] == 1
+
+
+def test_unknown_class_does_not_stop_other_sessions(clerk):
+    clerk.session("s2")
+    clerk.submit("s1", "bad")
+    clerk.submit("s2", "good")
+    clerk.behind.query("UPDATE runs SET class = 'unknown' WHERE id = 'bad'")
+    assert "s2" in [each.session_id for each in clerk.store.queues.list_queued_sessions("e", after=None, limit=9)]
+    bad, good = clerk.try_start(clerk.claim("s1"), clerk.claim("s2"))
+    assert isinstance(bad, NothingEligible) and started(good).run.id == "good"

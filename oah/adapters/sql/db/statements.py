@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Protocol
 
-from oah.adapters.sql.db.decoding import row_decoder
+from oah.adapters.sql.db.decoding import decode_or, row_decoder
 from oah.adapters.sql.db.rows import decode_holds, decode_json
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.lane import Lane
@@ -273,9 +273,9 @@ def build_queue_state(
     waiting: str | None, held: int, holds: Any, now_us: int, number: int, priority: int = 0
 ) -> SessionQueueState:
     """Build a `SessionQueueState` from raw column values."""
-    found = decode_json(holds) if held else {}
+    found = decode_or(lambda value: dict(decode_json(value)), holds, {}) if held else {}
     return SessionQueueState(
-        None if waiting is None else ReadyClass(waiting), bool(held), found, now_us, number, priority
+        None if waiting is None else decode_or(ReadyClass, waiting, None), bool(held), found, now_us, number, priority
     )
 
 

@@ -10,6 +10,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, Connection, Select, exists, func, select, text
 
 from oah.adapters.sql.columns import MICROSECOND, age_us
+from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.recovery.owners import ACTIVE
@@ -131,7 +132,8 @@ class StatsRepository(Repository):
         counts: Counter[RecoveryState] = Counter()
         reasons: Counter[str] = Counter()
         for state, why, count, *_ in groups:
-            counts[RecoveryState(state)] += count
+            if known := decode_or(RecoveryState, state, None):
+                counts[known] += count
             reasons[why or "unknown"] += count
         quarantined = [row for row in groups if row[0] == RecoveryState.QUARANTINED.value]
         latest = max((row[5] for row in groups if row[5]), default=None)
