@@ -4,7 +4,6 @@ import compileall
 import contextlib
 import json
 import os
-import re
 import signal
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from oah.client import Client
 from tests.support import eventually, real_agents
+from tests.support.cluster import guide
 from tests.support.cluster.control_plane import start_control_plane
 from tests.support.cluster.kubelet import Kubelet
 from tests.support.mock_llm import mock_model
@@ -50,7 +50,8 @@ def until(probe, what):
 class Installation:
     """OAH in a namespace of its own, with its own database, Redis and disks."""
 
-    def __init__(self, plane, namespace, kubelet, stack):
+    def __init__(self, plane, namespace, kubelet, stack, urls):
+        self.urls = urls
         self.plane, self.namespace, self.kubelet, self._stack = plane, namespace, kubelet, stack
         self._key = None
 
@@ -89,6 +90,14 @@ class Installation:
         findings = json.loads(self.pod(prefix).exec("oah doctor --direct --json").stdout)["findings"]
         return {each["check"]: each["level"] for each in findings}
 
+    def check_isolation(self, session):
+        """Another session reads neither this one's files nor the credentials of the worker and its init process."""
+        work, home = self.output(session, f"{WRITE}; echo $PWD $HOME")
+        search = f"cat {work}/f.txt {home}/h.txt 2>/dev/null; grep -ls OAH_DATABASE_URL /proc/[0-9]*/environ"
+        other = self.client.create_session("shell")["id"]
+        assert self.output(other, f"{search}; touch /tmp/mine && echo nothing") == ["nothing"]
+        self.client.close_session(other)
+
     def check_artifacts(self, session):
         """The API serves a recording, and an output that is too long for the run's row."""
         run = self.complete(session, "seq -f %099g 12000")
@@ -119,7 +128,9 @@ def namespace(plane, postgres_server, valkey_server, tmp_path):
     }
 
     def create(name, level="baseline", **secrets):
-        oah = Installation(plane, name, stack.enter_context(Kubelet(plane, name, tmp_path, mounts)), stack)
+        oah = Installation(plane, name, stack.enter_context(Kubelet(plane, name, tmp_path, mounts)), stack, urls)
+        if level is None:  # the test creates the namespace itself
+            return oah
         oah.kubectl(f"create namespace {name}")
         oah.kubectl(f"label namespace {name} pod-security.kubernetes.io/enforce={level}")
         oah.secret("oah", urls | secrets)
@@ -130,21 +141,37 @@ def namespace(plane, postgres_server, valkey_server, tmp_path):
     postgres_server.drop(database)
 
 
-def test_guide_keeps_an_agents_conversation_files_and_recording_across_an_upgrade(namespace):
-    oah = namespace("guide")
-    oah.kubelet.agent_bins += [real_agents.install("claude-code"), real_agents.node().parent]
-    values = yaml.safe_load(re.search(r"```yaml\n(.*?)```", (ROOT / "docs/how-to/kubernetes.md").read_text(), re.S)[1])
-    oah.secret("oah-agent-keys", {"OAH_SECRET_ANTHROPIC_API_KEY": "sk-ant-dummy-key-for-the-mock-model"})
-    oah.deploy(values)
+def follow_guide(oah, directory, model):
+    """Run the guide's commands with fewer replicas and a mock model. Return the IDs of its session and first run."""
+    shell = guide.GuideShell(
+        oah,
+        directory,
+        {
+            "-n oah": "-n guide",
+            "namespace oah": "namespace guide",
+            "postgresql://…": oah.urls["OAH_DATABASE_URL"],
+            "redis://…": oah.urls["OAH_REDIS_URL"],
+            "API_KEY=…": "API_KEY=sk-ant-dummy-key-for-the-mock-model",
+            "-f oah-values.yaml": f"-f oah-values.yaml --set {SMALL}",
+            "oah session create": f"oah session create --env ANTHROPIC_BASE_URL={model.url}",
+            '"Create hello.txt"': """'periwinkle [[use:Bash {"command": "echo hi > hello.txt"}]]'""",
+        },
+    )
+    for command in guide.commands("Install"):
+        if not command.startswith("docker build"):
+            shell.run(command)
     oah.await_rollout()
-    oah.helm("test oah")
-    oah.check_artifacts(oah.client.create_session("shell")["id"])
+    *_, output = map(shell.run, guide.commands("Run an agent"))
+    assert "periwinkle" in output, "the last command prints the recording"
+    return shell.variables["session"], shell.variables["run"]
 
+
+def test_guide_keeps_an_agents_conversation_files_and_recording_across_an_upgrade(namespace, tmp_path):
+    oah, values = namespace("guide", level=None), yaml.safe_load(guide.VALUES)
+    oah.kubelet.agent_bins += [real_agents.install("claude-code"), real_agents.node().parent]
     with mock_model() as model:
-        env = {"ANTHROPIC_BASE_URL": model.url, "ANTHROPIC_API_KEY": {"secret": "ANTHROPIC_API_KEY"}}
-        session = oah.client.create_session("claude-code", env=env)["id"]
-        first = oah.client.submit(session, 'periwinkle [[use:Bash {"command": "touch hello.txt"}]]')["id"]
-        approve_until_done(oah.client, first)
+        session, first = follow_guide(oah, tmp_path / "clone", model)
+        oah.check_artifacts(oah.client.create_session("shell")["id"])
         recording = oah.client.recording(first)
 
         oah.kubectl("scale sts/oah-worker-default --replicas=2")
@@ -166,17 +193,6 @@ def test_guide_keeps_an_agents_conversation_files_and_recording_across_an_upgrad
     assert b"periwinkle" in recording and oah.client.recording(first) == recording
 
 
-def approve_until_done(client, run_id):
-    def done():
-        run = client.run(run_id)
-        if run["status"] == "waiting_tool":
-            client.send_input(run_id, "1")
-        return run if run["status"] not in {"queued", "running", "waiting_tool"} else None
-
-    run = until(done, "the agent finishes")
-    assert run["status"] == "completed", run
-
-
 def test_restricted_pool_on_s3_survives_scaling_to_zero_and_a_lost_pod(namespace):
     oah = namespace("restricted", "restricted", **CREDENTIALS)
     with seaweedfs() as endpoint:
@@ -194,6 +210,7 @@ def test_restricted_pool_on_s3_survives_scaling_to_zero_and_a_lost_pod(namespace
         for session in (elastic, fixed):
             assert oah.output(session, f"{WRITE}; id -u") == ["10001"]
         oah.check_artifacts(fixed)
+        oah.check_isolation(fixed)
 
         oah.pod("oah-worker-default").send(signal.SIGKILL)
         until(lambda: not oah.kubelet.running("oah-worker-elastic"), "the pool shrinks to zero")
@@ -217,6 +234,7 @@ def test_shared_volume_works_across_uids_and_a_broken_pool_is_not_ready(namespac
     oah.await_rollout("deploy/oah-api sts/oah-worker-default")
     session = oah.client.create_session("shell")["id"]
     oah.check_artifacts(session)
+    oah.check_isolation(session)
     assert oah.output(session, f"{WRITE}; id -u; test -e /var/lib/oah-shared/blobs/recordings || echo private") == [
         "10002",
         "private",

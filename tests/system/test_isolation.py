@@ -136,4 +136,4 @@ def test_landlock_exposes_a_projects_data_directory_only_to_sessions_in_that_pro
     assert succeeding(client, client.create_session("shell")["id"], commands) == {"create", "project"}
     inside = client.create_session("shell", cwd=str(project))["id"]
     assert succeeding(client, inside, commands) == {"create", "project", "key"}
-    assert any(f"not isolated if they work in {project}" in line for line in fleet.lines(1))
+    assert f"not isolated if they work in {project}" in fleet.report(last=1000)

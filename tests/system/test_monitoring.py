@@ -1,6 +1,7 @@
 """Scrape real OAH processes with Prometheus, and evaluate the shipped alerts and dashboards."""
 
 import asyncio
+import itertools
 import json
 import sys
 from collections.abc import Callable
@@ -9,11 +10,15 @@ from pathlib import Path
 import httpx
 import nats
 import pytest
+import yaml
 
+from oah.adapters.prometheus.metrics import METRICS, Kind, gauge
+from oah.bus import Caller
 from oah.cli.supervisor.stack import free_port
 from oah.errors import OahError
 from oah.testing.fleet import Fleet
 from tests.support import acp_agent, eventually
+from tests.support.bus import open_engine, send
 from tests.support.prometheus import Prometheus, promtool, run_prometheus
 from tests.support.source import ROOT
 
@@ -53,6 +58,48 @@ def run_healthy_workload(fleet: Fleet) -> None:
     client.cancel(client.submit(session, "never", delay=3000))
     client.submit(session, "later", delay=3000)
     asyncio.run(send_over_nats(fleet))
+
+
+def request_over_the_bus(fleet: Fleet, directory: Path, prometheus: Prometheus) -> None:
+    """Complete one request and leave another open, then wait until the bus dashboard shows them."""
+    with open_engine(f"sqlite:///{directory}/app.db") as engine:
+        caller = Caller(engine, f"unix://{fleet.data_dir}/redis/redis.sock", key=fleet.key)
+        caller.create_tables()
+        with caller:
+            assert caller.wait(send(caller, engine).id, 120).status == "completed"
+            send(caller, engine, "sleep 600", capability="shell")
+            for metric in ("oah_bus_open_requests", "oah_bus_received_total", "oah_bus_sent_total"):
+                [query] = (each for each in dashboard_queries("local") if metric in each)
+                eventually(lambda query=query: any(prometheus.values(query)), within=30, every=0.5, what=query)
+
+
+def generate_series():
+    """Yield a positive series for every declared combination of labels."""
+    standard = ("process_resident_memory_bytes", "process_open_fds", "process_cpu_seconds_total")
+    for metric in (*METRICS, *(gauge(name, "") for name in standard)):
+        choices = [
+            [f'{name}="{value}",' for value in values or ("budget_exhausted",)]
+            for name, values in metric.labels.items()
+        ]
+        parts = [("", "")]
+        if metric.kind is Kind.HISTOGRAM:
+            parts = [("_sum", ""), ("_count", ""), ("_bucket", 'le="1",'), ("_bucket", 'le="+Inf",')]
+        for (suffix, bucket), *labels in itertools.product(parts, *choices):
+            yield {
+                "series": f'{metric.name}{suffix}{{{bucket}{"".join(labels)}oah_deployment="local"}}',
+                "values": "1+1x3",
+            }
+
+
+def test_every_dashboard_query_shows_its_events_when_they_occur(tmp_path: Path) -> None:
+    found = [{"labels": "{}", "value": 1}]
+    checks = [
+        {"expr": f"group(({query}) > 0)", "eval_time": "3m", "exp_samples": found}
+        for query in dashboard_queries("local")
+    ]
+    test = {"interval": "1m", "input_series": list(generate_series()), "promql_expr_test": checks}
+    (tmp_path / "test.yml").write_text(yaml.safe_dump({"tests": [test]}))
+    assert "SUCCESS" in promtool("test", "rules", tmp_path / "test.yml")
 
 
 def run_faulty_workload(fleet: Fleet) -> None:
@@ -116,6 +163,7 @@ def test_alerts_and_dashboards_follow_a_real_deployment(start_fleet, short_tmp: 
             page = httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=60, trust_env=False).text
             assert promtool("check", "metrics", stdin=page) == ""
 
+        request_over_the_bus(fleet, tmp_path, prometheus)
         run_faulty_workload(fleet)
         wait_for(lambda: "OahLaneWithoutWorker" in prometheus.alerts())
         empty = dashboard_queries("local")

@@ -5,7 +5,10 @@ The image is this checkout and the host's system directories, mounted read-only.
 """
 
 import base64
+import errno
 import os
+import platform
+import struct
 import sys
 from pathlib import Path
 
@@ -15,6 +18,19 @@ SYSTEM = [Path(name) for name in ("/usr", "/etc", "/bin", "/lib", "/lib64") if P
 PYTHON = [Path(each) for each in (sys.base_prefix, sys.prefix, *(p for p in sys.path if p.endswith("site-packages")))]
 
 
+def _refuse_unshare():
+    """Return a seccomp program that forbids new namespaces, as a container runtime's default profile does."""
+    unshare = {"x86_64": 272, "aarch64": 97}[platform.machine()]
+    load_syscall, jump_if_equal, result, fail, allow = 0x20, 0x15, 0x06, 0x50000, 0x7FFF0000
+    program = [
+        (load_syscall, 0, 0, 0),
+        (jump_if_equal, 0, 1, unshare),
+        (result, 0, 0, fail | errno.EPERM),
+        (result, 0, 0, allow),
+    ]
+    return b"".join(struct.pack("=HBBI", *instruction) for instruction in program)
+
+
 class PodSandbox:
     """`mounts` maps extra paths in the pod to host paths. `agent_bins` are on the PATH of `oah-agents` images."""
 
@@ -22,6 +38,7 @@ class PodSandbox:
         self.name, self.spec, self.address = pod["metadata"]["name"], pod["spec"], address
         self.directory = disks / pod["metadata"]["uid"]
         self.directory.mkdir()
+        (self.directory / "seccomp").write_bytes(_refuse_unshare())
         self._plane, self._disks, self._mounts, self._agent_bins = plane, disks, mounts, agent_bins
         self._namespace = pod["metadata"]["namespace"]
         self._api = f"/api/v1/namespaces/{self._namespace}"
@@ -37,7 +54,9 @@ class PodSandbox:
         if self.spec["automountServiceAccountToken"]:
             env["OAH_KUBERNETES__KUBECONFIG"] = str(kubeconfig := self._kubeconfig())
             visible += [kubeconfig, self._plane.directory / "tls.crt"]
-        argv = [self._plane.bin / "bwrap", "--unshare-pid", "--unshare-uts", "--hostname", self.name]
+        assert security["seccompProfile"] == {"type": "RuntimeDefault"}
+        argv = ["/bin/sh", "-c", 'exec "$@" 9< "$0"', self.directory / "seccomp"]
+        argv += [self._plane.bin / "bwrap", "--seccomp", "9", "--unshare-pid", "--unshare-uts", "--hostname", self.name]
         argv += ["--die-with-parent", "--cap-add", "ALL", "--proc", "/proc", "--dev", "/dev", "--chdir", "/"]
         argv += ["--perms", "1777", "--dir", "/tmp"]
         for mount in container.get("volumeMounts", ()):
