@@ -12,6 +12,7 @@ import contextlib
 import json
 import os
 import re
+import shlex
 import shutil
 import tempfile
 from dataclasses import dataclass, field, replace
@@ -118,9 +119,9 @@ class GitBaseline:
         if self._summary.error is not None:
             return self._summary
         try:
-            warning = self._add_all()
             compare = ("diff-index", "--cached", "--no-ext-diff", "--no-textconv", "--find-renames", self._tree)
-            counts = [line.split(b"\t") for line in self._git(*compare, "--numstat").stdout.splitlines()]
+            numstat, warning = self._add_all(then=(*compare, "--numstat"))
+            counts = [line.split(b"\t") for line in numstat.splitlines()]
             blob = self._store_patch(*compare, "--binary") if counts else None
         except (OSError, OahError) as error:
             return replace(self._summary, error=str(error))
@@ -170,11 +171,9 @@ class GitBaseline:
         if self._config.user.uid is not None:
             self._config.work.chmod(0o711)
         self._write_excludes()
-        if index.exists():
-            # Git needs the original timestamp to notice files that changed in the same instant as the index.
-            _check(self._execute(("cp", "-p", str(index), self._env["GIT_INDEX_FILE"]), self._env))
-        self._add_all()
-        self._tree = _message(self._git("write-tree", "--missing-ok").stdout)
+        # Git needs the original timestamp to notice files that changed in the same instant as the index.
+        copy = shlex.join(("cp", "-p", str(index), self._env["GIT_INDEX_FILE"])) if index.exists() else ":"
+        self._tree = _message(self._add_all(first=copy, then=("write-tree", "--missing-ok"))[0])
         (self._directory / "tree").write_text(f"{self._run.id} {self._run.attempt} {self._tree}", encoding="utf-8")
 
     def _write_excludes(self) -> None:
@@ -186,16 +185,22 @@ class GitBaseline:
         excludes.write_bytes(b"".join(b"/" + re.sub(rb"[*?\[\\]", rb"\\\g<0>", each) + b"/\n" for each in inside))
         excludes.chmod(0o644)
 
-    def _add_all(self) -> str | None:
-        """Update the private index. Return git's message if it had to skip files."""
-        size = 0
-        for name in self._git("ls-files", "-z", "--others", "--exclude-standard").stdout.split(b"\0"):
+    def _add_all(self, *, then: tuple[str, ...], first: str = ":") -> tuple[bytes, str | None]:
+        """Run the shell command `first`, update the private index, and run git with the arguments `then`.
+
+        Returns the last output, and git's message if it had to skip files. Commands share a shell, because entering the
+        sandbox costs several times as much as they do.
+        """
+        size, untracked = 0, self._git_command("ls-files", "-z", "--others", "--exclude-standard")
+        for name in self._shell(f"{first} && exec {untracked}").stdout.split(b"\0"):
             with contextlib.suppress(OSError):
                 size += max((self._top / os.fsdecode(name)).lstat().st_size, _BLOCK_BYTES)
             if size > MAX_UNTRACKED_BYTES:
                 raise OahError(f"untracked files exceed {MAX_UNTRACKED_BYTES >> 20} MiB; list them in .gitignore")
-        result = self._git("add", "--all", "--ignore-errors", "--no-warn-embedded-repo", tolerate=1)
-        return _message(result.stderr) if result.returncode else None
+        add = self._git_command("add", "--all", "--ignore-errors", "--no-warn-embedded-repo")
+        script = f"{add} >&2; s=$?; [ $s -gt 1 ] || {self._git_command(*then)} || s=128; exit $s"
+        result = self._shell(script, tolerate=1)
+        return result.stdout, _message(result.stderr) if result.returncode else None
 
     def _store_patch(self, *arguments: str) -> str:
         with tempfile.TemporaryFile(dir=self._directory) as file:
@@ -207,10 +212,19 @@ class GitBaseline:
             self._config.blobs.put(key, file.read())
         return key
 
-    def _git(self, *arguments: str, stdout: IO[bytes] | None = None, tolerate: int = 0) -> CompletedProcess[bytes]:
+    def _git(self, *arguments: str, stdout: IO[bytes] | None = None) -> CompletedProcess[bytes]:
+        return self._shell(f"exec {self._git_command(*arguments)}", stdout)
+
+    def _git_command(self, *arguments: str) -> str:
         settings = ("splitIndex=false", "safecrlf=false", f"excludesFile={self._directory / 'excludes'}")
         options = (word for setting in settings for word in ("-c", f"core.{setting}"))
-        return _check(self._execute((*GIT, *options, *arguments), self._env, stdout), tolerate)
+        return shlex.join((*GIT, *options, *arguments))
+
+    def _shell(self, script: str, stdout: IO[bytes] | None = None, *, tolerate: int = 0) -> CompletedProcess[bytes]:
+        try:
+            return _check(self._execute(("/bin/sh", "-c", script), self._env, stdout), tolerate)
+        except TimeoutError:
+            raise TimeoutError(f"git took more than {self._config.timeout.total_seconds():g} s") from None
 
     def _execute(
         self, argv: tuple[str, ...], env: dict[str, str], stdout: IO[bytes] | None = None
@@ -222,7 +236,7 @@ class GitBaseline:
 
 def _check(result: CompletedProcess[bytes], tolerate: int = 0) -> CompletedProcess[bytes]:
     if result.returncode not in (0, tolerate):
-        raise OahError(f"{result.args[0]} exited with status {result.returncode}: {_message(result.stderr)}")
+        raise OahError(f"git exited with status {result.returncode}: {_message(result.stderr)}")
     return result
 
 
