@@ -4,6 +4,7 @@ import fcntl
 import os
 import re
 import signal
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -374,3 +375,20 @@ def test_host_starts_quickly_without_site_packages(host: PtyHostClient) -> None:
     began = time.monotonic()
     host.spawn(spec("true")).wait(LONG)
     assert time.monotonic() - began < 20
+
+
+def test_busy_terminal_reader_delays_no_acknowledgement_or_exit(own_host, monkeypatch):
+    blocked, release = threading.Event(), threading.Event()
+    noisy = own_host.spawn(spec("cat"))
+    monkeypatch.setattr(noisy.terminal, "fill_buffer", lambda: blocked.set() or not release.wait())
+    try:
+        noisy.terminal.write(b"x", LONG)
+        assert blocked.wait(60)
+        asked = boottime()
+        own_host.extend({})
+        eventually(lambda: own_host.acknowledged_at() >= asked, what="an acknowledgement")
+        process = own_host.spawn(spec("echo", "last words"))
+        assert process.wait(LONG).exit_code == 0
+        assert b"last words" in read_all(process)
+    finally:
+        release.set()

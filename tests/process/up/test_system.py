@@ -8,9 +8,11 @@ import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import httpx
 import psutil
 import pytest
 
+from oah.cli.probe_client import responds_ok
 from oah.cli.supervisor.stack import free_port
 from oah.client import Client
 from tests.support import eventually
@@ -201,6 +203,31 @@ def test_up_restarts_crashed_worker_and_autoscales(start: Start, short_tmp: Path
         assert outcomes[0] in ("draining", "scaled") and outcomes[-1] == "scaled"
     up.ctrl_c()
     assert up.process.wait(30) == 0
+
+
+def test_one_server_serves_every_port_restarts_and_starts_jobs_on_demand(start: Start) -> None:
+    ports = {"controller": free_port(), "gateway": free_port()}
+    env = {"OAH_CONTROLLER__PORT": str(ports["controller"]), "OAH_GATEWAY__PROBE_PORT": str(ports["gateway"])}
+    up = start("--workers", "0", env=env)
+    up.wait_for("ready: http")
+    assert "already running" in up.oah("up").stderr
+    assert not [each for each in psutil.Process(up.process.pid).memory_maps() if "pydantic" in each.path]
+    up.child("server", "--gateway").kill()
+    up.wait_for("server ended with SIGKILL")
+    key = {"Authorization": f"Bearer {(up.data_dir / 'admin.key').read_text().strip()}"}
+    for service, port in {"api": up.port, **ports}.items():
+        url = f"http://127.0.0.1:{port}"
+        eventually(lambda url=url: responds_ok(f"{url}/readyz", timeout=5), within=90)
+        assert f'process="{service}"' in httpx.get(f"{url}/metrics", headers=key, trust_env=False, timeout=60).text
+
+    assert not up.said("child=jobs-1")
+    with up.client as client:
+        client.requeue_many(filter={"recovery_state": "quarantined"})
+        [job] = client.jobs()
+        assert client.wait_job(job, timeout=90)["state"] == "completed"
+    assert up.said("child=jobs-1")
+    up.ctrl_c()
+    assert up.process.wait(60) == 0
 
 
 def test_the_second_ctrl_c_does_not_wait_for_a_long_run(start: Start) -> None:

@@ -62,6 +62,8 @@ class PtyHostClient:
         self._deadlines: dict[str, float] = {}
         self._connection: Connection | None = None
         self._reader = TerminalReader()
+        # Behind many busy terminals, acknowledgements would be read so late that the host would count as lost.
+        self._host_reader = TerminalReader("host-messages")
         self._on_lost: Callable[[HostLost], None] = lambda _: None
         self._on_frozen: Callable[[], None] = lambda: None
         self._connecting = threading.Lock()
@@ -88,13 +90,14 @@ class PtyHostClient:
         libc.prctl(libc.PR_SET_CHILD_SUBREAPER, 1)
         self._incarnation.begin()
         self._reader.start()
+        self._host_reader.start()
         self._connect()
 
     def _connect(self) -> None:
         connection = Connection(
             margin_seconds=self._margin,
             deadman_enabled=self._enabled,
-            reader=self._reader,
+            reader=self._host_reader,
             on_message=self._handle_message,
             on_gone=self._start_recovery,
         )
@@ -121,6 +124,7 @@ class PtyHostClient:
         if connection is not None:
             connection.recovered.wait(UNKILLABLE_AFTER.total_seconds() + 5)
         if first:
+            self._host_reader.stop()
             self._reader.stop()
         empty = not self.live_agent_ids()
         if empty:
@@ -307,6 +311,7 @@ class PtyHostClient:
                 self._processes.pop(agent_id, None)
             self._incarnation.remove(process.pid)
         if notice is not None:
+            process.terminal.fill_buffer()  # The last output precedes the notice, even if its reader is behind.
             process.mark_exited(notice)
         else:
             process.mark_empty()

@@ -12,7 +12,7 @@ import threading
 import unicodedata
 from collections import deque
 from collections.abc import Callable, Iterator
-from functools import cache, lru_cache
+from functools import lru_cache
 from typing import Any
 
 import pyte
@@ -41,6 +41,11 @@ MAX_COMBINING_MARKS = 8
 _CLEAR_SEQUENCES = ("\x1b[2J", "\x1b[3J", "\x1bc")
 _BRACKETED_PASTE = 2004
 
+_RENDER_TURN = threading.Lock()
+"""Lets one thread render at a time. Dozens would compete for the GIL and starve the threads that renew leases."""
+_MAX_RENDER_WAIT_SECONDS = 1.0
+"""After this wait a thread renders anyway, so that one program's costly output cannot block the other screens."""
+
 
 class _Grid(pyte.Screen):
     """A pyte screen that saves the lines that scroll off the top."""
@@ -52,18 +57,17 @@ class _Grid(pyte.Screen):
 
     def draw(self, data: str) -> None:
         """Draw text, omitting zero-width non-combining characters, after which pyte would drop the remaining text."""
-        if not data.isascii():
-            super().draw("".join(self._drawable(data)))
-        elif data.isprintable() and self._has_default_modes():
-            self._draw_ascii(data)
+        narrow = data.isprintable() and (data.isascii() or all(wcwidth(char) == 1 for char in set(data)))
+        if narrow and self._has_default_modes():
+            self._draw_narrow(data)
         else:
-            super().draw(data)
+            super().draw(data if data.isascii() else "".join(self._drawable(data)))
 
     def _has_default_modes(self) -> bool:
         charset = self.g1_charset if self.charset else self.g0_charset
         return charset is charsets.LAT1_MAP and modes.DECAWM in self.mode and modes.IRM not in self.mode
 
-    def _draw_ascii(self, data: str) -> None:
+    def _draw_narrow(self, data: str) -> None:
         """Fill a row at a time with shared cells. pyte builds a new cell for every character."""
         cursor, cell, start = self.cursor, _cell_factory(self.cursor.attrs), 0
         while start < len(data):
@@ -248,16 +252,20 @@ class ScreenEmulator:
         self._size = 0
         if any(clear in text for clear in _CLEAR_SEQUENCES):
             self._damaged = False
+        has_turn = _RENDER_TURN.acquire(timeout=_MAX_RENDER_WAIT_SECONDS)
         try:
             self._stream.feed(text)
         except Exception:  # noqa: BLE001 - an emulator error must not fail the run
             self._damaged = True
             self._stream = pyte.Stream(self._active)
+        finally:
+            if has_turn:
+                _RENDER_TURN.release()
 
 
 @lru_cache(maxsize=64)
 def _cell_factory(attributes: Char) -> Callable[[str], Char]:
-    return cache(lambda char: attributes._replace(data=char))
+    return lru_cache(maxsize=256)(lambda char: attributes._replace(data=char))
 
 
 def _row_text(grid: Any, row: int) -> str:

@@ -390,9 +390,9 @@ class PtyTerminal:
 
 
 class TerminalReader:
-    """One epoll thread that reads all terminals and watches the host's socket and pidfd."""
+    """One epoll thread that reads terminals or watches other descriptors."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str = "terminals") -> None:
         self._epoll = select.epoll()
         self._lock = threading.Lock()
         self._terminals: dict[int, PtyTerminal] = {}
@@ -400,7 +400,7 @@ class TerminalReader:
         self._wake = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         self._epoll.register(self._wake, select.EPOLLIN)
         self._stopping = False
-        self._thread = threading.Thread(target=self._run, name="terminals", daemon=True)
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
         """Start the reader thread."""
@@ -461,4 +461,4 @@ class TerminalReader:
         try:
             call()
         except Exception:  # noqa: BLE001 - a failing callback must not stop the reader thread
-            _log.exception("an observer in the terminals thread failed")
+            _log.exception("an observer in a reader thread failed")

@@ -143,3 +143,8 @@ def test_unchanged_screen_is_cached() -> None:
 
 def test_folding_normalizes_text_and_drops_decoration() -> None:
     assert fold_text("│ Ｈello,\n  Wörld! │ ﬁne ─── 漢字") == "hellowörldfine漢字"
+
+
+def test_box_drawing_wraps_and_combines_like_ascii():
+    screen = render_screen(("╭" + "─" * 11 + "é\x1b[1m\u0316漢│").encode(), columns=10)
+    assert (screen.lines[0], screen.lines[1], screen.column) == ("╭─────────", "──é\u0316漢│", 6)
