@@ -54,6 +54,7 @@ class Notifier(ThreadComponent):
 
     def interrupt(self) -> None:
         """Unblock the thread so that it can stop."""
+        self._urgent.set()
         self._wakeup.set()
 
     def run(self) -> None:
