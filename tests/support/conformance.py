@@ -68,6 +68,9 @@ COMPACTS = "opencode*"
 NO_REWIND = "opencode* llm*"
 """Profiles whose conversation is in a database, from which OAH cannot remove a turn."""
 
+KEEPS_PROMPT = f"{NO_REWIND} aider*"
+"""Profiles whose interrupted turn stays after a recovery. aider's history does not mark the model's responses."""
+
 # What runs without OAH_TEST_FULL. Starting a program is the main cost.
 DEFAULT_CELLS = [
     ("codex-acp", "approval cancel message"),
@@ -149,9 +152,11 @@ def render_page() -> str:
     lines += ["", "## Limits", "", *(f"{number}. {limit[2]}" for number, limit in enumerate(LIMITS, 1))]
     lines += [
         "",
-        "† Rollback starts a new conversation. After a recovery, the prompt is sent again with a note to continue.",
+        "† Rollback starts a new conversation.",
         "",
         "‡ The program compacts the conversation instead, and the run completes.",
+        "",
+        "§ The interrupted prompt cannot be removed, so it is sent again with a note to continue.",
     ]
     return "\n".join(lines) + "\n"
 
@@ -163,7 +168,9 @@ def _cell(agent: str, behaviour: str) -> str:
         return "?"
     if behaviour == "context_too_long" and matches(agent, COMPACTS):
         return "✓‡"
-    return "✓†" if behaviour in ("rollback", "recovery") and matches(agent, NO_REWIND) else "✓"
+    if behaviour == "recovery" and matches(agent, KEEPS_PROMPT):
+        return "✓§"
+    return "✓†" if behaviour == "rollback" and matches(agent, NO_REWIND) else "✓"
 
 
 def unique() -> str:

@@ -25,6 +25,7 @@ from oah.testing.fleet import Fleet
 from tests.support.conformance import (
     ALLOW_TOOLS,
     COMPACTS,
+    KEEPS_PROMPT,
     NO_REWIND,
     SECONDS,
     AgentSession,
@@ -307,7 +308,7 @@ def verify_recovery(stack: Stack, agent: str) -> None:
     run = session.wait(run_id)
     assert run["status"] == "completed", run["error"]
     assert kept in session.history(interrupted)
-    if matches(agent, NO_REWIND):
+    if matches(agent, KEEPS_PROMPT):
         assert session.history(interrupted).count(interrupted + REPEAT_NOTE) == 1
     else:
         assert session.history(interrupted).count(interrupted) == 1

@@ -50,6 +50,8 @@ def oah_exec(up: Up, model: MockModel, agent: str, *arguments: str, secret: str 
     if secret:
         line = line.replace(f"={provider} ", f"={secret} ")
     options = [*shlex.split(line)[2:-1], "--env", f"{provider}_BASE_URL={url}"]
+    if agent == "codex":  # Keep its request for an announcement on this machine.
+        options += ["--env", f"HTTPS_PROXY={model.url}"]
     env = {**up.env, "OAH_API_URL": f"http://127.0.0.1:{up.port}"}
     command = [*OAH, "exec", *options, *arguments]
     return subprocess.run(command, cwd=cwd, env=env, input="", capture_output=True, text=True, timeout=400)

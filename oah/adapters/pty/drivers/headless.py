@@ -45,6 +45,7 @@ _REDIRECT_SCRIPT = 'answer=$1; input=$2; shift 2; exec "$@" >"$answer" <"$input"
 
 Stdin is the prompt or /dev/null, because some programs would wait for more input.
 """
+_INTERRUPTED = 130
 _MAX_STDERR_CHARACTERS = 16_384
 _TREE_EXIT_TIMEOUT = timedelta(seconds=10)
 
@@ -176,6 +177,8 @@ class HeadlessAgent(PtyAgent):
         error = rules.error.extract(parsed) if rules.error is not None else None
         if _recovered_from_overflow(facts, log, error):
             error, facts = None, replace(facts, exit_code=0)
+        if facts.cancelled and facts.exit_code == 0 and self.signal_rules is not None and not (log.ended and log.reply):
+            reply, facts = None, replace(facts, exit_code=_INTERRUPTED)  # Some programs exit with 0 on an interrupt.
         logged = bool(log.reply or log.error)
         fault = log.error or _detect_failure(facts, log.reply or reply, error, beside)
         if fault is not None and log.error is None and self.signal_rules is not None:
