@@ -88,10 +88,10 @@ def _multiply_backlog(deployment: Deployment, *, copies: int) -> float:
     offset, age = "(n - 1) * r.queued_count + r.rank", f"({copies} + 1 - n) * interval '1 minute'"
     with psycopg.connect(deployment.env.database) as connection:
 
-        def copy(table: str, key: str, **changed: str) -> int:
+        def copy(table: str, condition: str, **changed: str) -> int:
             names = [column.name for column in connection.execute(f"TABLE {table} LIMIT 0").description]
             values = ", ".join(changed.get(name, f't."{name}"') for name in names)
-            source = f"originals r JOIN {table} t ON {key}, generate_series(1, {copies}) n"
+            source = f"originals r JOIN {table} t ON {condition}, generate_series(1, {copies}) n"
             return connection.execute(f"INSERT INTO {table} SELECT {values} FROM {source} ORDER BY n, r.id").rowcount
 
         connection.execute("""
@@ -109,6 +109,5 @@ def _multiply_backlog(deployment: Deployment, *, copies: int) -> float:
               event_seq = event_seq + {copies} * queued_count, queued_count = {copies + 1} * queued_count;
             UPDATE workspace_counters SET queued = {copies + 1} * queued""")
     for session, ids in query("SELECT session_id, array_agg(id) FROM runs WHERE id LIKE 'run_00%' GROUP BY session_id"):
-        if not deployment.env.client.rpushx(QUEUE.build(session), *ids):
-            raise RuntimeError(f"session {session} has no run list in Redis")
+        deployment.env.client.rpush(QUEUE.build(session), *ids)
     return (query(size)[0][0] - empty) / added

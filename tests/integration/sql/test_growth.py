@@ -42,7 +42,7 @@ def test_old_snapshot_does_not_make_runs_read_old_counters(postgres_fresh_url, m
                 clerk.submit(session)
                 clerk.settle(clerk.start(session))
     clerk.audit()
-    # Each of two updates touches a page three times. With one row and a sum per submit, a run averages 17 pages.
+    # Each of two updates touches a page three times. Walking the old versions would add pages with every run.
     assert 2 <= costs[0] / runs <= 8
 
 
