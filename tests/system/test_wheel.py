@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.conda import conda_bin
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = pytest.mark.timeout(1500)
 
 ROOT = Path(__file__).parents[2]
 METADATA = tomllib.loads((ROOT / "pyproject.toml").read_text())
@@ -34,6 +34,7 @@ assert open_broker("memory://", server=start_memory()).mint("first", seen=None)
 
 def run(directory, *command):
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    environment["CFLAGS"] = "-O0"  # shortens the build of packages that have no wheel for the newest Python
     result = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout[-3000:] + result.stderr[-3000:]
 
