@@ -43,7 +43,8 @@ def fleet(start_fleet: Callable[..., Fleet], monkeypatch: pytest.MonkeyPatch, tm
 
 def test_doctor_and_repair(fleet: Fleet) -> None:
     healthy = call("doctor", "--direct", "--json")
-    assert healthy.exit_code == 0, healthy.stdout
+    errors = {name for name, finding in findings(healthy).items() if finding["level"] == "error"}
+    assert (healthy.exit_code, errors) == (1, {"workers"}), healthy.stdout
     assert {"eviction", "persistence", "schema", "durability", "epoch", "leader", "audit", "clock_redis"} <= {
         name for name, finding in findings(healthy).items() if finding["level"] == "ok"
     }

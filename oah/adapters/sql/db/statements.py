@@ -273,7 +273,7 @@ def build_queue_state(
     waiting: str | None, held: int, holds: Any, now_us: int, number: int, priority: int = 0
 ) -> SessionQueueState:
     """Build a `SessionQueueState` from raw column values."""
-    found = decode_or(lambda value: dict(decode_json(value)), holds, {}) if held else {}
+    found: dict[str, int | None] = decode_or(lambda value: dict(decode_json(value)), holds, {}) if held else {}
     return SessionQueueState(
         None if waiting is None else decode_or(ReadyClass, waiting, None), bool(held), found, now_us, number, priority
     )

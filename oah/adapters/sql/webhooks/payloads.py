@@ -63,7 +63,7 @@ def build_webhook_payload(connection: Connection, delivery_id: str) -> str:
         .outerjoin(sessions, sessions.c.id == webhook_deliveries.c.session_id)
         .where(webhook_deliveries.c.id == delivery_id)
     ).one()
-    data = decode_or(lambda value: dict(decode_json(value) or {}), row.data, {})
+    data: dict[str, Any] = decode_or(lambda value: dict(decode_json(value) or {}), row.data, {})
     document: dict[str, Any] = {
         "id": row.id,
         "type": row.type,
