@@ -14,20 +14,17 @@ import fcntl
 import marshal
 import os
 import resource
-import socket
 import struct
 import termios
 
 from oah.adapters.pty.hostside.confine import confine, execute
+from oah.adapters.pty.hostside.lean import signal, socket
 from oah.adapters.pty.hostside.libc import PR_SET_PDEATHSIG, prctl
 from oah.adapters.pty.hostside.tree import RLIMIT_LOCKS
 
 TYPE_CHECKING = False  # not importing `typing` speeds up host startup
 if TYPE_CHECKING:
-    import signal
     from typing import Any
-else:
-    import _signal as signal  # The public module converts each signal mask to enums, which takes as long as the fork.
 
 IGNORED_BY_HOST = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP)
 _ALSO_RESET = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGCHLD, signal.SIGTTIN, signal.SIGTTOU, signal.SIGQUIT)
@@ -56,7 +53,7 @@ def fork_in_terminal(spec: dict[str, Any], tag: int) -> ForkedChild:
         if spec["uid"] is not None:
             os.fchmod(slave, 0o620)
             os.fchown(slave, spec["uid"], spec["gid"] if spec["gid"] is not None else -1)
-        reader, writer = (end.detach() for end in socket.socketpair(type=socket.SOCK_SEQPACKET))
+        reader, writer = (end.detach() for end in socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET))
         os.set_blocking(reader, False)
     except OSError:
         os.close(master)

@@ -29,17 +29,16 @@ Host to worker:
 
 from __future__ import annotations
 
-import array
 import marshal
 import os
 import select
-import signal
-import socket
+import struct
 import sys
 import time
 
 from oah.adapters.pty.hostside import forking, libc, namespaces, tree
 from oah.adapters.pty.hostside.deadman import Deadman
+from oah.adapters.pty.hostside.lean import signal, socket
 from oah.adapters.pty.hostside.pidfd import open_pidfd_if_supported
 
 TYPE_CHECKING = False  # not importing `typing` speeds up host startup
@@ -340,7 +339,7 @@ class Host:
     def flush(self) -> None:
         while self.outbox:
             message, fd = self.outbox[0]
-            ancillary = [] if fd is None else [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [fd]))]
+            ancillary = [] if fd is None else [(socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", fd))]
             try:
                 self.sock.sendmsg([marshal.dumps(message)], ancillary)
             except BlockingIOError:

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import os
 import resource
-import signal
+
+from oah.adapters.pty.hostside.lean import signal
 
 RLIMIT_LOCKS = 10
 TAG_NAME = "OAH_AGENT_TAG"
