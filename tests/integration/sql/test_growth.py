@@ -4,6 +4,7 @@ from contextlib import closing, contextmanager
 from datetime import timedelta
 
 import psycopg
+import pytest
 
 from oah.adapters.sql.runs import listing, queued_counts
 from oah.adapters.sql.store import open_store
@@ -46,14 +47,15 @@ def test_old_snapshot_does_not_make_runs_read_old_counters(postgres_fresh_url, m
     assert 2 <= costs[0] / runs <= 8
 
 
-def test_gauges_and_lists_do_not_read_the_backlog(postgres_fresh_url):
+@pytest.mark.parametrize("workspace", [None, "default"])
+def test_gauges_and_lists_do_not_read_the_backlog(postgres_fresh_url, workspace):
     costs, backlog = [], 4 * listing.MAX_SORTED_QUEUE
     with measured(postgres_fresh_url, ROWS, []) as clerk:
         sessions = [clerk.session(f"s{n}") for n in range(20)]
         clerk.send(*(clerk.new(session) for session in sessions * (backlog // 20)))
         clerk.behind.query("VACUUM ANALYZE")
     with measured(postgres_fresh_url, ROWS, costs) as clerk:
-        counts = clerk.store.stats.get_counts(None, lease=timedelta(seconds=30), ended=False)
-        page = clerk.store.runs.list_runs(RunFilter(workspace_id=None, status=(RunStatus.QUEUED,), limit=10))
+        counts = clerk.store.stats.get_counts(workspace, lease=timedelta(seconds=30), ended=False)
+        page = clerk.store.runs.list_runs(RunFilter(workspace_id=workspace, status=(RunStatus.QUEUED,), limit=10))
     assert (counts.runs[RunStatus.QUEUED], counts.ready_runs, len(page.items)) == (backlog, backlog, 10)
     assert 10 <= costs[0] <= 200

@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from sqlalchemy import ColumnElement, FromClause, Select, Table, func, select, text, true, union_all
+from sqlalchemy import ColumnElement, FromClause, Select, Table, false, func, select, text, true, union_all
 
 from oah.adapters.sql.db.pagination import MAX_PAGE_SIZE, after_cursor
 from oah.adapters.sql.schema.runs import QUEUED, UNSUCCESSFUL, runs, workspace_counters, workspaces
@@ -80,8 +80,8 @@ class PageCandidates:
         epochs = select(first.scalar_subquery().label("id")).cte("epochs", recursive=True)
         following = first.where(epoch > epochs.c.id).scalar_subquery()
         epochs = epochs.union_all(select(following).where(epochs.c.id.is_not(None)))
-        if self.workspace_id:  # The concatenation rules out the workspace indexes.
-            conditions = [runs.c.workspace_id.concat("") == self.workspace_id, *conditions]
+        if self.workspace_id:  # This form rules out the workspace indexes, and the planner expects many matches.
+            conditions = [func.coalesce(runs.c.workspace_id == self.workspace_id, false()), *conditions]
         return self._for_each(epochs, runs, self._page(runs, [text(QUEUED), epoch == epochs.c.id, *conditions]))
 
     def _page(self, table: Table, conditions: Sequence[Any]) -> Select[Any]:
