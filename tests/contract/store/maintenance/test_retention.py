@@ -196,7 +196,7 @@ def test_interrupted_blob_pruning_is_completed(clerk: StoreDriver, blobs: Direct
         if run == "a":
             age_all(clerk, 15 * DAY)
     blobs.delete("rec/a")  # Simulate a crash between deleting the blob and its reference.
-    assert prune(clerk, blobs)[RetentionKind.RECORDINGS] == 0, "only real deletions are counted"
+    assert RetentionKind.RECORDINGS not in prune(clerk, blobs), "only real deletions are counted"
     assert clerk.store.runs.list_attempts(RunId("a"))[0].recording_blob is None
     assert clerk.store.runs.list_attempts(RunId("b"))[0].recording_blob == "rec/b"
     assert sorted(blobs.keys()) == ["out/a", "rec/b"]
