@@ -67,11 +67,13 @@ def _redrawing_agents(deployment: Deployment, count: int, hold: int) -> list[Row
         wait_until(lambda: not client.runs(status="queued", limit=1))
         cpu, per_agent = _cpu_percent(own, hold - 1), (_resident(own) - before) / count
         deployment.drain()
-        lost = sum((run["status"], run["attempt"]) != ("completed", 1) for run in client.runs(limit=count))
+        lost = [run for run in client.runs(limit=count) if (run["status"], run["attempt"]) != ("completed", 1)]
+        for run in lost:
+            print(f"lost: {run}", file=sys.stderr)
     return [
         (f"{count} redrawing agents: worker memory per agent, MB", per_agent / 1e6),
         (f"{count} redrawing agents: worker CPU, % of a core", cpu),
-        (f"{count} redrawing agents: lost within {hold} s", lost),
+        (f"{count} redrawing agents: lost within {hold} s", len(lost)),
     ]
 
 
