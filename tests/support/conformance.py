@@ -137,7 +137,7 @@ def render_page() -> str:
         "# Agent conformance",
         "",
         "Each ✓ is a passed test that drives the real program through the API, against a mock model.",
-        "A ? is a test with no recorded pass. `OAH_TEST_RECORD=1 make test-agents` records the results.",
+        "`OAH_TEST_RECORD=1 make test-agents` records the results.",
         "A number refers to a [limit](#limits). `python -m tests.support.conformance` generates this page.",
         "See [Run coding agents](../how-to/drive-real-agents.md) for the configuration and for running the suite.",
     ]

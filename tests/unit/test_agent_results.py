@@ -31,6 +31,7 @@ from tests.support.worker_doubles import Scripted, fence
         ("exceeded retry limit, last status: 429", ProviderError.RATE_LIMIT, True),
         ("429 insufficient_quota", ProviderError.OTHER, False),
         ("HTTP 529", ProviderError.UNAVAILABLE, True),
+        ("Could not connect to local model provider", ProviderError.UNAVAILABLE, True),
         ("connect ECONNREFUSED 127.0.0.1:401", ProviderError.UNAVAILABLE, True),
         ("prompt is too long: 401500 tokens", ProviderError.CONTEXT_TOO_LONG, False),
         ("unknown model m-500", ProviderError.OTHER, False),

@@ -45,7 +45,8 @@ _PHRASES = {
     ),
     ProviderError.UNAVAILABLE: re.compile(
         r"overloaded|unavailable|server ?error|bad gateway|high demand|timed out|fetch failed|stream disconnected"
-        r"|connection ?(error|refused|reset|failed)|(unable to|cannot) connect|econnrefused|econnreset|enotfound"
+        r"|connection ?(error|refused|reset|failed)|(unable to|cannot|could not|failed to) connect"
+        r"|econnrefused|econnreset|enotfound"
     ),
 }
 
