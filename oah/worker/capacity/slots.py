@@ -39,6 +39,7 @@ class Slots:
         self._queue: queue.SimpleQueue[Assignment | _Stop] = queue.SimpleQueue()
         self._lock = threading.RLock()
         self._all_idle = threading.Condition(self._lock)
+        self._picked_up = threading.Event()
         self._working: list[Assignment] = []
         self._lent: set[int] = set()
         self._used = 0
@@ -67,6 +68,13 @@ class Slots:
             self._peak = max(self._peak, self._used)
             self._adjust_threads()
         self._queue.put(assignment)
+
+    def wait_picked_up(self, timeout: float) -> None:
+        """Wait until every assignment has reached a slot thread, for at most `timeout` seconds."""
+        if not self._queue.empty():
+            self._picked_up.clear()
+            if not self._queue.empty():
+                self._picked_up.wait(timeout)
 
     def lend(self, assignment: Assignment) -> bool:
         """Free a waiting run's slots but keep its thread. Return False if it has ended or already lent them."""
@@ -143,6 +151,8 @@ class Slots:
     def _run(self) -> None:
         while True:
             item = self._queue.get()
+            if not self._picked_up.is_set() and self._queue.empty():
+                self._picked_up.set()
             if isinstance(item, _Stop):
                 return
             try:

@@ -32,6 +32,8 @@ PROMOTION_STALE_AFTER = timedelta(seconds=2)
 """The listener promotes due runs itself if no process has done so for this long."""
 DUE_PROMOTION_STALE_AFTER = timedelta(milliseconds=250)
 """The same limit while a run is due, so that it starts on time without a leader."""
+HANDOVER_SECONDS = 0.02
+"""Longest wait for slot threads to pick up the previous batch. Claiming ahead of them keeps a split batch split."""
 
 
 @dataclass(slots=True)
@@ -203,6 +205,7 @@ class Claimer:
     def step(self) -> None:
         """Claim one batch and start its runs."""
         self._stepping = True
+        self._slots.wait_picked_up(HANDOVER_SECONDS)
         self._work_available.clear()
         try:
             self.starter.flush_parks()
