@@ -23,6 +23,7 @@ from oah.cli.supervisor.stack import free_port
 Results = dict[str, float]
 
 RUNS = 8_000
+ROUNDS = 3
 ROWS = (
     # The measure, its label, and the target: a bound on its ratio to a peer's measure.
     ("drain16", "Runs/s, 16 slots", at_least, 1.0, "Dramatiq", "drain16"),
@@ -36,17 +37,25 @@ ROWS = (
 
 
 def measure(*, quick: bool) -> Report:
-    """Measure OAH, stop its processes, and then measure each peer."""
-    runs, samples = (320, 10) if quick else (RUNS, 100)
+    """Measure all systems in several rounds, because a shared machine's speed drifts, and report the medians."""
+    runs, samples, rounds = (320, 10, 1) if quick else (RUNS, 100, ROUNDS)
     peers = Peers()
     peers.install()
-    with deploy() as deployment:
-        env = deployment.env
-        oah, cpu = measure_oah(deployment, runs, samples)
-        env.stop()
-        results = {"OAH": oah, **_measure_peers(env, peers, runs, samples)}
-        postgres, valkey = env.query("SHOW server_version")[0][0], env.client.info("server")["valkey_version"]
-    return render(results, cpu, f"Versions: PostgreSQL {postgres}, Valkey {valkey}, {peers.describe()}.")
+    results, costs = [], []
+    for _ in range(rounds):
+        with deploy() as deployment:
+            env = deployment.env
+            oah, cpu = measure_oah(deployment, runs, samples)
+            env.stop()
+            results.append({"OAH": oah, **_measure_peers(env, peers, runs, samples)})
+            costs.append(cpu)
+            postgres, valkey = env.query("SHOW server_version")[0][0], env.client.info("server")["valkey_version"]
+    versions = f"Versions: PostgreSQL {postgres}, Valkey {valkey}, {peers.describe()}."
+    return render(_medians(results), _medians(costs), versions)
+
+
+def _medians(rounds: Sequence[Mapping[str, Results]]) -> dict[str, Results]:
+    return {name: {key: median(each[name][key] for each in rounds) for key in row} for name, row in rounds[0].items()}
 
 
 def measure_oah(deployment: Deployment, runs: int, samples: int) -> tuple[Results, dict[str, Results]]:
