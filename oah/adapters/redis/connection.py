@@ -25,6 +25,7 @@ from redis.retry import Retry
 from oah.adapters.redis import errors
 from oah.adapters.redis.discovery import PrimaryTracker
 from oah.adapters.redis.keys import KeySpace
+from oah.adapters.redis.pool import CommandPool
 from oah.adapters.redis.scripts import Script, Value, load
 from oah.core.model.record import record
 from oah.errors import Broken, InvalidRequest, Unavailable
@@ -155,7 +156,7 @@ class RedisConnection:
 
     def create_subscriber(self) -> Any:
         """Create a pub/sub object with its own connection."""
-        client: Any = redis.Redis(connection_pool=self._blocking_pool)
+        client: Any = redis.Redis(connection_pool=self._blocking_pool.pool)
         return client.pubsub(ignore_subscribe_messages=True)
 
     def parse_run_id(self, info: RedisReply) -> str | None:
@@ -193,7 +194,7 @@ class RedisConnection:
         if self._tracker is not None:
             self._tracker.close()
 
-    def _acquire_connection(self, pool: redis.ConnectionPool, verify: Verify | None) -> Any:
+    def _acquire_connection(self, pool: CommandPool, verify: Verify | None) -> Any:
         """Get a pooled connection, first verifying the server if it may have changed."""
         for _ in range(3):
             try:
@@ -261,7 +262,7 @@ class RedisConnection:
         self.telemetry.count("oah_redis_errors_total", kind=errors.classify_error(error))
         return errors.translate(error, address=self.endpoint.address)
 
-    def _create_pool(self, connect: timedelta, answer: timedelta) -> redis.ConnectionPool:
+    def _create_pool(self, connect: timedelta, answer: timedelta) -> CommandPool:
         settings: dict[str, Any] = {
             **self.endpoint.settings,
             "socket_connect_timeout": connect.total_seconds(),
@@ -275,7 +276,7 @@ class RedisConnection:
             settings["redis_connect_func"] = self._on_connect
         if self._tracker is not None:
             settings |= self._tracker.pool_settings()
-        return redis.ConnectionPool(**settings)
+        return CommandPool(redis.ConnectionPool(**settings))
 
     def _on_connect(self, connection: Any) -> None:
         """Authenticate a new connection, and check the server's version, mode and run ID."""

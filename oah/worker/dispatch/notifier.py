@@ -14,7 +14,7 @@ from oah.errors import LeaseError, Unavailable
 from oah.runtime.component import ThreadComponent
 from oah.worker.context import WorkerContext
 
-GATHER_SECONDS = 0.02
+GATHER_SECONDS = 0.01
 """How long the notification of a start may wait for others, and the gap between messages under sustained load."""
 BURST = 8
 """Number of messages that are sent without a gap."""

@@ -374,6 +374,7 @@ class Settler:
         if not self._unplaced:
             return
         items, self._unplaced = self._unplaced, []
+        self.on_events([(i.session_id, i.after.event_number) for i in items if i.after.event_number])
         try:
             has_work = self._service.place(items)
         except Unavailable:
@@ -383,7 +384,6 @@ class Settler:
             self._unplaced = items + self._unplaced
             self._read_epoch()
             raise Unavailable(f"cannot release sessions; will retry: {error.message}") from error
-        self.on_events([(i.session_id, i.after.event_number) for i in items if i.after.event_number])
         for item in items:
             if not item.parked:
                 self._table.drop(item.session_id, item.token)

@@ -88,7 +88,7 @@ def test_batch_costs_the_round_trips_of_one_run(api):
     sessions = [client.create_session("shell")["id"] for _ in range(32)]
     run_batch(api, sessions)  # Load the scripts and fill the caches.
 
-    expected = {"submit": {"sql": 3}, "start": {"redis": 1, "sql": 3}, "settle": {"sql": 2, "redis": 1}}
+    expected = {"submit": {"sql": 2}, "start": {"redis": 1, "sql": 2}, "settle": {"sql": 2, "redis": 1}}
     assert run_batch(api, sessions[:1]) == expected
     assert run_batch(api, sessions) == expected
 
@@ -102,7 +102,7 @@ def test_batch_looks_up_unknown_sessions_together(api, postgres_url):
     with round_trips() as counts:
         entries = client.submit_many(items + invalid)
 
-    assert counts == {"sql": 3 + 3}
+    assert counts == {"sql": 3 + 2}
     assert ["error" in entry for entry in entries] == [False] * 8 + [True] * 3
     assert api.store.stats.count_queued_runs() == 8
 
@@ -124,3 +124,15 @@ def test_array_parameters_preserve_text(api):
 
     stored = [client.run(run) for run in runs]
     assert [(run["input"], run["metadata"]["k"]) for run in stored] == [(text, text) for text in inputs]
+
+
+def test_item_with_an_unknown_session_does_not_use_up_its_key(api, postgres_url):
+    driver = StoreDriver(api.store, postgres_url)
+    driver.session("known")
+    items = [("missing", "shared"), ("known", "shared"), ("missing", "own")]
+    first = driver.send(*(driver.new(name, idempotency_key=key, request_hash=name) for name, key in items))
+    again = driver.send(*(driver.new("known", idempotency_key=key, request_hash="known") for key in ("shared", "own")))
+
+    assert (first[0].code, first[2].code) == ("not_found", "not_found")
+    assert [result.replayed for result in again] == [True, False]
+    assert again[0].run.id == first[1].run.id

@@ -40,8 +40,8 @@ OBVIOUS_START = execution.START.replace(
 def hot(sessions: list[str], runs: list[str]) -> dict[str, tuple[str, dict[str, Any]]]:
     """Return each hot statement with arguments for these sessions and runs."""
     n = len(sessions)
-    claims = {"session_id": sessions, "token": ["t"] * n, "suspect_place": [True] * n, "held": [False] * n}
-    start = {**claims, "number": [10**6] * n, "worker": "w", "epoch": EPOCH, "part": 0}
+    claims = {"session_id": sessions, "token": ["t"] * n, "suspect_place": [True] * n, "held": [None] * n}
+    start = {**claims, "place": ["here"] * n, "worker": "w", "epoch": EPOCH, "part": 0}
     fenced = {"session_id": sessions, "run_id": runs, "attempt": [1] * n, "token": ["t"] * n, "part": 0}
     settle = {name: ["x"] * n for name in SettleRow._fields} | fenced
     settle |= {"status": ["completed"] * n, "exit_code": [0] * n, "keep_owner": [False] * n, "data": ["{}"] * n}

@@ -165,9 +165,9 @@ class ClaimRow(NamedTuple):
     session_id: str
     token: str
     suspect_place: bool
-    held: bool
-    number: int
-    """The session's next event number."""
+    held: bool | None
+    """None if not checked yet. Any hold, any pause, or a home that is not at `place` then counts as held."""
+    place: str | None = None
 
 
 class StartRow(NamedTuple):
@@ -286,8 +286,14 @@ class Statements(Protocol):
         """Lock sessions in ID order and return the existing rows, with values in `SESSION_COLUMNS` order."""
         ...
 
+    def lock_for_start(
+        self, worker: str, epoch: str, claims: Sequence[ClaimRow]
+    ) -> tuple[dict[str, Sequence[Any]], list[StartRow]]:
+        """Lock sessions as `lock` does. Also return the runs that were started without a check by the caller."""
+        ...
+
     def read_pauses(self) -> list[tuple[str, str]]:
-        """Return the kind and subject of every pause as of the last `lock` call."""
+        """Return the kind and subject of every pause."""
         ...
 
     def lock_only(self, sessions: Sequence[str]) -> None:
@@ -295,7 +301,7 @@ class Statements(Protocol):
         ...
 
     def count_queued(self, workspaces: Sequence[str]) -> Callable[[], dict[str, int]]: ...
-    def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]: ...
+    def lock_for_submit(self, sessions: Sequence[str]) -> Callable[[], dict[str, SubmitSession]]: ...
     def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
         """Reserve idempotency keys, waiting for concurrent reservations, and return those that already existed."""
         ...

@@ -32,11 +32,9 @@ from oah.adapters.sql.schema.runs import IS_ATTEMPT_TIMEOUT
 from oah.ports.store.protocol import RunFence
 
 LOCK_ONLY = "SELECT id FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE"
+_ANY_PAUSE = "EXISTS (SELECT FROM pauses) OR EXISTS (SELECT FROM budgets WHERE exhausted_until > now())"
 LOCK = f"""
-SELECT {join_columns(SESSION_COLUMNS)},
-  EXISTS (SELECT FROM pauses) OR EXISTS (SELECT FROM budgets WHERE exhausted_until > now())
-FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id
-FOR NO KEY UPDATE
+SELECT {join_columns(SESSION_COLUMNS)} FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE
 """
 # An exhausted budget acts as a pause of its workspace.
 PAUSES = """
@@ -49,11 +47,13 @@ _FIRST_ELIGIBLE = """(SELECT id, status, deferred, recovery_attempts FROM runs
 _ACTIVE_RUN = "FROM runs WHERE session_id = c.session_id AND status IN ('running', 'waiting_tool') LIMIT 1"
 
 START = f"""
-WITH p AS MATERIALIZED (SELECT c.token, c.number, q.id, q.status, q.deferred
+WITH p AS MATERIALIZED (SELECT c.token, s.event_seq + 1 AS number, q.id, q.status, q.deferred
   FROM unnest(%(session_id)s::text[], %(token)s::text[], %(suspect_place)s::bool[], %(held)s::bool[],
-    %(number)s::bigint[]) AS c(session_id, token, suspect_place, held, number)
+    %(place)s::text[]) AS c(session_id, token, suspect_place, held, place)
+  CROSS JOIN LATERAL (SELECT event_seq, holds, home FROM sessions WHERE id = c.session_id LIMIT 1) s
   CROSS JOIN LATERAL {_FIRST_ELIGIBLE} q
-  WHERE NOT c.held AND (q.recovery_attempts = 0 OR c.suspect_place) AND (SELECT true {_ACTIVE_RUN}) IS NULL
+  WHERE NOT coalesce(c.held, s.holds <> '{{}}' OR (s.home ->> 'place' <> c.place) IS TRUE OR {_ANY_PAUSE})
+    AND (q.recovery_attempts = 0 OR c.suspect_place) AND (SELECT true {_ACTIVE_RUN}) IS NULL
     AND coalesce((SELECT claim_token FROM session_owners WHERE session_id = c.session_id), c.token) = c.token),
 st AS (UPDATE runs r SET status = 'running', attempt = r.attempt + 1, worker_id = %(worker)s, claim_token = p.token,
     started_at = clock_timestamp(), ended_at = NULL, dispatched_epoch = %(epoch)s
@@ -238,28 +238,32 @@ class PostgresExecution:
 
     _cursor: BatchCursor
     _part: int
-    _any_paused = False
     _may_have_webhooks: bool
 
     def lock(self, sessions: Sequence[str]) -> dict[str, Sequence[Any]]:
         """Lock sessions in ID order and return their latest row versions, even after a lock wait."""
         rows = self._cursor.fetch(LOCK, {"sessions": list(sessions)})
-        self._any_paused = any(row[-1] for row in rows)
-        return {row[0]: row[:-1] for row in rows}
+        return {row[0]: row for row in rows}
 
     def read_pauses(self) -> list[tuple[str, str]]:
-        """Return all pauses, skipping the query if the locking statement found none."""
-        return self._cursor.fetch(PAUSES) if self._any_paused else []
+        """Return all pauses."""
+        return self._cursor.fetch(PAUSES)
 
     def lock_only(self, sessions: Sequence[str]) -> None:
         """Lock sessions in ID order without reading them."""
         self._cursor.defer(LOCK_ONLY, {"sessions": list(sessions)})
 
+    def lock_for_start(
+        self, worker: str, epoch: str, claims: Sequence[ClaimRow]
+    ) -> tuple[dict[str, Sequence[Any]], list[StartRow]]:
+        """Lock the sessions and, in the same round trip, start those that nothing can be blocking."""
+        locked = self._cursor.defer(LOCK, {"sessions": [claim.session_id for claim in claims]})
+        started = self._start_eligible(worker, epoch, claims)
+        return {row[0]: row for row in locked()}, started
+
     def start(self, worker: str, epoch: str, claims: Sequence[ClaimRow]) -> list[StartRow]:
         """Select and start each session's first eligible run, using this statement's snapshot."""
-        arguments: dict[str, Any] = dict(zip(ClaimRow._fields, zip(*claims, strict=True), strict=True))
-        started = self._cursor.fetch(START, arguments | {"worker": worker, "epoch": epoch, "part": self._part})
-        rows = [StartRow(row[3], number=row[0], reason=row[1], run=row[2:]) for row in started]
+        rows = self._start_eligible(worker, epoch, claims)
         if len(rows) < len(claims):
             others = {claim.session_id for claim in claims} - {row.session_id for row in rows}
             rows += [StartRow(*row) for row in self._cursor.fetch(NOT_STARTED, {"sessions": list(others)})]
@@ -327,3 +331,8 @@ class PostgresExecution:
         """Delete the owner rows that have no active run and return their session IDs."""
         arguments = {"sessions": [s for s, _ in sessions], "tokens": [t for _, t in sessions], "worker": worker}
         return {row[0] for row in self._cursor.fetch(DROP_OWNERS, arguments)}
+
+    def _start_eligible(self, worker: str, epoch: str, claims: Sequence[ClaimRow]) -> list[StartRow]:
+        arguments: dict[str, Any] = dict(zip(ClaimRow._fields, zip(*claims, strict=True), strict=True))
+        started = self._cursor.fetch(START, arguments | {"worker": worker, "epoch": epoch, "part": self._part})
+        return [StartRow(row[3], number=row[0], reason=row[1], run=row[2:]) for row in started]

@@ -158,10 +158,10 @@ class PostgresSubmit:
         rows = self._cursor.defer(COUNT_QUEUED, {"workspaces": list(workspaces)})
         return lambda: dict(rows())
 
-    def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]:
+    def lock_for_submit(self, sessions: Sequence[str]) -> Callable[[], dict[str, SubmitSession]]:
         """Lock sessions in ID order and read their counters."""
-        rows = self._cursor.fetch(LOCK_FOR_SUBMIT, {"sessions": list(sessions)})
-        return {row[0]: submit_session_from_row(row) for row in rows}
+        rows = self._cursor.defer(LOCK_FOR_SUBMIT, {"sessions": list(sessions)})
+        return lambda: {row[0]: submit_session_from_row(row) for row in rows()}
 
     def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
         """Reserve idempotency keys and return those that already existed.

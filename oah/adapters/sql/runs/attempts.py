@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from datetime import timedelta
 from typing import Any
@@ -80,45 +80,16 @@ class AttemptRepository(Repository):
             return [self.start(worker_id, epoch, [claim])[0] for claim in claims]
 
     def _start_batch(self, worker_id: WorkerId, epoch: EpochId, claims: Sequence[StartClaim]) -> list[StartReply]:
-        claims_by_session = {claim.session_id: claim for claim in claims}
+        claims_by_session: dict[str, StartClaim] = {claim.session_id: claim for claim in claims}
+        rows = [ClaimRow(c.session_id, c.token, c.suspect_place, None, c.place) for c in claims_by_session.values()]
         with self._database.hot() as sql:
-            locked = sql.lock(sorted(claims_by_session))
-            elsewhere: dict[str, Lane] = {
-                session: lane
-                for session, claim in claims_by_session.items()
-                if session in locked and (lane := _find_remote_home_lane(locked[session], claim)) is not None
-            }
-            paused = find_paused_sessions(sql.read_pauses(), locked)
-            rows = [
-                ClaimRow(
-                    claim.session_id,
-                    claim.token,
-                    claim.suspect_place,
-                    session in elsewhere or session in paused or locked[session][HOLDS_INDEX] not in ({}, "{}"),
-                    locked[session][EVENT_SEQ_INDEX] + 1,
-                )
-                for session, claim in claims_by_session.items()
-                if session in locked
-            ]
-            found = {row.session_id: row for row in (sql.start(worker_id, epoch, rows) if rows else ())}
-            held = [row.session_id for row in rows if locked[row.session_id][HOLDS_INDEX] not in ({}, "{}")]
-            queue_states = sql.read_queue_states(held) if held else {}
+            locked, started = sql.lock_for_start(worker_id, epoch, rows)
             # Decode before COMMIT, so that an unreadable row rolls its start back.
             replies: dict[str, StartReply] = {
-                session: _build_start_reply(
-                    locked[session],
-                    claims_by_session[SessionId(session)],
-                    row,
-                    queue_states.get(session),
-                    elsewhere.get(session),
-                )
-                for session, row in found.items()
+                row.session_id: _build_started_run(locked.pop(row.session_id), row) for row in started
             }
-        replies |= {
-            session: SessionPaused(SessionId(session))
-            for session in paused
-            if isinstance(replies.get(session), SessionSuspect | SessionOnOtherHost)  # otherwise eligible, but paused
-        }
+            if locked:
+                replies |= _check_and_start(sql, worker_id, epoch, locked, claims_by_session)
         return [replies.get(claim.session_id, NothingEligible(claim.session_id)) for claim in claims]
 
     def resolve_in_doubt_start(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
@@ -288,6 +259,40 @@ class AttemptRepository(Repository):
         )
 
 
+def _check_and_start(
+    sql: Statements,
+    worker_id: WorkerId,
+    epoch: EpochId,
+    locked: Mapping[str, Sequence[Any]],
+    claims: Mapping[str, StartClaim],
+) -> dict[str, StartReply]:
+    """Start the locked sessions that are not held, paused or bound to another host, and explain the others."""
+    elsewhere = {name: lane for name, row in locked.items() if (lane := _find_remote_home_lane(row, claims[name]))}
+    paused = find_paused_sessions(sql.read_pauses(), locked)
+    held = [name for name, row in locked.items() if row[HOLDS_INDEX] not in ({}, "{}")]
+    blocked = {*elsewhere, *paused, *held}
+    rows = [ClaimRow(name, c.token, c.suspect_place, name in blocked) for name, c in claims.items() if name in locked]
+    found = sql.start(worker_id, epoch, rows)
+    queue_states = sql.read_queue_states(held) if held else {}
+    replies: dict[str, StartReply] = {}
+    for row in found:
+        name = row.session_id
+        reply = _build_start_reply(locked[name], claims[name], row, queue_states.get(name), elsewhere.get(name))
+        has_eligible_run = isinstance(reply, SessionSuspect | SessionOnOtherHost)
+        replies[name] = SessionPaused(SessionId(name)) if name in paused and has_eligible_run else reply
+    return replies
+
+
+@row_decoder
+def _build_started_run(session: Sequence[Any], row: StartRow) -> StartedRun:
+    """Build the reply for a started run. `session` is the row from before the start."""
+    assert row.reason is not None  # set with the run
+    updated = list(session)
+    updated[EVENT_SEQ_INDEX] = row.number
+    updated[QUEUED_COUNT_INDEX] -= 1
+    return StartedRun(session_from_row(updated), run_from_row(row.run), StartReason(row.reason), row.number)
+
+
 @row_decoder
 def _find_remote_home_lane(session: Sequence[Any], claim: StartClaim) -> Lane | None:
     """Return the host-specific lane if the session's home is bound to another host."""
@@ -308,11 +313,7 @@ def _build_start_reply(
     Ownership is checked before holds, so that a held session with an active run is restored to its owner.
     """
     if row.run is not None:
-        assert row.reason is not None  # set with the run
-        updated = list(session)
-        updated[EVENT_SEQ_INDEX] = row.number
-        updated[QUEUED_COUNT_INDEX] -= 1
-        return StartedRun(session_from_row(updated), run_from_row(row.run), StartReason(row.reason), row.number)
+        return _build_started_run(session, row)
     foreign = row.owner_token is not None and row.owner_token != claim.token
     if row.active or foreign:
         return AlreadyActive(

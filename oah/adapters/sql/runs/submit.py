@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, NamedTuple
@@ -27,7 +27,7 @@ from oah.adapters.sql.runs.queued_counts import RecentQueuedCounts, has_headroom
 from oah.adapters.sql.runs.rate_limits import BatchRateLimiter
 from oah.adapters.sql.schema.runs import CLASS_RANKS
 from oah.core.model.event import EventType
-from oah.core.model.ids import EpochId, RunId, WorkerId
+from oah.core.model.ids import EpochId, RunId, WorkerId, WorkspaceId
 from oah.core.model.run import OnBusy, ReadyClass, Run, RunStatus, StopReason
 from oah.core.model.session import SessionState
 from oah.core.policy.wait_reasons import WaitCode
@@ -35,6 +35,8 @@ from oah.errors import Conflict, Forbidden, InvalidRequest, LimitReached, NotFou
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.protocol import AcceptedRun, InterruptedRun, NewRun, SubmitLimits
 from oah.ports.telemetry import Telemetry
+
+SessionsAndCounts = tuple[dict[str, SubmitSession], dict[str, int]]
 
 NEEDS_ACTIVE = (OnBusy.INTERRUPT, OnBusy.ROLLBACK, OnBusy.STEER)
 MILLISECOND = timedelta(milliseconds=1)
@@ -99,7 +101,11 @@ class SubmitBatch:
         self._sql = sql
         self._items = members
         self._limits = limits
-        self._sessions, self._queued_by_workspace = self._lock_and_count(recent or RecentQueuedCounts())
+        # The locks, the counts and the idempotency keys share one round trip.
+        read_sessions = self._lock_and_count(recent or RecentQueuedCounts())
+        self._first_by_key = self._index_keys(range(len(members)))
+        self._used_keys = self._reserve_keys()
+        self._sessions, self._queued_by_workspace = read_sessions()
         self._results: list[AcceptedRun | RequestError | None] = [None] * len(members)
         self._rows: dict[int, RunRow] = {}
         self._stopped: dict[int, InterruptedRun] = {}
@@ -112,7 +118,8 @@ class SubmitBatch:
 
     def write(self) -> Callable[[], list[AcceptedRun | RequestError]]:
         """Evaluate and write the items. Call the returned function after the commit to get their results."""
-        first_by_key = self._index_keys()
+        self._reject_unknown_sessions()
+        first_by_key = self._first_by_key
         self._replay(first_by_key)
         busy = self._find_busy_sessions()
         self._rate_limiter = self._lock_rate_limits()
@@ -125,15 +132,23 @@ class SubmitBatch:
         self._release_unused_keys(first_by_key)
         return lambda: self._collect_results(inserted(), first_by_key)
 
-    def _lock_and_count(self, recent: RecentQueuedCounts) -> tuple[dict[str, SubmitSession], dict[str, int]]:
-        """Lock the sessions and, in the same round trip, count the queued runs of their workspaces."""
+    def _lock_and_count(self, recent: RecentQueuedCounts) -> Callable[[], SessionsAndCounts]:
+        """Lock the sessions and count their workspaces' queued runs. Return a function that gets both."""
         runs = [item.new for item in self._items]
         reused = {each: recent.get(each) for each in {new.workspace_id for new in runs}}
         unknown = [each for each, count in reused.items() if count is None]
         pending = self._sql.count_queued(unknown) if unknown else dict
         parents = {new.parent.session_id for new in runs if new.parent is not None}
         sessions = self._sql.lock_for_submit(sorted({new.session_id for new in runs} | parents))
-        counts = pending()
+        return lambda: self._complete_counts(sessions(), pending(), reused, recent)
+
+    def _complete_counts(
+        self,
+        sessions: dict[str, SubmitSession],
+        counts: dict[str, int],
+        reused: Mapping[WorkspaceId, int | None],
+        recent: RecentQueuedCounts,
+    ) -> SessionsAndCounts:
         for workspace, state in {s.workspace_id: s for s in sessions.values() if s.workspace_id in reused}.items():
             count, limit = reused[workspace], self._workspace_limit(state)
             if count is not None and has_headroom(count, limit):
@@ -151,25 +166,36 @@ class SubmitBatch:
         found = self._sessions.get(item.new.session_id)
         return found if found is not None and found.workspace_id == item.new.workspace_id else None
 
-    def _index_keys(self) -> dict[tuple[str, str], int]:
-        """Return the index of the first item with each idempotency key, and reject items with an unknown session."""
+    def _index_keys(self, indexes: Iterable[int]) -> dict[tuple[str, str], int]:
+        """Return the first of the given items that has each idempotency key."""
         first_by_key: dict[tuple[str, str], int] = {}
+        for index in indexes:
+            if (key := self._items[index].key) is not None:
+                first_by_key.setdefault(key, index)
+        return first_by_key
+
+    def _reserve_keys(self) -> dict[tuple[str, str], IdempotencyKeyRow]:
+        """Reserve the idempotency keys and return those that were already used."""
+        keys = [
+            IdempotencyKeyRow(*key, self._items[index].new.request_hash or "", self._items[index].new.id)
+            for key, index in self._first_by_key.items()
+        ]
+        return self._sql.reserve_keys(keys) if keys else {}
+
+    def _reject_unknown_sessions(self) -> None:
+        """Reject the items whose session does not exist, and reserve the keys again without them."""
         for index, item in enumerate(self._items):
             if self._find_session(item) is None:
                 self._results[index] = NotFound(f"session {item.new.session_id} not found")
-            elif item.key is not None:
-                first_by_key.setdefault(item.key, index)
-        return first_by_key
+        if self._first_by_key and any(self._results):
+            reserved = self._first_by_key.keys() - self._used_keys.keys()
+            self._sql.release_keys([IdempotencyKeyRow(*key, "", "") for key in reserved])
+            self._first_by_key = self._index_keys(n for n, result in enumerate(self._results) if result is None)
+            self._used_keys = self._reserve_keys()
 
     def _replay(self, first_by_key: dict[tuple[str, str], int]) -> None:
-        """Reserve idempotency keys and resolve the items whose key was already used."""
-        if not first_by_key:
-            return
-        keys = [
-            IdempotencyKeyRow(key[0], key[1], self._items[index].new.request_hash or "", self._items[index].new.id)
-            for key, index in sorted(first_by_key.items())
-        ]
-        taken = self._sql.reserve_keys(keys)
+        """Resolve the items whose idempotency key was already used."""
+        taken = self._used_keys
         runs = self._sql.read_runs([row.run_id for row in taken.values()]) if taken else {}
         steered = self._load_earlier_steers(taken, runs)
         for key, row in taken.items():

@@ -133,6 +133,12 @@ class SqliteExecution:
     def lock_only(self, sessions: Sequence[str]) -> None:
         """Do nothing; the transaction already holds the write lock."""
 
+    def lock_for_start(
+        self, worker: str, epoch: str, claims: Sequence[ClaimRow]
+    ) -> tuple[dict[str, Sequence[Any]], list[StartRow]]:
+        """Read the sessions and leave every start to `start`, because SQLite has no round trip to save."""
+        return self.lock([claim.session_id for claim in claims]), []
+
     def start(self, worker: str, epoch: str, claims: Sequence[ClaimRow]) -> list[StartRow]:
         """Start each session's first eligible run, in input order."""
         return [self._start(worker, epoch, claim) for claim in claims]

@@ -106,10 +106,10 @@ class SqliteSubmit:
         counts = {each: self._cursor.execute(COUNT_QUEUED, (each,)).fetchall()[0][0] for each in workspaces}
         return lambda: counts
 
-    def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]:
+    def lock_for_submit(self, sessions: Sequence[str]) -> Callable[[], dict[str, SubmitSession]]:
         """Read the sessions with their counters and workspace limits."""
         rows = [row for session in sessions for row in self._cursor.execute(SESSION, (session,)).fetchall()]
-        return {row[0]: submit_session_from_row(row) for row in rows}
+        return lambda: {row[0]: submit_session_from_row(row) for row in rows}
 
     def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
         """Reserve idempotency keys and return those that already existed."""
