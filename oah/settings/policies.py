@@ -110,7 +110,7 @@ class PostgresSettings(Section):
     pool_size: int = Field(default=8, ge=1)
     """Maximum connections per process for queries and background work."""
     dispatch_pool_size: int = Field(default=8, ge=1)
-    """Maximum connections per process for submitting, starting and settling runs."""
+    """Maximum connections per process for submitting, starting, settling and getting runs."""
 
 
 class RedisSettings(Section):

@@ -1,14 +1,19 @@
 """Test the pipelined execution of hot-path statements on a real PostgreSQL server."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime
 
 import psycopg
 import pytest
 
+from oah.adapters.sql.db.statements import ClaimRow
+from oah.adapters.sql.postgres.connections import STALE_AFTER_SECONDS
 from oah.adapters.sql.postgres.database import PostgresDatabase
+from oah.adapters.sql.store import open_store
 from oah.errors import Conflict, InDoubt, InvalidRequest, Unavailable
 from tests.support import eventually
+from tests.support.store_driver import StoreDriver
 
 INSERT = "INSERT INTO numbers VALUES (%(n)s)"
 SELECT = "SELECT n FROM numbers ORDER BY n"
@@ -95,3 +100,32 @@ def test_statement_is_prepared_again_after_its_columns_change(database, admin):
     with pytest.raises(Unavailable):
         fetch(database)
     assert fetch(database) == [("1",)]
+
+
+def test_large_batch_behind_a_lock_does_not_count_as_a_stale_connection(database, admin):
+    def write():
+        with database.hot() as sql:
+            sql._cursor.defer("SELECT pg_advisory_xact_lock(1)")
+            return sql._cursor.fetch("SELECT pg_backend_pid() WHERE %(t)s <> ''", {"t": "x" * 4_000_000})
+
+    backend = write()
+    admin.execute("SELECT pg_advisory_lock(1)")
+    overdue = f"SELECT 1 FROM pg_locks WHERE waitstart < now() - interval '{STALE_AFTER_SECONDS + 0.5} s' AND pid = %s"
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(write)
+        eventually(lambda: admin.execute(overdue, backend[0]).fetchall(), within=30)
+        admin.execute("SELECT pg_advisory_unlock(1)")
+        assert waiting.result(30) == backend
+
+
+def test_batch_with_a_claim_to_check_writes_no_counter_before_the_check(database, postgres_fresh_url, admin):
+    with closing(open_store(postgres_fresh_url)) as store:
+        driver = StoreDriver(store, postgres_fresh_url)
+        for name in ("local", "moved"):
+            driver.session(name)
+            driver.submit(name)
+    admin.execute("UPDATE sessions SET home = jsonb_build_object('place', 'there') WHERE id = 'moved'")
+    claims = [ClaimRow(name, "token", suspect_place=True, held=None, place="here") for name in ("local", "moved")]
+    with database.hot() as sql:
+        assert sql.lock_for_start("w", "e", claims)[1] == []
+        assert [row.session_id for row in sql.lock_for_start("w", "e", claims[:1])[1]] == ["local"]

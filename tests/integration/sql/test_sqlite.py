@@ -229,7 +229,7 @@ def test_reconcile_queries_avoid_table_scans(clerk: StoreDriver) -> None:
     statements = [
         (queued_sessions.SESSION_SKIP_SCAN, {"after": "", "limit": 9}),
         (queued_sessions.WRONG_EPOCH, {"epoch": "e", "limit": 9}),
-        (queued_sessions._select_queue_heads(["x", "y"]), {}),
+        (queued_sessions._select_queue_heads().where(queued_sessions.sessions.c.id.in_(["x", "y"])), {}),
     ]
     with clerk.store._database.read() as connection:  # type: ignore[attr-defined]
         for statement, arguments in statements:

@@ -166,7 +166,7 @@ class ClaimRow(NamedTuple):
     token: str
     suspect_place: bool
     held: bool | None
-    """None if not checked yet. Any hold, any pause, or a home that is not at `place` then counts as held."""
+    """None if not checked yet. Any hold, any pause, or a home that is not at `place` then stops the whole batch."""
     place: str | None = None
 
 

@@ -46,13 +46,15 @@ _FIRST_ELIGIBLE = """(SELECT id, status, deferred, recovery_attempts FROM runs
   WHERE session_id = c.session_id AND status = 'queued' AND NOT deferred ORDER BY position LIMIT 1)"""
 _ACTIVE_RUN = "FROM runs WHERE session_id = c.session_id AND status IN ('running', 'waiting_tool') LIMIT 1"
 
+# If one claim needs the caller's check, nothing starts. Two statements that both wrote counters could deadlock.
 START = f"""
-WITH p AS MATERIALIZED (SELECT c.token, s.event_seq + 1 AS number, q.id, q.status, q.deferred
+WITH c AS MATERIALIZED (SELECT c.*, s.event_seq + 1 AS number,
+    c.held IS NULL AND (s.holds <> '{{}}' OR s.home ->> 'place' <> c.place OR {_ANY_PAUSE}) AS needs_check
   FROM unnest(%(session_id)s::text[], %(token)s::text[], %(suspect_place)s::bool[], %(held)s::bool[],
     %(place)s::text[]) AS c(session_id, token, suspect_place, held, place)
-  CROSS JOIN LATERAL (SELECT event_seq, holds, home FROM sessions WHERE id = c.session_id LIMIT 1) s
-  CROSS JOIN LATERAL {_FIRST_ELIGIBLE} q
-  WHERE NOT coalesce(c.held, s.holds <> '{{}}' OR (s.home ->> 'place' <> c.place) IS TRUE OR {_ANY_PAUSE})
+  CROSS JOIN LATERAL (SELECT event_seq, holds, home FROM sessions WHERE id = c.session_id LIMIT 1) s),
+p AS MATERIALIZED (SELECT c.token, c.number, q.id, q.status, q.deferred FROM c CROSS JOIN LATERAL {_FIRST_ELIGIBLE} q
+  WHERE NOT EXISTS (SELECT FROM c WHERE needs_check) AND c.held IS NOT TRUE
     AND (q.recovery_attempts = 0 OR c.suspect_place) AND (SELECT true {_ACTIVE_RUN}) IS NULL
     AND coalesce((SELECT claim_token FROM session_owners WHERE session_id = c.session_id), c.token) = c.token),
 st AS (UPDATE runs r SET status = 'running', attempt = r.attempt + 1, worker_id = %(worker)s, claim_token = p.token,
@@ -256,7 +258,7 @@ class PostgresExecution:
     def lock_for_start(
         self, worker: str, epoch: str, claims: Sequence[ClaimRow]
     ) -> tuple[dict[str, Sequence[Any]], list[StartRow]]:
-        """Lock the sessions and, in the same round trip, start those that nothing can be blocking."""
+        """Lock the sessions and, in the same round trip, start their runs unless one of them may be blocked."""
         locked = self._cursor.defer(LOCK, {"sessions": [claim.session_id for claim in claims]})
         started = self._start_eligible(worker, epoch, claims)
         return {row[0]: row for row in locked()}, started

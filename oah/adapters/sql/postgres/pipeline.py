@@ -58,8 +58,10 @@ class Pipeline:
         self._pgconn.pipeline_sync()
 
     def receive_early(self, count: int) -> PQGen[None]:
-        """Read the results of the early queries. After an error, the connection must be closed."""
-        yield from generators.send(self._pgconn)
+        """Read the results of the early queries. After an error, the connection must be closed.
+
+        They left with the first packet. The rest of a large batch may be unsent while the server waits for a lock.
+        """
         for _ in range(count):
             if error := (yield from self._receive_next()):
                 raise error
