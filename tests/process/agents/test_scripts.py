@@ -140,6 +140,12 @@ def test_unanswered_read_gets_end_of_file(
         assert desk.turn(agent, script, timeout=None).output == "end\n"
 
 
+def test_prompt_for_any_key_is_not_answered(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    agent = open_impatient(desk, monkeypatch, "shell")
+    script = "timeout --foreground 1 bash -c 'read -n1 key'; echo $?"
+    assert desk.turn(agent, script, control=HeldTurn(), timeout=None).output == "124\n"
+
+
 class AnnouncedWait(HeldTurn):
     def idle_for(self, seen: timedelta) -> timedelta:
         return timedelta(0)

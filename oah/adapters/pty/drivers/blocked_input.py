@@ -62,6 +62,8 @@ class BlockedInput:
             self._end_input(limit)
 
     def _end_input(self, limit: timedelta) -> None:
+        if not self._terminal.is_canonical():  # In raw mode, the key would answer a "press any key" prompt.
+            return
         idle = self._control.idle_for(limit)
         if idle is None:
             return
