@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from oah.core.model.ids import SessionId
+from oah.core.model.worker import WorkerCheck
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import QueuedSession
 from oah.worker.capacity.slot_scaler import SlotScaler
@@ -64,13 +65,16 @@ class WarmAgentEvictor:
         self.evict(self.warm_agents.expired())
         if self.scaler is not None and self.scaler.short_of_memory:
             self.evict(self.warm_agents.sessions()[:1])
+        failed_checks = set(self._context.preflight.failures if self._context.preflight else ())
+        if failed_checks == {WorkerCheck.BLOBS}:  # All workers share the store, so none could take the sessions.
+            return
         accepting, now = self.is_accepting(), self._clock.monotonic()
         window = self._context.rules.affinity.total_seconds()
         if not len(self.warm_agents) or (self._slots.idle > 0 and accepting):
             self._full_since = None
             self._evict_blocked(now, window)
             return
-        under_pressure = self.scaler is not None and self.scaler.pressure
+        under_pressure = failed_checks or (self.scaler is not None and self.scaler.pressure)
         if self._full_since is None:
             self._full_since = now
         if now - self._full_since >= (window if accepting or under_pressure else 0.0):

@@ -86,6 +86,24 @@ def test_blob_outage_during_a_run_is_reported_and_loses_nothing(start_fleet, sho
     assert output(client, client.submit(session, "sh -c 'cat f ~/h'")["id"]) == ["18999"] * 2
 
 
+def test_warm_shell_with_a_queued_run_survives_a_blob_outage(start_fleet, blobs):
+    port = free_port()
+    env = {"OAH_BLOBS_DIR": str(blobs), "OAH_WORKER__CHECK_SECONDS": "0.5", "OAH_WORKER__PORT": str(port)}
+    client, worker = start_fleet(workers=1, lease_seconds=30, env=env).client, f"http://127.0.0.1:{port}"
+    session = client.create_session("shell")
+    output(client, client.submit(session, "state=kept"))
+
+    def eviction_passes():
+        metrics = httpx.get(f"{worker}/metrics", timeout=30, trust_env=False).text
+        return float(metrics.partition('oah_loop_passes_total{loop="keeper"}')[2].split()[0])
+
+    with unusable(blobs):
+        wait_for_probe(worker, 503)
+        run, before = client.submit(session, "echo $state"), eviction_passes()
+        eventually(lambda: eviction_passes() >= before + 4, within=60, every=0.2)
+    assert output(client, run) == ["kept"]
+
+
 def remove_local_files(fleet, session):
     for directory in (fleet.data_dir / "work" / session, *fleet.data_dir.glob(f"homes/*/{session}")):
         shutil.rmtree(directory)
