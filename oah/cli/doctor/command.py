@@ -126,11 +126,11 @@ def examine_api(connection: Connection) -> list[Finding]:
     return [*found, *(finding for check, probe in probes.items() for finding in run_check(check, probe))]
 
 
-def check_workers(workers: Sequence[Document]) -> Iterator[Finding]:
-    """Check that workers can take runs and that all use this release."""
+def check_workers(workers: Sequence[Document], *, needed: bool = True) -> Iterator[Finding]:
+    """Check that workers can take runs and use this release. Unless they are `needed`, having none is a warning."""
     accepting = [worker for worker in workers if not (worker.get("cordoned") or worker.get("draining"))]
     if not workers:
-        yield fail(
+        yield (fail if needed else warn)(
             "workers",
             "no workers are running, so runs cannot start",
             "start oah-worker, or read the log of a worker that does not become ready",
@@ -258,7 +258,8 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             yield from examine_clocks(store, broker, margin=settings.margin.total_seconds())
             yield from check_epoch(store, broker)
             yield from check_leader({"leader": broker.leader()})
-            yield from check_workers([asdict(worker) for worker in broker.list_workers()])
+            workers = [asdict(worker) for worker in broker.list_workers()]
+            yield from check_workers(workers, needed=bool(store.stats.count_queued_runs()))
             yield from check_poison(broker)
             yield from check_consistency(store, broker, lease=settings.lease, pause=time.sleep).findings()
             yield from check_diagnosis(

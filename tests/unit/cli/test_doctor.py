@@ -130,6 +130,7 @@ def test_worker_leader_and_queue_problems_are_reported() -> None:
     without_agents = {**worker, "profiles": [], "withdrawn": {"codex": "not installed"}}
     assert [level for level, _ in _bad(check_workers([without_agents]))] == ["error"]
     assert [level for level, _ in _bad(check_workers([]))] == ["error"]
+    assert [level for level, _ in _bad(check_workers([], needed=False))] == ["warning"]
     assert [level for level, _ in _bad(check_workers([{**worker, "cordoned": True}]))] == ["error"]
     short = {**worker, "pressure": ["memory"]}
     assert [level for level, _ in _bad(check_workers([worker, short]))] == ["warning"]
