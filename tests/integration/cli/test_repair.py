@@ -43,8 +43,7 @@ def fleet(start_fleet: Callable[..., Fleet], monkeypatch: pytest.MonkeyPatch, tm
 
 def test_doctor_and_repair(fleet: Fleet) -> None:
     healthy = call("doctor", "--direct", "--json")
-    errors = {name for name, finding in findings(healthy).items() if finding["level"] == "error"}
-    assert (healthy.exit_code, errors) == (1, {"workers"}), healthy.stdout
+    assert healthy.exit_code == 0, healthy.stdout
     assert {"eviction", "persistence", "schema", "durability", "epoch", "leader", "audit", "clock_redis"} <= {
         name for name, finding in findings(healthy).items() if finding["level"] == "ok"
     }
@@ -96,3 +95,10 @@ def test_requeue_without_an_api(fleet: Fleet) -> None:
     assert call("requeue", run, "--direct").stdout == f"{run} queued\n"
     assert fleet.client.run(run)["status"] == "queued"
     assert call("requeue", "run_nope", "--direct").exit_code == 3
+
+
+def test_doctor_fails_without_workers_once_a_run_is_queued(fleet: Fleet) -> None:
+    assert findings(call("doctor", "--direct", "--json"))["workers"]["level"] == "warning"
+    fleet.client.submit(fleet.client.create_session("noop"), "x")
+    waiting = call("doctor", "--direct", "--json")
+    assert (waiting.exit_code, findings(waiting)["workers"]["level"]) == (1, "error")
