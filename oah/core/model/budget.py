@@ -52,5 +52,5 @@ class BudgetStatus:
 
     @property
     def exhausted(self) -> bool:
-        """Whether new runs wait until `resets_at`."""
+        """Whether the budget is used up, so that new runs wait until `resets_at`."""
         return self.budget.is_exhausted_by(self.used)

@@ -46,7 +46,7 @@ class Stage(StrEnum):
 
     @property
     def in_progress(self) -> bool:
-        """Whether the worker counts towards the batch size."""
+        """Whether the rollout has started on this worker and not yet finished with it."""
         return self in (Stage.DRAINING, Stage.STARTING, Stage.SETTLING)
 
 
