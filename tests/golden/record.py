@@ -59,11 +59,11 @@ class _EventRecorder:
 
 
 def _run_turns(
-    desk: Bench, tape: _EventRecorder, name: str, texts: tuple[str, ...], env: dict[str, str], where: Path
+    harness: Bench, tape: _EventRecorder, name: str, texts: tuple[str, ...], env: dict[str, str], where: Path
 ) -> list[str]:
     (where / "home").mkdir()
     (where / "work").mkdir()
-    agent: Any = desk.open(name, env=env, home=str(where / "home"), cwd=str(where / "work"))
+    agent: Any = harness.open(name, env=env, home=str(where / "home"), cwd=str(where / "work"))
     press, write = agent.screen.press, agent.screen.write
     agent.screen.press = lambda key: (tape.note("i", key.decode()), press(key))[1]
 
@@ -107,11 +107,11 @@ def record(name: str, columns: int, rows: int, *, permission: bool = False) -> P
     texts = (f"{program.tool}make a file",) if permission else TALK_LINE if name == "llm" else TALK
     directory = Path(tempfile.mkdtemp(prefix="oah-g-", dir="/tmp"))
     screen_agent.ScreenEmulator = tape.model()  # type: ignore[misc]
-    with mock_model() as model, bench(directory) as desk:
-        profile = desk.agents._profiles[name]
-        desk.agents._profiles[name] = replace(profile, rows=rows, cols=columns)
+    with mock_model() as model, bench(directory) as harness:
+        profile = harness.agents._profiles[name]
+        harness.agents._profiles[name] = replace(profile, rows=rows, cols=columns)
         env = environment(name, model.url, directory / "settings")
-        said = _run_turns(desk, tape, name, texts, env, directory)
+        said = _run_turns(harness, tape, name, texts, env, directory)
         version = VersionProbe(env["PATH"]).probe(profile).version
     what = "permission" if permission else "talk"
     header = {

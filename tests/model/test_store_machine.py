@@ -127,21 +127,21 @@ class StoreMachine(RuleBasedStateMachine):
         self.directory = Path(tempfile.mkdtemp(prefix="oah-model-", dir=shared))
         shutil.copy(self.template, self.directory / "oah.db")
         url = f"sqlite:///{self.directory / 'oah.db'}"
-        self.clerk = StoreDriver(open_store(url), url)
+        self.store_driver = StoreDriver(open_store(url), url)
         self.model = {name: ModelSession() for name in SESSIONS}
         self.by_id: dict[str, ModelRun] = {}
         self.runs: list[str] = []
         self.fences: list[RunFence] = []
         self.owners: list[OwnerRow] = []
         for name in SESSIONS:
-            self.clerk.session(name)
+            self.store_driver.session(name)
         for run_class in classes:
             self.submit("s1", run_class, deferred=False)
 
     def teardown(self) -> None:
-        if hasattr(self, "clerk"):
-            self.clerk.audit()
-            self.clerk.store.close()
+        if hasattr(self, "store_driver"):
+            self.store_driver.audit()
+            self.store_driver.store.close()
             shutil.rmtree(self.directory)
 
     @rule(
@@ -187,7 +187,7 @@ class StoreMachine(RuleBasedStateMachine):
                 self.hold_or_unhold(name, held=seldom)
 
     def submit(self, name: str, run_class: RunClass, *, deferred: bool, order: OrderMode = OrderMode.STRICT) -> None:
-        run = self.clerk.submit(name, run_class=run_class, delay=HOUR if deferred else None, order_mode=order)
+        run = self.store_driver.submit(name, run_class=run_class, delay=HOUR if deferred else None, order_mode=order)
         session = self.model[name]
         made = ModelRun(run.id, name, run_class, session.next_place(), deferred=deferred, order=order)
         assert run.position == made.place
@@ -197,7 +197,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     def interrupt(self, name: str, run_class: RunClass, on_busy: OnBusy) -> None:
         session, active = self.model[name], self.model[name].active
-        answer = accepted(self.clerk.send(self.clerk.new(name, run_class=run_class, on_busy=on_busy))[0])
+        answer = accepted(self.store_driver.send(self.store_driver.new(name, run_class=run_class, on_busy=on_busy))[0])
         assert (answer.stopped and answer.stopped.run_id) == (active and active.id)
         if active is not None:
             active.cancelled = True
@@ -213,8 +213,8 @@ class StoreMachine(RuleBasedStateMachine):
     def start(self, name: str, *, no_place: bool, own: bool) -> None:
         session = self.model[name]
         token = session.owner if own and session.owner else None
-        claim = self.clerk.claim(name, token, suspect=not no_place)
-        reply = self.clerk.try_start(claim)[0]
+        claim = self.store_driver.claim(name, token, suspect=not no_place)
+        reply = self.store_driver.try_start(claim)[0]
         first = session.eligible[0] if session.eligible else None
         if session.active or (session.owner and session.owner != claim.token):
             assert isinstance(reply, AlreadyActive)
@@ -240,7 +240,7 @@ class StoreMachine(RuleBasedStateMachine):
         return run if same and run.status.active else None
 
     def settle(self, fence: RunFence, *, keep: bool, status: RunStatus) -> None:
-        after = self.clerk.settle(fence, status, keep=keep)
+        after = self.store_driver.settle(fence, status, keep=keep)
         run, session = self.fence_holds(fence), self.model[fence.session_id]
         assert after.applied == (run is not None)
         if run is not None:
@@ -252,7 +252,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     def retry(self, fence: RunFence, *, keep: bool) -> None:
         plan = RetryPlan(HOUR, MAX_RETRIES)
-        after = self.clerk.settle(fence, RunStatus.FAILED, keep=keep, retry=plan)
+        after = self.store_driver.settle(fence, RunStatus.FAILED, keep=keep, retry=plan)
         run, session = self.fence_holds(fence), self.model[fence.session_id]
         assert after.applied == (run is not None)
         if run is not None:
@@ -271,14 +271,16 @@ class StoreMachine(RuleBasedStateMachine):
     def backoff_ends(self, name: str) -> None:
         session = self.model[name]
         if session.backoff is not None:
-            self.clerk.store.sessions.hold_session(SessionId(name), None, HoldReason.BACKOFF, until_in=timedelta(0))
+            self.store_driver.store.sessions.hold_session(
+                SessionId(name), None, HoldReason.BACKOFF, until_in=timedelta(0)
+            )
             session.backoff = None
-        (found,) = self.clerk.store.queues.promote([], [SessionId(name)], EPOCH)
+        (found,) = self.store_driver.store.queues.promote([], [SessionId(name)], EPOCH)
         assert bool(found.holds) is session.held
         assert found.ready_class == session.waiting
 
     def release(self, fence: RunFence) -> None:
-        after = self.clerk.store.attempts.release([fence])[0]
+        after = self.store_driver.store.attempts.release([fence])[0]
         run, session = self.fence_holds(fence), self.model[fence.session_id]
         assert after.applied == (run is not None)
         if run is not None:
@@ -289,7 +291,7 @@ class StoreMachine(RuleBasedStateMachine):
         assert after.waiting == session.waiting
 
     def cancel(self, run_id: str) -> None:
-        result = self.clerk.store.runs.cancel(RunId(run_id), None, by="model").result
+        result = self.store_driver.store.runs.cancel(RunId(run_id), None, by="model").result
         run = self.by_id[run_id]
         if run.status is RunStatus.QUEUED:
             assert result is CancelResult.REMOVED
@@ -307,21 +309,21 @@ class StoreMachine(RuleBasedStateMachine):
         session = self.model[run.session]
         if run.status is RunStatus.QUEUED and run.deferred:
             run.deferred, run.place = False, session.next_place()
-        (found,) = self.clerk.store.queues.promote([RunId(run_id)], [], EPOCH)
+        (found,) = self.store_driver.store.queues.promote([RunId(run_id)], [], EPOCH)
         assert found.ready_class == session.waiting
 
     def requeue(self, run_id: str) -> None:
         run = self.by_id[run_id]
         if not run.status.terminal:
             return
-        self.clerk.store.requeues.requeue(RunId(run_id), None, by="model")
+        self.store_driver.store.requeues.requeue(RunId(run_id), None, by="model")
         run.status, run.deferred, run.cancelled, run.voided = RunStatus.QUEUED, False, False, False
         run.recoveries, run.failures, run.reason = 0, 0, StartReason.REQUEUED
         self.model[run.session].backoff = None
         run.place = self.model[run.session].next_place()
 
     def look(self, name: str) -> None:
-        found = self.clerk.store.owners.get_owners([SessionId(name)])
+        found = self.store_driver.store.owners.get_owners([SessionId(name)])
         session = self.model[name]
         assert [(owner.token, owner.parked) for owner in found] == (
             [(session.owner, session.parked)] if session.owner else []
@@ -331,22 +333,24 @@ class StoreMachine(RuleBasedStateMachine):
     def mark(self, name: str) -> None:
         session = self.model[name]
         if session.owner:
-            self.clerk.behind.age_owner(name, timedelta(seconds=1))
-            table = [(SessionId(name), self.clerk.owner(name).token)]
-            worker = self.clerk.owner(name).worker_id
-            assert self.clerk.store.attempts.mark(worker, table, timeout=timedelta(seconds=5)).confirmed == {name}
+            self.store_driver.behind.age_owner(name, timedelta(seconds=1))
+            table = [(SessionId(name), self.store_driver.owner(name).token)]
+            worker = self.store_driver.owner(name).worker_id
+            assert self.store_driver.store.attempts.mark(worker, table, timeout=timedelta(seconds=5)).confirmed == {
+                name
+            }
 
     def recover(self, owner: OwnerRow, action: RecoveryAction, *, marked: bool) -> None:
         session = self.model[owner.session_id]
         if marked:
             self.mark(owner.session_id)
-        now = self.clerk.store.owners.get_owners([owner.session_id])
+        now = self.store_driver.store.owners.get_owners([owner.session_id])
         run = session.active
         same_run = (run and (run.id, run.attempt)) == (owner.run_id and (owner.run_id, owner.attempt))
         unmarked = bool(now) and (now[0].token, now[0].seen_at) == (owner.token, owner.seen_at)
         cancelled = run is not None and run.cancelled
         refused = run is not None and action is RecoveryAction.DROP_OWNER and not cancelled
-        after = self.clerk.recover(owner, action)
+        after = self.store_driver.recover(owner, action)
         assert after.applied == (unmarked and same_run and not refused)
         if after.applied:
             session.owner, session.parked = None, False
@@ -364,23 +368,23 @@ class StoreMachine(RuleBasedStateMachine):
     def drop_owner(self, name: str) -> None:
         session = self.model[name]
         if session.owner:
-            row = self.clerk.owner(name)
-            after = self.clerk.store.attempts.drop_owner(row.worker_id, [(row.session_id, row.token)])[0]
+            row = self.store_driver.owner(name)
+            after = self.store_driver.store.attempts.drop_owner(row.worker_id, [(row.session_id, row.token)])[0]
             assert after.applied == session.parked
             if after.applied:
                 session.owner, session.parked = None, False
 
     def hold_or_unhold(self, name: str, *, held: bool) -> None:
         if held:
-            self.clerk.store.sessions.hold_session(SessionId(name), None, HoldReason.PAUSED, until_in=None)
+            self.store_driver.store.sessions.hold_session(SessionId(name), None, HoldReason.PAUSED, until_in=None)
         else:
-            self.clerk.store.sessions.unhold_session(SessionId(name), None, HoldReason.PAUSED)
+            self.store_driver.store.sessions.unhold_session(SessionId(name), None, HoldReason.PAUSED)
         self.model[name].paused = held
 
-    @precondition(lambda self: hasattr(self, "clerk"))
+    @precondition(lambda self: hasattr(self, "store_driver"))
     @invariant()
     def rows_and_model_agree(self) -> None:
-        rows = self.clerk.behind.query(
+        rows = self.store_driver.behind.query(
             "SELECT id, status, deferred, attempt, recovery_attempts, failed_attempts, position, claim_token, voided"
             " FROM runs"
         )

@@ -25,9 +25,9 @@ NOW = Rules(pause=timedelta(0), failures=3)
 class AgentMail:
     """Driver that sends messages to one session and simulates their delivery."""
 
-    def __init__(self, clerk: StoreDriver, session: str) -> None:
-        self.clerk = clerk
-        self.store = clerk.store
+    def __init__(self, store_driver: StoreDriver, session: str) -> None:
+        self.store_driver = store_driver
+        self.store = store_driver.store
         self.session = SessionId(session)
         self._ids = count(1)
 
@@ -78,18 +78,18 @@ class AgentMail:
 
     def start(self) -> tuple[Run, RunFence]:
         """Start the next run of the session."""
-        begun = self.clerk.start(self.session)
+        begun = self.store_driver.start(self.session)
         return begun.run, fence_of(begun)
 
     def start_parked(self) -> tuple[Run, RunFence]:
         """Start the next run as the owner of the warm agent."""
-        owner = self.clerk.owner(self.session)
-        begun = self.clerk.start(self.session, owner.token, worker=owner.worker_id)
+        owner = self.store_driver.owner(self.session)
+        begun = self.store_driver.start(self.session, owner.token, worker=owner.worker_id)
         return begun.run, fence_of(begun)
 
     def nothing_to_start(self) -> bool:
         """Try to start a run and return whether none was eligible."""
-        return type(self.clerk.try_start(self.clerk.claim(self.session))[0]).__name__ == "NothingEligible"
+        return type(self.store_driver.try_start(self.store_driver.claim(self.session))[0]).__name__ == "NothingEligible"
 
     def take(self, fence: RunFence, *, most: int = 5) -> AgentMessage | None:
         """Take the next message, if any."""
@@ -129,7 +129,7 @@ class AgentMail:
 
     def talked(self, *, keep: bool = False) -> None:
         """Complete one run so that the session has a conversation."""
-        self.clerk.submit(self.session)
+        self.store_driver.submit(self.session)
         _, fence = self.start()
         self.end(fence, keep=keep)
 
@@ -152,24 +152,26 @@ class AgentMail:
 
     def events(self, kind: str = "message.") -> list[str]:
         """Return the session's event types that start with `kind`."""
-        return [each for each in self.clerk.events(self.session) if each.startswith(kind)]
+        return [each for each in self.store_driver.events(self.session) if each.startswith(kind)]
 
     def expire(self, message_id: str) -> None:
         """Move the message's expiry into the past."""
-        moment = "1" if self.clerk.url.startswith("sqlite") else "now() - interval '1 second'"
+        moment = "1" if self.store_driver.url.startswith("sqlite") else "now() - interval '1 second'"
         for table, key in (("agent_messages", "message_id"), ("messages", "id")):
-            self.clerk.behind.query(f"UPDATE {table} SET expires_at = {moment} WHERE {key} = ?", message_id)
+            self.store_driver.behind.query(f"UPDATE {table} SET expires_at = {moment} WHERE {key} = ?", message_id)
 
     def older(self, message_id: str) -> None:
         """Backdate the message by two hours."""
-        sqlite = self.clerk.url.startswith("sqlite")
+        sqlite = self.store_driver.url.startswith("sqlite")
         moment = "created_at - 7200000000" if sqlite else "created_at - interval '2 hours'"
-        self.clerk.behind.query(f"UPDATE agent_messages SET created_at = {moment} WHERE message_id = ?", message_id)
+        self.store_driver.behind.query(
+            f"UPDATE agent_messages SET created_at = {moment} WHERE message_id = ?", message_id
+        )
 
     def audit(self) -> None:
         """Assert the store invariants and the count of unsettled messages."""
-        self.clerk.audit()
-        [(counted, unsettled)] = self.clerk.behind.query(
+        self.store_driver.audit()
+        [(counted, unsettled)] = self.store_driver.behind.query(
             "SELECT unsettled, (SELECT count(*) FROM agent_messages WHERE session_id = s.id"
             " AND state IN ('queued', 'delivered')) FROM sessions s WHERE id = ?",
             self.session,

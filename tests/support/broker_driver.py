@@ -144,7 +144,7 @@ class BrokerDriver:
 
 
 @pytest.fixture
-def desk(redis_server: Any, broker: Broker, epoch: EpochId) -> Any:
+def broker_driver(redis_server: Any, broker: Broker, epoch: EpochId) -> Any:
     """A broker driver on each Redis backend. Invariants are checked at teardown."""
     found = BrokerDriver(broker, epoch, redis_server.client())
     yield found

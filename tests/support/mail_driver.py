@@ -133,6 +133,6 @@ def priorities(*words: str) -> list[Priority]:
 @pytest.fixture
 def mail(store: Store, store_url: str) -> Iterator[MailDriver]:
     """A mail driver on each database. Invariants are checked at teardown."""
-    clerk = MailDriver(store, store_url)
-    yield clerk
-    clerk.audit()
+    store_driver = MailDriver(store, store_url)
+    yield store_driver
+    store_driver.audit()

@@ -169,7 +169,7 @@ def store(store_url: str) -> Iterator[Store]:
 
 
 @pytest.fixture
-def clerk(store: Store, store_url: str) -> StoreDriver:
+def store_driver(store: Store, store_url: str) -> StoreDriver:
     """A store with one session, ``s1``, of both dialects in turn."""
     made = StoreDriver(store, store_url)
     made.session()

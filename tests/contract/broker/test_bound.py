@@ -23,104 +23,106 @@ THERE = LANE.with_host("beef")
 THERE_TOO = (*ORDER, *((THERE, ready_class) for ready_class in READY_CLASS_ORDER))
 
 
-def bind(desk: BrokerDriver, token: str, cls: ReadyClass = INTERACTIVE) -> Placement | None:
-    [freed] = desk.broker.bind(desk.epoch, [BindRequest(S, token, cls, "beef", WAIT)])  # type: ignore[arg-type]
+def bind(broker_driver: BrokerDriver, token: str, cls: ReadyClass = INTERACTIVE) -> Placement | None:
+    [freed] = broker_driver.broker.bind(broker_driver.epoch, [BindRequest(S, token, cls, "beef", WAIT)])  # type: ignore[arg-type]
     return freed.place
 
 
-def claimed(desk: BrokerDriver, worker: WorkerId, order: Any = ORDER) -> list[str]:
-    return [each.session_id for each in desk.claim(worker, want=9, order=order).sessions]
+def claimed(broker_driver: BrokerDriver, worker: WorkerId, order: Any = ORDER) -> list[str]:
+    return [each.session_id for each in broker_driver.claim(worker, want=9, order=order).sessions]
 
 
-def serve(desk: BrokerDriver, *, ago: float = 0.0) -> None:
+def serve(broker_driver: BrokerDriver, *, ago: float = 0.0) -> None:
     report = WorkerReport(
         id=W2, name="two", host="h", pid=1, pool="pool", profiles=("shell",), state=WorkerState.IDLE, slots=1, busy=0,
         parked=0, cordoned=False, draining=False, version="0", started_at=datetime.now(UTC),
     )  # fmt: skip
-    desk.broker.heartbeat(report, ttl=timedelta(seconds=60), serves=[THERE])
+    broker_driver.broker.heartbeat(report, ttl=timedelta(seconds=60), serves=[THERE])
     if ago:
-        score = desk.client.zscore(keys.SERVED.build(), str(THERE))
-        desk.client.zadd(keys.SERVED.build(), {str(THERE): score - ago * 1000})
+        score = broker_driver.client.zscore(keys.SERVED.build(), str(THERE))
+        broker_driver.client.zadd(keys.SERVED.build(), {str(THERE): score - ago * 1000})
 
 
-def test_only_workers_of_its_host_find_a_bound_session(desk: BrokerDriver) -> None:
-    token = desk.take()
-    assert bind(desk, token) is Placement.READY
-    desk.audit()
-    assert claimed(desk, W1) == []
-    desk.hear("other")
-    assert claimed(desk, W1) == ["other"]
-    assert claimed(desk, W2, THERE_TOO) == [S]
-    desk.audit()
-    assert desk.broker.tick(desk.epoch, limit=9).bound == ()
+def test_only_workers_of_its_host_find_a_bound_session(broker_driver: BrokerDriver) -> None:
+    token = broker_driver.take()
+    assert bind(broker_driver, token) is Placement.READY
+    broker_driver.audit()
+    assert claimed(broker_driver, W1) == []
+    broker_driver.hear("other")
+    assert claimed(broker_driver, W1) == ["other"]
+    assert claimed(broker_driver, W2, THERE_TOO) == [S]
+    broker_driver.audit()
+    assert broker_driver.broker.tick(broker_driver.epoch, limit=9).bound == ()
 
 
-def test_a_bound_session_keeps_its_place_and_wakes_its_host(desk: BrokerDriver) -> None:
-    token = desk.take()
-    score = desk.client.hget("oah:{0}:session:s", "score")
-    assert bind(desk, token, BACKGROUND) is Placement.READY
-    assert desk.client.hget("oah:{0}:session:s", "score") == score
-    assert desk.client.llen(keys.WAKE.build(str(THERE))) == 1
-    desk.hear(cls=INTERACTIVE)
-    assert desk.view().ready_class is INTERACTIVE, "a better run raises it where it is"
-    desk.audit()
+def test_a_bound_session_keeps_its_place_and_wakes_its_host(broker_driver: BrokerDriver) -> None:
+    token = broker_driver.take()
+    score = broker_driver.client.hget("oah:{0}:session:s", "score")
+    assert bind(broker_driver, token, BACKGROUND) is Placement.READY
+    assert broker_driver.client.hget("oah:{0}:session:s", "score") == score
+    assert broker_driver.client.llen(keys.WAKE.build(str(THERE))) == 1
+    broker_driver.hear(cls=INTERACTIVE)
+    assert broker_driver.view().ready_class is INTERACTIVE, "a better run raises it where it is"
+    broker_driver.audit()
 
 
-def test_binding_needs_the_token_and_can_be_repeated(desk: BrokerDriver) -> None:
-    token = desk.take()
-    assert bind(desk, "f" * 32) is None
-    assert bind(desk, token) is Placement.READY
-    assert bind(desk, token) is Placement.READY, "the first answer was lost"
-    assert claimed(desk, W1) == []
+def test_binding_needs_the_token_and_can_be_repeated(broker_driver: BrokerDriver) -> None:
+    token = broker_driver.take()
+    assert bind(broker_driver, "f" * 32) is None
+    assert bind(broker_driver, token) is Placement.READY
+    assert bind(broker_driver, token) is Placement.READY, "the first answer was lost"
+    assert claimed(broker_driver, W1) == []
 
 
 @pytest.mark.parametrize("how", ["hold", "cancel", "free", "release", "recover"])
-def test_state_change_clears_binding(desk: BrokerDriver, how: str) -> None:
-    bind(desk, desk.take())
+def test_state_change_clears_binding(broker_driver: BrokerDriver, how: str) -> None:
+    bind(broker_driver, broker_driver.take())
     if how in ("free", "release", "recover"):
-        [taken] = desk.claim(W2, order=THERE_TOO).sessions
+        [taken] = broker_driver.claim(W2, order=THERE_TOO).sessions
     match how:
         case "hold":
-            desk.hold(S, HoldReason.PAUSED)
+            broker_driver.hold(S, HoldReason.PAUSED)
         case "cancel":
-            desk.cancel()
+            broker_driver.cancel()
         case "free":
-            desk.free(S, taken.token, TargetPlacement.IDLE)
+            broker_driver.free(S, taken.token, TargetPlacement.IDLE)
         case "release":
-            desk.release(S, taken.token)
+            broker_driver.release(S, taken.token)
         case "recover":
-            desk.recover(S, taken.token, TargetPlacement.READY, ready_class=INTERACTIVE)
-    desk.audit()
+            broker_driver.recover(S, taken.token, TargetPlacement.READY, ready_class=INTERACTIVE)
+    broker_driver.audit()
     if how in ("release", "recover"):
-        assert claimed(desk, W1) == [S], "whoever takes it next finds out anew"
+        assert claimed(broker_driver, W1) == [S], "whoever takes it next finds out anew"
 
 
-def test_tick_lists_due_bindings_and_repairs_index(desk: BrokerDriver) -> None:
-    bind(desk, desk.take())
-    assert desk.broker.tick(desk.epoch, limit=9).bound == ()
-    desk.pass_time(31)
-    assert desk.broker.tick(desk.epoch, limit=9).bound == (BoundSession(S, THERE),)
-    assert desk.broker.unbind(desk.epoch, [UnbindRequest(S, WAIT)]) == [Placement.READY]
-    assert desk.broker.tick(desk.epoch, limit=9).bound == ()
-    desk.client.delete(keys.AFFINITY.build())
-    assert desk.broker.tick(desk.epoch, limit=9).bound == (BoundSession(S, THERE),)
-    assert desk.broker.unbind(desk.epoch, [UnbindRequest(S)]) == [Placement.READY]
-    assert claimed(desk, W1) == [S]
-    assert desk.broker.unbind(desk.epoch, [UnbindRequest(S), UnbindRequest(SessionId("nobody"))]) == [
+def test_tick_lists_due_bindings_and_repairs_index(broker_driver: BrokerDriver) -> None:
+    bind(broker_driver, broker_driver.take())
+    assert broker_driver.broker.tick(broker_driver.epoch, limit=9).bound == ()
+    broker_driver.pass_time(31)
+    assert broker_driver.broker.tick(broker_driver.epoch, limit=9).bound == (BoundSession(S, THERE),)
+    assert broker_driver.broker.unbind(broker_driver.epoch, [UnbindRequest(S, WAIT)]) == [Placement.READY]
+    assert broker_driver.broker.tick(broker_driver.epoch, limit=9).bound == ()
+    broker_driver.client.delete(keys.AFFINITY.build())
+    assert broker_driver.broker.tick(broker_driver.epoch, limit=9).bound == (BoundSession(S, THERE),)
+    assert broker_driver.broker.unbind(broker_driver.epoch, [UnbindRequest(S)]) == [Placement.READY]
+    assert claimed(broker_driver, W1) == [S]
+    assert broker_driver.broker.unbind(broker_driver.epoch, [UnbindRequest(S), UnbindRequest(SessionId("nobody"))]) == [
         Placement.LEASED,
         Placement.IDLE,
     ]
 
 
-def test_unbind_leaves_no_host_keys(desk: BrokerDriver) -> None:
+def test_unbind_leaves_no_host_keys(broker_driver: BrokerDriver) -> None:
     for _ in range(3):
-        bind(desk, desk.take())
-        desk.broker.unbind(desk.epoch, [UnbindRequest(S)])
-        assert claimed(desk, W1) == [S]
-        desk.free(S, desk.view().token or "", TargetPlacement.IDLE)
-    desk.broker.tick(desk.epoch, limit=9)
-    assert [key for key in desk.client.keys("*") if b"beef" in key] == []
-    assert [f for key in (b"oah:{0}:ws:ws", b"oah:{0}:rings") for f in desk.client.hkeys(key) if b"beef" in f] == []
+        bind(broker_driver, broker_driver.take())
+        broker_driver.broker.unbind(broker_driver.epoch, [UnbindRequest(S)])
+        assert claimed(broker_driver, W1) == [S]
+        broker_driver.free(S, broker_driver.view().token or "", TargetPlacement.IDLE)
+    broker_driver.broker.tick(broker_driver.epoch, limit=9)
+    assert [key for key in broker_driver.client.keys("*") if b"beef" in key] == []
+    assert [
+        f for key in (b"oah:{0}:ws:ws", b"oah:{0}:rings") for f in broker_driver.client.hkeys(key) if b"beef" in f
+    ] == []
 
 
 # Host affinity service
@@ -137,50 +139,54 @@ class FakeHomeStore:
         return len(sessions)
 
 
-def service(desk: BrokerDriver) -> tuple[HostAffinity, FakeHomeStore]:
+def service(broker_driver: BrokerDriver) -> tuple[HostAffinity, FakeHomeStore]:
     homes = FakeHomeStore()
-    return HostAffinity(homes, desk.broker, WAIT), homes  # type: ignore[arg-type]
+    return HostAffinity(homes, broker_driver.broker, WAIT), homes  # type: ignore[arg-type]
 
 
-def test_binding_persists_while_host_is_alive(desk: BrokerDriver) -> None:
-    bound, homes = service(desk)
-    desk.hear()
-    bound.route_to_hosts(desk.epoch, [(desk.claim().sessions[0], THERE)])
+def test_binding_persists_while_host_is_alive(broker_driver: BrokerDriver) -> None:
+    bound, homes = service(broker_driver)
+    broker_driver.hear()
+    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], THERE)])
     for _ in range(3):
-        desk.pass_time(31)
-        serve(desk, ago=5)
-        assert bound.check_hosts(desk.epoch, desk.broker.tick(desk.epoch, limit=9).bound) == 0
-        desk.pass_time(24)
-        assert desk.broker.tick(desk.epoch, limit=9).bound == (), "asked again when it may have been gone for long"
-    assert (homes.unbound, claimed(desk, W1), claimed(desk, W2, THERE_TOO)) == ([], [], [S])
+        broker_driver.pass_time(31)
+        serve(broker_driver, ago=5)
+        assert (
+            bound.check_hosts(broker_driver.epoch, broker_driver.broker.tick(broker_driver.epoch, limit=9).bound) == 0
+        )
+        broker_driver.pass_time(24)
+        assert broker_driver.broker.tick(broker_driver.epoch, limit=9).bound == (), (
+            "asked again when it may have been gone for long"
+        )
+    assert (homes.unbound, claimed(broker_driver, W1), claimed(broker_driver, W2, THERE_TOO)) == ([], [], [S])
 
 
-def test_binding_ends_when_host_disappears(desk: BrokerDriver) -> None:
-    bound, homes = service(desk)
-    desk.hear()
-    serve(desk, ago=5)
-    bound.route_to_hosts(desk.epoch, [(desk.claim().sessions[0], THERE)])
-    desk.pass_time(31)
-    serve(desk, ago=31)
-    assert bound.check_hosts(desk.epoch, desk.broker.tick(desk.epoch, limit=9).bound) == 1
-    assert (homes.unbound, claimed(desk, W1)) == ([(S, "beef")], [S])
+def test_binding_ends_when_host_disappears(broker_driver: BrokerDriver) -> None:
+    bound, homes = service(broker_driver)
+    broker_driver.hear()
+    serve(broker_driver, ago=5)
+    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], THERE)])
+    broker_driver.pass_time(31)
+    serve(broker_driver, ago=31)
+    assert bound.check_hosts(broker_driver.epoch, broker_driver.broker.tick(broker_driver.epoch, limit=9).bound) == 1
+    assert (homes.unbound, claimed(broker_driver, W1)) == ([(S, "beef")], [S])
 
 
-def test_long_absent_host_is_unbound_immediately(desk: BrokerDriver) -> None:
-    bound, homes = service(desk)
-    desk.hear()
-    serve(desk, ago=31)
-    bound.route_to_hosts(desk.epoch, [(desk.claim().sessions[0], THERE)])
-    assert (homes.unbound, claimed(desk, W1)) == ([(S, "beef")], [S])
+def test_long_absent_host_is_unbound_immediately(broker_driver: BrokerDriver) -> None:
+    bound, homes = service(broker_driver)
+    broker_driver.hear()
+    serve(broker_driver, ago=31)
+    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], THERE)])
+    assert (homes.unbound, claimed(broker_driver, W1)) == ([(S, "beef")], [S])
 
 
-def test_unknown_host_gets_one_grace_period(desk: BrokerDriver) -> None:
+def test_unknown_host_gets_one_grace_period(broker_driver: BrokerDriver) -> None:
     """A host is unknown after a Redis flush or after days of absence."""
-    bound, homes = service(desk)
-    desk.hear()
-    bound.route_to_hosts(desk.epoch, [(desk.claim().sessions[0], THERE)])
-    assert claimed(desk, W1) == []
-    desk.pass_time(31)
-    assert bound.check_hosts(desk.epoch, desk.broker.tick(desk.epoch, limit=9).bound) == 1
-    assert claimed(desk, W1) == [S]
+    bound, homes = service(broker_driver)
+    broker_driver.hear()
+    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], THERE)])
+    assert claimed(broker_driver, W1) == []
+    broker_driver.pass_time(31)
+    assert bound.check_hosts(broker_driver.epoch, broker_driver.broker.tick(broker_driver.epoch, limit=9).bound) == 1
+    assert claimed(broker_driver, W1) == [S]
     assert LEASE < WAIT

@@ -16,30 +16,34 @@ from oah.ports.broker.protocol import Broker, ClaimRequest, FreeRequest, TargetP
 from tests.support.broker_driver import LEASE, ORDER, W1, W2, WS, BrokerDriver
 
 CALLS = {
-    "enqueue": lambda desk: desk.hear(),
-    "enqueue delayed": lambda desk: desk.hear(due=timedelta(seconds=1)),
-    "ensure": lambda desk: desk.ensure(),
-    "hold": lambda desk: desk.hold("new", HoldReason.PAUSED),
-    "claim": lambda desk: desk.claim(),
-    "turn": lambda desk: desk.broker.free_and_claim(
-        desk.epoch,
+    "enqueue": lambda broker_driver: broker_driver.hear(),
+    "enqueue delayed": lambda broker_driver: broker_driver.hear(due=timedelta(seconds=1)),
+    "ensure": lambda broker_driver: broker_driver.ensure(),
+    "hold": lambda broker_driver: broker_driver.hold("new", HoldReason.PAUSED),
+    "claim": lambda broker_driver: broker_driver.claim(),
+    "turn": lambda broker_driver: broker_driver.broker.free_and_claim(
+        broker_driver.epoch,
         [FreeRequest(SessionId("leased"), ClaimToken("1".rjust(32, "0")), TargetPlacement.IDLE)],
-        ClaimRequest(W1, desk.request(), LEASE, 2, 9, ORDER),
+        ClaimRequest(W1, broker_driver.request(), LEASE, 2, 9, ORDER),
         heads=[SessionId("leased")],
     ),
-    "renew": lambda desk: desk.renew(W1),
-    "restore": lambda desk: desk.restore("new", W1, "a" * 32),
-    "free": lambda desk: desk.free("leased", desk.token, TargetPlacement.IDLE),
-    "release": lambda desk: desk.release("leased", desk.token),
-    "expire": lambda desk: desk.broker.expire(desk.epoch, limit=9),
-    "recover": lambda desk: desk.recover("leased", desk.token, TargetPlacement.IDLE),
-    "cancel": lambda desk: desk.cancel("ready"),
-    "undue": lambda desk: desk.broker.remove_due(desk.epoch, [RunId("late")]),
-    "tick": lambda desk: desk.broker.tick(desk.epoch, limit=9),
-    "popped": lambda desk: desk.broker.pop_run_hints(desk.epoch, [SessionId("ready")]),
-    "leases": lambda desk: desk.view(),
-    "limits": lambda desk: desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, 2, 3)]),
-    "drop_active": lambda desk: desk.broker.drop_active(desk.epoch, group_for_workspace(WS), [SessionId("ready")]),
+    "renew": lambda broker_driver: broker_driver.renew(W1),
+    "restore": lambda broker_driver: broker_driver.restore("new", W1, "a" * 32),
+    "free": lambda broker_driver: broker_driver.free("leased", broker_driver.token, TargetPlacement.IDLE),
+    "release": lambda broker_driver: broker_driver.release("leased", broker_driver.token),
+    "expire": lambda broker_driver: broker_driver.broker.expire(broker_driver.epoch, limit=9),
+    "recover": lambda broker_driver: broker_driver.recover("leased", broker_driver.token, TargetPlacement.IDLE),
+    "cancel": lambda broker_driver: broker_driver.cancel("ready"),
+    "undue": lambda broker_driver: broker_driver.broker.remove_due(broker_driver.epoch, [RunId("late")]),
+    "tick": lambda broker_driver: broker_driver.broker.tick(broker_driver.epoch, limit=9),
+    "popped": lambda broker_driver: broker_driver.broker.pop_run_hints(broker_driver.epoch, [SessionId("ready")]),
+    "leases": lambda broker_driver: broker_driver.view(),
+    "limits": lambda broker_driver: broker_driver.broker.set_workspace_limits(
+        broker_driver.epoch, [WorkspaceLimit(WS, 2, 3)]
+    ),
+    "drop_active": lambda broker_driver: broker_driver.broker.drop_active(
+        broker_driver.epoch, group_for_workspace(WS), [SessionId("ready")]
+    ),
 }
 
 
@@ -48,24 +52,24 @@ def content(client: Any) -> dict[bytes, bytes]:
 
 
 @pytest.mark.parametrize("call", CALLS)
-def test_under_another_epoch_nothing_is_written(desk: BrokerDriver, call: str) -> None:
-    desk.token = desk.take("leased")  # type: ignore[attr-defined]
-    desk.hear("ready")
-    desk.hear("delayed", "late", due=timedelta(seconds=60))
-    before = content(desk.client)
-    desk.epoch = EpochId("another")
+def test_under_another_epoch_nothing_is_written(broker_driver: BrokerDriver, call: str) -> None:
+    broker_driver.token = broker_driver.take("leased")  # type: ignore[attr-defined]
+    broker_driver.hear("ready")
+    broker_driver.hear("delayed", "late", due=timedelta(seconds=60))
+    before = content(broker_driver.client)
+    broker_driver.epoch = EpochId("another")
     with pytest.raises(EpochMismatch):
-        CALLS[call](desk)
-    assert content(desk.client) == before
+        CALLS[call](broker_driver)
+    assert content(broker_driver.client) == before
 
 
 @pytest.mark.parametrize("call", CALLS)
-def test_after_a_flush_nothing_is_written(desk: BrokerDriver, call: str) -> None:
-    desk.token = desk.take("leased")  # type: ignore[attr-defined]
-    desk.client.flushall()
+def test_after_a_flush_nothing_is_written(broker_driver: BrokerDriver, call: str) -> None:
+    broker_driver.token = broker_driver.take("leased")  # type: ignore[attr-defined]
+    broker_driver.client.flushall()
     with pytest.raises(EpochMismatch):
-        CALLS[call](desk)
-    assert desk.client.keys("*") == []
+        CALLS[call](broker_driver)
+    assert broker_driver.client.keys("*") == []
 
 
 def test_mint_is_compare_and_set(broker: Broker) -> None:
@@ -94,76 +98,76 @@ def test_view_reports_server_run_id(redis_server: Any, broker: Broker, epoch: Ep
         assert view.run_id == view.server_run_id == redis_server.client().info("server")["run_id"]
 
 
-def test_rebuild_blocks_only_claims(desk: BrokerDriver) -> None:
-    desk.take("mine")
-    desk.hear("ready")
-    old, desk.epoch = desk.epoch, EpochId("new")
-    assert desk.broker.mint(desk.epoch, seen=old)
+def test_rebuild_blocks_only_claims(broker_driver: BrokerDriver) -> None:
+    broker_driver.take("mine")
+    broker_driver.hear("ready")
+    old, broker_driver.epoch = broker_driver.epoch, EpochId("new")
+    assert broker_driver.broker.mint(broker_driver.epoch, seen=old)
     with pytest.raises(Rebuilding):
-        desk.claim()
+        broker_driver.claim()
     # Other calls still work, and the owner restored from SQL always wins.
-    assert desk.hear("more").place is Placement.READY
-    assert desk.restore("mine", W2, "b" * 32, parked=True)
-    view = desk.view("mine")
+    assert broker_driver.hear("more").place is Placement.READY
+    assert broker_driver.restore("mine", W2, "b" * 32, parked=True)
+    view = broker_driver.view("mine")
     assert (view.place, view.worker_id, view.token) == (Placement.PARKED, W2, "b" * 32)
-    assert desk.restore("mine", W2, "b" * 32)
-    assert desk.view("mine").place is Placement.LEASED
-    assert desk.restore("ready", W2, "c" * 32)
-    turn = desk.broker.free_and_claim(
-        desk.epoch,
+    assert broker_driver.restore("mine", W2, "b" * 32)
+    assert broker_driver.view("mine").place is Placement.LEASED
+    assert broker_driver.restore("ready", W2, "c" * 32)
+    turn = broker_driver.broker.free_and_claim(
+        broker_driver.epoch,
         [FreeRequest(SessionId("ready"), ClaimToken("c" * 32), TargetPlacement.IDLE)],
-        ClaimRequest(W1, desk.request(), LEASE, 2, 9, ORDER),
+        ClaimRequest(W1, broker_driver.request(), LEASE, 2, 9, ORDER),
     )
     assert [freed.place for freed in turn.freed] == [Placement.READY]
     assert turn.claim is None
     assert isinstance(turn.refused, Rebuilding)
-    assert desk.broker.open(desk.epoch)
-    assert {c.session_id for c in desk.claim(want=9).sessions} == {"more", "ready"}
+    assert broker_driver.broker.open(broker_driver.epoch)
+    assert {c.session_id for c in broker_driver.claim(want=9).sessions} == {"more", "ready"}
 
 
-def test_state_can_be_rebuilt_after_flush(desk: BrokerDriver) -> None:
-    token = desk.take("running")
-    desk.hear("queued")
-    desk.client.flushall()
-    desk.epoch = EpochId("after")
-    assert desk.broker.mint(desk.epoch, seen=None)
-    assert desk.restore("running", W1, token)
-    desk.hold("paused", HoldReason.PAUSED)
-    assert desk.broker.open(desk.epoch)
-    desk.ensure("queued", score=1.0)
-    desk.ensure("running")
-    assert desk.renew(W1, ("running", token)).returned == ()
-    assert [c.session_id for c in desk.claim(W2, want=9).sessions] == ["queued"]
-    assert desk.free("running", token, TargetPlacement.IDLE).place is Placement.READY
+def test_state_can_be_rebuilt_after_flush(broker_driver: BrokerDriver) -> None:
+    token = broker_driver.take("running")
+    broker_driver.hear("queued")
+    broker_driver.client.flushall()
+    broker_driver.epoch = EpochId("after")
+    assert broker_driver.broker.mint(broker_driver.epoch, seen=None)
+    assert broker_driver.restore("running", W1, token)
+    broker_driver.hold("paused", HoldReason.PAUSED)
+    assert broker_driver.broker.open(broker_driver.epoch)
+    broker_driver.ensure("queued", score=1.0)
+    broker_driver.ensure("running")
+    assert broker_driver.renew(W1, ("running", token)).returned == ()
+    assert [c.session_id for c in broker_driver.claim(W2, want=9).sessions] == ["queued"]
+    assert broker_driver.free("running", token, TargetPlacement.IDLE).place is Placement.READY
 
 
-def test_an_old_snapshot_is_corrected_not_wiped(desk: BrokerDriver) -> None:
+def test_an_old_snapshot_is_corrected_not_wiped(broker_driver: BrokerDriver) -> None:
     """Redis reverts to a snapshot taken before `a` was claimed and `b` was enqueued."""
-    desk.hear("a")
-    old = content(desk.client)
-    token = desk.claim().sessions[0].token
-    desk.hear("b")
-    for key in desk.client.keys("*"):
-        desk.client.delete(key)
+    broker_driver.hear("a")
+    old = content(broker_driver.client)
+    token = broker_driver.claim().sessions[0].token
+    broker_driver.hear("b")
+    for key in broker_driver.client.keys("*"):
+        broker_driver.client.delete(key)
     for key, value in old.items():
-        desk.client.restore(key, 0, value)
-    seen, desk.epoch = desk.epoch, EpochId("after")
-    assert desk.broker.mint(desk.epoch, seen=seen)
-    assert desk.restore("a", W1, token)
-    assert desk.broker.open(desk.epoch)
-    desk.ensure("b")
-    assert [c.session_id for c in desk.claim(W2, want=9).sessions] == ["b"]
-    assert desk.renew(W1, ("a", token), counter=99).returned == ()
+        broker_driver.client.restore(key, 0, value)
+    seen, broker_driver.epoch = broker_driver.epoch, EpochId("after")
+    assert broker_driver.broker.mint(broker_driver.epoch, seen=seen)
+    assert broker_driver.restore("a", W1, token)
+    assert broker_driver.broker.open(broker_driver.epoch)
+    broker_driver.ensure("b")
+    assert [c.session_id for c in broker_driver.claim(W2, want=9).sessions] == ["b"]
+    assert broker_driver.renew(W1, ("a", token), counter=99).returned == ()
 
 
 @pytest.mark.parametrize("call", ["ensure", "hold", "renew", "restore", "free", "release", "recover", "cancel", "tick"])
-def test_a_repeated_call_changes_nothing(desk: BrokerDriver, call: str) -> None:
-    desk.token = desk.take("leased")  # type: ignore[attr-defined]
-    desk.hear("ready")
-    CALLS[call](desk)
-    once = _session_states(desk.client)
-    CALLS[call](desk)
-    assert _session_states(desk.client) == once
+def test_a_repeated_call_changes_nothing(broker_driver: BrokerDriver, call: str) -> None:
+    broker_driver.token = broker_driver.take("leased")  # type: ignore[attr-defined]
+    broker_driver.hear("ready")
+    CALLS[call](broker_driver)
+    once = _session_states(broker_driver.client)
+    CALLS[call](broker_driver)
+    assert _session_states(broker_driver.client) == once
 
 
 def _session_states(client: Any) -> dict[str, Any]:

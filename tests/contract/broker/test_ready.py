@@ -18,30 +18,30 @@ READY = "oah:{0}:ready:pool/shell:interactive:ws"
 
 
 def entries(
-    desk: BrokerDriver, where: ReadySet = AGES, *, first: int = 0, limit: int = 1000
+    broker_driver: BrokerDriver, where: ReadySet = AGES, *, first: int = 0, limit: int = 1000
 ) -> dict[str, EntryConsistency]:
-    found = desk.broker.list_ready_entries(desk.epoch, where, first=first, limit=limit)
+    found = broker_driver.broker.list_ready_entries(broker_driver.epoch, where, first=first, limit=limit)
     assert {each.ready_set for each in found} <= {where}
     return {each.session_id: each.fit for each in found}
 
 
-def remove_strays(desk: BrokerDriver, where: ReadySet, *sessions: str) -> int:
-    listed = desk.broker.list_ready_entries(desk.epoch, where, first=0, limit=1000)
-    return desk.broker.remove_stray_entries(
-        desk.epoch, [each for each in listed if not sessions or each.session_id in sessions]
+def remove_strays(broker_driver: BrokerDriver, where: ReadySet, *sessions: str) -> int:
+    listed = broker_driver.broker.list_ready_entries(broker_driver.epoch, where, first=0, limit=1000)
+    return broker_driver.broker.remove_stray_entries(
+        broker_driver.epoch, [each for each in listed if not sessions or each.session_id in sessions]
     )
 
 
-def test_ready_sets_lists_nonempty_sets(desk: BrokerDriver) -> None:
-    assert desk.broker.list_ready_sets() == []
-    desk.hear("a")
-    desk.hear("b", cls=BACKGROUND, ws="other")
-    desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WorkspaceId("full"), 1, 0)])
-    desk.hear("c", ws="full")
-    desk.claim()
-    desk.hear("d")
+def test_ready_sets_lists_nonempty_sets(broker_driver: BrokerDriver) -> None:
+    assert broker_driver.broker.list_ready_sets() == []
+    broker_driver.hear("a")
+    broker_driver.hear("b", cls=BACKGROUND, ws="other")
+    broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WorkspaceId("full"), 1, 0)])
+    broker_driver.hear("c", ws="full")
+    broker_driver.claim()
+    broker_driver.hear("d")
     full, other = WorkspaceId("full"), WorkspaceId("other")
-    assert desk.broker.list_ready_sets() == [
+    assert broker_driver.broker.list_ready_sets() == [
         ReadySet(LANE, BACKGROUND),
         ReadySet(LANE, BACKGROUND, other),
         AGES,
@@ -50,72 +50,76 @@ def test_ready_sets_lists_nonempty_sets(desk: BrokerDriver) -> None:
     ]
 
 
-def test_ready_entries_are_paged_by_age(desk: BrokerDriver) -> None:
+def test_ready_entries_are_paged_by_age(broker_driver: BrokerDriver) -> None:
     for n in range(5):
-        desk.hear(f"s{n}")
-        desk.pass_time(1)
-    assert list(entries(desk, first=1, limit=3)) == ["s1", "s2", "s3"]
-    assert set(entries(desk).values()) == set(entries(desk, TAKEN_FROM).values()) == {EntryConsistency.WELL}
+        broker_driver.hear(f"s{n}")
+        broker_driver.pass_time(1)
+    assert list(entries(broker_driver, first=1, limit=3)) == ["s1", "s2", "s3"]
+    assert (
+        set(entries(broker_driver).values())
+        == set(entries(broker_driver, TAKEN_FROM).values())
+        == {EntryConsistency.WELL}
+    )
 
 
 @pytest.mark.parametrize(("where", "key"), [(AGES, SINCE), (TAKEN_FROM, READY)])
-def test_stray_entries_are_removed(desk: BrokerDriver, where: ReadySet, key: str) -> None:
-    token = desk.take("leased")
-    desk.hear("a")
-    desk.client.zadd(key, {"stray": 1, "leased": 2})
-    assert entries(desk, where) == {
+def test_stray_entries_are_removed(broker_driver: BrokerDriver, where: ReadySet, key: str) -> None:
+    token = broker_driver.take("leased")
+    broker_driver.hear("a")
+    broker_driver.client.zadd(key, {"stray": 1, "leased": 2})
+    assert entries(broker_driver, where) == {
         "stray": EntryConsistency.STRAY,
         "leased": EntryConsistency.STRAY,
         "a": EntryConsistency.WELL,
     }
-    assert remove_strays(desk, where) == 2
-    assert entries(desk, where) == {"a": EntryConsistency.WELL}
-    assert desk.place("leased") is Placement.LEASED and token, "where it stands is not touched"
-    assert remove_strays(desk, where) == 0
+    assert remove_strays(broker_driver, where) == 2
+    assert entries(broker_driver, where) == {"a": EntryConsistency.WELL}
+    assert broker_driver.place("leased") is Placement.LEASED and token, "where it stands is not touched"
+    assert remove_strays(broker_driver, where) == 0
 
 
-def test_removing_last_stray_drops_workspace_from_ring(desk: BrokerDriver) -> None:
-    desk.hear("a", ws="gone")
-    desk.client.delete("oah:{0}:session:a", "oah:{0}:session:a:queue")
+def test_removing_last_stray_drops_workspace_from_ring(broker_driver: BrokerDriver) -> None:
+    broker_driver.hear("a", ws="gone")
+    broker_driver.client.delete("oah:{0}:session:a", "oah:{0}:session:a:queue")
     where = ReadySet(LANE, INTERACTIVE, WorkspaceId("gone"))
-    assert entries(desk, where) == {"a": EntryConsistency.STRAY}
-    assert remove_strays(desk, where) == 1 and remove_strays(desk, AGES) == 1
-    assert desk.broker.list_ready_sets() == []
-    assert desk.client.zcard("oah:{0}:ring:pool/shell:interactive") == 0
+    assert entries(broker_driver, where) == {"a": EntryConsistency.STRAY}
+    assert remove_strays(broker_driver, where) == 1 and remove_strays(broker_driver, AGES) == 1
+    assert broker_driver.broker.list_ready_sets() == []
+    assert broker_driver.client.zcard("oah:{0}:ring:pool/shell:interactive") == 0
 
 
 @pytest.mark.parametrize("lost", [SINCE, READY, "oah:{0}:ring:pool/shell:interactive"])
-def test_ensure_repairs_partly_indexed_session(desk: BrokerDriver, lost: str) -> None:
-    desk.hear("a")
-    desk.client.delete(lost)
-    desk.client.sadd("oah:{0}:lanes", "pool/shell")
-    found = {**entries(desk), **entries(desk, TAKEN_FROM)}
+def test_ensure_repairs_partly_indexed_session(broker_driver: BrokerDriver, lost: str) -> None:
+    broker_driver.hear("a")
+    broker_driver.client.delete(lost)
+    broker_driver.client.sadd("oah:{0}:lanes", "pool/shell")
+    found = {**entries(broker_driver), **entries(broker_driver, TAKEN_FROM)}
     assert found == {"a": EntryConsistency.TORN}
-    assert remove_strays(desk, AGES) == remove_strays(desk, TAKEN_FROM) == 0, "its record stands"
-    desk.ensure("a")
-    assert entries(desk) == entries(desk, TAKEN_FROM) == {"a": EntryConsistency.WELL}
+    assert remove_strays(broker_driver, AGES) == remove_strays(broker_driver, TAKEN_FROM) == 0, "its record stands"
+    broker_driver.ensure("a")
+    assert entries(broker_driver) == entries(broker_driver, TAKEN_FROM) == {"a": EntryConsistency.WELL}
 
 
-def test_reenqueued_stray_is_kept(desk: BrokerDriver) -> None:
-    desk.client.zadd(SINCE, {"stray": 1})
-    desk.client.sadd("oah:{0}:lanes", "pool/shell")
-    (seen,) = desk.broker.list_ready_entries(desk.epoch, AGES, first=0, limit=10)
-    desk.hear("stray")
-    assert desk.broker.remove_stray_entries(desk.epoch, [seen]) == 0
+def test_reenqueued_stray_is_kept(broker_driver: BrokerDriver) -> None:
+    broker_driver.client.zadd(SINCE, {"stray": 1})
+    broker_driver.client.sadd("oah:{0}:lanes", "pool/shell")
+    (seen,) = broker_driver.broker.list_ready_entries(broker_driver.epoch, AGES, first=0, limit=10)
+    broker_driver.hear("stray")
+    assert broker_driver.broker.remove_stray_entries(broker_driver.epoch, [seen]) == 0
     assert (
-        desk.broker.remove_stray_entries(
-            desk.epoch, [ReadyEntry(ReadySet(Lane("no", "lane"), INTERACTIVE), seen.session_id, seen.fit)]
+        broker_driver.broker.remove_stray_entries(
+            broker_driver.epoch, [ReadyEntry(ReadySet(Lane("no", "lane"), INTERACTIVE), seen.session_id, seen.fit)]
         )
         == 0
     )
-    assert desk.broker.remove_stray_entries(desk.epoch, []) == 0
+    assert broker_driver.broker.remove_stray_entries(broker_driver.epoch, []) == 0
 
 
-def test_ensure_restores_dropped_lane(desk: BrokerDriver) -> None:
-    desk.hear("a")
-    desk.client.delete(SINCE)
-    desk.broker.tick(desk.epoch, limit=1)
-    assert desk.broker.list_ready_sets() == []
-    desk.ensure("a")
-    assert desk.broker.list_ready_sets() == [AGES, TAKEN_FROM]
-    assert sum(depth.sessions for depth in desk.broker.queue_stats().ready) == 1
+def test_ensure_restores_dropped_lane(broker_driver: BrokerDriver) -> None:
+    broker_driver.hear("a")
+    broker_driver.client.delete(SINCE)
+    broker_driver.broker.tick(broker_driver.epoch, limit=1)
+    assert broker_driver.broker.list_ready_sets() == []
+    broker_driver.ensure("a")
+    assert broker_driver.broker.list_ready_sets() == [AGES, TAKEN_FROM]
+    assert sum(depth.sessions for depth in broker_driver.broker.queue_stats().ready) == 1

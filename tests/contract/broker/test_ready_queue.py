@@ -28,27 +28,27 @@ SINCE = "oah:{0}:ready:since:pool/shell:interactive"
 class QueueHarness:
     """A store and a broker that share an epoch."""
 
-    def __init__(self, clerk: StoreDriver, desk: BrokerDriver) -> None:
-        self.clerk, self.desk = clerk, desk
+    def __init__(self, store_driver: StoreDriver, broker_driver: BrokerDriver) -> None:
+        self.store_driver, self.broker_driver = store_driver, broker_driver
         self.meanwhile: Callable[[], object] = lambda: None
         self.pauses = 0
-        self.queue = QueueRepair(clerk.store, desk.broker, lease=LEASE, pause=self._pause)
-        assert clerk.store.recovery.mint_epoch(desk.epoch, over=None)
+        self.queue = QueueRepair(store_driver.store, broker_driver.broker, lease=LEASE, pause=self._pause)
+        assert store_driver.store.recovery.mint_epoch(broker_driver.epoch, over=None)
 
     def _pause(self, seconds: float) -> None:
         self.pauses += 1
         self.meanwhile()
 
     def session(self, name: str, *, runs: int = 1, heard: bool = True) -> SessionId:
-        self.clerk.session(name, lane=LANE)
+        self.store_driver.session(name, lane=LANE)
         for _ in range(runs):
-            self.clerk.submit(name)
+            self.store_driver.submit(name)
         if heard:
             self.hear(name)
         return SessionId(name)
 
     def hear(self, name: str) -> None:
-        self.desk.hear(name, ws=DEFAULT_WORKSPACE)
+        self.broker_driver.hear(name, ws=DEFAULT_WORKSPACE)
 
     def looks(self, **more: int) -> list[ScanPage]:
         return list(self.queue.scan_all(**more))
@@ -65,18 +65,18 @@ class QueueHarness:
 
 
 @pytest.fixture
-def scene(clerk: StoreDriver, desk: BrokerDriver) -> QueueHarness:
-    return QueueHarness(clerk, desk)
+def scene(store_driver: StoreDriver, broker_driver: BrokerDriver) -> QueueHarness:
+    return QueueHarness(store_driver, broker_driver)
 
 
 def test_consistent_queue_has_no_faults(scene: QueueHarness) -> None:
     for n in range(7):
         scene.session(f"n{n}", runs=2)
-    (claimed,) = scene.desk.claim().sessions
-    scene.clerk.start(claimed.session_id, claimed.token)
-    (parked,) = scene.desk.claim().sessions
-    scene.clerk.settle(scene.clerk.start(parked.session_id, parked.token), keep=True)
-    scene.desk.free(parked.session_id, parked.token, TargetPlacement.PARKED)
+    (claimed,) = scene.broker_driver.claim().sessions
+    scene.store_driver.start(claimed.session_id, claimed.token)
+    (parked,) = scene.broker_driver.claim().sessions
+    scene.store_driver.settle(scene.store_driver.start(parked.session_id, parked.token), keep=True)
+    scene.broker_driver.free(parked.session_id, parked.token, TargetPlacement.PARKED)
     looks = scene.looks(limit=2)
     assert scene.pauses == 0
     assert [look.faults for look in looks] == [{}] * len(looks)
@@ -88,10 +88,10 @@ def test_consistent_queue_has_no_faults(scene: QueueHarness) -> None:
 def test_repair_enqueues_missing_and_holds_paused_sessions(scene: QueueHarness) -> None:
     scene.session("lost", heard=False)
     held = scene.session("held")
-    scene.clerk.store.sessions.hold_session(held, None, HoldReason.PAUSED, until_in=None)
+    scene.store_driver.store.sessions.hold_session(held, None, HoldReason.PAUSED, until_in=None)
     assert scene.faults() == {Fault.NO_PLACE: ["lost"], Fault.READY_WHILE_HELD: ["held"]}
     assert scene.mend() == ["held", "lost"]
-    assert (scene.desk.place("lost"), scene.desk.place("held")) == (Placement.READY, Placement.HELD)
+    assert (scene.broker_driver.place("lost"), scene.broker_driver.place("held")) == (Placement.READY, Placement.HELD)
     assert scene.faults() == {}
 
 
@@ -101,7 +101,7 @@ def test_repair_removes_empty_and_unknown_sessions(scene: QueueHarness) -> None:
     scene.hear("nobodys")
     assert scene.faults() == {Fault.STALE: ["empty"], Fault.FOREIGN: ["nobodys"]}
     assert scene.mend() == ["empty", "nobodys"]
-    assert {name: scene.desk.place(name) for name in ("good", "empty", "nobodys")} == {
+    assert {name: scene.broker_driver.place(name) for name in ("good", "empty", "nobodys")} == {
         "good": Placement.READY,
         "empty": Placement.IDLE,
         "nobodys": Placement.IDLE,
@@ -111,20 +111,20 @@ def test_repair_removes_empty_and_unknown_sessions(scene: QueueHarness) -> None:
 
 def test_repair_fixes_stray_and_partial_entries(scene: QueueHarness) -> None:
     scene.session("torn")
-    key = scene.desk.client.keys("oah:{0}:ready:pool/shell:interactive:*")[0]
-    scene.desk.client.delete(key)
-    scene.desk.client.zadd(SINCE, {"stray": 1})
+    key = scene.broker_driver.client.keys("oah:{0}:ready:pool/shell:interactive:*")[0]
+    scene.broker_driver.client.delete(key)
+    scene.broker_driver.client.zadd(SINCE, {"stray": 1})
     assert scene.faults() == {Fault.TORN: ["torn"], Fault.STRAY: ["stray"]}
     assert scene.mend() == ["stray", "torn"]
     assert scene.faults() == {}
-    assert [claimed.session_id for claimed in scene.desk.claim(want=5).sessions] == ["torn"]
-    scene.desk.client.flushall()
+    assert [claimed.session_id for claimed in scene.broker_driver.claim(want=5).sessions] == ["torn"]
+    scene.broker_driver.client.flushall()
 
 
 def test_transient_mismatch_is_not_a_fault(scene: QueueHarness) -> None:
     scene.session("late", heard=False)
     scene.session("empty", runs=0)
-    happens = [lambda: scene.clerk.submit("empty"), lambda: scene.hear("late")]
+    happens = [lambda: scene.store_driver.submit("empty"), lambda: scene.hear("late")]
     scene.meanwhile = lambda: happens.pop()()
     assert scene.faults() == {}
     assert scene.pauses == 2
@@ -133,22 +133,22 @@ def test_transient_mismatch_is_not_a_fault(scene: QueueHarness) -> None:
 def test_submit_during_repair_is_not_lost(scene: QueueHarness) -> None:
     empty = scene.session("empty", runs=0)
     looks = scene.looks()
-    scene.clerk.submit("empty")
+    scene.store_driver.submit("empty")
     for look in looks:
         scene.queue.repair(look)
-    assert scene.desk.place(empty) is Placement.READY
+    assert scene.broker_driver.place(empty) is Placement.READY
 
 
 def test_owner_faults_are_reported_but_not_repaired(scene: QueueHarness) -> None:
     scene.session("owned")
-    (claimed,) = scene.desk.claim().sessions
-    scene.clerk.start("owned", claimed.token)
-    scene.desk.free("owned", claimed.token, TargetPlacement.IDLE)
+    (claimed,) = scene.broker_driver.claim().sessions
+    scene.store_driver.start("owned", claimed.token)
+    scene.broker_driver.free("owned", claimed.token, TargetPlacement.IDLE)
     scene.session("leased")
-    scene.desk.claim()
+    scene.broker_driver.claim()
     assert scene.faults() == {Fault.OWNER_WITHOUT_LEASE: ["owned"], Fault.LEASE_WITHOUT_OWNER: ["leased"]}
     assert scene.mend() == []
-    scene.clerk.behind.age_owner("owned", timedelta(minutes=1))
+    scene.store_driver.behind.age_owner("owned", timedelta(minutes=1))
     assert scene.faults()[Fault.STALE_OWNER] == ["owned"]
 
 
@@ -167,12 +167,14 @@ def test_reconcile_enqueues_all_queued_sessions(scene: QueueHarness) -> None:
 
 def test_leader_repairs_ready_sets_in_pages(scene: QueueHarness) -> None:
     clock, telemetry = ManualClock(), PrometheusTelemetry(process="test", version="1")
-    tend = ReadySetCleanup(scene.clerk.store, scene.desk.broker, clock, telemetry, DecisionLog(clock), LEASE, page=2)
+    tend = ReadySetCleanup(
+        scene.store_driver.store, scene.broker_driver.broker, clock, telemetry, DecisionLog(clock), LEASE, page=2
+    )
     scene.session("good")
     scene.session("lost", heard=False)
     scene.session("empty", runs=0)
     scene.hear("nobodys")
-    scene.desk.client.zadd(SINCE, {"stray": 1})
+    scene.broker_driver.client.zadd(SINCE, {"stray": 1})
     mended = 0
     for _ in range(12):
         tend.scan()
@@ -190,6 +192,6 @@ def test_invalid_cursor_is_rejected(scene: QueueHarness) -> None:
             scene.queue.check_page(cursor)
 
 
-def test_check_without_epoch_raises_not_found(clerk: StoreDriver, desk: BrokerDriver) -> None:
+def test_check_without_epoch_raises_not_found(store_driver: StoreDriver, broker_driver: BrokerDriver) -> None:
     with pytest.raises(NotFound):
-        QueueRepair(clerk.store, desk.broker, lease=LEASE, pause=lambda _: None).check_page()
+        QueueRepair(store_driver.store, broker_driver.broker, lease=LEASE, pause=lambda _: None).check_page()

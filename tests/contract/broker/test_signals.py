@@ -81,31 +81,31 @@ def test_wait_times_out(broker: Broker, epoch: EpochId) -> None:
     assert 0.25 < time.monotonic() - began < 20
 
 
-def test_work_wakes_one_of_two(redis_server: Any, desk: BrokerDriver, pool: ThreadPoolExecutor) -> None:
-    waiting = [pool.submit(desk.broker.wait, worker, [LANE], timeout=LONG) for worker in (W1, W2)]
+def test_work_wakes_one_of_two(redis_server: Any, broker_driver: BrokerDriver, pool: ThreadPoolExecutor) -> None:
+    waiting = [pool.submit(broker_driver.broker.wait, worker, [LANE], timeout=LONG) for worker in (W1, W2)]
     if not redis_server.in_process:
         client = redis_server.client()
         eventually(lambda: client.info("clients")["blocked_clients"] == 2, what="two blocked clients")
-    desk.hear("a")
+    broker_driver.hear("a")
     eventually(lambda: sum(future.done() for future in waiting) == 1, what="one woke")
-    desk.hear("b")
+    broker_driver.hear("b")
     assert [future.result(timeout=60) for future in waiting] == [WakeKind.WORK] * 2
 
 
 def test_control_signal_needs_no_lane_and_precedes_work(
-    redis_server: Any, desk: BrokerDriver, pool: ThreadPoolExecutor
+    redis_server: Any, broker_driver: BrokerDriver, pool: ThreadPoolExecutor
 ) -> None:
-    waiting = pool.submit(desk.broker.wait, W1, [], timeout=LONG)
+    waiting = pool.submit(broker_driver.broker.wait, W1, [], timeout=LONG)
     wait_for_blocked_client(redis_server)
-    desk.hear()
-    desk.broker.notify_workers([W2])
-    desk.broker.notify_workers([W1])
+    broker_driver.hear()
+    broker_driver.broker.notify_workers([W2])
+    broker_driver.broker.notify_workers([W1])
     assert waiting.result(timeout=60) is WakeKind.LOOK
-    desk.broker.notify_workers([W1])
-    desk.broker.notify_workers([W1])  # Unread signals are coalesced.
-    assert desk.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.LOOK
-    assert desk.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.WORK
-    assert desk.broker.wait(W1, [LANE], timeout=SECOND / 20) is None
+    broker_driver.broker.notify_workers([W1])
+    broker_driver.broker.notify_workers([W1])  # Unread signals are coalesced.
+    assert broker_driver.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.LOOK
+    assert broker_driver.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.WORK
+    assert broker_driver.broker.wait(W1, [LANE], timeout=SECOND / 20) is None
 
 
 def test_closing_ends_a_wait(redis_server: Any, epoch: EpochId, pool: ThreadPoolExecutor) -> None:
@@ -153,21 +153,21 @@ def test_reports_expire(broker: Broker) -> None:
     assert broker.list_workers() == []
 
 
-def test_deregistering_worker_keeps_its_leases(desk: BrokerDriver) -> None:
-    token = desk.take()
-    desk.broker.notify_workers([W1])
-    desk.broker.heartbeat(report(), ttl=timedelta(milliseconds=30))
-    desk.free(S, token, TargetPlacement.PARKED, ready_class=INTERACTIVE)
-    desk.broker.deregister_worker(W1)
-    assert desk.view().token == token
-    desk.audit()  # The session still has pending work for its owner.
+def test_deregistering_worker_keeps_its_leases(broker_driver: BrokerDriver) -> None:
+    token = broker_driver.take()
+    broker_driver.broker.notify_workers([W1])
+    broker_driver.broker.heartbeat(report(), ttl=timedelta(milliseconds=30))
+    broker_driver.free(S, token, TargetPlacement.PARKED, ready_class=INTERACTIVE)
+    broker_driver.broker.deregister_worker(W1)
+    assert broker_driver.view().token == token
+    broker_driver.audit()  # The session still has pending work for its owner.
     eventually(
-        lambda: desk.broker.list_expired_workers() == [W1],
+        lambda: broker_driver.broker.list_expired_workers() == [W1],
         what="it stays listed, so that somebody comes back for the rest",
     )
-    desk.free(S, token, TargetPlacement.IDLE)
-    desk.broker.deregister_worker(W1)
-    assert [key for key in desk.client.keys("*") if W1.encode() in key] == []
+    broker_driver.free(S, token, TargetPlacement.IDLE)
+    broker_driver.broker.deregister_worker(W1)
+    assert [key for key in broker_driver.client.keys("*") if W1.encode() in key] == []
 
 
 def test_leader_lease(broker: Broker) -> None:
@@ -192,15 +192,15 @@ def test_one_leader_among_many(redis_server: Any, broker: Broker, pool: ThreadPo
     assert sum(pool.map(compete, range(8))) == 1
 
 
-def test_statistics_count_sessions_by_state(desk: BrokerDriver) -> None:
+def test_statistics_count_sessions_by_state(broker_driver: BrokerDriver) -> None:
     for n in range(5):
-        desk.hear(f"s{n}")
-    desk.hear("low", cls=BACKGROUND)
-    desk.hear("late", due=LONG)
-    desk.hold("held", HoldReason.PAUSED)
-    desk.pass_time(3)
-    desk.claim()
-    figures = desk.broker.queue_stats()
+        broker_driver.hear(f"s{n}")
+    broker_driver.hear("low", cls=BACKGROUND)
+    broker_driver.hear("late", due=LONG)
+    broker_driver.hold("held", HoldReason.PAUSED)
+    broker_driver.pass_time(3)
+    broker_driver.claim()
+    figures = broker_driver.broker.queue_stats()
     depths = {(depth.lane, depth.ready_class): depth.sessions for depth in figures.ready if depth.sessions}
     assert depths == {(LANE, INTERACTIVE): 4, (LANE, BACKGROUND): 1}
     assert (figures.leased, figures.due, figures.held) == (1, 1, 1)
@@ -242,27 +242,27 @@ GARBAGE = (
 
 @pytest.mark.parametrize("name", GARBAGE)
 @pytest.mark.parametrize("kind", ["string", "stream"])
-def test_corrupt_key_is_quarantined(desk: BrokerDriver, name: str, kind: str) -> None:
+def test_corrupt_key_is_quarantined(broker_driver: BrokerDriver, name: str, kind: str) -> None:
     key = f"oah:{{0}}:{name}"
     if kind == "string":
-        desk.client.set(key, b"\xff\x00 not what it should be")
+        broker_driver.client.set(key, b"\xff\x00 not what it should be")
     else:
-        desk.client.xadd(key, {"a": b"\xff"})
-    desk.hear()
-    desk.hear("late", due=LONG)
-    (claimed,) = desk.claim().sessions
+        broker_driver.client.xadd(key, {"a": b"\xff"})
+    broker_driver.hear()
+    broker_driver.hear("late", due=LONG)
+    (claimed,) = broker_driver.claim().sessions
     assert claimed.session_id == S
-    desk.renew(W1, (S, claimed.token))
-    desk.free(S, claimed.token, TargetPlacement.PARKED)
-    desk.hear()
-    assert desk.claim().sessions[0].token == claimed.token
-    desk.free(S, claimed.token, TargetPlacement.HELD, reasons=(HoldReason.PAUSED,))
-    desk.broker.tick(desk.epoch, limit=9)
-    assert desk.ensure().place is Placement.READY
-    assert desk.cancel() is Placement.IDLE
+    broker_driver.renew(W1, (S, claimed.token))
+    broker_driver.free(S, claimed.token, TargetPlacement.PARKED)
+    broker_driver.hear()
+    assert broker_driver.claim().sessions[0].token == claimed.token
+    broker_driver.free(S, claimed.token, TargetPlacement.HELD, reasons=(HoldReason.PAUSED,))
+    broker_driver.broker.tick(broker_driver.epoch, limit=9)
+    assert broker_driver.ensure().place is Placement.READY
+    assert broker_driver.cancel() is Placement.IDLE
     if name == f"claim:{W1}" and kind == "string":
         return  # Any string is a valid request ID.
-    found = dict(desk.broker.peek_poison())
+    found = dict(broker_driver.broker.peek_poison())
     assert key in found
     if kind == "string":
         assert found[key] == b"\xff\x00 not what it should be"
@@ -272,29 +272,29 @@ READ_PLAINLY = ("lanes", "leases", "due", "held", "ready:since:pool/shell:intera
 
 
 @pytest.mark.parametrize("name", READ_PLAINLY)
-def test_direct_reads_survive_corrupt_keys(desk: BrokerDriver, name: str) -> None:
+def test_direct_reads_survive_corrupt_keys(broker_driver: BrokerDriver, name: str) -> None:
     """A direct read may find the corrupt key before any script does."""
     key = f"oah:{{0}}:{name}"
-    desk.hear()
-    desk.client.delete(key)
-    desk.client.set(key, "garbage")
+    broker_driver.hear()
+    broker_driver.client.delete(key)
+    broker_driver.client.set(key, "garbage")
     for _ in range(2):
-        desk.broker.queue_stats()
-        assert desk.broker.list_active_sessions([group_for_workspace(WorkspaceId("ws"))])[0] == []
-        desk.broker.peek_poison()
-    assert key in dict(desk.broker.peek_poison())
-    desk.ensure()
-    assert desk.claim().sessions[0].session_id == S
-    desk.client.flushall()  # No reconciler runs here to restore the overwritten key.
-    open_epoch(desk.broker)
+        broker_driver.broker.queue_stats()
+        assert broker_driver.broker.list_active_sessions([group_for_workspace(WorkspaceId("ws"))])[0] == []
+        broker_driver.broker.peek_poison()
+    assert key in dict(broker_driver.broker.peek_poison())
+    broker_driver.ensure()
+    assert broker_driver.claim().sessions[0].session_id == S
+    broker_driver.client.flushall()  # No reconciler runs here to restore the overwritten key.
+    open_epoch(broker_driver.broker)
 
 
-def test_invalid_session_hash_is_quarantined(desk: BrokerDriver) -> None:
-    desk.client.hset("oah:{0}:session:s", mapping={"state": "leased", "lane": "pool/shell", "ws": "ws"})
-    desk.client.hset("oah:{0}:session:t", mapping={"state": "somewhere"})
-    assert desk.hear("s").place is Placement.READY
-    assert desk.hear("t").place is Placement.READY
-    assert {key for key, _ in desk.broker.peek_poison()} == {"oah:{0}:session:s", "oah:{0}:session:t"}
+def test_invalid_session_hash_is_quarantined(broker_driver: BrokerDriver) -> None:
+    broker_driver.client.hset("oah:{0}:session:s", mapping={"state": "leased", "lane": "pool/shell", "ws": "ws"})
+    broker_driver.client.hset("oah:{0}:session:t", mapping={"state": "somewhere"})
+    assert broker_driver.hear("s").place is Placement.READY
+    assert broker_driver.hear("t").place is Placement.READY
+    assert {key for key, _ in broker_driver.broker.peek_poison()} == {"oah:{0}:session:s", "oah:{0}:session:t"}
 
 
 def test_undecodable_reports_lanes_and_hints(redis_server: Any, broker: Broker) -> None:
@@ -313,25 +313,25 @@ def test_undecodable_reports_lanes_and_hints(redis_server: Any, broker: Broker) 
     assert {value for _, value in broker.peek_poison()} == {b'{"id": \xff', b"\xffno lane", b"\xff\xfe"}
 
 
-def test_poison_is_bounded(redis_server: Any, desk: BrokerDriver) -> None:
+def test_poison_is_bounded(redis_server: Any, broker_driver: BrokerDriver) -> None:
     for n in range(130):
-        desk.client.set(f"oah:{{0}}:session:s{n}", "garbage")
-        desk.hear(f"s{n}")
-    assert len(desk.broker.peek_poison(limit=1000)) == 100
-    assert len(desk.broker.peek_poison(limit=7)) == 7
+        broker_driver.client.set(f"oah:{{0}}:session:s{n}", "garbage")
+        broker_driver.hear(f"s{n}")
+    assert len(broker_driver.broker.peek_poison(limit=1000)) == 100
+    assert len(broker_driver.broker.peek_poison(limit=7)) == 7
 
 
-def test_non_utf8_session_id_round_trips(desk: BrokerDriver) -> None:
+def test_non_utf8_session_id_round_trips(broker_driver: BrokerDriver) -> None:
     name = b"\xff\xfe".decode("utf-8", "surrogateescape")
-    desk.hear(name)
-    (claimed,) = desk.claim().sessions
+    broker_driver.hear(name)
+    (claimed,) = broker_driver.claim().sessions
     assert claimed.session_id == name
-    assert desk.free(name, claimed.token, TargetPlacement.IDLE).place is Placement.IDLE
+    assert broker_driver.free(name, claimed.token, TargetPlacement.IDLE).place is Placement.IDLE
 
 
-def test_enqueue_does_not_wake_other_lanes(redis_server: Any, desk: BrokerDriver) -> None:
-    desk.hear()
-    assert desk.broker.wait(W1, [Lane("pool", "python")], timeout=SECOND / 20) is None
+def test_enqueue_does_not_wake_other_lanes(redis_server: Any, broker_driver: BrokerDriver) -> None:
+    broker_driver.hear()
+    assert broker_driver.broker.wait(W1, [Lane("pool", "python")], timeout=SECOND / 20) is None
 
 
 def test_leader_lease_is_clamped_after_clock_skew(redis_server: Any, broker: Broker) -> None:

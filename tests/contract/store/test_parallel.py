@@ -28,9 +28,9 @@ SESSIONS = [SessionId(f"t{n}") for n in range(12)]
 class RandomClient:
     """Client that performs random worker, API and recovery operations and records the results."""
 
-    def __init__(self, clerk: StoreDriver, number: int) -> None:
-        self.clerk = clerk
-        self.store = clerk.store
+    def __init__(self, store_driver: StoreDriver, number: int) -> None:
+        self.store_driver = store_driver
+        self.store = store_driver.store
         self.worker = WorkerId(f"w{number}.1")
         self.chance = random.Random(number)
         self.fences: dict[SessionId, RunFence] = {}
@@ -64,8 +64,8 @@ class RandomClient:
         batch = []
         for session in self.some():
             self.serial += 1
-            batch.append(self.clerk.new(session, f"{self.worker}-{self.serial:04}"))
-        self.submitted += [accepted(answer).run.id for answer in self.clerk.send(*batch)]
+            batch.append(self.store_driver.new(session, f"{self.worker}-{self.serial:04}"))
+        self.submitted += [accepted(answer).run.id for answer in self.store_driver.send(*batch)]
 
     def start(self) -> None:
         claims = []
@@ -109,25 +109,25 @@ class RandomClient:
         self.store.submissions.mark_enqueued(self.submitted[-5:], EPOCH)
 
 
-def test_sixteen_threads_at_once_keep_every_invariant(clerk: StoreDriver) -> None:
+def test_sixteen_threads_at_once_keep_every_invariant(store_driver: StoreDriver) -> None:
     for session in SESSIONS:
-        clerk.session(session)
-    other = open_store(clerk.url)
-    clerks = [clerk, StoreDriver(other, clerk.url)]
-    players = [RandomClient(clerks[n % 2], n) for n in range(16)]
+        store_driver.session(session)
+    other = open_store(store_driver.url)
+    store_drivers = [store_driver, StoreDriver(other, store_driver.url)]
+    players = [RandomClient(store_drivers[n % 2], n) for n in range(16)]
     with ThreadPoolExecutor(16) as pool:
         for future in [pool.submit(player.play, 25) for player in players]:
             future.result()
     other.close()
-    clerk.audit()
+    store_driver.audit()
     for player in players:
         for run_id in player.submitted:
-            clerk.run(run_id)  # Every accepted run must exist.
+            store_driver.run(run_id)  # Every accepted run must exist.
     completed = [run_id for player in players for run_id in player.completed]
     assert completed, "the game reached the end of some runs"
     assert len(completed) == len(set(completed)), "an outcome was taken twice"
-    assert {clerk.run(run_id).status for run_id in completed} == {RunStatus.COMPLETED}
-    _starts_are_in_order(clerk.behind)
+    assert {store_driver.run(run_id).status for run_id in completed} == {RunStatus.COMPLETED}
+    _starts_are_in_order(store_driver.behind)
 
 
 def _starts_are_in_order(behind: RawDatabase) -> None:
@@ -142,18 +142,18 @@ def _starts_are_in_order(behind: RawDatabase) -> None:
         last[session] = number
 
 
-def test_crossing_batches_do_not_deadlock(clerk: StoreDriver) -> None:
+def test_crossing_batches_do_not_deadlock(store_driver: StoreDriver) -> None:
     """Two stores repeatedly process the same sessions in opposite orders."""
     for session in SESSIONS:
-        clerk.session(session)
-    other = open_store(clerk.url)
+        store_driver.session(session)
+    other = open_store(store_driver.url)
     barrier = threading.Barrier(2)
 
     def rounds(store: object, who: str, order: int) -> int:
         sessions, mine = SESSIONS[::order], 0
         for n in range(15):
             barrier.wait(30)
-            StoreDriver(store, clerk.url).send(*(clerk.new(s, f"{who}-{s}-{n}") for s in sessions))  # type: ignore[arg-type]
+            StoreDriver(store, store_driver.url).send(*(store_driver.new(s, f"{who}-{s}-{n}") for s in sessions))  # type: ignore[arg-type]
             claims = [StartClaim(s, ClaimToken(f"{who}-{s}-{n}")) for s in sessions]
             replies = store.attempts.start(WorkerId(who), EPOCH, claims)  # type: ignore[attr-defined]
             fences = [fence_of(reply) for reply in replies if isinstance(reply, StartedRun)]
@@ -163,8 +163,8 @@ def test_crossing_batches_do_not_deadlock(clerk: StoreDriver) -> None:
         return mine
 
     with ThreadPoolExecutor(2) as pool:
-        one = pool.submit(rounds, clerk.store, "w1.1", 1)
+        one = pool.submit(rounds, store_driver.store, "w1.1", 1)
         two = pool.submit(rounds, other, "w2.1", -1)
         assert one.result(60) + two.result(60) >= 15 * len(SESSIONS)
     other.close()
-    clerk.audit()
+    store_driver.audit()

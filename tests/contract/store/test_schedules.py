@@ -48,12 +48,12 @@ class SkewedClock(SystemClock):
 
 
 @pytest.fixture
-def scheduler(clerk: StoreDriver) -> Callable[[float], ScheduleService]:
+def scheduler(store_driver: StoreDriver) -> Callable[[float], ScheduleService]:
     broker = FakeServer().broker()
 
     def make(skew: float = 0) -> ScheduleService:
         return ScheduleService(
-            store=clerk.store,
+            store=store_driver.store,
             broker=broker,
             clock=SkewedClock(skew),
             ids=SystemIds(),
@@ -78,34 +78,36 @@ def fire(scheduler: ScheduleService, *, catch_up: float = 60) -> None:
     CronScheduler(scheduler, NullTelemetry(), Rules(timedelta(seconds=catch_up)))()
 
 
-def overdue(clerk: StoreDriver, schedule: Schedule, *, minutes: int = 0) -> datetime:
+def overdue(store_driver: StoreDriver, schedule: Schedule, *, minutes: int = 0) -> datetime:
     """Make the schedule due `minutes` before the last whole minute."""
-    now = datetime.fromtimestamp(clerk.store.now(), UTC)
+    now = datetime.fromtimestamp(store_driver.store.now(), UTC)
     due = now.replace(second=0, microsecond=0) - timedelta(minutes=minutes)
-    clerk.store.schedules.update_schedule(schedule.id, None, {"next_at": due}, by="test")
+    store_driver.store.schedules.update_schedule(schedule.id, None, {"next_at": due}, by="test")
     return due
 
 
-def outcomes(clerk: StoreDriver, schedule: Schedule) -> list[FiringOutcome]:
-    return [each.outcome for each in clerk.store.firings.firings(schedule.id)]
+def outcomes(store_driver: StoreDriver, schedule: Schedule) -> list[FiringOutcome]:
+    return [each.outcome for each in store_driver.store.firings.firings(schedule.id)]
 
 
-def test_create_update_and_delete_schedule(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
+def test_create_update_and_delete_schedule(
+    store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]
+) -> None:
     made = scheduler().create(schedule_request(timezone="Europe/Berlin", overlap=Overlap.QUEUE), by="someone")
     assert made.next_at is not None and made.next_at > made.created_at
     assert (
-        clerk.store.schedules.get_schedule("nightly", DEFAULT_WORKSPACE)
-        == clerk.store.schedules.get_schedule(made.id, None)
+        store_driver.store.schedules.get_schedule("nightly", DEFAULT_WORKSPACE)
+        == store_driver.store.schedules.get_schedule(made.id, None)
         == made
     )
-    assert clerk.store.schedules.list_schedules(DEFAULT_WORKSPACE).items == (made,)
+    assert store_driver.store.schedules.list_schedules(DEFAULT_WORKSPACE).items == (made,)
     with pytest.raises(Conflict):
         scheduler().create(schedule_request(), by="someone")
     with pytest.raises(NotFound):
         scheduler().create(schedule_request(name="other", session_id=SessionId("s9")), by="someone")
     other = scheduler().create(schedule_request(name="other"), by="someone")
     with pytest.raises(Conflict) as full:
-        clerk.store.schedules.create_schedule(
+        store_driver.store.schedules.create_schedule(
             NewSchedule(
                 id="sch_3",
                 workspace_id=DEFAULT_WORKSPACE,
@@ -121,22 +123,26 @@ def test_create_update_and_delete_schedule(clerk: StoreDriver, scheduler: Callab
         )
     assert full.value.code == "too_many_schedules"
     with pytest.raises(Conflict):
-        clerk.store.schedules.update_schedule(other.id, None, {"name": "nightly"}, by="someone")
+        store_driver.store.schedules.update_schedule(other.id, None, {"name": "nightly"}, by="someone")
     changed = scheduler().update("nightly", None, {"cron": "0 0 1 1 *", "run": {"input": "tock"}}, by="someone")
     assert changed.next_at is not None and (changed.next_at.month, changed.next_at.day) == (12, 31), (
         "midnight in Berlin"
     )
     assert changed.template == {"run": {"input": "tock"}}
-    clerk.store.schedules.delete_schedule(other.id, None, by="someone")
+    store_driver.store.schedules.delete_schedule(other.id, None, by="someone")
     with pytest.raises(NotFound):
-        clerk.store.schedules.get_schedule("other", None)
+        store_driver.store.schedules.get_schedule("other", None)
 
 
-def is_unfired(clerk: StoreDriver, schedule: Schedule, due: datetime) -> bool:
+def is_unfired(store_driver: StoreDriver, schedule: Schedule, due: datetime) -> bool:
     """Return whether the fire time left no trace in the database."""
-    others = [each for each in clerk.store.sessions.list_sessions(DEFAULT_WORKSPACE).items if each.id != S1]
-    stands = clerk.store.schedules.get_schedule(schedule.id, None)
-    traces = clerk.store.runs.list_runs(RunFilter()).items, clerk.store.firings.firings(schedule.id), others
+    others = [each for each in store_driver.store.sessions.list_sessions(DEFAULT_WORKSPACE).items if each.id != S1]
+    stands = store_driver.store.schedules.get_schedule(schedule.id, None)
+    traces = (
+        store_driver.store.runs.list_runs(RunFilter()).items,
+        store_driver.store.firings.firings(schedule.id),
+        others,
+    )
     return not any(traces) and (stands.next_at, stands.last_at) == (due, None)
 
 
@@ -165,7 +171,7 @@ def inject_crash(monkeypatch: pytest.MonkeyPatch, where: str, *, done: bool) -> 
     ids=["before_the_run", "after_the_run", "after_the_firing", "before_the_commit"],
 )
 def test_crashed_firing_rolls_back_and_fires_once_later(
-    clerk: StoreDriver,
+    store_driver: StoreDriver,
     scheduler: Callable[..., ScheduleService],
     monkeypatch: pytest.MonkeyPatch,
     where: str,
@@ -176,23 +182,23 @@ def test_crashed_firing_rolls_back_and_fires_once_later(
     mine = scheduler()
     of = {} if session is None else {"session_id": None, "session": session}
     made = mine.create(schedule_request(**of), by="someone")
-    due = overdue(clerk, made)
+    due = overdue(store_driver, made)
     mend = inject_crash(monkeypatch, where, done=done)
     with pytest.raises(Unavailable):
         fire(mine)
     with pytest.raises(Unavailable):
         mine.trigger("nightly", None, by="someone") if where != "_trim_history" else fire(mine)
-    assert is_unfired(clerk, made, due)
+    assert is_unfired(store_driver, made, due)
     mend()
     fire(mine)
     fire(mine)
-    [run] = clerk.store.runs.list_runs(RunFilter()).items
-    [firing] = clerk.store.firings.firings(made.id)
+    [run] = store_driver.store.runs.list_runs(RunFilter()).items
+    [firing] = store_driver.store.firings.firings(made.id)
     assert (firing.fire_at, firing.outcome, firing.run_id) == (due, FiringOutcome.SUBMITTED, run.id)
-    after = clerk.store.schedules.get_schedule(made.id, None)
+    after = store_driver.store.schedules.get_schedule(made.id, None)
     assert after.last_at == due and after.next_at is not None and after.next_at > due
     state = SessionState.OPEN if session is None else SessionState.CLOSING
-    assert (clerk.store.sessions.get_session(run.session_id, None).state, run.session_id == S1) == (
+    assert (store_driver.store.sessions.get_session(run.session_id, None).state, run.session_id == S1) == (
         state,
         session is None,
     )
@@ -201,35 +207,35 @@ def test_crashed_firing_rolls_back_and_fires_once_later(
 @pytest.mark.parametrize("done", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("change", [{"cron": "0 0 1 1 *"}, {"paused": True}])
 def test_update_after_crash_keeps_runs_and_firings_paired(
-    clerk: StoreDriver, scheduler: Callable[..., ScheduleService], change: dict[str, Any], *, done: bool
+    store_driver: StoreDriver, scheduler: Callable[..., ScheduleService], change: dict[str, Any], *, done: bool
 ) -> None:
     """The fire time is not retried, whether the leader crashed before or after the commit."""
     mine = scheduler()
     made = mine.create(schedule_request(), by="someone")
-    due = overdue(clerk, made)
+    due = overdue(store_driver, made)
 
     class Dying(StoreOverrides):
         def fire(self, *arguments: Any, **named: Any) -> Any:
             if done:
-                clerk.store.firings.fire(*arguments, **named)
+                store_driver.store.firings.fire(*arguments, **named)
             raise Unavailable("killed")
 
     with pytest.raises(Unavailable):
-        fire(replace(mine, store=Dying(clerk.store)))  # type: ignore[arg-type]
+        fire(replace(mine, store=Dying(store_driver.store)))  # type: ignore[arg-type]
     mine.update(made.id, None, change, by="somebody else")
     fire(mine)
-    runs = [run.id for run in clerk.store.runs.list_runs(RunFilter()).items]
-    rows = [(each.fire_at, each.run_id) for each in clerk.store.firings.firings(made.id)]
+    runs = [run.id for run in store_driver.store.runs.list_runs(RunFilter()).items]
+    rows = [(each.fire_at, each.run_id) for each in store_driver.store.firings.firings(made.id)]
     assert rows == [(due, each) for each in runs]
     assert len(runs) == done
 
 
 def test_second_leader_does_not_fire_again(
-    clerk: StoreDriver, scheduler: Callable[..., ScheduleService], monkeypatch: pytest.MonkeyPatch
+    store_driver: StoreDriver, scheduler: Callable[..., ScheduleService], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second leader arrives after the first has submitted the run but before it records the firing."""
     made = scheduler().create(schedule_request(overlap=Overlap.QUEUE), by="someone")
-    overdue(clerk, made)
+    overdue(store_driver, made)
     between, comes = threading.Event(), threading.Event()
     write, found, failures = firings._insert_firing, [], []
 
@@ -243,7 +249,7 @@ def test_second_leader_does_not_fire_again(
     class Watched(StoreOverrides):
         def fire(self, *arguments: Any, **named: Any) -> Any:
             comes.set()
-            found.append(clerk.store.firings.fire(*arguments, **named))
+            found.append(store_driver.store.firings.fire(*arguments, **named))
             return found[0]
 
     def lead(leader: ScheduleService) -> None:
@@ -252,32 +258,32 @@ def test_second_leader_does_not_fire_again(
         except BaseException as error:
             failures.append(error)
 
-    _, [seen] = clerk.store.firings.list_due_schedules(limit=1)
+    _, [seen] = store_driver.store.firings.list_due_schedules(limit=1)
     first = threading.Thread(target=lead, args=(scheduler(),))
     first.start()
     assert between.wait(30)
 
     class Late(Watched):
         def list_due_schedules(self, *, limit: int) -> Any:
-            return datetime.fromtimestamp(clerk.store.now(), UTC), [seen]
+            return datetime.fromtimestamp(store_driver.store.now(), UTC), [seen]
 
-    second = threading.Thread(target=lead, args=(replace(scheduler(), store=Late(clerk.store)),))  # type: ignore[arg-type]
+    second = threading.Thread(target=lead, args=(replace(scheduler(), store=Late(store_driver.store)),))  # type: ignore[arg-type]
     second.start()
     for thread in (first, second):
         thread.join(60)
     assert (found, failures) == ([None], [])
-    [run] = clerk.store.runs.list_runs(RunFilter()).items
-    assert [each.run_id for each in clerk.store.firings.firings(made.id)] == [run.id]
+    [run] = store_driver.store.runs.list_runs(RunFilter()).items
+    assert [each.run_id for each in store_driver.store.firings.firings(made.id)] == [run.id]
 
 
-def test_overlap(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
+def test_overlap(store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     made = scheduler().create(schedule_request(cron="* * * * * *"), by="someone")
     mine = scheduler()
 
     def until(outcome: FiringOutcome, count: int = 1) -> list[Firing]:
         def look() -> list[Firing]:
             fire(mine)
-            found = [each for each in clerk.store.firings.firings(made.id) if each.outcome is outcome]
+            found = [each for each in store_driver.store.firings.firings(made.id) if each.outcome is outcome]
             return found if len(found) >= count else []
 
         return eventually(look, within=20, every=0.05)
@@ -285,59 +291,63 @@ def test_overlap(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) 
     [first] = until(FiringOutcome.SUBMITTED)
     until(FiringOutcome.SKIPPED)
     assert first.run_id is not None
-    assert [run.id for run in clerk.store.runs.list_runs(RunFilter()).items] == [first.run_id], "it has not ended"
+    assert [run.id for run in store_driver.store.runs.list_runs(RunFilter()).items] == [first.run_id], (
+        "it has not ended"
+    )
     mine.update(made.id, None, {"overlap": Overlap.CANCEL_PREVIOUS}, by="test")
     second = until(FiringOutcome.SUBMITTED, 2)[0]
     assert second.run_id not in (None, first.run_id)
-    assert clerk.store.runs.get_run(first.run_id, None).status is RunStatus.CANCELLED
+    assert store_driver.store.runs.get_run(first.run_id, None).status is RunStatus.CANCELLED
     triggered = mine.trigger("nightly", None, by="someone")
     assert triggered.run_id is not None and triggered in [
-        replace(each, at=triggered.at) for each in clerk.store.firings.firings(made.id)
+        replace(each, at=triggered.at) for each in store_driver.store.firings.firings(made.id)
     ], "by hand, although the one before waits"
 
 
-def test_missed_fire_times_are_recorded_once(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
+def test_missed_fire_times_are_recorded_once(
+    store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]
+) -> None:
     made = scheduler().create(schedule_request(overlap=Overlap.QUEUE), by="someone")
-    due = overdue(clerk, made, minutes=10)
+    due = overdue(store_driver, made, minutes=10)
     fire(scheduler(), catch_up=3600)
-    newest, missed = clerk.store.firings.firings(made.id)
+    newest, missed = store_driver.store.firings.firings(made.id)
     assert (newest.outcome, missed.outcome, missed.fire_at) == (FiringOutcome.SUBMITTED, FiringOutcome.MISSED, due)
     assert missed.detail is not None and missed.detail.split(",")[0] in ("10 fire times", "11 fire times")
-    assert len(clerk.store.runs.list_runs(RunFilter()).items) == 1
+    assert len(store_driver.store.runs.list_runs(RunFilter()).items) == 1
 
 
 def test_firing_handles_pause_new_session_and_closed_session(
-    clerk: StoreDriver, scheduler: Callable[..., ScheduleService]
+    store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]
 ) -> None:
     own = {"agent": "shell", "labels": {"by": "cron"}}
     made = scheduler().create(schedule_request(session_id=None, session=own, paused=True), by="someone")
-    overdue(clerk, made)
+    overdue(store_driver, made)
     fire(scheduler())
-    assert outcomes(clerk, made) == []
-    clerk.store.schedules.update_schedule(made.id, None, {"paused": False}, by="test")
+    assert outcomes(store_driver, made) == []
+    store_driver.store.schedules.update_schedule(made.id, None, {"paused": False}, by="test")
     fire(scheduler())
-    [run] = clerk.store.runs.list_runs(RunFilter()).items
-    session = clerk.store.sessions.get_session(run.session_id, None)
+    [run] = store_driver.store.runs.list_runs(RunFilter()).items
+    session = store_driver.store.sessions.get_session(run.session_id, None)
     assert (session.id != S1, dict(session.labels), str(session.state)) == (True, {"by": "cron"}, "closing")
     closed = scheduler().create(schedule_request(name="to-a-closed-one"), by="someone")
-    clerk.store.sessions.close_session(S1, None)
-    overdue(clerk, closed)
+    store_driver.store.sessions.close_session(S1, None)
+    overdue(store_driver, closed)
     fire(scheduler())
-    [firing] = clerk.store.firings.firings(closed.id)
+    [firing] = store_driver.store.firings.firings(closed.id)
     assert firing.outcome is FiringOutcome.REFUSED and firing.detail is not None and "session_closed" in firing.detail
 
 
-def test_fire_time_is_never_fired_twice(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
+def test_fire_time_is_never_fired_twice(store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     """The schedule's next fire time is reset to one that has already fired."""
     mine = scheduler()
     made = mine.create(schedule_request(cron="0 0 1 1 *", overlap=Overlap.QUEUE), by="someone")
-    due = overdue(clerk, made)
+    due = overdue(store_driver, made)
     fire(mine)
-    clerk.store.schedules.update_schedule(made.id, None, {"next_at": due}, by="test")
+    store_driver.store.schedules.update_schedule(made.id, None, {"next_at": due}, by="test")
     fire(mine)
-    [run] = clerk.store.runs.list_runs(RunFilter()).items
-    assert [(each.fire_at, each.run_id) for each in clerk.store.firings.firings(made.id)] == [(due, run.id)]
-    assert clerk.store.schedules.get_schedule(made.id, None).next_at != due
+    [run] = store_driver.store.runs.list_runs(RunFilter()).items
+    assert [(each.fire_at, each.run_id) for each in store_driver.store.firings.firings(made.id)] == [(due, run.id)]
+    assert store_driver.store.schedules.get_schedule(made.id, None).next_at != due
 
 
 @pytest.mark.parametrize(
@@ -348,23 +358,23 @@ def test_fire_time_is_never_fired_twice(clerk: StoreDriver, scheduler: Callable[
      {"template": {"run": {"input": "x"}, "session": {"agent": "shell", "env": {"A": 5}}}}],
 )  # fmt: skip
 def test_invalid_schedule_does_not_block_others(
-    clerk: StoreDriver, scheduler: Callable[..., ScheduleService], broken: dict[str, Any]
+    store_driver: StoreDriver, scheduler: Callable[..., ScheduleService], broken: dict[str, Any]
 ) -> None:
     own = {"agent": "shell"}
     bad, good = (
         scheduler().create(schedule_request(name=name, session_id=None, session=own), by="x")
         for name in ("bad", "good")
     )
-    overdue(clerk, bad, minutes=1)
-    overdue(clerk, good)
-    clerk.store.schedules.update_schedule(bad.id, None, broken, by="test")
+    overdue(store_driver, bad, minutes=1)
+    overdue(store_driver, good)
+    store_driver.store.schedules.update_schedule(bad.id, None, broken, by="test")
     fire(scheduler(), catch_up=3600)
-    assert outcomes(clerk, good) == [FiringOutcome.SUBMITTED]
-    refused = clerk.store.firings.firings(bad.id)[0]
+    assert outcomes(store_driver, good) == [FiringOutcome.SUBMITTED]
+    refused = store_driver.store.firings.firings(bad.id)[0]
     assert refused.outcome is FiringOutcome.REFUSED and refused.detail is not None and "_" in refused.detail
-    assert (clerk.store.schedules.get_schedule(bad.id, None).next_at is None) == ("template" not in broken)
-    assert [run.session_id for run in clerk.store.runs.list_runs(RunFilter()).items] == [
-        each.id for each in clerk.store.sessions.list_sessions(DEFAULT_WORKSPACE).items if each.id != S1
+    assert (store_driver.store.schedules.get_schedule(bad.id, None).next_at is None) == ("template" not in broken)
+    assert [run.session_id for run in store_driver.store.runs.list_runs(RunFilter()).items] == [
+        each.id for each in store_driver.store.sessions.list_sessions(DEFAULT_WORKSPACE).items if each.id != S1
     ], "no session without a run is left"
     run = {"run": {"input": "y"}}
     mended = scheduler().update(
@@ -373,49 +383,51 @@ def test_invalid_schedule_does_not_block_others(
     assert mended.next_at is not None
 
 
-def test_a_run_that_is_refused_leaves_no_session(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
-    clerk.submit(S1)
-    clerk.submit(S1)
+def test_a_run_that_is_refused_leaves_no_session(
+    store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]
+) -> None:
+    store_driver.submit(S1)
+    store_driver.submit(S1)
     mine = replace(scheduler(), limits=SubmitLimits(queued_per_session=100, queued_per_workspace=2))
     made = mine.create(schedule_request(session_id=None, session={"agent": "shell"}), by="someone")
-    overdue(clerk, made)
+    overdue(store_driver, made)
     fire(mine)
     with pytest.raises(LimitReached):
         mine.trigger("nightly", None, by="someone")
-    assert outcomes(clerk, made) == [FiringOutcome.REFUSED]
-    assert [each.id for each in clerk.store.sessions.list_sessions(DEFAULT_WORKSPACE).items] == [S1]
-    assert len(clerk.store.runs.list_runs(RunFilter()).items) == 2
+    assert outcomes(store_driver, made) == [FiringOutcome.REFUSED]
+    assert [each.id for each in store_driver.store.sessions.list_sessions(DEFAULT_WORKSPACE).items] == [S1]
+    assert len(store_driver.store.runs.list_runs(RunFilter()).items) == 2
 
 
 @pytest.mark.parametrize("change", [{"cron": "0 0 1 1 *"}, {"paused": True}, {"name": "other"}, {"session_id": None}])
 def test_update_during_firing_uses_new_definition(
-    clerk: StoreDriver, scheduler: Callable[..., ScheduleService], change: dict[str, Any]
+    store_driver: StoreDriver, scheduler: Callable[..., ScheduleService], change: dict[str, Any]
 ) -> None:
     """The schedule changes between the leader's read and its firing. If still due, it fires as updated."""
     mine = scheduler()
     made = mine.create(schedule_request(overlap=Overlap.CANCEL_PREVIOUS), by="someone")
-    due = overdue(clerk, made)
+    due = overdue(store_driver, made)
     changes = {**change, "session": {"agent": "shell"}} if "session_id" in change else change
 
     class Slow(StoreOverrides):
         def fire(self, *arguments: Any, **named: Any) -> Any:
             mine.update(made.id, None, changes, by="somebody else")
-            return clerk.store.firings.fire(*arguments, **named)
+            return store_driver.store.firings.fire(*arguments, **named)
 
-    fire(replace(mine, store=Slow(clerk.store)))  # type: ignore[arg-type]
+    fire(replace(mine, store=Slow(store_driver.store)))  # type: ignore[arg-type]
     if change.get("paused"):
         mine.update(made.id, None, {"paused": False}, by="somebody else")
     fire(mine)
     fire(mine)
-    runs = clerk.store.runs.list_runs(RunFilter()).items
-    rows = [(each.fire_at, each.run_id) for each in clerk.store.firings.firings(made.id)]
+    runs = store_driver.store.runs.list_runs(RunFilter()).items
+    rows = [(each.fire_at, each.run_id) for each in store_driver.store.firings.firings(made.id)]
     assert rows == [(due, run.id) for run in runs]
     assert [(run.status, run.session_id == S1) for run in runs] == (
         [] if {"cron", "paused"} & change.keys() else [(RunStatus.QUEUED, "session_id" not in change)]
     )
 
 
-def test_concurrent_updates_are_not_lost(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
+def test_concurrent_updates_are_not_lost(store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     mine = scheduler()
     made = mine.create(schedule_request(cron="0 12 * * *"), by="someone")
     meanwhile = iter([{"timezone": "Asia/Tokyo"}, {"run": {"input": "tock"}}, *[{"name": f"n{i}"} for i in range(5)]])
@@ -424,9 +436,9 @@ def test_concurrent_updates_are_not_lost(clerk: StoreDriver, scheduler: Callable
         def update_schedule(self, *arguments: Any, **named: Any) -> Schedule:
             if (change := next(meanwhile, None)) is not None:
                 mine.update(made.id, None, change, by="somebody else")
-            return clerk.store.schedules.update_schedule(*arguments, **named)
+            return store_driver.store.schedules.update_schedule(*arguments, **named)
 
-    slow = replace(mine, store=Slow(clerk.store))  # type: ignore[arg-type]
+    slow = replace(mine, store=Slow(store_driver.store))  # type: ignore[arg-type]
     with pytest.raises(Conflict, match="modified concurrently"):
         slow.update(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
     changed = slow.update(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
@@ -435,38 +447,40 @@ def test_concurrent_updates_are_not_lost(clerk: StoreDriver, scheduler: Callable
 
 
 def test_backlogged_schedules_are_not_marked_missed(
-    clerk: StoreDriver, scheduler: Callable[..., ScheduleService], monkeypatch: pytest.MonkeyPatch
+    store_driver: StoreDriver, scheduler: Callable[..., ScheduleService], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """More schedules are due at once than the leader can fire within the catch-up window."""
     monkeypatch.setattr(fire_service, "BATCH_SIZE", 2)
     mine = scheduler()
     made = [mine.create(schedule_request(name=f"n{number}", cron="0 0 1 1 *"), by="someone") for number in range(6)]
     for each in made[:5]:
-        overdue(clerk, each)
+        overdue(store_driver, each)
     passed = count(0, 70)
 
     class Slow(StoreOverrides):
         def list_due_schedules(self, *, limit: int) -> Any:
-            now, due = clerk.store.firings.list_due_schedules(limit=limit)
+            now, due = store_driver.store.firings.list_due_schedules(limit=limit)
             return now + timedelta(seconds=next(passed)), due
 
-    leader = CronScheduler(replace(mine, store=Slow(clerk.store)), NullTelemetry(), Rules(timedelta(seconds=90)))  # type: ignore[arg-type]
+    leader = CronScheduler(replace(mine, store=Slow(store_driver.store)), NullTelemetry(), Rules(timedelta(seconds=90)))  # type: ignore[arg-type]
     assert [leader(), leader(), leader()] == [True, True, False]
-    assert [outcomes(clerk, each) for each in made] == [[FiringOutcome.SUBMITTED]] * 5 + [[]]
-    overdue(clerk, made[5])
+    assert [outcomes(store_driver, each) for each in made] == [[FiringOutcome.SUBMITTED]] * 5 + [[]]
+    overdue(store_driver, made[5])
     assert not leader()
-    assert outcomes(clerk, made[5]) == [FiringOutcome.MISSED], "nobody was there for it"
+    assert outcomes(store_driver, made[5]) == [FiringOutcome.MISSED], "nobody was there for it"
 
 
-def test_lookup_prefers_id_to_name(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
+def test_lookup_prefers_id_to_name(store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     first = scheduler().create(schedule_request(), by="someone")
     second = scheduler().create(schedule_request(name=first.id), by="someone")
-    assert clerk.store.schedules.get_schedule(first.id, None) == first
-    clerk.store.schedules.delete_schedule(first.id, None, by="someone")
-    assert clerk.store.schedules.get_schedule(first.id, None) == second
+    assert store_driver.store.schedules.get_schedule(first.id, None) == first
+    store_driver.store.schedules.delete_schedule(first.id, None, by="someone")
+    assert store_driver.store.schedules.get_schedule(first.id, None) == second
 
 
-def test_concurrent_skewed_leaders_fire_once(clerk: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
+def test_concurrent_skewed_leaders_fire_once(
+    store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]
+) -> None:
     """Three leaders, with clocks two seconds apart, share a schedule that fires every second."""
     made = scheduler().create(schedule_request(cron="* * * * * *", overlap=Overlap.QUEUE), by="someone")
     stop = threading.Event()
@@ -483,14 +497,14 @@ def test_concurrent_skewed_leaders_fire_once(clerk: StoreDriver, scheduler: Call
     threads = [threading.Thread(target=lead, args=(skew,)) for skew in (-2, 0, 2)]
     for thread in threads:
         thread.start()
-    eventually(lambda: len(clerk.store.firings.firings(made.id)) >= 4 or failures, within=30)
+    eventually(lambda: len(store_driver.store.firings.firings(made.id)) >= 4 or failures, within=30)
     stop.set()
     for thread in threads:
         thread.join(20)
     assert not failures, failures
-    found = sorted(clerk.store.firings.firings(made.id), key=lambda each: each.fire_at)
+    found = sorted(store_driver.store.firings.firings(made.id), key=lambda each: each.fire_at)
     assert {each.outcome for each in found} == {FiringOutcome.SUBMITTED}
     gaps = {later.fire_at - earlier.fire_at for earlier, later in pairwise(found)}
     assert gaps == {timedelta(seconds=1)}
-    runs = Counter(run.id for run in clerk.store.runs.list_runs(RunFilter(limit=500)).items)
+    runs = Counter(run.id for run in store_driver.store.runs.list_runs(RunFilter(limit=500)).items)
     assert runs == Counter(each.run_id for each in found)

@@ -25,56 +25,60 @@ SECOND = timedelta(seconds=1)
 OTHER = WorkspaceId("ws_other")
 
 
-def webhook(clerk: StoreDriver, name: str = "wh_a", events: list[str] | None = None, **more: Any) -> Webhook:
+def webhook(store_driver: StoreDriver, name: str = "wh_a", events: list[str] | None = None, **more: Any) -> Webhook:
     """Create a webhook, by default in the default workspace."""
     values = {"workspace_id": DEFAULT_WORKSPACE, "url": "https://example.org/x", "secret": "whsec_x", **more}
-    return clerk.store.webhooks.create_webhook(
+    return store_driver.store.webhooks.create_webhook(
         NewWebhook(id=name, events=validate_subscription(events), timeout=10 * SECOND, by="someone", **values)
     )
 
 
-def list_deliveries(clerk: StoreDriver, name: str = "wh_a") -> list[tuple[str, str | None]]:
+def list_deliveries(store_driver: StoreDriver, name: str = "wh_a") -> list[tuple[str, str | None]]:
     """Return the event type and run ID of each delivery, oldest first."""
-    found = clerk.store.deliveries.list_deliveries(name, None, limit=1_000).items
+    found = store_driver.store.deliveries.list_deliveries(name, None, limit=1_000).items
     return [(each.type, each.run_id) for each in sorted(found, key=lambda each: (each.session_id or "", each.number))]
 
 
-def take(clerk: StoreDriver, name: str = "wh_a", *, limit: int = 16, hold: timedelta = 30 * SECOND) -> DeliveryBatch:
-    return clerk.store.deliveries.claim_deliveries(name, limit=limit, hold=hold)
+def take(
+    store_driver: StoreDriver, name: str = "wh_a", *, limit: int = 16, hold: timedelta = 30 * SECOND
+) -> DeliveryBatch:
+    return store_driver.store.deliveries.claim_deliveries(name, limit=limit, hold=hold)
 
 
-def end(clerk: StoreDriver, found: DeliveryBatch, verdict: Any, *, off_after: int = 100, **entry: Any) -> bool:
+def end(store_driver: StoreDriver, found: DeliveryBatch, verdict: Any, *, off_after: int = 100, **entry: Any) -> bool:
     tried = [DeliveryAttemptResult(sending=each, verdict=verdict, entry=entry) for each in found.sendings]
-    return clerk.store.deliveries.settle_deliveries(found.webhook_id, tried, pause=60 * SECOND, off_after=off_after)
+    return store_driver.store.deliveries.settle_deliveries(
+        found.webhook_id, tried, pause=60 * SECOND, off_after=off_after
+    )
 
 
-def due(clerk: StoreDriver, delivery: str) -> None:
+def due(store_driver: StoreDriver, delivery: str) -> None:
     """Make the delivery due now and clear webhook backoff."""
-    clerk.behind.query("UPDATE webhook_deliveries SET next_at = created_at WHERE id = ?", delivery)
-    clerk.behind.query("UPDATE webhooks SET not_before = NULL")
+    store_driver.behind.query("UPDATE webhook_deliveries SET next_at = created_at WHERE id = ?", delivery)
+    store_driver.behind.query("UPDATE webhooks SET not_before = NULL")
 
 
-def end_run(clerk: StoreDriver, run_id: str, status: RunStatus = RunStatus.COMPLETED) -> None:
-    clerk.submit(run_id=run_id)
-    clerk.settle(clerk.start(), status)
+def end_run(store_driver: StoreDriver, run_id: str, status: RunStatus = RunStatus.COMPLETED) -> None:
+    store_driver.submit(run_id=run_id)
+    store_driver.settle(store_driver.start(), status)
 
 
-def test_each_terminal_event_creates_one_delivery(clerk: StoreDriver) -> None:
-    webhook(clerk)
+def test_each_terminal_event_creates_one_delivery(store_driver: StoreDriver) -> None:
+    webhook(store_driver)
     for status in (RunStatus.COMPLETED, RunStatus.FAILED, RunStatus.TIMED_OUT, RunStatus.CANCELLED):
-        end_run(clerk, f"r-{status}", status)
-    clerk.submit(run_id="removed")
-    clerk.store.runs.cancel(RunId("removed"), None, by="someone")
-    clerk.submit(run_id="released")
-    start = clerk.start()
-    clerk.store.attempts.release([fence_of(start)])
-    start = clerk.start()
-    clerk.store.runs.cancel(RunId("released"), None, by="someone")
-    clerk.store.attempts.release([fence_of(start)])
-    clerk.submit(run_id="lost")
-    clerk.start()
-    clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
-    assert list_deliveries(clerk) == [
+        end_run(store_driver, f"r-{status}", status)
+    store_driver.submit(run_id="removed")
+    store_driver.store.runs.cancel(RunId("removed"), None, by="someone")
+    store_driver.submit(run_id="released")
+    start = store_driver.start()
+    store_driver.store.attempts.release([fence_of(start)])
+    start = store_driver.start()
+    store_driver.store.runs.cancel(RunId("released"), None, by="someone")
+    store_driver.store.attempts.release([fence_of(start)])
+    store_driver.submit(run_id="lost")
+    store_driver.start()
+    store_driver.recover(store_driver.owner(), RecoveryAction.QUARANTINE)
+    assert list_deliveries(store_driver) == [
         ("run.completed", "r-completed"),
         ("run.failed", "r-failed"),
         ("run.timed_out", "r-timed_out"),
@@ -85,23 +89,23 @@ def test_each_terminal_event_creates_one_delivery(clerk: StoreDriver) -> None:
         ("dead_letter.added", "lost"),
         ("run.failed", "lost"),
     ]
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_wildcards_include_nonterminal_events(clerk: StoreDriver) -> None:
-    webhook(clerk, events=["run.*", "dead_letter.*"])
-    clerk.submit(run_id="a")
-    clerk.start()
-    clerk.recover(clerk.owner())
-    start = clerk.start()
-    clerk.submit(run_id="b", on_busy=OnBusy.ROLLBACK)
-    clerk.settle(start, RunStatus.CANCELLED)
-    clerk.settle(clerk.start(), RunStatus.FAILED)
-    clerk.submit(run_id="c")
-    clerk.start()
-    clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
-    clerk.store.requeues.requeue(RunId("c"), None, by="someone")
-    assert list_deliveries(clerk) == [
+def test_wildcards_include_nonterminal_events(store_driver: StoreDriver) -> None:
+    webhook(store_driver, events=["run.*", "dead_letter.*"])
+    store_driver.submit(run_id="a")
+    store_driver.start()
+    store_driver.recover(store_driver.owner())
+    start = store_driver.start()
+    store_driver.submit(run_id="b", on_busy=OnBusy.ROLLBACK)
+    store_driver.settle(start, RunStatus.CANCELLED)
+    store_driver.settle(store_driver.start(), RunStatus.FAILED)
+    store_driver.submit(run_id="c")
+    store_driver.start()
+    store_driver.recover(store_driver.owner(), RecoveryAction.QUARANTINE)
+    store_driver.store.requeues.requeue(RunId("c"), None, by="someone")
+    assert list_deliveries(store_driver) == [
         ("run.recovered", "a"),
         ("run.voided", "a"),
         ("run.cancelled", "a"),
@@ -111,86 +115,86 @@ def test_wildcards_include_nonterminal_events(clerk: StoreDriver) -> None:
         ("run.failed", "c"),
         ("dead_letter.redriven", "c"),
     ]
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_only_active_matching_webhooks_get_deliveries(clerk: StoreDriver) -> None:
-    webhook(clerk, "wh_failed", ["run.failed"])
-    webhook(clerk, "wh_group", ["run.*"])
-    webhook(clerk, "wh_letters", ["dead_letter.*"])
-    off = webhook(clerk, "wh_off")
-    clerk.store.webhooks.update_webhook(off.id, None, {"active": False}, by="someone")
-    clerk.store.access.create_workspace(OTHER, "other", weight=1, max_active_runs=None, max_queued_runs=None)
-    webhook(clerk, "wh_other", workspace_id=OTHER)
-    end_run(clerk, "a")
-    end_run(clerk, "b", RunStatus.FAILED)
-    webhook(clerk, "wh_late")
-    assert list_deliveries(clerk, "wh_failed") == [("run.failed", "b")]
-    assert list_deliveries(clerk, "wh_group") == [("run.completed", "a"), ("run.failed", "b")], (
+def test_only_active_matching_webhooks_get_deliveries(store_driver: StoreDriver) -> None:
+    webhook(store_driver, "wh_failed", ["run.failed"])
+    webhook(store_driver, "wh_group", ["run.*"])
+    webhook(store_driver, "wh_letters", ["dead_letter.*"])
+    off = webhook(store_driver, "wh_off")
+    store_driver.store.webhooks.update_webhook(off.id, None, {"active": False}, by="someone")
+    store_driver.store.access.create_workspace(OTHER, "other", weight=1, max_active_runs=None, max_queued_runs=None)
+    webhook(store_driver, "wh_other", workspace_id=OTHER)
+    end_run(store_driver, "a")
+    end_run(store_driver, "b", RunStatus.FAILED)
+    webhook(store_driver, "wh_late")
+    assert list_deliveries(store_driver, "wh_failed") == [("run.failed", "b")]
+    assert list_deliveries(store_driver, "wh_group") == [("run.completed", "a"), ("run.failed", "b")], (
         "and nothing that is not over"
     )
     assert (
-        list_deliveries(clerk, "wh_letters")
-        == list_deliveries(clerk, "wh_off")
-        == list_deliveries(clerk, "wh_other")
-        == list_deliveries(clerk, "wh_late")
+        list_deliveries(store_driver, "wh_letters")
+        == list_deliveries(store_driver, "wh_off")
+        == list_deliveries(store_driver, "wh_other")
+        == list_deliveries(store_driver, "wh_late")
         == []
     )
-    assert clerk.store.deliveries.list_due_webhooks(limit=10) == ["wh_failed", "wh_group"]
+    assert store_driver.store.deliveries.list_due_webhooks(limit=10) == ["wh_failed", "wh_group"]
 
 
-def test_rolled_back_settle_creates_no_delivery(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
-    webhook(clerk)
-    clerk.submit(run_id="a")
-    start = clerk.start()
+def test_rolled_back_settle_creates_no_delivery(store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    webhook(store_driver)
+    store_driver.submit(run_id="a")
+    start = store_driver.start()
     seen = []
-    with clerk.store._database.hot() as sql:  # type: ignore[attr-defined]
+    with store_driver.store._database.hot() as sql:  # type: ignore[attr-defined]
         statements = type(sql)
 
     enqueue = statements.enqueue_webhook_deliveries
 
     def power_cut(sql, events):
         enqueue(sql, events)
-        fetch = sql._cursor.fetch if clerk.url.startswith("postgres") else sql._cursor.execute
+        fetch = sql._cursor.fetch if store_driver.url.startswith("postgres") else sql._cursor.execute
         seen.extend(fetch("SELECT type FROM webhook_deliveries"))
         raise RuntimeError("power cut")
 
     with monkeypatch.context() as patched, pytest.raises(RuntimeError):
         patched.setattr(statements, "enqueue_webhook_deliveries", power_cut)
-        clerk.settle(start)
+        store_driver.settle(start)
     assert seen == [("run.completed",)], "it was written in the transaction of the event"
-    assert list_deliveries(clerk) == []
-    assert clerk.run("a").status is RunStatus.RUNNING
-    clerk.settle(start)
-    assert list_deliveries(clerk) == [("run.completed", "a")]
+    assert list_deliveries(store_driver) == []
+    assert store_driver.run("a").status is RunStatus.RUNNING
+    store_driver.settle(start)
+    assert list_deliveries(store_driver) == [("run.completed", "a")]
 
 
-def test_delivery_creation_is_idempotent(clerk: StoreDriver) -> None:
-    webhook(clerk)
-    end_run(clerk, "a")
-    with clerk.store._database.hot() as sql:  # type: ignore[attr-defined]
+def test_delivery_creation_is_idempotent(store_driver: StoreDriver) -> None:
+    webhook(store_driver)
+    end_run(store_driver, "a")
+    with store_driver.store._database.hot() as sql:  # type: ignore[attr-defined]
         sql.enqueue_webhook_deliveries([("s1", number) for number in range(1, 4)] * 2)
         sql.enqueue_webhook_deliveries([])
-    assert list_deliveries(clerk) == [("run.completed", "a")]
+    assert list_deliveries(store_driver) == [("run.completed", "a")]
 
 
-def test_batch_settle_creates_delivery_per_session(clerk: StoreDriver) -> None:
-    webhook(clerk)
+def test_batch_settle_creates_delivery_per_session(store_driver: StoreDriver) -> None:
+    webhook(store_driver)
     names = [f"s{number:02d}" for number in range(20)]
     for name in names:
-        clerk.session(name)
-        clerk.submit(name, f"run-{name}")
-    starts = [clerk.start(name) for name in names]
-    clerk.store.attempts.settle([Settlement(fence_of(each), Outcome(RunStatus.COMPLETED)) for each in starts])
-    assert list_deliveries(clerk) == [("run.completed", f"run-{name}") for name in names]
+        store_driver.session(name)
+        store_driver.submit(name, f"run-{name}")
+    starts = [store_driver.start(name) for name in names]
+    store_driver.store.attempts.settle([Settlement(fence_of(each), Outcome(RunStatus.COMPLETED)) for each in starts])
+    assert list_deliveries(store_driver) == [("run.completed", f"run-{name}") for name in names]
 
 
-def test_body_describes_event_and_is_stable_across_retries(clerk: StoreDriver) -> None:
-    webhook(clerk)
-    clerk.submit(run_id="a", metadata={"ticket": 7}, input="secret input")
-    clerk.settle(clerk.start(), RunStatus.FAILED, output="secret output")
-    clerk.store.requeues.requeue(RunId("a"), None, by="someone")
-    found = take(clerk)
+def test_body_describes_event_and_is_stable_across_retries(store_driver: StoreDriver) -> None:
+    webhook(store_driver)
+    store_driver.submit(run_id="a", metadata={"ticket": 7}, input="secret input")
+    store_driver.settle(store_driver.start(), RunStatus.FAILED, output="secret output")
+    store_driver.store.requeues.requeue(RunId("a"), None, by="someone")
+    found = take(store_driver)
     [sending] = found.sendings
     body = json.loads(sending.body)
     assert (body["id"], body["type"], body["workspace_id"]) == (sending.id, "run.failed", DEFAULT_WORKSPACE)
@@ -200,254 +204,256 @@ def test_body_describes_event_and_is_stable_across_retries(clerk: StoreDriver) -
     assert run["error"] == {"code": "agent_failed", "message": "it broke"}
     assert run["started_at"] <= run["ended_at"] == body["created_at"] == body["timestamp"]
     assert "secret" not in sending.body
-    end(clerk, found, RetryDelivery(SECOND))
-    clerk.behind.query("DELETE FROM run_events")
-    due(clerk, sending.id)
-    assert take(clerk).sendings[0].body == sending.body, "a receiver hears the same each time"
+    end(store_driver, found, RetryDelivery(SECOND))
+    store_driver.behind.query("DELETE FROM run_events")
+    due(store_driver, sending.id)
+    assert take(store_driver).sendings[0].body == sending.body, "a receiver hears the same each time"
 
 
-def test_delivery_claim_is_exclusive_until_expiry(clerk: StoreDriver) -> None:
-    webhook(clerk)
-    end_run(clerk, "a")
-    first = take(clerk)
+def test_delivery_claim_is_exclusive_until_expiry(store_driver: StoreDriver) -> None:
+    webhook(store_driver)
+    end_run(store_driver, "a")
+    first = take(store_driver)
     assert [each.tries for each in first.sendings] == [1]
-    again = take(clerk)
+    again = take(store_driver)
     assert again.sendings == ()
     assert again.wait is not None
     assert 35 * SECOND < again.wait <= 40 * SECOND, "its time-out and the hold"
-    assert clerk.store.deliveries.list_due_webhooks(limit=10) == []
-    due(clerk, first.sendings[0].id)
-    assert clerk.store.deliveries.list_due_webhooks(limit=10) == ["wh_a"]
-    second = take(clerk)
+    assert store_driver.store.deliveries.list_due_webhooks(limit=10) == []
+    due(store_driver, first.sendings[0].id)
+    assert store_driver.store.deliveries.list_due_webhooks(limit=10) == ["wh_a"]
+    second = take(store_driver)
     assert [each.tries for each in second.sendings] == [2]
-    end(clerk, first, Delivered())
-    assert clerk.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING, (
-        "no word of the past"
-    )
-    end(clerk, second, Delivered(), status=204)
-    found = clerk.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None)
+    end(store_driver, first, Delivered())
+    assert (
+        store_driver.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING
+    ), "no word of the past"
+    end(store_driver, second, Delivered(), status=204)
+    found = store_driver.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None)
     assert found.state is DeliveryState.DELIVERED
     assert [(entry["try"], entry["outcome"]) for entry in found.log] == [(1, "interrupted"), (2, "delivered")]
     assert found.log[1]["status"] == 204
-    assert take(clerk).wait is None
+    assert take(store_driver).wait is None
 
 
-def test_failed_round_backs_off_then_probes(clerk: StoreDriver) -> None:
-    webhook(clerk)
+def test_failed_round_backs_off_then_probes(store_driver: StoreDriver) -> None:
+    webhook(store_driver)
     for name in "abc":
-        end_run(clerk, name)
-    found = take(clerk)
+        end_run(store_driver, name)
+    found = take(store_driver)
     assert len(found.sendings) == 3
-    end(clerk, found, RetryDelivery(timedelta(0)), error="refused")
-    paused = take(clerk)
+    end(store_driver, found, RetryDelivery(timedelta(0)), error="refused")
+    paused = take(store_driver)
     assert paused.sendings == ()
     assert paused.wait is not None
     assert 55 * SECOND < paused.wait <= 60 * SECOND
-    assert clerk.store.deliveries.list_due_webhooks(limit=10) == []
-    due(clerk, found.sendings[0].id)
-    probe = take(clerk)
+    assert store_driver.store.deliveries.list_due_webhooks(limit=10) == []
+    due(store_driver, found.sendings[0].id)
+    probe = take(store_driver)
     assert len(probe.sendings) == 1
     assert probe.failures == 1
-    end(clerk, probe, Delivered())
-    assert len(take(clerk).sendings) == 2, "it is back: all that wait"
-    assert clerk.store.webhooks.get_webhook("wh_a", None).failures == 0
+    end(store_driver, probe, Delivered())
+    assert len(take(store_driver).sendings) == 2, "it is back: all that wait"
+    assert store_driver.store.webhooks.get_webhook("wh_a", None).failures == 0
 
 
-def test_exhausted_delivery_is_dead_lettered_without_webhook(clerk: StoreDriver) -> None:
-    webhook(clerk, events=["run.*", "dead_letter.*"])
-    end_run(clerk, "a")
-    found = take(clerk)
-    end(clerk, found, AbandonDelivery("exhausted"), error="refused")
-    delivery = clerk.store.deliveries.get_delivery("wh_a", found.sendings[0].id, None)
+def test_exhausted_delivery_is_dead_lettered_without_webhook(store_driver: StoreDriver) -> None:
+    webhook(store_driver, events=["run.*", "dead_letter.*"])
+    end_run(store_driver, "a")
+    found = take(store_driver)
+    end(store_driver, found, AbandonDelivery("exhausted"), error="refused")
+    delivery = store_driver.store.deliveries.get_delivery("wh_a", found.sendings[0].id, None)
     assert delivery.state is DeliveryState.FAILED
-    [letter] = clerk.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items
+    [letter] = store_driver.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items
     assert "https://" not in f"{letter.reason} {letter.payload}", (
         "addresses carry secrets; who reads letters sees the host"
     )
     assert (letter.subject, letter.session_id, letter.code) == (delivery.id, "s1", "webhook_exhausted")
-    assert clerk.store.dead_letters.get_dead_letter(letter.id, None).payload["body"] == found.sendings[0].body
-    assert clerk.events()[-1] == "dead_letter.added"
-    assert list_deliveries(clerk) == [("run.completed", "a")], "or it would go on for ever"
-    clerk.audit()
+    assert store_driver.store.dead_letters.get_dead_letter(letter.id, None).payload["body"] == found.sendings[0].body
+    assert store_driver.events()[-1] == "dead_letter.added"
+    assert list_deliveries(store_driver) == [("run.completed", "a")], "or it would go on for ever"
+    store_driver.audit()
 
-    again = clerk.store.deliveries.redeliver("wh_a", delivery.id, None, by="someone")
+    again = store_driver.store.deliveries.redeliver("wh_a", delivery.id, None, by="someone")
     assert (again.state, again.tries) == (DeliveryState.PENDING, 0)
-    assert clerk.store.dead_letters.get_dead_letter(letter.id, None).state is DeadLetterState.REDRIVEN
-    due(clerk, delivery.id)
-    end(clerk, take(clerk), AbandonDelivery("exhausted"))
+    assert store_driver.store.dead_letters.get_dead_letter(letter.id, None).state is DeadLetterState.REDRIVEN
+    due(store_driver, delivery.id)
+    end(store_driver, take(store_driver), AbandonDelivery("exhausted"))
     assert (
         len(
-            clerk.store.dead_letters.list_dead_letters(
+            store_driver.store.dead_letters.list_dead_letters(
                 DeadLetterFilter(kind=DeadLetterKind.OUTBOX, state=DeadLetterState.DEAD)
             ).items
         )
         == 1
     )
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_redrive_reuses_delivery_id_and_body(clerk: StoreDriver) -> None:
-    webhook(clerk)
-    end_run(clerk, "a")
-    found = take(clerk)
-    end(clerk, found, AbandonDelivery("exhausted"))
-    [letter] = clerk.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items
-    clerk.store.webhooks.update_webhook("wh_a", None, {"active": False}, by="someone")
-    [refused] = clerk.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
+def test_redrive_reuses_delivery_id_and_body(store_driver: StoreDriver) -> None:
+    webhook(store_driver)
+    end_run(store_driver, "a")
+    found = take(store_driver)
+    end(store_driver, found, AbandonDelivery("exhausted"))
+    [letter] = store_driver.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items
+    store_driver.store.webhooks.update_webhook("wh_a", None, {"active": False}, by="someone")
+    [refused] = store_driver.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
     assert refused.code == "webhook_inactive"
-    assert clerk.store.dead_letters.get_dead_letter(letter.id, None).state is DeadLetterState.DEAD
-    clerk.store.webhooks.update_webhook("wh_a", None, {"active": True}, by="someone")
-    [done] = clerk.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
+    assert store_driver.store.dead_letters.get_dead_letter(letter.id, None).state is DeadLetterState.DEAD
+    store_driver.store.webhooks.update_webhook("wh_a", None, {"active": True}, by="someone")
+    [done] = store_driver.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
     assert done.code is None
-    [again] = take(clerk).sendings
+    [again] = take(store_driver).sendings
     assert (again.id, again.body, again.tries) == (found.sendings[0].id, found.sendings[0].body, 1)
-    [twice] = clerk.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
+    [twice] = store_driver.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
     assert twice.code == "already_redriven"
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_a_redelivery_has_the_same_id_and_body(clerk: StoreDriver) -> None:
-    webhook(clerk)
-    end_run(clerk, "a")
-    first = take(clerk)
-    end(clerk, first, Delivered())
-    clerk.store.deliveries.redeliver("wh_a", first.sendings[0].id, None, by="someone")
-    second = take(clerk)
+def test_a_redelivery_has_the_same_id_and_body(store_driver: StoreDriver) -> None:
+    webhook(store_driver)
+    end_run(store_driver, "a")
+    first = take(store_driver)
+    end(store_driver, first, Delivered())
+    store_driver.store.deliveries.redeliver("wh_a", first.sendings[0].id, None, by="someone")
+    second = take(store_driver)
     assert [(each.id, each.body) for each in second.sendings] == [(each.id, each.body) for each in first.sendings]
-    clerk.store.deliveries.redeliver("wh_a", first.sendings[0].id, None, by="someone")
-    end(clerk, second, Delivered())
-    assert clerk.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING, (
-        "asked for meanwhile"
-    )
+    store_driver.store.deliveries.redeliver("wh_a", first.sendings[0].id, None, by="someone")
+    end(store_driver, second, Delivered())
+    assert (
+        store_driver.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING
+    ), "asked for meanwhile"
 
 
 @pytest.mark.parametrize(
     ("verdict", "reason"), [(AbandonDelivery("gone", gone=True), "gone"), (RetryDelivery(SECOND), "failing")]
 )
-def test_gone_or_failing_webhook_is_deactivated(clerk: StoreDriver, verdict: Any, reason: str) -> None:
-    webhook(clerk)
-    end_run(clerk, "a")
-    end_run(clerk, "b")
-    assert end(clerk, take(clerk, limit=1), verdict, off_after=2) == (reason == "gone")
+def test_gone_or_failing_webhook_is_deactivated(store_driver: StoreDriver, verdict: Any, reason: str) -> None:
+    webhook(store_driver)
+    end_run(store_driver, "a")
+    end_run(store_driver, "b")
+    assert end(store_driver, take(store_driver, limit=1), verdict, off_after=2) == (reason == "gone")
     if reason == "failing":
-        clerk.behind.query("UPDATE webhooks SET not_before = NULL")
-        assert end(clerk, take(clerk), verdict, off_after=2)
-    found = clerk.store.webhooks.get_webhook("wh_a", None)
+        store_driver.behind.query("UPDATE webhooks SET not_before = NULL")
+        assert end(store_driver, take(store_driver), verdict, off_after=2)
+    found = store_driver.store.webhooks.get_webhook("wh_a", None)
     assert (found.active, found.off_reason) == (False, reason)
-    rows = clerk.behind.query("SELECT actor, subject FROM audit WHERE action = 'webhook.deactivated'")
+    rows = store_driver.behind.query("SELECT actor, subject FROM audit WHERE action = 'webhook.deactivated'")
     assert rows == [("webhooks", "wh_a")]
-    end_run(clerk, "c")
-    assert len(list_deliveries(clerk)) == 2, "nothing new is told"
-    assert take(clerk).wait is None
+    end_run(store_driver, "c")
+    assert len(list_deliveries(store_driver)) == 2, "nothing new is told"
+    assert take(store_driver).wait is None
     with pytest.raises(Conflict):
-        clerk.store.deliveries.redeliver(
-            "wh_a", clerk.store.deliveries.list_deliveries("wh_a", None).items[0].id, None, by="someone"
+        store_driver.store.deliveries.redeliver(
+            "wh_a", store_driver.store.deliveries.list_deliveries("wh_a", None).items[0].id, None, by="someone"
         )
     with pytest.raises(Conflict):
-        clerk.store.deliveries.add_test_delivery("wh_a", None, by="someone")
-    on = clerk.store.webhooks.update_webhook("wh_a", None, {"active": True}, by="someone")
+        store_driver.store.deliveries.add_test_delivery("wh_a", None, by="someone")
+    on = store_driver.store.webhooks.update_webhook("wh_a", None, {"active": True}, by="someone")
     assert (on.active, on.failures, on.off_reason, on.not_before) == (True, 0, None, None)
-    assert clerk.store.deliveries.list_due_webhooks(limit=10) == ["wh_a"], "what was pending goes on"
+    assert store_driver.store.deliveries.list_due_webhooks(limit=10) == ["wh_a"], "what was pending goes on"
 
 
-def test_failed_test_delivery_has_no_side_effects(clerk: StoreDriver) -> None:
-    webhook(clerk)
-    first, second = (clerk.store.deliveries.add_test_delivery("wh_a", None, by="someone") for _ in range(2))
+def test_failed_test_delivery_has_no_side_effects(store_driver: StoreDriver) -> None:
+    webhook(store_driver)
+    first, second = (store_driver.store.deliveries.add_test_delivery("wh_a", None, by="someone") for _ in range(2))
     assert first.id != second.id
     assert (first.type, first.session_id) == (TEST_EVENT, None)
-    found = take(clerk)
+    found = take(store_driver)
     assert json.loads(found.sendings[0].body)["type"] == TEST_EVENT
-    assert not end(clerk, found, AbandonDelivery("test_failed"), off_after=1)
-    assert clerk.store.deliveries.get_delivery("wh_a", first.id, None).state is DeliveryState.FAILED
-    assert clerk.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items == ()
-    assert clerk.store.webhooks.get_webhook("wh_a", None).active
+    assert not end(store_driver, found, AbandonDelivery("test_failed"), off_after=1)
+    assert store_driver.store.deliveries.get_delivery("wh_a", first.id, None).state is DeliveryState.FAILED
+    assert store_driver.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items == ()
+    assert store_driver.store.webhooks.get_webhook("wh_a", None).active
 
 
-def test_webhooks_are_kept_listed_changed_and_deleted(clerk: StoreDriver) -> None:
-    made = webhook(clerk, description="ours")
+def test_webhooks_are_kept_listed_changed_and_deleted(store_driver: StoreDriver) -> None:
+    made = webhook(store_driver, description="ours")
     assert (made.events, made.timeout, made.active, made.created_by) == (
         validate_subscription(None),
         10 * SECOND,
         True,
         "someone",
     )
-    changed = clerk.store.webhooks.update_webhook(
+    changed = store_driver.store.webhooks.update_webhook(
         "wh_a", None, {"url": "https://example.org/y", "events": ("run.*",), "timeout": SECOND, "secret": "s"}, by="x"
     )
     assert (changed.url, changed.events, changed.timeout) == ("https://example.org/y", ("run.*",), SECOND)
     with pytest.raises(InvalidRequest):
-        clerk.store.webhooks.update_webhook("wh_a", None, {"workspace_id": "x"}, by="x")
+        store_driver.store.webhooks.update_webhook("wh_a", None, {"workspace_id": "x"}, by="x")
     for name in ("wh_b", "wh_c"):
-        webhook(clerk, name)
-    page = clerk.store.webhooks.list_webhooks(None, limit=2)
-    rest = clerk.store.webhooks.list_webhooks(DEFAULT_WORKSPACE, cursor=page.next_cursor, limit=2)
+        webhook(store_driver, name)
+    page = store_driver.store.webhooks.list_webhooks(None, limit=2)
+    rest = store_driver.store.webhooks.list_webhooks(DEFAULT_WORKSPACE, cursor=page.next_cursor, limit=2)
     assert [each.id for each in (*page.items, *rest.items)] == ["wh_c", "wh_b", "wh_a"]
-    end_run(clerk, "a")
-    taken = take(clerk)
-    clerk.store.webhooks.delete_webhook("wh_a", None, by="x")
-    assert take(clerk) == DeliveryBatch(webhook_id="wh_a")
-    assert not end(clerk, taken, Delivered()), "what is on its way finds nothing any more"
-    for look in (clerk.store.webhooks.get_webhook, clerk.store.deliveries.list_deliveries):
+    end_run(store_driver, "a")
+    taken = take(store_driver)
+    store_driver.store.webhooks.delete_webhook("wh_a", None, by="x")
+    assert take(store_driver) == DeliveryBatch(webhook_id="wh_a")
+    assert not end(store_driver, taken, Delivered()), "what is on its way finds nothing any more"
+    for look in (store_driver.store.webhooks.get_webhook, store_driver.store.deliveries.list_deliveries):
         with pytest.raises(NotFound):
             look("wh_a", None)
-    assert clerk.behind.query("SELECT count(*) FROM webhook_deliveries WHERE webhook_id = 'wh_a'") == [(0,)]
-    actions = [row[0] for row in clerk.behind.query("SELECT action FROM audit WHERE subject = 'wh_a' ORDER BY id")]
+    assert store_driver.behind.query("SELECT count(*) FROM webhook_deliveries WHERE webhook_id = 'wh_a'") == [(0,)]
+    actions = [
+        row[0] for row in store_driver.behind.query("SELECT action FROM audit WHERE subject = 'wh_a' ORDER BY id")
+    ]
     assert actions == ["webhook.created", "webhook.changed", "webhook.deleted"]
     with pytest.raises(NotFound):
-        webhook(clerk, "wh_d", workspace_id=WorkspaceId("nowhere"))
+        webhook(store_driver, "wh_d", workspace_id=WorkspaceId("nowhere"))
 
 
-def test_webhooks_are_isolated_by_workspace(clerk: StoreDriver) -> None:
-    webhook(clerk)
-    end_run(clerk, "a")
-    [delivery] = clerk.store.deliveries.list_deliveries("wh_a", DEFAULT_WORKSPACE).items
-    assert clerk.store.webhooks.list_webhooks(OTHER).items == ()
+def test_webhooks_are_isolated_by_workspace(store_driver: StoreDriver) -> None:
+    webhook(store_driver)
+    end_run(store_driver, "a")
+    [delivery] = store_driver.store.deliveries.list_deliveries("wh_a", DEFAULT_WORKSPACE).items
+    assert store_driver.store.webhooks.list_webhooks(OTHER).items == ()
     for call in (
-        lambda: clerk.store.webhooks.get_webhook("wh_a", OTHER),
-        lambda: clerk.store.webhooks.update_webhook("wh_a", OTHER, {"active": False}, by="x"),
-        lambda: clerk.store.webhooks.delete_webhook("wh_a", OTHER, by="x"),
-        lambda: clerk.store.deliveries.list_deliveries("wh_a", OTHER),
-        lambda: clerk.store.deliveries.get_delivery("wh_a", delivery.id, OTHER),
-        lambda: clerk.store.deliveries.redeliver("wh_a", delivery.id, OTHER, by="x"),
-        lambda: clerk.store.deliveries.add_test_delivery("wh_a", OTHER, by="x"),
-        lambda: clerk.store.deliveries.get_delivery("wh_b", delivery.id, None),
+        lambda: store_driver.store.webhooks.get_webhook("wh_a", OTHER),
+        lambda: store_driver.store.webhooks.update_webhook("wh_a", OTHER, {"active": False}, by="x"),
+        lambda: store_driver.store.webhooks.delete_webhook("wh_a", OTHER, by="x"),
+        lambda: store_driver.store.deliveries.list_deliveries("wh_a", OTHER),
+        lambda: store_driver.store.deliveries.get_delivery("wh_a", delivery.id, OTHER),
+        lambda: store_driver.store.deliveries.redeliver("wh_a", delivery.id, OTHER, by="x"),
+        lambda: store_driver.store.deliveries.add_test_delivery("wh_a", OTHER, by="x"),
+        lambda: store_driver.store.deliveries.get_delivery("wh_b", delivery.id, None),
     ):
         with pytest.raises(NotFound):
             call()
-    assert clerk.store.webhooks.get_webhook("wh_a", None).active
-    assert clerk.store.sessions.get_session(SessionId("s1"), None).id == "s1"
+    assert store_driver.store.webhooks.get_webhook("wh_a", None).active
+    assert store_driver.store.sessions.get_session(SessionId("s1"), None).id == "s1"
 
 
-def test_the_log_is_bounded(clerk: StoreDriver) -> None:
-    webhook(clerk)
-    end_run(clerk, "a")
+def test_the_log_is_bounded(store_driver: StoreDriver) -> None:
+    webhook(store_driver)
+    end_run(store_driver, "a")
     for _ in range(40):
-        found = take(clerk)
-        end(clerk, found, RetryDelivery(timedelta(0)))
-        due(clerk, found.sendings[0].id)
-    log = clerk.store.deliveries.get_delivery("wh_a", found.sendings[0].id, None).log
+        found = take(store_driver)
+        end(store_driver, found, RetryDelivery(timedelta(0)))
+        due(store_driver, found.sendings[0].id)
+    log = store_driver.store.deliveries.get_delivery("wh_a", found.sendings[0].id, None).log
     assert [entry["try"] for entry in log] == list(range(9, 41))
 
 
-def test_concurrent_operations_do_not_deadlock(clerk: StoreDriver) -> None:
+def test_concurrent_operations_do_not_deadlock(store_driver: StoreDriver) -> None:
     """Each delivery is also attempted by only one sender at a time."""
     names = [f"p{number}" for number in range(4)]
     for name in names:
-        clerk.session(name)
+        store_driver.session(name)
     for name in ("wh_a", "wh_b", "wh_gone"):
-        webhook(clerk, name)
+        webhook(store_driver, name)
     sent: Counter[tuple[str, int]] = Counter()
     ended = threading.Event()
 
     def work(name: str) -> None:
         for number in range(10):
-            clerk.submit(name, f"{name}.{number}")
-            clerk.settle(clerk.start(name), RunStatus.FAILED if number % 2 else RunStatus.COMPLETED)
+            store_driver.submit(name, f"{name}.{number}")
+            store_driver.settle(store_driver.start(name), RunStatus.FAILED if number % 2 else RunStatus.COMPLETED)
 
     def deliver(name: str) -> None:
         while True:
             last = ended.is_set()
-            found = take(clerk, name, limit=3)
+            found = take(store_driver, name, limit=3)
             if not found.sendings:
                 if last:
                     return
@@ -455,7 +461,7 @@ def test_concurrent_operations_do_not_deadlock(clerk: StoreDriver) -> None:
                 continue
             sent.update((each.id, each.tries) for each in found.sendings)
             given_up = any(each.type == "run.failed" for each in found.sendings)
-            clerk.store.deliveries.settle_deliveries(
+            store_driver.store.deliveries.settle_deliveries(
                 name,
                 [
                     DeliveryAttemptResult(sending=each, verdict=AbandonDelivery("x") if given_up else Delivered())
@@ -467,12 +473,12 @@ def test_concurrent_operations_do_not_deadlock(clerk: StoreDriver) -> None:
 
     def change() -> None:
         for number in range(10):
-            clerk.store.webhooks.update_webhook("wh_b", None, {"description": str(number)}, by="someone")
-            for delivery in clerk.store.deliveries.list_deliveries(
+            store_driver.store.webhooks.update_webhook("wh_b", None, {"description": str(number)}, by="someone")
+            for delivery in store_driver.store.deliveries.list_deliveries(
                 "wh_a", None, state=DeliveryState.FAILED, limit=2
             ).items:
-                clerk.store.deliveries.redeliver("wh_a", delivery.id, None, by="someone")
-        clerk.store.webhooks.delete_webhook("wh_gone", None, by="someone")
+                store_driver.store.deliveries.redeliver("wh_a", delivery.id, None, by="someone")
+        store_driver.store.webhooks.delete_webhook("wh_gone", None, by="someone")
 
     with ThreadPoolExecutor(12) as threads:
         delivering = [threads.submit(deliver, name) for name in ("wh_a", "wh_a", "wh_b", "wh_b", "wh_gone")]
@@ -484,12 +490,12 @@ def test_concurrent_operations_do_not_deadlock(clerk: StoreDriver) -> None:
         for each in delivering:
             each.result(60)
     for name in ("wh_a", "wh_b"):
-        found = clerk.store.deliveries.list_deliveries(name, None, limit=1_000).items
+        found = store_driver.store.deliveries.list_deliveries(name, None, limit=1_000).items
         assert len(found) == 40
         assert not [each for each in found if each.state is DeliveryState.PENDING]
-    assert {each.webhook_id for each in clerk.store.deliveries.list_deliveries("wh_b", None, limit=1_000).items} == {
-        "wh_b"
-    }
-    b = {each.id for each in clerk.store.deliveries.list_deliveries("wh_b", None, limit=1_000).items}
+    assert {
+        each.webhook_id for each in store_driver.store.deliveries.list_deliveries("wh_b", None, limit=1_000).items
+    } == {"wh_b"}
+    b = {each.id for each in store_driver.store.deliveries.list_deliveries("wh_b", None, limit=1_000).items}
     assert {sent[delivery, 1] for delivery in b} == {1}, "one try each"
-    clerk.audit()
+    store_driver.audit()

@@ -15,10 +15,10 @@ from tests.support.store_driver import StoreDriver
 
 
 @pytest.fixture
-def run(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch, short_tmp: Path) -> Any:
+def run(store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch, short_tmp: Path) -> Any:
     monkeypatch.chdir(short_tmp)
     monkeypatch.setenv("OAH_DATA_DIR", str(short_tmp / "d"))
-    monkeypatch.setenv("OAH_DATABASE_URL", clerk.url)
+    monkeypatch.setenv("OAH_DATABASE_URL", store_driver.url)
 
     def call(*args: str) -> Any:
         result = CliRunner().invoke(oah, ["db", "prune", *args])
@@ -28,11 +28,13 @@ def run(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch, short_tmp: Path) ->
     return call
 
 
-def test_prune_deletes_rows_counted_by_dry_run(clerk: StoreDriver, run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_prune_deletes_rows_counted_by_dry_run(
+    store_driver: StoreDriver, run: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for number in range(3):
-        done(clerk, f"r{number}")
-    age_all(clerk, 20 * DAY)
-    done(clerk, "young")
+        done(store_driver, f"r{number}")
+    age_all(store_driver, 20 * DAY)
+    done(store_driver, "young")
     assert json.loads(run("--dry-run", "--json"))["pruned"]["events"] == 9
     assert "runs: 0 would be deleted" in run("--dry-run").splitlines()
     monkeypatch.setenv("OAH_RETENTION__RUNS_DAYS", "15")
@@ -40,4 +42,4 @@ def test_prune_deletes_rows_counted_by_dry_run(clerk: StoreDriver, run: Any, mon
     told = json.loads(run("--json"))
     assert (told["dry_run"], told["pruned"]["events"], told["pruned"]["runs"]) == (False, 9, 3)
     assert set(json.loads(run("--json"))["pruned"].values()) == {0}
-    assert clerk.run("young").result == "done"
+    assert store_driver.run("young").result == "done"

@@ -32,30 +32,30 @@ def gateway(make_gateway: MakeGateway, monkeypatch: pytest.MonkeyPatch) -> Gatew
 
 
 @pytest.fixture
-def clerk(gateway: Gateway) -> StoreDriver:
-    clerk = StoreDriver(gateway.store, "")
+def store_driver(gateway: Gateway) -> StoreDriver:
+    store_driver = StoreDriver(gateway.store, "")
     for name in ("ses_1", "ses_2"):
-        clerk.session(name)
-        clerk.submit(name, f"run_{name[-1]}")
-    return clerk
+        store_driver.session(name)
+        store_driver.submit(name, f"run_{name[-1]}")
+    return store_driver
 
 
-def start_attempt(clerk: StoreDriver, name: str = "ses_1", token: str | None = None) -> str:
+def start_attempt(store_driver: StoreDriver, name: str = "ses_1", token: str | None = None) -> str:
     """Start an attempt and return its run key."""
-    return run_key(fence_of(clerk.start(name, token)))
+    return run_key(fence_of(store_driver.start(name, token)))
 
 
 def refused_sub(wanted: str) -> bytes:
     return b"-ERR 'Permissions Violation for Subscription to \"%b\"'" % wanted.encode()
 
 
-def test_an_agent_makes_mailboxes_sends_reads_shares_and_deletes(gateway: Gateway, clerk: StoreDriver) -> None:
-    agent = gateway.line(auth_token=start_attempt(clerk), headers=True)
+def test_an_agent_makes_mailboxes_sends_reads_shares_and_deletes(gateway: Gateway, store_driver: StoreDriver) -> None:
+    agent = gateway.line(auth_token=start_attempt(store_driver), headers=True)
     box = agent.ask("$mq9.AI.MAILBOX.CREATE", {"ttl": 60})["mail_id"]
     assert agent.ask(subject(box), b"one") == {"msg_id": "1"}
     agent.say(b"SUB %b 1\r\n" % subject(box).encode())
     assert agent.message().payload == b"one"
-    member = gateway.line(**{"user": "agent", "pass": start_attempt(clerk, "ses_2")}, headers=True)
+    member = gateway.line(**{"user": "agent", "pass": start_attempt(store_driver, "ses_2")}, headers=True)
     member.say(b"SUB %b g 1\r\n" % subject(box).encode())
     assert member.message().number == 1
     assert member.ask(f"$mq9.AI.MAILBOX.DELETE.{box}.1") == {"deleted": True}
@@ -64,8 +64,8 @@ def test_an_agent_makes_mailboxes_sends_reads_shares_and_deletes(gateway: Gatewa
     assert agent.ask("$mq9.AI.MAILBOX.LIST." + box)["messages"] == []
 
 
-def test_run_key_can_send_to_but_not_read_other_session(gateway: Gateway, clerk: StoreDriver) -> None:
-    agent = gateway.line(auth_token=start_attempt(clerk))
+def test_run_key_can_send_to_but_not_read_other_session(gateway: Gateway, store_driver: StoreDriver) -> None:
+    agent = gateway.line(auth_token=start_attempt(store_driver))
     assert agent.ask(subject("ses_2"), b"hello") == {"msg_id": "1"}
     [sent] = gateway.store.agent_messages.list_agent_messages(MessageFilter(session_id=SessionId("ses_2"))).items
     assert (sent.sender.by, sent.sender.session_id, sent.sender.run_id) == ("run:run_1", "ses_1", "run_1")
@@ -78,8 +78,8 @@ def test_run_key_can_send_to_but_not_read_other_session(gateway: Gateway, clerk:
     assert [each["msg_id"] for each in agent.ask("$mq9.AI.MAILBOX.LIST.ses_1")["messages"]] == ["1"], "its own"
 
 
-def test_reply_to_other_session_is_attributed_to_run(gateway: Gateway, clerk: StoreDriver) -> None:
-    agent = gateway.line(auth_token=start_attempt(clerk))
+def test_reply_to_other_session_is_attributed_to_run(gateway: Gateway, store_driver: StoreDriver) -> None:
+    agent = gateway.line(auth_token=start_attempt(store_driver))
     agent.say(b"PUB $mq9.AI.MAILBOX.CREATE %b 2\r\n{}\r\n" % subject("ses_2").encode())
     agent.settle()
     sent = eventually(
@@ -90,7 +90,7 @@ def test_reply_to_other_session_is_attributed_to_run(gateway: Gateway, clerk: St
     ]
 
 
-def test_client_dropped_during_auth_is_not_retained(gateway: Gateway, clerk: StoreDriver) -> None:
+def test_client_dropped_during_auth_is_not_retained(gateway: Gateway, store_driver: StoreDriver) -> None:
     """State recorded while the connection is slowly closing would leak."""
     hub = gateway.hub
     assert hub is not None
@@ -105,7 +105,7 @@ def test_client_dropped_during_auth_is_not_retained(gateway: Gateway, clerk: Sto
     hub.auth.authenticate_key = slowly  # type: ignore[method-assign]
     line = gateway.dial()
     line.info()
-    line.say(b'CONNECT {"auth_token": "%b"}\r\nPING\r\n' % start_attempt(clerk).encode())
+    line.say(b'CONNECT {"auth_token": "%b"}\r\nPING\r\n' % start_attempt(store_driver).encode())
     assert asked.wait(20)
     [client] = hub.connections
     assert client.authenticating
@@ -135,8 +135,8 @@ class Held:
         return getattr(self.held, name)
 
 
-def test_run_key_cannot_subscribe_to_broad_wildcards(gateway: Gateway, clerk: StoreDriver) -> None:
-    agent, other = gateway.line(auth_token=start_attempt(clerk)), gateway.line(auth_token="t")
+def test_run_key_cannot_subscribe_to_broad_wildcards(gateway: Gateway, store_driver: StoreDriver) -> None:
+    agent, other = gateway.line(auth_token=start_attempt(store_driver)), gateway.line(auth_token="t")
     for wanted in (">", "*", "_INBOX.>", "_INBOX.*", "*.secrets"):
         agent.say(b"SUB %b 7\r\n" % wanted.encode())
         assert agent.line() == refused_sub(wanted)
@@ -149,12 +149,12 @@ def test_run_key_cannot_subscribe_to_broad_wildcards(gateway: Gateway, clerk: St
     agent.settle()
 
 
-def test_attempt_end_closes_only_its_connections(gateway: Gateway, clerk: StoreDriver) -> None:
-    started = clerk.start("ses_1", "first")
+def test_attempt_end_closes_only_its_connections(gateway: Gateway, store_driver: StoreDriver) -> None:
+    started = store_driver.start("ses_1", "first")
     first = run_key(fence_of(started))
     agent, second = gateway.line(auth_token=first), gateway.line(auth_token=first)
-    stays, plain = gateway.line(auth_token=start_attempt(clerk, "ses_2")), gateway.line(auth_token="t")
-    clerk.store.attempts.release([fence_of(started)])
+    stays, plain = gateway.line(auth_token=start_attempt(store_driver, "ses_2")), gateway.line(auth_token="t")
+    store_driver.store.attempts.release([fence_of(started)])
     for line in (agent, second):
         assert line.line() == REVOKED
         assert line.at_end()
@@ -162,17 +162,17 @@ def test_attempt_end_closes_only_its_connections(gateway: Gateway, clerk: StoreD
     late.info()
     late.say(b'CONNECT {"auth_token": "%b"}\r\nPING\r\n' % first.encode())
     assert late.line() == b"-ERR 'Authorization Violation'"
-    again = clerk.start("ses_1", "second")
+    again = store_driver.start("ses_1", "second")
     anew = gateway.line(auth_token=run_key(fence_of(again)))
-    clerk.settle(again, RunStatus.FAILED)
+    store_driver.settle(again, RunStatus.FAILED)
     assert anew.line() == REVOKED
     for line in (stays, plain):
         line.settle()
 
 
 @pytest.mark.parametrize("wrong", ["mac", "attempt", "run", "short", "long", "letters"])
-def test_invalid_run_key_is_rejected(gateway: Gateway, clerk: StoreDriver, wrong: str) -> None:
-    good = start_attempt(clerk)
+def test_invalid_run_key_is_rejected(gateway: Gateway, store_driver: StoreDriver, wrong: str) -> None:
+    good = start_attempt(store_driver)
     bad = {
         "mac": good[:-1] + ("0" if good[-1] != "0" else "1"),
         "attempt": good.replace(".1.", ".2."),
@@ -188,9 +188,11 @@ def test_invalid_run_key_is_rejected(gateway: Gateway, clerk: StoreDriver, wrong
     assert line.at_end()
 
 
-def test_connections_per_run_are_limited(gateway: Gateway, clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connections_per_run_are_limited(
+    gateway: Gateway, store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(connection, "MAX_CONNECTIONS_PER_RUN", 2)
-    key, other = start_attempt(clerk), start_attempt(clerk, "ses_2")
+    key, other = start_attempt(store_driver), start_attempt(store_driver, "ses_2")
     lines = [gateway.line(auth_token=key) for _ in range(2)]
     more = gateway.dial()
     more.info()
@@ -201,7 +203,9 @@ def test_connections_per_run_are_limited(gateway: Gateway, clerk: StoreDriver, m
         line.settle()
 
 
-def test_keys_are_revalidated_in_batches(gateway: Gateway, clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_are_revalidated_in_batches(
+    gateway: Gateway, store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Revalidation takes two statements for any number of keys."""
     secrets = [
         api_keys.create(
@@ -209,7 +213,7 @@ def test_keys_are_revalidated_in_batches(gateway: Gateway, clerk: StoreDriver, m
         ).secret  # type: ignore[arg-type]
         for n in range(3)
     ]
-    runs = [start_attempt(clerk), start_attempt(clerk, "ses_2")]
+    runs = [start_attempt(store_driver), start_attempt(store_driver, "ses_2")]
     asked: list[Any] = []
 
     class Counted:

@@ -21,20 +21,20 @@ SESSION = "oah:{0}:session:s"
 
 
 @pytest.fixture
-def clerk(sqlite_url: str) -> Iterator[StoreDriver]:
+def store_driver(sqlite_url: str) -> Iterator[StoreDriver]:
     """Use SQLite only. Contract tests cover dead letters on PostgreSQL."""
     with closing(open_store(sqlite_url)) as store:
         yield StoreDriver(store, sqlite_url)
 
 
 @pytest.fixture
-def bury(desk: BrokerDriver, clerk: StoreDriver) -> PoisonSweep:
-    return PoisonSweep(clerk.store.dead_letters, desk.broker)
+def bury(broker_driver: BrokerDriver, store_driver: StoreDriver) -> PoisonSweep:
+    return PoisonSweep(store_driver.store.dead_letters, broker_driver.broker)
 
 
-def letters(clerk: StoreDriver) -> list[DeadLetter]:
-    listed = clerk.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.POISON)).items
-    return [clerk.store.dead_letters.get_dead_letter(each.id, None) for each in listed]
+def letters(store_driver: StoreDriver) -> list[DeadLetter]:
+    listed = store_driver.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.POISON)).items
+    return [store_driver.store.dead_letters.get_dead_letter(each.id, None) for each in listed]
 
 
 def places(redis_server: Any) -> list[bytes]:
@@ -42,14 +42,14 @@ def places(redis_server: Any) -> list[bytes]:
 
 
 def test_poison_value_moves_to_dead_letter(
-    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
+    redis_server: Any, broker_driver: BrokerDriver, store_driver: StoreDriver, bury: PoisonSweep
 ) -> None:
     value = b"\x00\xff garbage"
     redis_server.client().set(SESSION, value)
-    desk.broker._connection.save_poison("oah:{0}:lanes", b"\xff no lane")  # type: ignore[attr-defined]
-    desk.broker._connection.evaluate("misfit", "oah:{0}:epoch", [SESSION])  # type: ignore[attr-defined]
+    broker_driver.broker._connection.save_poison("oah:{0}:lanes", b"\xff no lane")  # type: ignore[attr-defined]
+    broker_driver.broker._connection.evaluate("misfit", "oah:{0}:epoch", [SESSION])  # type: ignore[attr-defined]
     assert bury() == 2
-    found = {each.payload["key"]: each for each in letters(clerk)}
+    found = {each.payload["key"]: each for each in letters(store_driver)}
     assert found[SESSION].payload_bytes == value
     assert (found[SESSION].payload["form"], found[SESSION].payload["complete"]) == ("string", True)
     assert found["oah:{0}:lanes"].payload_bytes == b"\xff no lane"
@@ -59,12 +59,12 @@ def test_poison_value_moves_to_dead_letter(
 
 
 def test_non_string_value_is_stored_as_dump(
-    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
+    redis_server: Any, broker_driver: BrokerDriver, store_driver: StoreDriver, bury: PoisonSweep
 ) -> None:
     redis_server.client().rpush("oah:{g}:workers", "x", "y")
-    assert desk.broker.list_workers() == []
+    assert broker_driver.broker.list_workers() == []
     assert bury() == 1
-    [letter] = letters(clerk)
+    [letter] = letters(store_driver)
     assert (letter.payload["key"], letter.payload["form"]) == ("oah:{g}:workers", "dump")
     redis_server.client().restore("again", 0, letter.payload_bytes)
     assert redis_server.client().lrange("again", 0, -1) == [b"x", b"y"]
@@ -85,36 +85,36 @@ class CrashingBroker:
 
 
 def test_interrupted_sweep_creates_no_duplicate(
-    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
+    redis_server: Any, broker_driver: BrokerDriver, store_driver: StoreDriver, bury: PoisonSweep
 ) -> None:
-    desk.broker._connection.save_poison("k", b"v")  # type: ignore[attr-defined]
+    broker_driver.broker._connection.save_poison("k", b"v")  # type: ignore[attr-defined]
     with pytest.raises(Unavailable):
-        PoisonSweep(clerk.store.dead_letters, CrashingBroker(desk.broker))()  # type: ignore[arg-type]
+        PoisonSweep(store_driver.store.dead_letters, CrashingBroker(broker_driver.broker))()  # type: ignore[arg-type]
     assert bury() == 1
-    [letter] = letters(clerk)
+    [letter] = letters(store_driver)
     assert (letter.payload_bytes, letter.attempts) == (b"v", 2)
 
 
 def test_reused_poison_slot_keeps_new_value(
-    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
+    redis_server: Any, broker_driver: BrokerDriver, store_driver: StoreDriver, bury: PoisonSweep
 ) -> None:
-    link = desk.broker._connection  # type: ignore[attr-defined]
+    link = broker_driver.broker._connection  # type: ignore[attr-defined]
     link.save_poison("first", b"1")
-    seen = desk.broker.list_poison_values()
+    seen = broker_driver.broker.list_poison_values()
     for number in range(100):
         link.save_poison(f"k{number}", b"%d" % number)
-    assert desk.broker.drop_poison_values(seen) == 0
+    assert broker_driver.broker.drop_poison_values(seen) == 0
     assert bury() == 100
-    assert {each.payload["key"] for each in letters(clerk)} == {f"k{number}" for number in range(100)}
+    assert {each.payload["key"] for each in letters(store_driver)} == {f"k{number}" for number in range(100)}
     assert places(redis_server) == []
 
 
 def test_huge_value_is_truncated_and_retained_for_a_week(
-    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
+    redis_server: Any, broker_driver: BrokerDriver, store_driver: StoreDriver, bury: PoisonSweep
 ) -> None:
-    desk.broker._connection.save_poison("k", b"x" * (MAX_EXPORT_BYTES + 10))  # type: ignore[attr-defined]
+    broker_driver.broker._connection.save_poison("k", b"x" * (MAX_EXPORT_BYTES + 10))  # type: ignore[attr-defined]
     assert bury() == 1
-    [letter] = letters(clerk)
+    [letter] = letters(store_driver)
     assert letter.payload_bytes is not None and len(letter.payload_bytes) == MAX_EXPORT_BYTES
     assert (letter.payload["complete"], letter.payload["size_bytes"]) == (False, MAX_EXPORT_BYTES + 10)
     kept = letter.payload["kept_under"]
@@ -124,22 +124,22 @@ def test_huge_value_is_truncated_and_retained_for_a_week(
 
 
 def test_expired_value_is_unlisted(
-    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
+    redis_server: Any, broker_driver: BrokerDriver, store_driver: StoreDriver, bury: PoisonSweep
 ) -> None:
-    desk.broker._connection.save_poison("k", b"v")  # type: ignore[attr-defined]
+    broker_driver.broker._connection.save_poison("k", b"v")  # type: ignore[attr-defined]
     redis_server.client().delete("oah:{0}:poison:1")
     assert bury() == 1
-    assert letters(clerk) == []
+    assert letters(store_driver) == []
     assert places(redis_server) == []
 
 
 def test_corrupt_poison_index_is_dead_lettered(
-    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
+    redis_server: Any, broker_driver: BrokerDriver, store_driver: StoreDriver, bury: PoisonSweep
 ) -> None:
     redis_server.client().set("oah:{0}:poison", b"garbage")
     bury()
     bury()
-    assert [each.payload_bytes for each in letters(clerk)] == [b"garbage"]
+    assert [each.payload_bytes for each in letters(store_driver)] == [b"garbage"]
     redis_server.client().hset("oah:{0}:poison", mapping={"next": "many", "x": "y", "7": "k"})
     with closing(redis_server.broker()) as other:
         assert other.list_poison_values() == []

@@ -20,8 +20,8 @@ from tests.support.worker_doubles import Scripted
 
 
 @pytest.fixture
-def mail(clerk: StoreDriver) -> AgentMail:
-    return AgentMail(clerk, clerk.session("ses_1"))
+def mail(store_driver: StoreDriver) -> AgentMail:
+    return AgentMail(store_driver, store_driver.session("ses_1"))
 
 
 def broker() -> Scripted:
@@ -50,7 +50,7 @@ def test_sweep_repairs_and_stops_wakes_and_notifies(mail: AgentMail) -> None:
     assert tending(EPOCH).wakes == ()
     assert redis.calls == [], "an idle pass says nothing"
     mail.resumable().eager()
-    run = mail.clerk.submit(mail.session)
+    run = mail.store_driver.submit(mail.session)
     [sent] = mail.send("hello")
     mail.store.runs.cancel(run.id, None, by="x")
     assert len(tending(EPOCH).wakes) == 1
@@ -68,11 +68,11 @@ def test_sweep_repairs_and_stops_wakes_and_notifies(mail: AgentMail) -> None:
 
 
 def test_rollback_voids_sent_messages(mail: AgentMail) -> None:
-    mail.clerk.session("ses_2")
-    run = mail.clerk.submit("ses_2")
+    mail.store_driver.session("ses_2")
+    run = mail.store_driver.submit("ses_2")
     sender = Sender(by="run", session_id=SessionId("ses_2"), run_id=RunId(run.id))
     [sent] = mail.send("forget it", sender=sender)
-    mail.clerk.behind.query("UPDATE runs SET voided = true WHERE id = ?", run.id)
+    mail.store_driver.behind.query("UPDATE runs SET voided = true WHERE id = ?", run.id)
     tend(mail, broker())[0](EPOCH)
     found = mail.one(sent.message_id)
     assert (found.state, found.reason) == ("dead", "sender_rolled_back")

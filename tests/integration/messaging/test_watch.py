@@ -104,13 +104,15 @@ def test_mailbox_is_polled_at_expiry(mail: MailDriver, alone: RecordingReader) -
     assert alone.heads[-1].gone
 
 
-def test_hints_of_another_process_come_at_once(mail: MailDriver, desk: BrokerDriver) -> None:
+def test_hints_of_another_process_come_at_once(mail: MailDriver, broker_driver: BrokerDriver) -> None:
     clock = ManualClock()
-    told = RecordingReader(MailboxWatcher(mail.store.mailboxes, desk.broker, clock), clock)
+    told = RecordingReader(MailboxWatcher(mail.store.mailboxes, broker_driver.broker, clock), clock)
     box, other = mail.box(), mail.box("other")
     told.watch.watch(box, told)
     told.look()  # Subscribe and poll once.
-    post = MailboxService(mail.store, desk.broker, SystemIds(), MailRules(), NullTelemetry(), together=GroupCommit)
+    post = MailboxService(
+        mail.store, broker_driver.broker, SystemIds(), MailRules(), NullTelemetry(), together=GroupCommit
+    )
     letters = [
         OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address=to, payload=b"x") for to in ("team.reviews", "other")
     ]

@@ -43,12 +43,12 @@ SHORT = BrokerOptions(
 
 
 @pytest.fixture
-def real_desk(real_server: RealServer) -> Iterator[BrokerDriver]:
+def real_driver(real_server: RealServer) -> Iterator[BrokerDriver]:
     broker = real_server.broker()
-    desk = BrokerDriver(broker, open_epoch(broker), real_server.client())
-    yield desk
-    desk.client.config_set("maxmemory", 0)
-    desk.audit()
+    broker_driver = BrokerDriver(broker, open_epoch(broker), real_server.client())
+    yield broker_driver
+    broker_driver.client.config_set("maxmemory", 0)
+    broker_driver.audit()
     broker.close()
 
 
@@ -64,102 +64,104 @@ def own_server(request: pytest.FixtureRequest) -> Iterator[RealServer]:
 # Exceeding maxmemory
 
 
-def test_work_can_finish_over_maxmemory(real_desk: BrokerDriver) -> None:
-    desk = real_desk
-    tokens = {name: desk.take(name) for name in ("a", "b", "c", "d", "e", "f", "parked")}
-    desk.free("parked", tokens["parked"], TargetPlacement.PARKED)
-    desk.hear("waiting")
-    desk.hear("late", "run-late", due=timedelta(seconds=1))
-    desk.client.config_set("maxmemory", 1)
+def test_work_can_finish_over_maxmemory(real_driver: BrokerDriver) -> None:
+    broker_driver = real_driver
+    tokens = {name: broker_driver.take(name) for name in ("a", "b", "c", "d", "e", "f", "parked")}
+    broker_driver.free("parked", tokens["parked"], TargetPlacement.PARKED)
+    broker_driver.hear("waiting")
+    broker_driver.hear("late", "run-late", due=timedelta(seconds=1))
+    broker_driver.client.config_set("maxmemory", 1)
     with pytest.raises(Backpressure):
-        desk.hear("new")
+        broker_driver.hear("new")
     with pytest.raises(Backpressure):
-        desk.broker.enqueue(desk.epoch, [], quick=True) or desk.hear("new")
+        broker_driver.broker.enqueue(broker_driver.epoch, [], quick=True) or broker_driver.hear("new")
     with pytest.raises(Backpressure):
-        desk.claim()
-    assert desk.place("new") is Placement.IDLE
-    assert desk.place("waiting") is Placement.READY
-    turn = desk.broker.free_and_claim(
-        desk.epoch,
+        broker_driver.claim()
+    assert broker_driver.place("new") is Placement.IDLE
+    assert broker_driver.place("waiting") is Placement.READY
+    turn = broker_driver.broker.free_and_claim(
+        broker_driver.epoch,
         [FreeRequest(SessionId("a"), tokens["a"], TargetPlacement.READY, INTERACTIVE)],
-        ClaimRequest(W1, desk.request(), LEASE, 2, 9, ORDER),
+        ClaimRequest(W1, broker_driver.request(), LEASE, 2, 9, ORDER),
         heads=[SessionId("a")],
     )
     assert [freed.place for freed in turn.freed] == [Placement.READY]
     assert isinstance(turn.refused, Backpressure)
     # Scripts flagged to run over maxmemory still succeed.
-    assert desk.renew(W1, ("b", tokens["b"])).states == (RenewalStatus.EXTENDED,)
-    assert desk.place("c") is Placement.READY  # Omitted from the renewal.
-    assert desk.restore("c", W1, "c" * 32)
-    assert desk.free("c", "c" * 32, TargetPlacement.IDLE).place is Placement.READY  # It had queued work.
-    assert desk.ensure("new").place is Placement.READY
-    assert desk.hold("new", HoldReason.PAUSED) is Placement.HELD
-    assert desk.ensure("new").place is Placement.READY
-    assert desk.cancel("new") is Placement.IDLE
-    assert desk.release("b", tokens["b"]).place is Placement.READY
-    desk.client.config_set("maxmemory", 0)
-    desk.pass_time(7)
-    desk.client.config_set("maxmemory", 1)
-    assert [e.session_id for e in desk.broker.expire(desk.epoch, limit=9)] == ["parked"]
-    assert desk.recover("parked", tokens["parked"], TargetPlacement.READY).place is Placement.READY
-    assert [due.run_id for due in desk.broker.tick(desk.epoch, limit=9).due] == ["run-late"]
-    desk.broker.remove_due(desk.epoch, ["run-late"])  # type: ignore[list-item]
-    desk.broker.notify_workers([W1])
-    desk.broker.wake([LANE])
-    assert desk.broker.acquire_leadership("a", lease=LEASE)
-    desk.broker.resign("a")
-    seen = desk.broker.read_epoch().id
-    assert desk.broker.mint(EpochId("next"), seen=seen)
-    assert desk.broker.open(EpochId("next"))
-    assert desk.broker.server_info()["maxmemory"] == "1"
-    desk.client.config_set("maxmemory", 0)
-    desk.epoch = EpochId("next")
-    assert desk.claim(want=9).sessions
+    assert broker_driver.renew(W1, ("b", tokens["b"])).states == (RenewalStatus.EXTENDED,)
+    assert broker_driver.place("c") is Placement.READY  # Omitted from the renewal.
+    assert broker_driver.restore("c", W1, "c" * 32)
+    assert broker_driver.free("c", "c" * 32, TargetPlacement.IDLE).place is Placement.READY  # It had queued work.
+    assert broker_driver.ensure("new").place is Placement.READY
+    assert broker_driver.hold("new", HoldReason.PAUSED) is Placement.HELD
+    assert broker_driver.ensure("new").place is Placement.READY
+    assert broker_driver.cancel("new") is Placement.IDLE
+    assert broker_driver.release("b", tokens["b"]).place is Placement.READY
+    broker_driver.client.config_set("maxmemory", 0)
+    broker_driver.pass_time(7)
+    broker_driver.client.config_set("maxmemory", 1)
+    assert [e.session_id for e in broker_driver.broker.expire(broker_driver.epoch, limit=9)] == ["parked"]
+    assert broker_driver.recover("parked", tokens["parked"], TargetPlacement.READY).place is Placement.READY
+    assert [due.run_id for due in broker_driver.broker.tick(broker_driver.epoch, limit=9).due] == ["run-late"]
+    broker_driver.broker.remove_due(broker_driver.epoch, ["run-late"])  # type: ignore[list-item]
+    broker_driver.broker.notify_workers([W1])
+    broker_driver.broker.wake([LANE])
+    assert broker_driver.broker.acquire_leadership("a", lease=LEASE)
+    broker_driver.broker.resign("a")
+    seen = broker_driver.broker.read_epoch().id
+    assert broker_driver.broker.mint(EpochId("next"), seen=seen)
+    assert broker_driver.broker.open(EpochId("next"))
+    assert broker_driver.broker.server_info()["maxmemory"] == "1"
+    broker_driver.client.config_set("maxmemory", 0)
+    broker_driver.epoch = EpochId("next")
+    assert broker_driver.claim(want=9).sessions
 
 
 # Scripts
 
 
-def test_script_reload_retries_only_failed_calls(real_desk: BrokerDriver) -> None:
-    desk = real_desk
+def test_script_reload_retries_only_failed_calls(real_driver: BrokerDriver) -> None:
+    broker_driver = real_driver
     for n in range(6):
-        desk.hear(f"s{n}")
-    first = desk.claim(want=3)
-    desk.broker.renew(
-        desk.epoch, W1, [HeldLease(c.session_id, c.token) for c in first.sessions], lease=LEASE, counter=1
+        broker_driver.hear(f"s{n}")
+    first = broker_driver.claim(want=3)
+    broker_driver.broker.renew(
+        broker_driver.epoch, W1, [HeldLease(c.session_id, c.token) for c in first.sessions], lease=LEASE, counter=1
     )
-    desk.client.script_flush()
+    broker_driver.client.script_flush()
     # The pipeline has an uncached free script and a cached claim script. The claim must run only once.
-    desk.claim(W2, want=1)
-    desk.client.config_resetstat()
+    broker_driver.claim(W2, want=1)
+    broker_driver.client.config_resetstat()
     frees = [FreeRequest(c.session_id, c.token, TargetPlacement.IDLE) for c in first.sessions]
-    turn = desk.broker.free_and_claim(desk.epoch, frees, ClaimRequest(W1, desk.request(), LEASE, 2, 1, ORDER))
+    turn = broker_driver.broker.free_and_claim(
+        broker_driver.epoch, frees, ClaimRequest(W1, broker_driver.request(), LEASE, 2, 1, ORDER)
+    )
     assert [freed.place for freed in turn.freed] == [Placement.IDLE] * 3
     assert turn.claim is not None
     assert len(turn.claim.sessions) == 1
-    stats = desk.client.info("commandstats")
+    stats = broker_driver.client.info("commandstats")
     assert stats["cmdstat_zpopmin"]["calls"] == 1
     assert (stats["cmdstat_evalsha"]["calls"], stats["cmdstat_eval"]["calls"]) == (2, 1)  # Only free is retried.
-    assert desk.broker.queue_stats().leased == 2
+    assert broker_driver.broker.queue_stats().leased == 2
 
 
-def test_many_calls_survive_a_flush_of_scripts_in_the_middle(real_desk: BrokerDriver) -> None:
-    desk = real_desk
+def test_many_calls_survive_a_flush_of_scripts_in_the_middle(real_driver: BrokerDriver) -> None:
+    broker_driver = real_driver
     stop = threading.Event()
 
     def forget() -> None:
         while not stop.is_set():
-            desk.client.script_flush()
+            broker_driver.client.script_flush()
 
     thread = threading.Thread(target=forget)
     thread.start()
     try:
         for n in range(200):
-            desk.take(f"s{n}")
+            broker_driver.take(f"s{n}")
     finally:
         stop.set()
         thread.join()
-    assert desk.broker.queue_stats().leased == 200
+    assert broker_driver.broker.queue_stats().leased == 200
 
 
 # Cost
@@ -176,46 +178,48 @@ end
 """
 
 
-def test_a_claim_costs_the_same_at_200_and_at_200_000_ready_sessions(real_desk: BrokerDriver) -> None:
+def test_a_claim_costs_the_same_at_200_and_at_200_000_ready_sessions(real_driver: BrokerDriver) -> None:
     """Cost is measured in commands and elements touched."""
-    desk = real_desk
+    broker_driver = real_driver
 
     def fill(count: int) -> None:
         """Create ready sessions server-side for speed, in the format that `ensure` writes."""
-        desk.ensure("first")
+        broker_driver.ensure("first")
         for _ in range(-(-count // 2_000)):
-            desk.client.eval(FILL, 1, "oah:{0}:", min(count, 2_000))
+            broker_driver.client.eval(FILL, 1, "oah:{0}:", min(count, 2_000))
 
     def cost() -> dict[str, int]:
-        desk.client.config_resetstat()
-        reply = desk.claim(want=16)
+        broker_driver.client.config_resetstat()
+        reply = broker_driver.claim(want=16)
         assert len(reply.sessions) == 16
         counted = {
-            name: stat["calls"] for name, stat in desk.client.info("commandstats").items() if "config" not in name
+            name: stat["calls"]
+            for name, stat in broker_driver.client.info("commandstats").items()
+            if "config" not in name
         }
         frees = [FreeRequest(c.session_id, c.token, TargetPlacement.READY, INTERACTIVE) for c in reply.sessions]
-        desk.broker.free(desk.epoch, frees)
+        broker_driver.broker.free(broker_driver.epoch, frees)
         return counted
 
     fill(200)
     cost()  # Warm up scripts and connections.
     small = cost()
     fill(200_000 - 200)
-    assert sum(depth.sessions for depth in desk.broker.queue_stats().ready) > 199_000
+    assert sum(depth.sessions for depth in broker_driver.broker.queue_stats().ready) > 199_000
     large = cost()
     assert large == small
     per_session = sum(calls for name, calls in large.items() if name != "cmdstat_info") / 16
     assert per_session < 16
-    desk.client.flushall()  # Skip the audit of 200,000 sessions.
-    open_epoch(desk.broker)
+    broker_driver.client.flushall()  # Skip the audit of 200,000 sessions.
+    open_epoch(broker_driver.broker)
 
 
-def test_idle_waiting_costs_less_than_one_command_a_second(real_desk: BrokerDriver) -> None:
-    desk = real_desk
-    desk.broker.wait(W1, [LANE], timeout=timedelta(milliseconds=10))
-    desk.client.config_resetstat()
-    desk.broker.wait(W1, [LANE], timeout=timedelta(seconds=1.5))
-    stats = desk.client.info("commandstats")
+def test_idle_waiting_costs_less_than_one_command_a_second(real_driver: BrokerDriver) -> None:
+    broker_driver = real_driver
+    broker_driver.broker.wait(W1, [LANE], timeout=timedelta(milliseconds=10))
+    broker_driver.client.config_resetstat()
+    broker_driver.broker.wait(W1, [LANE], timeout=timedelta(seconds=1.5))
+    stats = broker_driver.client.info("commandstats")
     assert {
         name: stat["calls"] for name, stat in stats.items() if name not in ("cmdstat_info", "cmdstat_config|resetstat")
     } == {"cmdstat_blpop": 1}
@@ -237,8 +241,8 @@ def test_unreachable_server_raises_unavailable(tmp_path: Path) -> None:
 def test_broker_reconnects_after_empty_restart(own_server: RealServer) -> None:
     broker = own_server.broker(SHORT)
     epoch = open_epoch(broker)
-    desk = BrokerDriver(broker, epoch, own_server.client())
-    token = desk.take()
+    broker_driver = BrokerDriver(broker, epoch, own_server.client())
+    token = broker_driver.take()
     assert broker.wait(W1, [LANE], timeout=LEASE) is WakeKind.WORK
     waiting: list[Any] = []
     thread = threading.Thread(target=lambda: waiting.append(_caught(lambda: broker.wait(W1, [LANE], timeout=LEASE))))
@@ -248,17 +252,17 @@ def test_broker_reconnects_after_empty_restart(own_server: RealServer) -> None:
     thread.join(60)
     assert isinstance(waiting[0], Unavailable)
     with pytest.raises(Unavailable):
-        desk.renew(W1, (S, token))
+        broker_driver.renew(W1, (S, token))
     own_server.start()
     with pytest.raises(EpochMismatch):
-        desk.renew(W1, (S, token))
+        broker_driver.renew(W1, (S, token))
     view = broker.read_epoch()
     assert view.id is None
     assert broker.mint(EpochId("e2"), seen=None)
-    desk.epoch = EpochId("e2")
-    assert desk.restore(S, W1, token)
-    assert broker.open(desk.epoch)
-    assert desk.renew(W1, (S, token)).states == (RenewalStatus.EXTENDED,)
+    broker_driver.epoch = EpochId("e2")
+    assert broker_driver.restore(S, W1, token)
+    assert broker.open(broker_driver.epoch)
+    assert broker_driver.renew(W1, (S, token)).states == (RenewalStatus.EXTENDED,)
     broker.close()
 
 
@@ -266,10 +270,10 @@ def test_an_old_snapshot_under_the_same_epoch_id_is_noticed(own_server: RealServ
     """A changed server `run_id` blocks claims even when the epoch ID matches."""
     broker, other = own_server.broker(SHORT), own_server.broker(SHORT)
     epoch = open_epoch(broker)
-    desk = BrokerDriver(broker, epoch, own_server.client())
-    desk.hear("a")
+    broker_driver = BrokerDriver(broker, epoch, own_server.client())
+    broker_driver.hear("a")
     own_server.client().save()
-    token = desk.claim().sessions[0].token
+    token = broker_driver.claim().sessions[0].token
     own_server.stop()
     own_server.start()
     assert own_server.client().hget("oah:{0}:epoch", "id") == epoch.encode()
@@ -284,49 +288,51 @@ def test_an_old_snapshot_under_the_same_epoch_id_is_noticed(own_server: RealServ
     # Renewals continue, because no new epoch can be created during a SQL outage.
     assert broker.renew(epoch, W1, [], lease=LEASE, counter=9).states == ()
     assert broker.mint(EpochId("e2"), seen=epoch)
-    desk.epoch = EpochId("e2")
-    assert desk.restore("a", W1, token)
-    assert broker.open(desk.epoch)
-    assert other.claim(desk.epoch, ClaimRequest(W2, ClaimToken("f" * 32), LEASE, 1, 1, ORDER)).sessions == ()
+    broker_driver.epoch = EpochId("e2")
+    assert broker_driver.restore("a", W1, token)
+    assert broker.open(broker_driver.epoch)
+    assert other.claim(broker_driver.epoch, ClaimRequest(W2, ClaimToken("f" * 32), LEASE, 1, 1, ORDER)).sessions == ()
     for each in (broker, other):
         each.close()
 
 
 def test_broker_reconnects_after_demotion(own_server: RealServer) -> None:
     broker = own_server.broker(SHORT)
-    desk = BrokerDriver(broker, open_epoch(broker), own_server.client())
-    token = desk.take()
+    broker_driver = BrokerDriver(broker, open_epoch(broker), own_server.client())
+    token = broker_driver.take()
     before = own_server.client().info("clients")["connected_clients"]
     own_server.client().replicaof("127.0.0.1", "1")
     with pytest.raises(Unavailable):
-        desk.renew(W1, (S, token))
+        broker_driver.renew(W1, (S, token))
     eventually(lambda: own_server.client().info("clients")["connected_clients"] < before, what="the connection is left")
     own_server.client().replicaof("no", "one")
-    assert desk.renew(W1, (S, token)).states == (RenewalStatus.EXTENDED,)
+    assert broker_driver.renew(W1, (S, token)).states == (RenewalStatus.EXTENDED,)
     broker.close()
 
 
 def test_stopped_server_times_out(own_server: RealServer) -> None:
     broker = own_server.broker(SHORT)
     asking = own_server.broker(BrokerOptions(answer_timeout=timedelta(minutes=1), submit_timeout=SHORT.submit_timeout))
-    desk = BrokerDriver(broker, open_epoch(broker), own_server.client())
-    token = desk.take()
-    desk.hear("x")
-    asking.enqueue(desk.epoch, [], quick=True)
+    broker_driver = BrokerDriver(broker, open_epoch(broker), own_server.client())
+    token = broker_driver.take()
+    broker_driver.hear("x")
+    asking.enqueue(broker_driver.epoch, [], quick=True)
     own_server.signal(signal.SIGSTOP)
     began = time.monotonic()
     with pytest.raises(Unavailable) as caught:
-        desk.renew(W1, (S, token))
+        broker_driver.renew(W1, (S, token))
     assert caught.value.code == "redis_timeout"
     assert 0.4 < time.monotonic() - began < 20
     began = time.monotonic()
     with pytest.raises(Unavailable):
-        asking.enqueue(desk.epoch, [EnqueueRequest(SessionId("y"), RunId("r"), LANE, WS, INTERACTIVE)], quick=True)
+        asking.enqueue(
+            broker_driver.epoch, [EnqueueRequest(SessionId("y"), RunId("r"), LANE, WS, INTERACTIVE)], quick=True
+        )
     with pytest.raises(Unavailable):
         asking.notify_workers([W1], quick=True)
     assert time.monotonic() - began < 20, "not for the minute that other calls have"
     own_server.signal(signal.SIGCONT)
-    eventually(lambda: _caught(lambda: desk.renew(W1, (S, token))) is None, what="it answers again")
+    eventually(lambda: _caught(lambda: broker_driver.renew(W1, (S, token))) is None, what="it answers again")
     broker.close()
     asking.close()
 
@@ -376,26 +382,30 @@ class DroppingProxy:
                 pass
 
 
-def test_lost_replies_cause_no_duplicate_or_stuck_sessions(real_desk: BrokerDriver, tmp_path: Path) -> None:
+def test_lost_replies_cause_no_duplicate_or_stuck_sessions(real_driver: BrokerDriver, tmp_path: Path) -> None:
     """The worker retries over a connection that loses 15% of replies."""
-    desk = real_desk
-    proxy = DroppingProxy(Path(desk.client.connection_pool.connection_kwargs["path"]), tmp_path / "p", share=0.15)
+    broker_driver = real_driver
+    proxy = DroppingProxy(
+        Path(broker_driver.client.connection_pool.connection_kwargs["path"]), tmp_path / "p", share=0.15
+    )
     broker = open_broker(proxy.url, options=SHORT)
     total = 300
-    desk.broker.ensure(desk.epoch, [EnsureRequest(SessionId(f"s{n}"), LANE, WS, INTERACTIVE) for n in range(total)])
+    broker_driver.broker.ensure(
+        broker_driver.epoch, [EnsureRequest(SessionId(f"s{n}"), LANE, WS, INTERACTIVE) for n in range(total)]
+    )
     worked: list[str] = []
     for counter in itertools.count(1):
-        request = ClaimRequest(W1, desk.request(), LEASE, counter, 7, ORDER)
-        reply = _until_answered(lambda request=request: broker.claim(desk.epoch, request))
+        request = ClaimRequest(W1, broker_driver.request(), LEASE, counter, 7, ORDER)
+        reply = _until_answered(lambda request=request: broker.claim(broker_driver.epoch, request))
         if not reply.sessions:
             break
         worked += [claimed.session_id for claimed in reply.sessions]
         frees = [FreeRequest(claimed.session_id, claimed.token, TargetPlacement.IDLE) for claimed in reply.sessions]
-        freed = _until_answered(lambda frees=frees: broker.free(desk.epoch, frees))
+        freed = _until_answered(lambda frees=frees: broker.free(broker_driver.epoch, frees))
         assert {each.place for each in freed} == {Placement.IDLE}
     assert sorted(worked) == sorted(f"s{n}" for n in range(total))
     assert proxy.dropped > 10
-    assert desk.broker.queue_stats().leased == 0
+    assert broker_driver.broker.queue_stats().leased == 0
     broker.close()
     proxy.close()
 

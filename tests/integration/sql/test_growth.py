@@ -24,13 +24,13 @@ ROWS = """SELECT seq_tup_read + (SELECT sum(idx_tup_read) FROM pg_stat_user_inde
 def measured(url, statistic, costs):
     """Yield a driver, and append the statistic's increase to `costs`. A backend publishes it when it exits."""
     with closing(open_store(url)) as store:
-        clerk = StoreDriver(store, url)
-        clerk.behind.query("ALTER TABLE runs SET (autovacuum_enabled = false)")
-        clerk.behind.query("ALTER TABLE workspace_counters SET (autovacuum_enabled = false)")
-        [(before,)] = clerk.behind.query(statistic)
-        yield clerk
-    eventually(lambda: not clerk.behind.query(CLIENTS), within=60)
-    costs.append(clerk.behind.query(statistic)[0][0] - before)
+        store_driver = StoreDriver(store, url)
+        store_driver.behind.query("ALTER TABLE runs SET (autovacuum_enabled = false)")
+        store_driver.behind.query("ALTER TABLE workspace_counters SET (autovacuum_enabled = false)")
+        [(before,)] = store_driver.behind.query(statistic)
+        yield store_driver
+    eventually(lambda: not store_driver.behind.query(CLIENTS), within=60)
+    costs.append(store_driver.behind.query(statistic)[0][0] - before)
 
 
 def test_old_snapshot_does_not_make_runs_read_old_counters(postgres_fresh_url, monkeypatch):
@@ -38,11 +38,11 @@ def test_old_snapshot_does_not_make_runs_read_old_counters(postgres_fresh_url, m
     runs, costs = 600, []
     with psycopg.connect(postgres_fresh_url, application_name="snapshot") as other:
         other.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM workspaces")
-        with measured(postgres_fresh_url, PAGES, costs) as clerk:
-            for session in [clerk.session(f"s{n}") for n in range(20)] * (runs // 20):
-                clerk.submit(session)
-                clerk.settle(clerk.start(session))
-    clerk.audit()
+        with measured(postgres_fresh_url, PAGES, costs) as store_driver:
+            for session in [store_driver.session(f"s{n}") for n in range(20)] * (runs // 20):
+                store_driver.submit(session)
+                store_driver.settle(store_driver.start(session))
+    store_driver.audit()
     # Each of two updates touches a page three times. Walking the old versions would add pages with every run.
     assert 2 <= costs[0] / runs <= 8
 
@@ -50,12 +50,14 @@ def test_old_snapshot_does_not_make_runs_read_old_counters(postgres_fresh_url, m
 @pytest.mark.parametrize("workspace", [None, "default"])
 def test_gauges_and_lists_do_not_read_the_backlog(postgres_fresh_url, workspace):
     costs, backlog = [], 4 * listing.MAX_SORTED_QUEUE
-    with measured(postgres_fresh_url, ROWS, []) as clerk:
-        sessions = [clerk.session(f"s{n}") for n in range(20)]
-        clerk.send(*(clerk.new(session) for session in sessions * (backlog // 20)))
-        clerk.behind.query("VACUUM ANALYZE")
-    with measured(postgres_fresh_url, ROWS, costs) as clerk:
-        counts = clerk.store.stats.get_counts(workspace, lease=timedelta(seconds=30), ended=False)
-        page = clerk.store.runs.list_runs(RunFilter(workspace_id=workspace, status=(RunStatus.QUEUED,), limit=10))
+    with measured(postgres_fresh_url, ROWS, []) as store_driver:
+        sessions = [store_driver.session(f"s{n}") for n in range(20)]
+        store_driver.send(*(store_driver.new(session) for session in sessions * (backlog // 20)))
+        store_driver.behind.query("VACUUM ANALYZE")
+    with measured(postgres_fresh_url, ROWS, costs) as store_driver:
+        counts = store_driver.store.stats.get_counts(workspace, lease=timedelta(seconds=30), ended=False)
+        page = store_driver.store.runs.list_runs(
+            RunFilter(workspace_id=workspace, status=(RunStatus.QUEUED,), limit=10)
+        )
     assert (counts.runs[RunStatus.QUEUED], counts.ready_runs, len(page.items)) == (backlog, backlog, 10)
     assert 10 <= costs[0] <= 200

@@ -76,27 +76,27 @@ def test_migrations_match_table_metadata(store_url: str) -> None:
 
 
 def test_a_newer_schema_is_refused(store_url: str) -> None:
-    clerk = StoreDriver(open_store(store_url), store_url)
-    clerk.behind.query("UPDATE oah_schema_version SET version_num = '9999'")
+    store_driver = StoreDriver(open_store(store_url), store_url)
+    store_driver.behind.query("UPDATE oah_schema_version SET version_num = '9999'")
     try:
         with pytest.raises(Broken) as error:
-            clerk.store.migrate()
+            store_driver.store.migrate()
         assert error.value.code == "schema_too_new"
     finally:
-        clerk.behind.query(f"UPDATE oah_schema_version SET version_num = '{list_revisions()[-1]}'")
-        clerk.store.close()
+        store_driver.behind.query(f"UPDATE oah_schema_version SET version_num = '{list_revisions()[-1]}'")
+        store_driver.store.close()
 
 
 def test_unique_index_rejects_second_active_run(store_url: str) -> None:
     """The database itself enforces one active run per session."""
-    clerk = StoreDriver(open_store(store_url), store_url)
-    clerk.session()
-    clerk.submit(run_id="a")
-    clerk.submit(run_id="b")
-    clerk.start()
+    store_driver = StoreDriver(open_store(store_url), store_url)
+    store_driver.session()
+    store_driver.submit(run_id="a")
+    store_driver.submit(run_id="b")
+    store_driver.start()
     with pytest.raises(Exception, match=r"ux_runs_active|UNIQUE"):
-        clerk.behind.query("UPDATE runs SET status = 'waiting_tool' WHERE id = 'b'")
-    clerk.store.close()
+        store_driver.behind.query("UPDATE runs SET status = 'waiting_tool' WHERE id = 'b'")
+    store_driver.store.close()
 
 
 BEFORE = """
@@ -135,24 +135,26 @@ def test_migration_preserves_existing_runs(empty_url: str) -> None:
         for statement in BEFORE.split(";"):
             connection.execute(text(statement.format(now=clock)))
     store.migrate()
-    clerk = StoreDriver(store, empty_url)
-    clerk.audit()
+    store_driver = StoreDriver(store, empty_url)
+    store_driver.audit()
     fence = RunFence(SessionId("s1"), RunId("asked"), 1, ClaimToken("token"))
     (stop,) = store.attempts.mark(WorkerId("w.1"), [(fence.session_id, fence.token)], timeout=timedelta(5)).stops
     assert (stop.fence, stop.reason, stop.by) == (fence, StopReason.CANCEL, "me")
     assert [each.kind for each in store.commands.take_commands(WorkerId("w.1"))] == [CommandKind.CORDON]
-    assert clerk.settle(fence, RunStatus.CANCELLED).applied
-    assert (clerk.run("waits").max_retries, clerk.run("waits").order_mode) == (0, OrderMode.STRICT), "as it was said"
-    first = clerk.submit(run_id="first", on_busy=OnBusy.INTERRUPT)
+    assert store_driver.settle(fence, RunStatus.CANCELLED).applied
+    assert (store_driver.run("waits").max_retries, store_driver.run("waits").order_mode) == (0, OrderMode.STRICT), (
+        "as it was said"
+    )
+    first = store_driver.submit(run_id="first", on_busy=OnBusy.INTERRUPT)
     store.requeues.requeue(RunId("over"), None, by="me")
     order = []
     for _ in range(3):
-        start = clerk.start()
+        start = store_driver.start()
         order.append(start.run.id)
-        clerk.settle(start)
+        store_driver.settle(start)
     assert order == [first.id, "waits", "over"]
     assert [step.name for step in store.runs.list_steps(RunId("over"))] == ["noted", "run.requeued"]
-    clerk.audit()
+    store_driver.audit()
     store.close()
 
 

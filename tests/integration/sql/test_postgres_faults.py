@@ -27,7 +27,7 @@ S1, W1 = SessionId("s1"), WorkerId("w.1")
 
 
 @pytest.fixture
-def clerk(postgres_url: str) -> Iterator[StoreDriver]:
+def store_driver(postgres_url: str) -> Iterator[StoreDriver]:
     """Use PostgreSQL only."""
     store = open_store(postgres_url)
     made = StoreDriver(store, postgres_url)
@@ -51,37 +51,41 @@ def shaky(proxy: CommitProxy) -> Iterator[Store]:
     store.close()
 
 
-def test_locked_read_finds_start_after_lost_commit_reply(clerk: StoreDriver, shaky: Store, proxy: CommitProxy) -> None:
-    clerk.submit(run_id="a")
-    claims = [clerk.claim()]
+def test_locked_read_finds_start_after_lost_commit_reply(
+    store_driver: StoreDriver, shaky: Store, proxy: CommitProxy
+) -> None:
+    store_driver.submit(run_id="a")
+    claims = [store_driver.claim()]
     proxy.at_commit = AtCommit.CUT_AFTER
     with pytest.raises(InDoubt):
         shaky.attempts.start(W1, EPOCH, claims)
     reply = shaky.attempts.resolve_in_doubt_start(W1, claims)[0]
     assert isinstance(reply, StartedRun) and reply.run.id == "a"
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_start_rolls_back_on_disconnect_before_commit(clerk: StoreDriver, shaky: Store, proxy: CommitProxy) -> None:
-    clerk.submit(run_id="a")
-    claims = [clerk.claim()]
+def test_start_rolls_back_on_disconnect_before_commit(
+    store_driver: StoreDriver, shaky: Store, proxy: CommitProxy
+) -> None:
+    store_driver.submit(run_id="a")
+    claims = [store_driver.claim()]
     proxy.at_commit = AtCommit.CUT_BEFORE
     with pytest.raises(InDoubt):
         shaky.attempts.start(W1, EPOCH, claims)
     assert shaky.attempts.resolve_in_doubt_start(W1, claims) == [NothingEligible(S1)]
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_locked_read_waits_for_in_flight_commit(clerk: StoreDriver, shaky: Store, proxy: CommitProxy) -> None:
-    clerk.submit(run_id="a")
-    claims = [clerk.claim()]
+def test_locked_read_waits_for_in_flight_commit(store_driver: StoreDriver, shaky: Store, proxy: CommitProxy) -> None:
+    store_driver.submit(run_id="a")
+    claims = [store_driver.claim()]
     proxy.at_commit = AtCommit.STALL
     with pytest.raises(InDoubt):
         shaky.attempts.start(W1, EPOCH, claims)
-    assert clerk.run("a").status is RunStatus.QUEUED, "a plain read does not know yet"
+    assert store_driver.run("a").status is RunStatus.QUEUED, "a plain read does not know yet"
     with ThreadPoolExecutor(1) as pool:
-        answer = pool.submit(clerk.store.attempts.resolve_in_doubt_start, W1, claims)
-        eventually(lambda: _waiting_for_a_lock(clerk), what="the read waits for the lock")
+        answer = pool.submit(store_driver.store.attempts.resolve_in_doubt_start, W1, claims)
+        eventually(lambda: _waiting_for_a_lock(store_driver), what="the read waits for the lock")
         assert not answer.done()
         proxy.release()
         reply = answer.result(60)[0]
@@ -90,10 +94,10 @@ def test_locked_read_waits_for_in_flight_commit(clerk: StoreDriver, shaky: Store
 
 @pytest.mark.parametrize("how", [AtCommit.CUT_AFTER, AtCommit.CUT_BEFORE])
 def test_a_settle_in_doubt_is_decided_by_the_locked_read(
-    clerk: StoreDriver, shaky: Store, proxy: CommitProxy, how: AtCommit
+    store_driver: StoreDriver, shaky: Store, proxy: CommitProxy, how: AtCommit
 ) -> None:
-    clerk.submit(run_id="a")
-    asked = Settlement(fence_of(clerk.start()), Outcome(RunStatus.COMPLETED, "x"))
+    store_driver.submit(run_id="a")
+    asked = Settlement(fence_of(store_driver.start()), Outcome(RunStatus.COMPLETED, "x"))
     proxy.at_commit = how
     with pytest.raises(InDoubt):
         shaky.attempts.settle([asked])
@@ -102,33 +106,37 @@ def test_a_settle_in_doubt_is_decided_by_the_locked_read(
     if not outcome.applied:
         assert outcome.status is RunStatus.RUNNING
         assert shaky.attempts.settle([asked])[0].applied
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_a_submit_in_doubt_is_repeated_with_its_key(clerk: StoreDriver, shaky: Store, proxy: CommitProxy) -> None:
-    through = StoreDriver(shaky, clerk.url)
+def test_a_submit_in_doubt_is_repeated_with_its_key(
+    store_driver: StoreDriver, shaky: Store, proxy: CommitProxy
+) -> None:
+    through = StoreDriver(shaky, store_driver.url)
     proxy.at_commit = AtCommit.CUT_AFTER
     with pytest.raises(InDoubt):
-        through.send(clerk.new(run_id="a", idempotency_key="k", request_hash="h"))
-    again = accepted(through.send(clerk.new(run_id="b", idempotency_key="k", request_hash="h"))[0])
+        through.send(store_driver.new(run_id="a", idempotency_key="k", request_hash="h"))
+    again = accepted(through.send(store_driver.new(run_id="b", idempotency_key="k", request_hash="h"))[0])
     assert again.replayed and again.run.id == "a"
 
 
-def test_ordinary_write_raises_in_doubt_on_lost_reply(clerk: StoreDriver, shaky: Store, proxy: CommitProxy) -> None:
-    clerk.submit(run_id="a")
+def test_ordinary_write_raises_in_doubt_on_lost_reply(
+    store_driver: StoreDriver, shaky: Store, proxy: CommitProxy
+) -> None:
+    store_driver.submit(run_id="a")
     proxy.at_commit = AtCommit.CUT_AFTER
     with pytest.raises(InDoubt):
         shaky.runs.cancel(RunId("a"), None, by="test")
     assert shaky.runs.get_run(RunId("a"), None).status is RunStatus.CANCELLED
 
 
-def test_disconnect_before_commit_is_not_in_doubt(clerk: StoreDriver) -> None:
-    clerk.submit(run_id="a")
-    with psycopg.connect(clerk.url) as holder, ThreadPoolExecutor(1) as pool:
+def test_disconnect_before_commit_is_not_in_doubt(store_driver: StoreDriver) -> None:
+    store_driver.submit(run_id="a")
+    with psycopg.connect(store_driver.url) as holder, ThreadPoolExecutor(1) as pool:
         holder.execute("SELECT 1 FROM sessions WHERE id = 's1' FOR UPDATE")
-        starting = pool.submit(clerk.try_start, clerk.claim())
-        eventually(lambda: _waiting_for_a_lock(clerk), what="the start waits for the lock")
-        clerk.behind.query(
+        starting = pool.submit(store_driver.try_start, store_driver.claim())
+        eventually(lambda: _waiting_for_a_lock(store_driver), what="the start waits for the lock")
+        store_driver.behind.query(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
             " WHERE wait_event_type = 'Lock' AND datname = current_database()"
         )
@@ -136,33 +144,33 @@ def test_disconnect_before_commit_is_not_in_doubt(clerk: StoreDriver) -> None:
             starting.result(60)
         assert not isinstance(lost.value, InDoubt)
         holder.rollback()
-    assert clerk.start().run.id == "a"
+    assert store_driver.start().run.id == "a"
 
 
-def test_start_skips_run_cancelled_during_lock_wait(clerk: StoreDriver) -> None:
+def test_start_skips_run_cancelled_during_lock_wait(store_driver: StoreDriver) -> None:
     """The transaction holding the lock cancels the first run."""
-    clerk.session("s2")
+    store_driver.session("s2")
     for session in ("s1", "s2"):
-        clerk.submit(session, f"{session}-a")
-        clerk.submit(session, f"{session}-b")
-    with psycopg.connect(clerk.url) as holder, ThreadPoolExecutor(1) as pool:
+        store_driver.submit(session, f"{session}-a")
+        store_driver.submit(session, f"{session}-b")
+    with psycopg.connect(store_driver.url) as holder, ThreadPoolExecutor(1) as pool:
         holder.execute("SELECT 1 FROM sessions WHERE id = 's1' FOR UPDATE")
-        starting = pool.submit(clerk.try_start, clerk.claim("s1"), clerk.claim("s2"))
-        eventually(lambda: _waiting_for_a_lock(clerk), what="the start waits for the lock")
+        starting = pool.submit(store_driver.try_start, store_driver.claim("s1"), store_driver.claim("s2"))
+        eventually(lambda: _waiting_for_a_lock(store_driver), what="the start waits for the lock")
         holder.execute("UPDATE runs SET status = 'cancelled', ended_at = now() WHERE id = 's1-a'")
         holder.commit()
         replies = starting.result(60)
     assert [reply.run.id for reply in replies if isinstance(reply, StartedRun)] == ["s1-b", "s2-a"]
 
 
-def test_concurrent_activation_affects_only_its_session(clerk: StoreDriver) -> None:
-    clerk.session("s2")
-    clerk.submit("s1", "s1-a")
-    clerk.submit("s2", "s2-a")
-    with psycopg.connect(clerk.url) as holder, ThreadPoolExecutor(1) as pool:
+def test_concurrent_activation_affects_only_its_session(store_driver: StoreDriver) -> None:
+    store_driver.session("s2")
+    store_driver.submit("s1", "s1-a")
+    store_driver.submit("s2", "s2-a")
+    with psycopg.connect(store_driver.url) as holder, ThreadPoolExecutor(1) as pool:
         holder.execute("SELECT 1 FROM sessions WHERE id = 's1' FOR UPDATE")
-        starting = pool.submit(clerk.try_start, clerk.claim("s1"), clerk.claim("s2"))
-        eventually(lambda: _waiting_for_a_lock(clerk), what="the start waits for the lock")
+        starting = pool.submit(store_driver.try_start, store_driver.claim("s1"), store_driver.claim("s2"))
+        eventually(lambda: _waiting_for_a_lock(store_driver), what="the start waits for the lock")
         holder.execute(
             "UPDATE runs SET status = 'running', attempt = 1, claim_token = 't', worker_id = 'w' WHERE id = 's1-a'"
         )
@@ -172,28 +180,28 @@ def test_concurrent_activation_affects_only_its_session(clerk: StoreDriver) -> N
     assert isinstance(two, StartedRun) and two.run.id == "s2-a"
 
 
-def test_mark_lock_wait_is_bounded(clerk: StoreDriver) -> None:
+def test_mark_lock_wait_is_bounded(store_driver: StoreDriver) -> None:
     table = []
     for name in ("a", "b", "c"):
-        clerk.session(name)
-        clerk.submit(name)
-        table.append((SessionId(name), fence_of(clerk.start(name)).token))
-    with psycopg.connect(clerk.url) as holder:
+        store_driver.session(name)
+        store_driver.submit(name)
+        table.append((SessionId(name), fence_of(store_driver.start(name)).token))
+    with psycopg.connect(store_driver.url) as holder:
         holder.execute("SELECT 1 FROM session_owners WHERE session_id = 'b' FOR UPDATE")
         begun = time.monotonic()
-        reply = clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=8))
+        reply = store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=8))
         assert time.monotonic() - begun < 8
         assert reply.confirmed == {"a", "c"}, "what somebody keeps is not confirmed, the others are"
         assert reply.unread == {"b"}, "nor is it lost: its agent lives until its deadline"
         holder.rollback()
-    assert clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"a", "b", "c"}
+    assert store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"a", "b", "c"}
 
 
-def test_mark_times_out_on_silent_server(clerk: StoreDriver) -> None:
-    clerk.submit()
-    table = [(S1, fence_of(clerk.start()).token)]
-    clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=5))
-    (pid,) = clerk.behind.query(
+def test_mark_times_out_on_silent_server(store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    table = [(S1, fence_of(store_driver.start()).token)]
+    store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=5))
+    (pid,) = store_driver.behind.query(
         "SELECT pid FROM pg_stat_activity"
         " WHERE query LIKE '%cancel_requested_at IS NOT NULL%' AND pid <> pg_backend_pid()"
     )[0]
@@ -201,25 +209,25 @@ def test_mark_times_out_on_silent_server(clerk: StoreDriver) -> None:
     try:
         begun = time.monotonic()
         with pytest.raises(Unavailable):
-            clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=0.5))
+            store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=0.5))
         assert time.monotonic() - begun < 20
-        assert clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}, (
+        assert store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}, (
             "on a new connection"
         )
     finally:
         os.kill(pid, signal.SIGCONT)
 
 
-def test_the_mark_does_not_wait_for_the_stores_other_work(clerk: StoreDriver) -> None:
+def test_the_mark_does_not_wait_for_the_stores_other_work(store_driver: StoreDriver) -> None:
     """Marks use a dedicated connection, so they succeed while all pooled connections are blocked."""
-    clerk.submit()
-    table = [(S1, fence_of(clerk.start()).token)]
-    clerk.session("s2")
-    store = open_store(clerk.url, pool=2)
-    with psycopg.connect(clerk.url) as holder, ThreadPoolExecutor(4) as pool:
+    store_driver.submit()
+    table = [(S1, fence_of(store_driver.start()).token)]
+    store_driver.session("s2")
+    store = open_store(store_driver.url, pool=2)
+    with psycopg.connect(store_driver.url) as holder, ThreadPoolExecutor(4) as pool:
         holder.execute("SELECT 1 FROM sessions WHERE id = 's2' FOR UPDATE")
-        stuck = [pool.submit(StoreDriver(store, clerk.url).send, clerk.new("s2")) for _ in range(4)]
-        eventually(lambda: _waiting_for_a_lock(clerk, 2), what="the pool is full")
+        stuck = [pool.submit(StoreDriver(store, store_driver.url).send, store_driver.new("s2")) for _ in range(4)]
+        eventually(lambda: _waiting_for_a_lock(store_driver, 2), what="the pool is full")
         assert store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}
         holder.rollback()
         for future in stuck:
@@ -227,11 +235,13 @@ def test_the_mark_does_not_wait_for_the_stores_other_work(clerk: StoreDriver) ->
     store.close()
 
 
-def test_a_stopped_holder_of_a_lock_is_ended_by_the_server(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stopped_holder_of_a_lock_is_ended_by_the_server(
+    store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A process frozen before COMMIT must not block recovery of its sessions."""
     monkeypatch.setitem(connections.SERVER_SETTINGS, "idle_in_transaction_session_timeout", "300ms")
-    frozen = open_store(clerk.url)
-    clerk.submit(run_id="a")
+    frozen = open_store(store_driver.url)
+    store_driver.submit(run_id="a")
     locked, thawed = threading.Event(), threading.Event()
 
     def freeze() -> None:
@@ -243,7 +253,7 @@ def test_a_stopped_holder_of_a_lock_is_ended_by_the_server(clerk: StoreDriver, m
     with ThreadPoolExecutor(1) as pool:
         freezing = pool.submit(freeze)
         assert locked.wait(60)
-        assert clerk.start().run.id == "a", "the lock was given back"
+        assert store_driver.start().run.id == "a", "the lock was given back"
         thawed.set()
         with pytest.raises(Unavailable):
             freezing.result(60)
@@ -264,13 +274,13 @@ def test_an_unreachable_server_is_unavailable() -> None:
     nowhere.close()
 
 
-def test_store_reconnects_after_connections_are_terminated(clerk: StoreDriver) -> None:
-    clerk.submit(run_id="a")
-    clerk.behind.query(
+def test_store_reconnects_after_connections_are_terminated(store_driver: StoreDriver) -> None:
+    store_driver.submit(run_id="a")
+    store_driver.behind.query(
         "SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity"
         " WHERE datname = current_database() AND pid <> pg_backend_pid()"
     )
-    assert clerk.start().run.id == "a"
+    assert store_driver.start().run.id == "a"
 
 
 def test_invalid_database_url_is_rejected() -> None:
@@ -279,8 +289,8 @@ def test_invalid_database_url_is_rejected() -> None:
             open_store(url)
 
 
-def _waiting_for_a_lock(clerk: StoreDriver, at_least: int = 1) -> bool:
-    (found,) = clerk.behind.query(
+def _waiting_for_a_lock(store_driver: StoreDriver, at_least: int = 1) -> bool:
+    (found,) = store_driver.behind.query(
         "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
     )[0]
     return bool(found >= at_least)

@@ -29,7 +29,7 @@ PLACES = ((SessionId("s1"), WorkspaceId("zz")), (SessionId("s2"), WorkspaceId("a
 
 
 @pytest.fixture
-def clerk(postgres_url: str) -> Iterator[StoreDriver]:
+def store_driver(postgres_url: str) -> Iterator[StoreDriver]:
     """Use PostgreSQL with one session in each of two workspaces."""
     store = open_store(postgres_url)
     made = StoreDriver(store, postgres_url)
@@ -40,63 +40,65 @@ def clerk(postgres_url: str) -> Iterator[StoreDriver]:
     store.close()
 
 
-def submit(clerk: StoreDriver, **more: object) -> None:
+def submit(store_driver: StoreDriver, **more: object) -> None:
     for session, workspace in PLACES:
-        clerk.submit(session, f"of-{session}", workspace_id=workspace, **more)
+        store_driver.submit(session, f"of-{session}", workspace_id=workspace, **more)
 
 
-def retry(clerk: StoreDriver) -> Callable[[], Any]:
-    submit(clerk)
+def retry(store_driver: StoreDriver) -> Callable[[], Any]:
+    submit(store_driver)
     failed = Outcome(RunStatus.FAILED, error=RunError("exit_nonzero", "exit status 3"))
     plan = RetryPlan(timedelta(minutes=1), max_retries=3)
-    batch = [Settlement(fence_of(clerk.start(session)), failed, retry=plan) for session, _ in PLACES]
-    return lambda: clerk.store.attempts.settle(batch)
+    batch = [Settlement(fence_of(store_driver.start(session)), failed, retry=plan) for session, _ in PLACES]
+    return lambda: store_driver.store.attempts.settle(batch)
 
 
-def expire(clerk: StoreDriver) -> Callable[[], Any]:
-    submit(clerk, deadline_at=datetime.now(UTC) - timedelta(minutes=1))
-    return lambda: clerk.store.timeouts.expire_queued(limit=10)
+def expire(store_driver: StoreDriver) -> Callable[[], Any]:
+    submit(store_driver, deadline_at=datetime.now(UTC) - timedelta(minutes=1))
+    return lambda: store_driver.store.timeouts.expire_queued(limit=10)
 
 
-def recover(clerk: StoreDriver) -> Callable[[], Any]:
-    submit(clerk)
-    owners = [clerk.owner(clerk.start(session).session.id) for session, _ in PLACES]
+def recover(store_driver: StoreDriver) -> Callable[[], Any]:
+    submit(store_driver)
+    owners = [store_driver.owner(store_driver.start(session).session.id) for session, _ in PLACES]
     words = {"strategy": "requeue_running", "max_attempts": 3, "reason": "worker_lost", "by": "controller"}
-    return lambda: clerk.store.recovery.apply_recovery(
+    return lambda: store_driver.store.recovery.apply_recovery(
         [RecoveryWrite(o, RecoveryAction.REQUEUE, **words) for o in owners]
     )
 
 
-def redrive(clerk: StoreDriver) -> Callable[[], Any]:
-    submit(clerk)
+def redrive(store_driver: StoreDriver) -> Callable[[], Any]:
+    submit(store_driver)
     for session, _ in PLACES:
-        clerk.start(session)
-        assert clerk.recover(clerk.owner(session), RecoveryAction.QUARANTINE).applied
+        store_driver.start(session)
+        assert store_driver.recover(store_driver.owner(session), RecoveryAction.QUARANTINE).applied
     letters = [f"dl_of-{session}.1" for session, _ in PLACES]
-    return lambda: clerk.store.dead_letters.redrive_chunk(letters, None, by="me")
+    return lambda: store_driver.store.dead_letters.redrive_chunk(letters, None, by="me")
 
 
 @pytest.mark.parametrize("prepare", [retry, expire, recover, redrive])
 def test_workspace_counters_are_locked_in_order(
-    clerk: StoreDriver, prepare: Callable[[StoreDriver], Callable[[], Any]]
+    store_driver: StoreDriver, prepare: Callable[[StoreDriver], Callable[[], Any]]
 ) -> None:
-    act = prepare(clerk)
-    with psycopg.connect(clerk.url) as other, ThreadPoolExecutor(1) as threads:
+    act = prepare(store_driver)
+    with psycopg.connect(store_driver.url) as other, ThreadPoolExecutor(1) as threads:
         other.execute(TAKE, ("aa",))
         done = threads.submit(act)
-        eventually(lambda: clerk.behind.query(WAITS) == [(1,)], within=10, what="somebody who waits")
+        eventually(lambda: store_driver.behind.query(WAITS) == [(1,)], within=10, what="somebody who waits")
         other.execute("SET LOCAL lock_timeout = '1s'")
         try:
             other.execute(TAKE, ("zz",))
         finally:
             other.rollback()
             done.result(20)
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_savepoint_rollback_discards_counter_changes(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_savepoint_rollback_discards_counter_changes(
+    store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A batch item that fails after updating counters leaves them unchanged."""
-    act, append = recover(clerk), Transaction.append_step
+    act, append = recover(store_driver), Transaction.append_step
 
     def fails(transaction: Transaction, run_id: RunId, *words: Any) -> None:
         append(transaction, run_id, *words)
@@ -105,19 +107,21 @@ def test_savepoint_rollback_discards_counter_changes(clerk: StoreDriver, monkeyp
 
     monkeypatch.setattr(Transaction, "append_step", fails)
     assert [each.applied for each in act()] == [True, False]
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_children_are_counted_under_the_locks_of_sessions_alone(clerk: StoreDriver) -> None:
+def test_children_are_counted_under_the_locks_of_sessions_alone(store_driver: StoreDriver) -> None:
     """Also locking parent runs would deadlock with starts and settles that use another order."""
-    clerk.submit("s1", "parent", workspace_id=PLACES[0][1])
-    fence = fence_of(clerk.start("s1"))
+    store_driver.submit("s1", "parent", workspace_id=PLACES[0][1])
+    fence = fence_of(store_driver.start("s1"))
     by = ParentAttempt(fence.session_id, fence.run_id, fence.attempt, fence.token, ChildBounds())
     below = replace(
-        clerk.store.sessions.get_session(SessionId("s1"), None), id=SessionId("below"), parent_run_id=fence.run_id
+        store_driver.store.sessions.get_session(SessionId("s1"), None),
+        id=SessionId("below"),
+        parent_run_id=fence.run_id,
     )
-    child = clerk.new("below", "child", workspace_id=PLACES[0][1], parent_run_id=fence.run_id, parent=by)
-    with psycopg.connect(clerk.url) as other:
+    child = store_driver.new("below", "child", workspace_id=PLACES[0][1], parent_run_id=fence.run_id, parent=by)
+    with psycopg.connect(store_driver.url) as other:
         other.execute("SELECT id FROM runs FOR UPDATE")
-        clerk.store.child_runs.open_child_session(below, by)
-        assert isinstance(clerk.send(child)[0], AcceptedRun)
+        store_driver.store.child_runs.open_child_session(below, by)
+        assert isinstance(store_driver.send(child)[0], AcceptedRun)

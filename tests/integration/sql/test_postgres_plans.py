@@ -135,17 +135,17 @@ def figures(postgres_server: Any) -> Iterator[dict[str, tuple[dict[str, Any], di
     connection = Connector(url).open_hot()
     connection.autocommit = True
     planned = Planned(connection)
-    clerk = StoreDriver(open_store(url), url)
+    store_driver = StoreDriver(open_store(url), url)
     sessions = [f"s{n:02}" for n in range(SESSIONS)]
     for session in sessions:
-        clerk.session(session)
-        clerk.submit(session, f"{session}-0000", run_class=RunClass.BACKGROUND)
+        store_driver.session(session)
+        store_driver.submit(session, f"{session}-0000", run_class=RunClass.BACKGROUND)
     few = {k: planned.explain(k, sessions[::10], [f"{s}-0000" for s in sessions[::10]]) for k in planned.names}
     for n in range(1, BURST):
-        clerk.send(*(clerk.new(session, f"{session}-{n:04}") for session in sessions))
+        store_driver.send(*(store_driver.new(session, f"{session}-{n:04}") for session in sessions))
     many = {k: planned.explain(k, sessions[::10], [f"{s}-0000" for s in sessions[::10]]) for k in planned.names}
     yield {k: (few[k], many[k]) for k in planned.names}
-    clerk.store.close()
+    store_driver.store.close()
     connection.close()
     postgres_server.drop(name)
 
@@ -169,11 +169,11 @@ def test_naive_start_query_exceeds_page_limit(figures: dict[str, tuple[dict[str,
 
 def test_the_walk_over_sessions_probes_once_per_session(postgres_fresh_url: str) -> None:
     """Reconciliation cost depends on page size and is independent of backlog."""
-    clerk = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
+    store_driver = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
     for n in range(100):
-        clerk.session(f"s{n:03}")
+        store_driver.session(f"s{n:03}")
     for _ in range(20):
-        clerk.send(*(clerk.new(f"s{n:03}") for n in range(100)))
+        store_driver.send(*(store_driver.new(f"s{n:03}") for n in range(100)))
     engine = create_engine(postgres_fresh_url.replace("postgresql://", "postgresql+psycopg://"))
     with engine.connect() as connection:
         connection.execute(text("SET enable_seqscan = off"))
@@ -181,20 +181,20 @@ def test_the_walk_over_sessions_probes_once_per_session(postgres_fresh_url: str)
         explained = text("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + queues.SESSION_SKIP_SCAN.text)
         plan = connection.execute(explained, {"after": "", "limit": 10}).scalar_one()[0]["Plan"]
     engine.dispose()
-    clerk.store.close()
+    store_driver.store.close()
     assert walked(plan) <= 10
     assert pages(plan) <= 10 * 8
 
 
 def test_diagnosis_reads_only_old_runs(postgres_fresh_url: str) -> None:
     """Only three of 2,000 queued runs are old enough to be read."""
-    clerk = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
+    store_driver = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
     for n in range(100):
-        clerk.session(f"s{n:03}")
+        store_driver.session(f"s{n:03}")
     for _ in range(20):
-        clerk.send(*(clerk.new(f"s{n:03}") for n in range(100)))
+        store_driver.send(*(store_driver.new(f"s{n:03}") for n in range(100)))
     old = "queued_at = queued_at - interval '1 hour', created_at = created_at - interval '1 hour'"
-    clerk.behind.query(f"UPDATE runs SET {old} WHERE id IN (SELECT id FROM runs ORDER BY id LIMIT 3)")
+    store_driver.behind.query(f"UPDATE runs SET {old} WHERE id IN (SELECT id FROM runs ORDER BY id LIMIT 3)")
     engine = create_engine(postgres_fresh_url.replace("postgresql://", "postgresql+psycopg://"))
     statement = waits._select_long_waiting("postgresql", timedelta(minutes=1), None, 20)
     with engine.connect() as connection:
@@ -203,31 +203,31 @@ def test_diagnosis_reads_only_old_runs(postgres_fresh_url: str) -> None:
         explained = connection.exec_driver_sql("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + words.replace("%", "%%"))
         plan = explained.scalar_one()[0]["Plan"]
     engine.dispose()
-    found = clerk.store.wait_reasons.find_stuck(
+    found = store_driver.store.wait_reasons.find_stuck(
         None, lease=timedelta(0), unheeded_for=timedelta(0), waiting_for=timedelta(minutes=1), limit=20
     )
-    clerk.store.close()
+    store_driver.store.close()
     assert len(found.waiting) == 3
     assert pages(plan) <= 40, pages(plan)
 
 
 def test_load_query_reads_only_active_runs(postgres_fresh_url: str) -> None:
     """There are 2,000 runs in 200 sessions, and only three are running."""
-    clerk = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
+    store_driver = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
     for n in range(200):
-        clerk.session(f"s{n:03}")
+        store_driver.session(f"s{n:03}")
     for _ in range(10):
-        clerk.send(*(clerk.new(f"s{n:03}") for n in range(200)))
+        store_driver.send(*(store_driver.new(f"s{n:03}") for n in range(200)))
     for n in range(3):
-        clerk.start(f"s{n:03}")
+        store_driver.start(f"s{n:03}")
     engine = create_engine(postgres_fresh_url.replace("postgresql://", "postgresql+psycopg://"))
     with engine.connect() as connection:
         connection.execute(text("SET enable_seqscan = off; SET enable_sort = off"))
         explained = text(f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {counts.LANE_RUNS.compile(connection)}")
         plan = connection.execute(explained).scalar_one()[0]["Plan"]
     engine.dispose()
-    found = clerk.store.stats.count_runs_by_lane()
-    clerk.store.close()
+    found = store_driver.store.stats.count_runs_by_lane()
+    store_driver.store.close()
     assert [each.running for each in found.values()] == [3]
     assert walked(plan) == 0
     assert pages(plan) <= 40, pages(plan)
@@ -236,17 +236,17 @@ def test_load_query_reads_only_active_runs(postgres_fresh_url: str) -> None:
 @pytest.mark.parametrize("what", ["expired", "overdue"])
 def test_timeout_query_reads_only_expired_rows(postgres_fresh_url: str, what: str) -> None:
     """Three deadlines have passed, and 1,000 are in the future."""
-    clerk = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
+    store_driver = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
     for n in range(20):
-        clerk.session(f"s{n:03}")
+        store_driver.session(f"s{n:03}")
     ahead = {"start_timeout": timedelta(hours=1), "deadline_at": datetime.now(UTC) + timedelta(hours=1)}
     for _ in range(50):
-        clerk.send(*(clerk.new(f"s{n:03}", **ahead) for n in range(20)))
+        store_driver.send(*(store_driver.new(f"s{n:03}", **ahead) for n in range(20)))
     three = "id IN (SELECT id FROM runs ORDER BY id LIMIT 3)"
-    clerk.behind.query(f"UPDATE runs SET start_by = now() - interval '1 hour' WHERE {three}")
+    store_driver.behind.query(f"UPDATE runs SET start_by = now() - interval '1 hour' WHERE {three}")
     steps = "INSERT INTO run_steps (run_id, number, attempt, kind, name, at, deadline_at) SELECT id, 1, 1, 'tool', 'x',"
-    clerk.behind.query(f"{steps} now(), now() + interval '1 hour' FROM runs")
-    clerk.behind.query(f"UPDATE run_steps SET deadline_at = now() - interval '1 hour' WHERE run_{three}")
+    store_driver.behind.query(f"{steps} now(), now() + interval '1 hour' FROM runs")
+    store_driver.behind.query(f"UPDATE run_steps SET deadline_at = now() - interval '1 hour' WHERE run_{three}")
     engine = create_engine(postgres_fresh_url.replace("postgresql://", "postgresql+psycopg://"))
     statement = (limits._EXPIRED if what == "expired" else limits._OVERDUE).format(now="(SELECT clock_timestamp())")
     with engine.connect() as connection:
@@ -255,11 +255,11 @@ def test_timeout_query_reads_only_expired_rows(postgres_fresh_url: str, what: st
         plan = connection.execute(explained, {"limit": 500}).scalar_one()[0]["Plan"]
     engine.dispose()
     found = (
-        clerk.store.timeouts.expire_queued(limit=10)
+        store_driver.store.timeouts.expire_queued(limit=10)
         if what == "expired"
-        else clerk.store.timeouts.stop_overdue(limit=10)
+        else store_driver.store.timeouts.stop_overdue(limit=10)
     )
-    clerk.store.close()
+    store_driver.store.close()
     assert len(found) == (3 if what == "expired" else 0), "steps of queued runs stop nobody"
     assert walked(plan) == 0
     assert pages(plan) <= 40, pages(plan)
@@ -267,15 +267,15 @@ def test_timeout_query_reads_only_expired_rows(postgres_fresh_url: str, what: st
 
 def test_sessions_are_updated_in_place(postgres_fresh_url: str) -> None:
     """Session and owner columns that change on the hot path are not indexed."""
-    clerk = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
-    clerk.session()
+    store_driver = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
+    store_driver.session()
     for _ in range(20):
-        clerk.submit()
-        clerk.settle(clerk.start(token="f" * 32), keep=True)
-    clerk.store.close()
+        store_driver.submit()
+        store_driver.settle(store_driver.start(token="f" * 32), keep=True)
+    store_driver.store.close()
 
     def figures() -> dict[str, tuple[int, int]]:
-        rows = clerk.behind.query(
+        rows = store_driver.behind.query(
             "SELECT relname, n_tup_upd, n_tup_hot_upd FROM pg_stat_user_tables"
             " WHERE relname IN ('sessions', 'session_owners')"
         )

@@ -63,10 +63,12 @@ def test_doctor_names_the_transaction_that_holds_an_old_snapshot(postgres_url):
         assert f"pid {old.info.backend_pid} (user postgres, application 'report'" in finding.message
 
 
-def test_owner_lookup_accepts_more_ids_than_a_statement_has_parameters(clerk):
-    clerk.submit()
-    clerk.start()
-    assert [owner.session_id for owner in clerk.store.owners.get_owners([f"s{n}" for n in range(66_000)])] == ["s1"]
+def test_owner_lookup_accepts_more_ids_than_a_statement_has_parameters(store_driver):
+    store_driver.submit()
+    store_driver.start()
+    assert [owner.session_id for owner in store_driver.store.owners.get_owners([f"s{n}" for n in range(66_000)])] == [
+        "s1"
+    ]
 
 
 @pytest.mark.parametrize("password", ["hunter%zz", "p@hunter/w", "hunter/w", "p@hunter"])

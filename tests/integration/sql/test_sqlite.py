@@ -32,7 +32,7 @@ S1, W1 = SessionId("s1"), WorkerId("w.1")
 
 
 @pytest.fixture
-def clerk(sqlite_url: str) -> Iterator[StoreDriver]:
+def store_driver(sqlite_url: str) -> Iterator[StoreDriver]:
     """Use SQLite only."""
     store = open_store(sqlite_url)
     made = StoreDriver(store, sqlite_url)
@@ -41,8 +41,8 @@ def clerk(sqlite_url: str) -> Iterator[StoreDriver]:
     store.close()
 
 
-def path_of(clerk: StoreDriver) -> Path:
-    return Path(clerk.url.removeprefix("sqlite:///"))
+def path_of(store_driver: StoreDriver) -> Path:
+    return Path(store_driver.url.removeprefix("sqlite:///"))
 
 
 WORKER = """
@@ -52,26 +52,26 @@ from oah.core.model.run import Outcome, RunStatus
 from oah.ports.store.protocol import *
 from tests.support.store_driver import StoreDriver, fence_of
 url, who, rounds = sys.argv[1], sys.argv[2], int(sys.argv[3])
-clerk = StoreDriver(open_store(url), url)
+store_driver = StoreDriver(open_store(url), url)
 sessions = [f"t{n}" for n in range(6)]
 settled = []
 for n in range(rounds):
-    clerk.send(*(clerk.new(s, f"{who}-{s}-{n}") for s in sessions))
-    replies = clerk.try_start(*(clerk.claim(s, f"{who}-{s}-{n}") for s in sessions), worker=f"{who}.1")
+    store_driver.send(*(store_driver.new(s, f"{who}-{s}-{n}") for s in sessions))
+    replies = store_driver.try_start(*(store_driver.claim(s, f"{who}-{s}-{n}") for s in sessions), worker=f"{who}.1")
     fences = [fence_of(r) for r in replies if isinstance(r, StartedRun)]
-    done = clerk.store.attempts.settle([Settlement(f, Outcome(RunStatus.COMPLETED, "x")) for f in fences])
+    done = store_driver.store.attempts.settle([Settlement(f, Outcome(RunStatus.COMPLETED, "x")) for f in fences])
     settled += [f.run_id for f, after in zip(fences, done) if after.applied]
 print(json.dumps(settled))
 """
 
 
-def test_four_processes_share_database_file(clerk: StoreDriver) -> None:
+def test_four_processes_share_database_file(store_driver: StoreDriver) -> None:
     for n in range(6):
-        clerk.session(f"t{n}")
+        store_driver.session(f"t{n}")
     rounds = 10
     processes = [
         subprocess.Popen(
-            [sys.executable, "-c", WORKER, clerk.url, f"w{n}", str(rounds)],
+            [sys.executable, "-c", WORKER, store_driver.url, f"w{n}", str(rounds)],
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
@@ -84,14 +84,14 @@ def test_four_processes_share_database_file(clerk: StoreDriver) -> None:
         assert process.returncode == 0, err
         settled += json.loads(out)
     assert len(settled) == len(set(settled)) >= 6 * rounds
-    assert len(clerk.behind.query("SELECT id FROM runs")) == 4 * 6 * rounds
-    clerk.audit()
+    assert len(store_driver.behind.query("SELECT id FROM runs")) == 4 * 6 * rounds
+    store_driver.audit()
 
 
-def test_read_then_write_transaction_succeeds(clerk: StoreDriver) -> None:
+def test_read_then_write_transaction_succeeds(store_driver: StoreDriver) -> None:
     """Writers lock immediately, since a deferred transaction cannot upgrade after another process writes."""
-    other = open_store(clerk.url)
-    clerk.submit(run_id="a")
+    other = open_store(store_driver.url)
+    store_driver.submit(run_id="a")
     barrier = threading.Barrier(2)
 
     def cancels(store: object, ids: list[str]) -> None:
@@ -99,43 +99,43 @@ def test_read_then_write_transaction_succeeds(clerk: StoreDriver) -> None:
             barrier.wait(60)
             store.runs.cancel(RunId(run_id), None, by="x")  # type: ignore[attr-defined]
 
-    ids = [clerk.submit().id for _ in range(20)]
+    ids = [store_driver.submit().id for _ in range(20)]
     with ThreadPoolExecutor(2) as pool:
-        for future in (pool.submit(cancels, clerk.store, ids), pool.submit(cancels, other, ids[::-1])):
+        for future in (pool.submit(cancels, store_driver.store, ids), pool.submit(cancels, other, ids[::-1])):
             future.result(30)
     other.close()
-    assert {clerk.run(run_id).status for run_id in ids} == {RunStatus.CANCELLED}
-    clerk.audit()
+    assert {store_driver.run(run_id).status for run_id in ids} == {RunStatus.CANCELLED}
+    store_driver.audit()
 
 
-def test_locked_database_raises_unavailable(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
-    clerk.submit()
-    table = [(S1, fence_of(clerk.start()).token)]
+def test_locked_database_raises_unavailable(store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    store_driver.submit()
+    table = [(S1, fence_of(store_driver.start()).token)]
     monkeypatch.setattr(connections.begin_immediate, "__defaults__", (0.2,))
-    with closing(sqlite3.connect(path_of(clerk), isolation_level=None)) as holder:
+    with closing(sqlite3.connect(path_of(store_driver), isolation_level=None)) as holder:
         holder.execute("BEGIN IMMEDIATE")
         begun = time.monotonic()
         with pytest.raises(Unavailable, match="busy"):
-            clerk.send(clerk.new())
+            store_driver.send(store_driver.new())
         with pytest.raises(Unavailable, match="busy"):
-            clerk.store.runs.cancel(RunId("r0001"), None, by="x")
+            store_driver.store.runs.cancel(RunId("r0001"), None, by="x")
         with pytest.raises(Unavailable, match="busy"):
-            clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=0.2))
+            store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=0.2))
         assert time.monotonic() - begun < 12
-        assert clerk.run("r0001").status is RunStatus.RUNNING, "readers go on"
+        assert store_driver.run("r0001").status is RunStatus.RUNNING, "readers go on"
         holder.execute("ROLLBACK")
-    clerk.submit()
-    assert clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}
+    store_driver.submit()
+    assert store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}
 
 
-def test_mark_bypasses_writer_pool(clerk: StoreDriver) -> None:
-    clerk.submit()
-    table = [(S1, fence_of(clerk.start()).token)]
+def test_mark_bypasses_writer_pool(store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    table = [(S1, fence_of(store_driver.start()).token)]
     entered, leave = threading.Event(), threading.Event()
 
     def occupy() -> None:
         # Take the pool's only writer without locking the file.
-        database = clerk.store._database._database  # type: ignore[attr-defined]
+        database = store_driver.store._database._database  # type: ignore[attr-defined]
         taken = database._writer.raw_connection()
         entered.set()
         leave.wait(60)
@@ -144,14 +144,14 @@ def test_mark_bypasses_writer_pool(clerk: StoreDriver) -> None:
     with ThreadPoolExecutor(1) as pool:
         occupying = pool.submit(occupy)
         assert entered.wait(60)
-        assert clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=1)).confirmed == {"s1"}
+        assert store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=1)).confirmed == {"s1"}
         leave.set()
         occupying.result(60)
 
 
-def test_interrupted_commit_is_in_doubt(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_commit_is_in_doubt(store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     """A disk error at COMMIT leaves no open transaction."""
-    clerk.submit(run_id="a")
+    store_driver.submit(run_id="a")
     real = sqlite_database.commit_or_raise
 
     def failing(commit: object, broken: object) -> None:
@@ -162,18 +162,18 @@ def test_interrupted_commit_is_in_doubt(clerk: StoreDriver, monkeypatch: pytest.
         real(broken_off, broken)  # type: ignore[arg-type]
 
     monkeypatch.setattr(sqlite_database, "commit_or_raise", failing)
-    claims = [clerk.claim()]
+    claims = [store_driver.claim()]
     with pytest.raises(InDoubt):
-        clerk.store.attempts.start(W1, claims[0].token, claims)  # type: ignore[arg-type]
+        store_driver.store.attempts.start(W1, claims[0].token, claims)  # type: ignore[arg-type]
     with pytest.raises(InDoubt):
-        clerk.store.runs.annotate_run(RunId("a"), None, "x")
+        store_driver.store.runs.annotate_run(RunId("a"), None, "x")
     monkeypatch.undo()
-    assert type(clerk.store.attempts.resolve_in_doubt_start(W1, claims)[0]).__name__ == "StartedRun"
-    assert clerk.run("a").note == "x"
+    assert type(store_driver.store.attempts.resolve_in_doubt_start(W1, claims)[0]).__name__ == "StartedRun"
+    assert store_driver.run("a").note == "x"
 
 
-def test_rejected_commit_is_rolled_back(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
-    clerk.submit(run_id="a")
+def test_rejected_commit_is_rolled_back(store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    store_driver.submit(run_id="a")
     real = sqlite_database.commit_or_raise
 
     def refusing(commit: object, broken: object) -> None:
@@ -183,25 +183,28 @@ def test_rejected_commit_is_rolled_back(clerk: StoreDriver, monkeypatch: pytest.
         real(refused, broken)  # type: ignore[arg-type]
 
     monkeypatch.setattr(sqlite_database, "commit_or_raise", refusing)
-    for call in (lambda: clerk.try_start(clerk.claim()), lambda: clerk.store.runs.annotate_run(RunId("a"), None, "x")):
+    for call in (
+        lambda: store_driver.try_start(store_driver.claim()),
+        lambda: store_driver.store.runs.annotate_run(RunId("a"), None, "x"),
+    ):
         with pytest.raises(Unavailable) as error:
             call()
         assert not isinstance(error.value, InDoubt)
     monkeypatch.undo()
-    assert clerk.run("a").note is None
-    assert clerk.start().run.id == "a"
-    clerk.audit()
+    assert store_driver.run("a").note is None
+    assert store_driver.start().run.id == "a"
+    store_driver.audit()
 
 
-def test_database_uses_wal_and_full_sync(clerk: StoreDriver) -> None:
-    facts = clerk.store.server_info()
+def test_database_uses_wal_and_full_sync(store_driver: StoreDriver) -> None:
+    facts = store_driver.store.server_info()
     assert (facts["journal_mode"], facts["synchronous"]) == ("wal", "FULL")
-    with clerk.store._database.write() as connection:  # type: ignore[attr-defined]
+    with store_driver.store._database.write() as connection:  # type: ignore[attr-defined]
         assert connection.exec_driver_sql("PRAGMA synchronous").scalar() == 2
         assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar() == 1
 
 
-def test_hot_statements_avoid_table_scans(clerk: StoreDriver) -> None:
+def test_hot_statements_avoid_table_scans(store_driver: StoreDriver) -> None:
     """Without statistics, SQLite uses the same plans in every installation."""
     texts = {
         f"{module.__name__.rpartition('.')[2]}.{name}": value
@@ -210,7 +213,7 @@ def test_hot_statements_avoid_table_scans(clerk: StoreDriver) -> None:
         if name.isupper() and isinstance(value, str) and "?" in value
     }
     assert len(texts) > 25
-    with closing(connections.open_connection(path_of(clerk))) as connection:
+    with closing(connections.open_connection(path_of(store_driver))) as connection:
         for name, statement in texts.items():
             holes = ["x"] * statement.count("?")
             plan = [row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {statement}", holes)]
@@ -225,13 +228,13 @@ def test_hot_statements_avoid_table_scans(clerk: StoreDriver) -> None:
             assert index in plan[0][3], plan
 
 
-def test_reconcile_queries_avoid_table_scans(clerk: StoreDriver) -> None:
+def test_reconcile_queries_avoid_table_scans(store_driver: StoreDriver) -> None:
     statements = [
         (queued_sessions.SESSION_SKIP_SCAN, {"after": "", "limit": 9}),
         (queued_sessions.WRONG_EPOCH, {"epoch": "e", "limit": 9}),
         (queued_sessions._select_queue_heads().where(queued_sessions.sessions.c.id.in_(["x", "y"])), {}),
     ]
-    with clerk.store._database.read() as connection:  # type: ignore[attr-defined]
+    with store_driver.store._database.read() as connection:  # type: ignore[attr-defined]
         for statement, arguments in statements:
             compiled = statement.compile(connection, compile_kwargs={"literal_binds": True})
             words = str(compiled)
@@ -241,7 +244,7 @@ def test_reconcile_queries_avoid_table_scans(clerk: StoreDriver) -> None:
             assert not [step for step in plan if re.match(r"SCAN (runs|sessions|r)\b|USE TEMP", step)], (words, plan)
 
 
-def test_diagnostic_queries_avoid_table_scans(clerk: StoreDriver) -> None:
+def test_diagnostic_queries_avoid_table_scans(store_driver: StoreDriver) -> None:
     """The owner table is exempt, since it has only one row per agent."""
     hour = timedelta(hours=1)
     statements = {
@@ -252,19 +255,19 @@ def test_diagnostic_queries_avoid_table_scans(clerk: StoreDriver) -> None:
         "unkillable": wait_reasons._select_unkillable("sqlite", [], 9),
         "silent": wait_reasons._select_stale_owners(hour, [], 9),
     }
-    with clerk.store._database.read() as connection:  # type: ignore[attr-defined]
+    with store_driver.store._database.read() as connection:  # type: ignore[attr-defined]
         for name, statement in statements.items():
             words = str(statement.compile(connection, compile_kwargs={"literal_binds": True}))
             plan = [row[3] for row in connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {words}")]
             walked = [step for step in plan if re.match(r"SCAN (runs|sessions|other|workspaces)\b", step)]
             assert not [step for step in walked if "USING INDEX" not in step], (name, plan)
-    assert "ix_runs_dispatched" in _plan(clerk, statements["waiting"])
-    assert "ux_runs_active" in _plan(clerk, statements["unheeded"])
-    assert "ix_sessions_held" in _plan(clerk, statements["unkillable"])
+    assert "ix_runs_dispatched" in _plan(store_driver, statements["waiting"])
+    assert "ux_runs_active" in _plan(store_driver, statements["unheeded"])
+    assert "ix_sessions_held" in _plan(store_driver, statements["unkillable"])
 
 
-def _plan(clerk: StoreDriver, statement: Any) -> str:
-    with clerk.store._database.read() as connection:  # type: ignore[attr-defined]
+def _plan(store_driver: StoreDriver, statement: Any) -> str:
+    with store_driver.store._database.read() as connection:  # type: ignore[attr-defined]
         words = str(statement.compile(connection, compile_kwargs={"literal_binds": True}))
         return "\n".join(row[3] for row in connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {words}"))
 

@@ -23,12 +23,12 @@ def blobs(tmp_path: Path) -> DirectoryBlobs:
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
-    with bench(tmp_path_factory.mktemp("desk")) as made:
+    with bench(tmp_path_factory.mktemp("harness")) as made:
         yield made
 
 
 @pytest.fixture
-def desk(shared: Bench) -> Iterator[Bench]:
+def harness(shared: Bench) -> Iterator[Bench]:
     yield shared.fresh()
     shared.close_agents()
 
@@ -47,31 +47,31 @@ def output(events: list[Any]) -> str:
     return "".join(text for _, kind, text in events[1:] if kind == "o")
 
 
-def test_an_attempt_leaves_a_recording_that_asciinema_plays(desk: Bench) -> None:
-    agent = desk.open("shell")
-    result = desk.turn(agent, "printf '\\033[31mred\\033[0m caf\\303\\251\\n'")
+def test_an_attempt_leaves_a_recording_that_asciinema_plays(harness: Bench) -> None:
+    agent = harness.open("shell")
+    result = harness.turn(agent, "printf '\\033[31mred\\033[0m caf\\303\\251\\n'")
     assert result.recording is not None
-    events = lines(desk.blobs, result.recording)
+    events = lines(harness.blobs, result.recording)
     assert (events[0]["version"], events[0]["width"], events[0]["height"]) == (2, 100, 40)
     kinds = {kind for _, kind, _ in events[1:]}
     assert {"o", "i", "m"} <= kinds
     assert [at for at, _, _ in events[1:]] == sorted(at for at, _, _ in events[1:])
     assert "\x1b[31mred\x1b[0m café" in output(events)
-    path = desk.directory / "blobs" / result.recording
-    played = desk.once(f"{sys.executable} -m asciinema play --speed 1000 {path}")
+    path = harness.directory / "blobs" / result.recording
+    played = harness.once(f"{sys.executable} -m asciinema play --speed 1000 {path}")
     assert (played.status, played.error_message) == (TurnStatus.COMPLETED, None), played.output
     assert "red café" in played.output
-    assert "red café" in desk.once(f"{sys.executable} -m asciinema cat {path}").output
+    assert "red café" in harness.once(f"{sys.executable} -m asciinema cat {path}").output
 
 
-def test_each_attempt_of_a_warm_agent_has_its_own_recording(desk: Bench) -> None:
-    agent = desk.open("shell")
-    first, second = desk.turn(agent, "echo one"), desk.turn(agent, "echo two")
+def test_each_attempt_of_a_warm_agent_has_its_own_recording(harness: Bench) -> None:
+    agent = harness.open("shell")
+    first, second = harness.turn(agent, "echo one"), harness.turn(agent, "echo two")
     assert first.recording is not None
     assert second.recording is not None
     assert first.recording != second.recording
-    assert "two" not in output(lines(desk.blobs, first.recording))
-    assert "one" not in output(lines(desk.blobs, second.recording))
+    assert "two" not in output(lines(harness.blobs, first.recording))
+    assert "one" not in output(lines(harness.blobs, second.recording))
 
 
 def test_split_utf8_character_is_reassembled(blobs: DirectoryBlobs) -> None:

@@ -32,12 +32,14 @@ QUICK = Rules(
 class WebhookHarness:
     """A stored webhook and its delivery handler."""
 
-    def __init__(self, clerk: StoreDriver, url: str, *, rules: Rules = QUICK, where: egress.Rules = INSIDE) -> None:
-        self.clerk = clerk
+    def __init__(
+        self, store_driver: StoreDriver, url: str, *, rules: Rules = QUICK, where: egress.Rules = INSIDE
+    ) -> None:
+        self.store_driver = store_driver
         self.ids = SystemIds()
         self.telemetry = PrometheusTelemetry(process="test", version="1")
         made = webhooks.create(
-            clerk.store.webhooks,
+            store_driver.store.webhooks,
             self.ids,
             webhooks.Limits(INSIDE, timedelta(seconds=0.3)),
             workspace_id=DEFAULT_WORKSPACE,
@@ -50,12 +52,18 @@ class WebhookHarness:
         )
         self.id, self.secret = made.webhook.id, made.secret
         self.deliver = DeliverWebhook(
-            clerk.store.deliveries, HttpCoreSender(where), SystemClock(), self.ids, self.telemetry, rules, version="1"
+            store_driver.store.deliveries,
+            HttpCoreSender(where),
+            SystemClock(),
+            self.ids,
+            self.telemetry,
+            rules,
+            version="1",
         )
 
     def end_run(self, run_id: str, status: RunStatus = RunStatus.COMPLETED) -> None:
-        self.clerk.submit(run_id=run_id, input="secret input")
-        self.clerk.settle(self.clerk.start(), status)
+        self.store_driver.submit(run_id=run_id, input="secret input")
+        self.store_driver.settle(self.store_driver.start(), status)
 
     def until_done(self) -> None:
         """Call the handler until it requests no further retry."""
@@ -68,7 +76,7 @@ class WebhookHarness:
 
     @property
     def deliveries(self) -> list[WebhookDelivery]:
-        return list(self.clerk.store.deliveries.list_deliveries(self.id, None).items)[::-1]
+        return list(self.store_driver.store.deliveries.list_deliveries(self.id, None).items)[::-1]
 
     def counted(self, outcome: str) -> float:
         text, _ = self.telemetry.exposition()
@@ -76,141 +84,145 @@ class WebhookHarness:
         return sum(float(line.removeprefix(name)) for line in text.decode().splitlines() if line.startswith(name))
 
 
-def test_finished_run_sends_signed_webhook(clerk: StoreDriver, receiver: Receiver) -> None:
-    desk = WebhookHarness(clerk, receiver.url)
-    desk.end_run("a")
-    desk.end_run("b", RunStatus.FAILED)
-    desk.until_done()
-    bodies = {got.verified(desk.secret)["run"]["id"]: got.verified(desk.secret) for got in receiver.got}
+def test_finished_run_sends_signed_webhook(store_driver: StoreDriver, receiver: Receiver) -> None:
+    harness = WebhookHarness(store_driver, receiver.url)
+    harness.end_run("a")
+    harness.end_run("b", RunStatus.FAILED)
+    harness.until_done()
+    bodies = {got.verified(harness.secret)["run"]["id"]: got.verified(harness.secret) for got in receiver.got}
     assert {run: body["type"] for run, body in bodies.items()} == {"a": "run.completed", "b": "run.failed"}
     for got in receiver.got:
         assert got.headers["content-type"] == "application/json"
         assert got.headers["user-agent"].startswith("oah-webhooks/")
-        assert got.id == got.verified(desk.secret)["id"]
+        assert got.id == got.verified(harness.secret)["id"]
         assert b"secret input" not in got.body
     numbers = [bodies[run]["number"] for run in ("a", "b")]
     assert numbers == sorted(numbers), "what receivers order by"
-    assert {each.state for each in desk.deliveries} == {DeliveryState.DELIVERED}
-    assert desk.counted("delivered") == 2
+    assert {each.state for each in harness.deliveries} == {DeliveryState.DELIVERED}
+    assert harness.counted("delivered") == 2
 
 
-def test_delivery_is_retried_until_accepted(clerk: StoreDriver, receiver: Receiver) -> None:
+def test_delivery_is_retried_until_accepted(store_driver: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [status(500, "busy"), status(302, location="/"), receiver.hang_up, status(200, "thanks")]
-    desk = WebhookHarness(clerk, receiver.url)
-    desk.end_run("a")
-    desk.until_done()
+    harness = WebhookHarness(store_driver, receiver.url)
+    harness.end_run("a")
+    harness.until_done()
     assert len({(got.id, got.body) for got in receiver.got}) == 1, "one message, four times"
-    [delivery] = desk.deliveries
+    [delivery] = harness.deliveries
     assert delivery.state is DeliveryState.DELIVERED
     outcomes = [(entry["try"], entry["outcome"], entry.get("status")) for entry in delivery.log]
     assert outcomes == [(1, "failed", 500), (2, "failed", 302), (3, "failed", None), (4, "delivered", 200)]
     assert delivery.log[0]["excerpt"] == "busy"
     assert delivery.log[2]["error"].startswith("protocol:")
     assert all(entry["duration_ms"] >= 0 and entry["at"].endswith("Z") for entry in delivery.log)
-    assert (desk.counted("retried"), desk.counted("delivered")) == (3, 1)
+    assert (harness.counted("retried"), harness.counted("delivered")) == (3, 1)
 
 
-def test_a_receiver_that_takes_too_long_is_a_failure(clerk: StoreDriver, receiver: Receiver) -> None:
+def test_a_receiver_that_takes_too_long_is_a_failure(store_driver: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [receiver.silence, status(204)]
-    desk = WebhookHarness(clerk, receiver.url)
-    desk.end_run("a")
-    desk.until_done()
-    [delivery] = desk.deliveries
+    harness = WebhookHarness(store_driver, receiver.url)
+    harness.end_run("a")
+    harness.until_done()
+    [delivery] = harness.deliveries
     assert [entry["outcome"] for entry in delivery.log] == ["failed", "delivered"]
     assert delivery.log[0]["error"].startswith("timeout:")
     assert 250 <= delivery.log[0]["duration_ms"] < 5_000
 
 
-def test_exhausted_delivery_is_dead_lettered(clerk: StoreDriver, receiver: Receiver) -> None:
+def test_exhausted_delivery_is_dead_lettered(store_driver: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [status(500)]
-    desk = WebhookHarness(clerk, receiver.url)
-    desk.end_run("a")
-    desk.until_done()
-    [delivery] = desk.deliveries
+    harness = WebhookHarness(store_driver, receiver.url)
+    harness.end_run("a")
+    harness.until_done()
+    [delivery] = harness.deliveries
     assert (delivery.state, len(delivery.log), len(receiver.got)) == (DeliveryState.FAILED, 4, 4)
-    [letter] = clerk.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items
+    [letter] = store_driver.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items
     assert (letter.subject, letter.attempts) == (delivery.id, 4)
-    assert (desk.counted("retried"), desk.counted("failed")) == (3, 1)
+    assert (harness.counted("retried"), harness.counted("failed")) == (3, 1)
 
     receiver.answers = [status(204)]
-    clerk.store.deliveries.redeliver(desk.id, delivery.id, None, by="someone")
-    desk.until_done()
-    assert desk.deliveries[0].state is DeliveryState.DELIVERED
+    store_driver.store.deliveries.redeliver(harness.id, delivery.id, None, by="someone")
+    harness.until_done()
+    assert harness.deliveries[0].state is DeliveryState.DELIVERED
     assert len({(got.id, got.body) for got in receiver.got}) == 1, "a receiver knows it again"
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_status_410_disables_webhook(clerk: StoreDriver, receiver: Receiver) -> None:
+def test_status_410_disables_webhook(store_driver: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [status(410)]
-    desk = WebhookHarness(clerk, receiver.url)
+    harness = WebhookHarness(store_driver, receiver.url)
     for name in "abc":
-        desk.end_run(name)
-    desk.until_done()
-    found = clerk.store.webhooks.get_webhook(desk.id, None)
+        harness.end_run(name)
+    harness.until_done()
+    found = store_driver.store.webhooks.get_webhook(harness.id, None)
     assert (found.active, found.off_reason) == (False, "gone")
-    desk.end_run("d")
-    desk.until_done()
-    assert len(desk.deliveries) == 3
+    harness.end_run("d")
+    harness.until_done()
+    assert len(harness.deliveries) == 3
 
 
-def test_persistent_failure_disables_webhook(clerk: StoreDriver, receiver: Receiver) -> None:
+def test_persistent_failure_disables_webhook(store_driver: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [status(500)]
-    desk = WebhookHarness(
-        clerk, receiver.url, rules=Rules(tries=50, first=timedelta(0), longest_pause=timedelta(0), rounds=10)
+    harness = WebhookHarness(
+        store_driver, receiver.url, rules=Rules(tries=50, first=timedelta(0), longest_pause=timedelta(0), rounds=10)
     )
     for name in "ab":
-        desk.end_run(name)
-    desk.until_done()
-    found = clerk.store.webhooks.get_webhook(desk.id, None)
+        harness.end_run(name)
+    harness.until_done()
+    found = store_driver.store.webhooks.get_webhook(harness.id, None)
     assert (found.active, found.off_reason, found.failures) == (False, "failing", 10)
     assert len(receiver.got) == 2 + 9, "both once, then one at a time"
-    assert {each.state for each in desk.deliveries} == {DeliveryState.PENDING}, "nothing is lost"
+    assert {each.state for each in harness.deliveries} == {DeliveryState.PENDING}, "nothing is lost"
     receiver.answers = [status(204)]
-    clerk.store.webhooks.update_webhook(desk.id, None, {"active": True}, by="someone")
-    desk.until_done()
-    assert {each.state for each in desk.deliveries} == {DeliveryState.DELIVERED}
+    store_driver.store.webhooks.update_webhook(harness.id, None, {"active": True}, by="someone")
+    harness.until_done()
+    assert {each.state for each in harness.deliveries} == {DeliveryState.DELIVERED}
 
 
-def test_private_address_is_rejected_at_delivery(clerk: StoreDriver, receiver: Receiver) -> None:
-    desk = WebhookHarness(clerk, receiver.url, where=egress.Rules())
-    desk.end_run("a")
-    desk.until_done()
-    [delivery] = desk.deliveries
+def test_private_address_is_rejected_at_delivery(store_driver: StoreDriver, receiver: Receiver) -> None:
+    harness = WebhookHarness(store_driver, receiver.url, where=egress.Rules())
+    harness.end_run("a")
+    harness.until_done()
+    [delivery] = harness.deliveries
     assert delivery.state is DeliveryState.FAILED
     assert {entry["error"] for entry in delivery.log} == {"refused: 127.0.0.1 is a loopback address"}
     assert receiver.got == []
 
 
-def test_interrupted_delivery_is_logged_and_retried(clerk: StoreDriver, receiver: Receiver) -> None:
-    desk = WebhookHarness(clerk, receiver.url)
-    desk.end_run("a")
-    taken = clerk.store.deliveries.claim_deliveries(desk.id, limit=16, hold=timedelta(0))  # Simulate a crash here.
-    clerk.behind.query("UPDATE webhook_deliveries SET next_at = created_at")
-    desk.until_done()
-    [delivery] = desk.deliveries
+def test_interrupted_delivery_is_logged_and_retried(store_driver: StoreDriver, receiver: Receiver) -> None:
+    harness = WebhookHarness(store_driver, receiver.url)
+    harness.end_run("a")
+    taken = store_driver.store.deliveries.claim_deliveries(
+        harness.id, limit=16, hold=timedelta(0)
+    )  # Simulate a crash here.
+    store_driver.behind.query("UPDATE webhook_deliveries SET next_at = created_at")
+    harness.until_done()
+    [delivery] = harness.deliveries
     assert [entry["outcome"] for entry in delivery.log] == ["interrupted", "delivered"]
     assert receiver.got[0].id == taken.sendings[0].id
 
 
-def test_a_test_delivery_is_tried_once(clerk: StoreDriver, receiver: Receiver) -> None:
+def test_a_test_delivery_is_tried_once(store_driver: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [status(500), status(204)]
-    desk = WebhookHarness(clerk, receiver.url)
+    harness = WebhookHarness(store_driver, receiver.url)
     for state in (DeliveryState.FAILED, DeliveryState.DELIVERED):
-        made = clerk.store.deliveries.add_test_delivery(desk.id, None, by="someone")
-        desk.until_done()
-        found = clerk.store.deliveries.get_delivery(desk.id, made.id, None)
+        made = store_driver.store.deliveries.add_test_delivery(harness.id, None, by="someone")
+        harness.until_done()
+        found = store_driver.store.deliveries.get_delivery(harness.id, made.id, None)
         assert (found.state, len(found.log)) == (state, 1)
-        body = receiver.got[-1].verified(desk.secret)
+        body = receiver.got[-1].verified(harness.secret)
         assert (body["type"], body["run"], body["session_id"]) == ("webhook.test", None, None)
-    assert clerk.store.webhooks.get_webhook(desk.id, None).failures == 0
+    assert store_driver.store.webhooks.get_webhook(harness.id, None).failures == 0
 
 
-def test_backlog_is_delivered_in_batches(clerk: StoreDriver, receiver: Receiver) -> None:
-    desk = WebhookHarness(clerk, receiver.url)
-    webhooks.update(clerk.store.webhooks, webhooks.Limits(INSIDE), desk.id, None, {"timeout_seconds": 20}, by="someone")
+def test_backlog_is_delivered_in_batches(store_driver: StoreDriver, receiver: Receiver) -> None:
+    harness = WebhookHarness(store_driver, receiver.url)
+    webhooks.update(
+        store_driver.store.webhooks, webhooks.Limits(INSIDE), harness.id, None, {"timeout_seconds": 20}, by="someone"
+    )
     for number in range(50):
-        desk.end_run(f"r{number}")
-    desk.until_done()
+        harness.end_run(f"r{number}")
+    harness.until_done()
     assert len(receiver.got) == len({got.id for got in receiver.got}) == 50
 
 
@@ -227,22 +239,26 @@ def test_backlog_is_delivered_in_batches(clerk: StoreDriver, receiver: Receiver)
         ({"description": "\0"}, "invalid_text"),
     ],
 )
-def test_invalid_webhook_change_is_rejected(clerk: StoreDriver, receiver: Receiver, change: dict, code: str) -> None:
-    desk = WebhookHarness(clerk, receiver.url)
+def test_invalid_webhook_change_is_rejected(
+    store_driver: StoreDriver, receiver: Receiver, change: dict, code: str
+) -> None:
+    harness = WebhookHarness(store_driver, receiver.url)
     with pytest.raises(InvalidRequest) as refused:
-        webhooks.update(clerk.store.webhooks, webhooks.Limits(INSIDE), desk.id, None, change, by="someone")
+        webhooks.update(store_driver.store.webhooks, webhooks.Limits(INSIDE), harness.id, None, change, by="someone")
     assert refused.value.code == code
-    assert clerk.store.webhooks.get_webhook(desk.id, None).url == receiver.url
+    assert store_driver.store.webhooks.get_webhook(harness.id, None).url == receiver.url
 
 
 @pytest.mark.parametrize(("overlap", "count"), [(3600, 2), (0.000001, 1), (0, 1)])
-def test_replaced_secret_signs_until_the_overlap_ends(clerk: StoreDriver, receiver: Receiver, overlap, count) -> None:
-    desk, new = WebhookHarness(clerk, receiver.url), encode_secret(b"n" * 32)
+def test_replaced_secret_signs_until_the_overlap_ends(
+    store_driver: StoreDriver, receiver: Receiver, overlap, count
+) -> None:
+    harness, new = WebhookHarness(store_driver, receiver.url), encode_secret(b"n" * 32)
     for seconds in (3600, overlap):  # repeating the request must not displace the old secret
         changes = {"secret": new, "secret_overlap_seconds": seconds}
-        webhooks.update(clerk.store.webhooks, webhooks.Limits(), desk.id, None, changes, by="someone")
-    desk.end_run("a")
-    desk.until_done()
+        webhooks.update(store_driver.store.webhooks, webhooks.Limits(), harness.id, None, changes, by="someone")
+    harness.end_run("a")
+    harness.until_done()
     got = receiver.got[0]
     assert len(got.headers["webhook-signature"].split()) == count
-    assert all(got.verified(secret) for secret in (new, desk.secret)[:count])
+    assert all(got.verified(secret) for secret in (new, harness.secret)[:count])

@@ -42,7 +42,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
 
 
 @pytest.fixture
-def desk(shared: Bench) -> Iterator[Bench]:
+def harness(shared: Bench) -> Iterator[Bench]:
     yield shared.fresh()
     shared.close_agents()
 
@@ -51,28 +51,28 @@ def script(*actions: list) -> str:
     return json.dumps(actions)
 
 
-def test_reply_is_exact_streamed_and_recorded(desk: Bench) -> None:
-    agent, control, delivered = desk.open("minimal"), HeldTurn(), []
+def test_reply_is_exact_streamed_and_recorded(harness: Bench) -> None:
+    agent, control, delivered = harness.open("minimal"), HeldTurn(), []
     text = "# Title\r\n\n\t**é☃** \x1b[0m " + "x" * 500_000 + "\n"
-    result = desk.turn(agent, text, control=control, delivered=delivered.append)
+    result = harness.turn(agent, text, control=control, delivered=delivered.append)
     assert (result.status, result.source, result.keep_warm, delivered) == ("completed", "acp", True, ["confirmed"])
     assert result.output == control.text == text
     assert not result.usage
-    result = desk.turn(agent, script(["say", "ab", 2]))
-    assert b"abab" in desk.blobs.get(result.recording)
+    result = harness.turn(agent, script(["say", "ab", 2]))
+    assert b"abab" in harness.blobs.get(result.recording)
     assert "abab" in agent.live_view.screen().text
 
 
-def test_stray_output_and_unknown_messages_are_tolerated(desk: Bench) -> None:
+def test_stray_output_and_unknown_messages_are_tolerated(harness: Bench) -> None:
     actions = ["request", "fs/read_text_file"], ["shell", "echo banner"], ["update", {"sessionUpdate": ["new"]}]
-    result = desk.turn(desk.open("minimal"), script(*actions))
+    result = harness.turn(harness.open("minimal"), script(*actions))
     assert (result.status, result.output) == ("completed", "Method not found")
 
 
-def test_parallel_permission_requests_become_consecutive_questions(desk: Bench) -> None:
-    agent, control = desk.open("minimal"), HeldTurn()
+def test_parallel_permission_requests_become_consecutive_questions(harness: Bench) -> None:
+    agent, control = harness.open("minimal"), HeldTurn()
     control.answers = ["always"]
-    result = desk.turn(agent, script(["ask", "ls", "make", "git push"]), control=control)
+    result = harness.turn(agent, script(["ask", "ls", "make", "git push"]), control=control)
     assert (result.status, result.question.text.splitlines()[1], agent.warm) == ("waiting", "make", False)
     with pytest.raises(InvalidRequest, match="does not identify a choice"):
         agent.resume(REQUEST, "maybe", control)
@@ -83,91 +83,93 @@ def test_parallel_permission_requests_become_consecutive_questions(desk: Bench) 
     assert ended == {"ls": "completed", "make": "completed", "git push": "denied"}
 
 
-def test_cancel_keeps_the_process(desk: Bench) -> None:
-    agent, control = desk.open("minimal"), HeldTurn(cancel_when="partial")
+def test_cancel_keeps_the_process(harness: Bench) -> None:
+    agent, control = harness.open("minimal"), HeldTurn(cancel_when="partial")
     request = TurnRequest(run_id="run_0", attempt=1, input=script(["say", "partial"], ["wait"]))
     result = agent.run_turn(request, control)
     assert (result.status, result.output, result.keep_warm) == ("cancelled", "partial", True)
-    assert desk.turn(agent, script(["ask", "ls"])).status == "waiting"
+    assert harness.turn(agent, script(["ask", "ls"])).status == "waiting"
     result = agent.resume(REQUEST, None, control)
     assert (result.status, result.output, result.keep_warm) == ("cancelled", "dismissed", True)
-    assert desk.turn(agent, "next").output == "next"
+    assert harness.turn(agent, "next").output == "next"
 
 
-def test_program_that_ignores_a_cancel_is_killed(desk: Bench) -> None:
+def test_program_that_ignores_a_cancel_is_killed(harness: Bench) -> None:
     text = script(["say", "go"], ["shell", f"setsid sleep {sleep_argument(7401)}"])
-    result = desk.turn(desk.open("minimal"), text, control=HeldTurn(cancel_when="go"))
+    result = harness.turn(harness.open("minimal"), text, control=HeldTurn(cancel_when="go"))
     assert (result.status, result.keep_warm, sleeping_pids(7401)) == ("cancelled", False, [])
 
 
-def test_forced_cancel_kills_commands_that_the_program_leaves_running(desk: Bench) -> None:
+def test_forced_cancel_kills_commands_that_the_program_leaves_running(harness: Bench) -> None:
     class Forced(HeldTurn):
         def kill_after(self) -> timedelta:
             return timedelta(seconds=30)
 
     text = script(["shell", f"setsid sleep {sleep_argument(7402)} &"], ["say", "go"], ["wait"])
-    result = desk.turn(desk.open("minimal"), text, control=Forced(cancel_when="go"))
+    result = harness.turn(harness.open("minimal"), text, control=Forced(cancel_when="go"))
     assert (result.status, result.tree_empty, sleeping_pids(7402)) == ("cancelled", True, [])
 
 
-def test_cancel_kills_a_program_whose_tool_call_stays_open(desk: Bench) -> None:
+def test_cancel_kills_a_program_whose_tool_call_stays_open(harness: Bench) -> None:
     text = script(["update", {"sessionUpdate": "tool_call", "toolCallId": "a"}], ["say", "go"], ["wait"])
-    result = desk.turn(desk.open("minimal"), text, control=HeldTurn(cancel_when="go"))
+    result = harness.turn(harness.open("minimal"), text, control=HeldTurn(cancel_when="go"))
     assert (result.status, result.tree_empty) == ("cancelled", True)
 
 
-def test_idle_timeout_kills_a_silent_program(desk: Bench) -> None:
-    result = desk.turn(desk.open("minimal"), script(["wait"]), idle=timedelta(seconds=0.3))
+def test_idle_timeout_kills_a_silent_program(harness: Bench) -> None:
+    result = harness.turn(harness.open("minimal"), script(["wait"]), idle=timedelta(seconds=0.3))
     assert (result.status, result.error_code, result.tree_empty) == ("timed_out", "idle_timeout", True)
 
 
-def test_lease_expiry_kills_the_program(desk: Bench) -> None:
+def test_lease_expiry_kills_the_program(harness: Bench) -> None:
     with pytest.raises(LeaseError):
-        desk.turn(desk.open("minimal", deadline_boottime=boottime() + 3), script(["wait"]))
-    eventually(lambda: not desk.host.live_agent_ids())
+        harness.turn(harness.open("minimal", deadline_boottime=boottime() + 3), script(["wait"]))
+    eventually(lambda: not harness.host.live_agent_ids())
 
 
-def test_steering_reaches_the_running_turn(desk: Bench) -> None:
-    agent, patience = desk.open("full"), timedelta(seconds=30)
+def test_steering_reaches_the_running_turn(harness: Bench) -> None:
+    agent, patience = harness.open("full"), timedelta(seconds=30)
     with ThreadPoolExecutor(1) as pool:
         delivery = pool.submit(agent.steer, "use tabs", patience)
-        assert desk.turn(agent, script(["wait"])).output == "use tabs"
+        assert harness.turn(agent, script(["wait"])).output == "use tabs"
     assert delivery.result() is InputDelivery.DELIVERED
-    assert desk.open("minimal").steer("use tabs", patience) is InputDelivery.UNSUPPORTED
+    assert harness.open("minimal").steer("use tabs", patience) is InputDelivery.UNSUPPORTED
 
 
-def test_close_from_another_thread_ends_the_turn(desk: Bench) -> None:
-    agent, control = desk.open("minimal"), HeldTurn()
+def test_close_from_another_thread_ends_the_turn(harness: Bench) -> None:
+    agent, control = harness.open("minimal"), HeldTurn()
     with ThreadPoolExecutor(1) as pool:
-        turn = pool.submit(desk.turn, agent, script(["say", "go"], ["wait"]), control=control)
+        turn = pool.submit(harness.turn, agent, script(["say", "go"], ["wait"]), control=control)
         eventually(lambda: control.text)
         assert agent.close(timedelta(0))
     assert (turn.result().status, turn.result().keep_warm) == ("failed", False)
 
 
-def test_provider_error_fails_the_run_and_keeps_the_process(desk: Bench) -> None:
-    result = desk.turn(desk.open("minimal"), script(["respond", {"error": {"code": 429, "message": "Slow down"}}]))
+def test_provider_error_fails_the_run_and_keeps_the_process(harness: Bench) -> None:
+    result = harness.turn(
+        harness.open("minimal"), script(["respond", {"error": {"code": 429, "message": "Slow down"}}])
+    )
     assert (result.error_code, result.error_message, result.keep_warm) == ("provider_rate_limit", "Slow down", True)
 
 
 @pytest.mark.parametrize("code", [0, 3])
-def test_exit_during_a_turn_is_a_failure(desk: Bench, code: int) -> None:
-    result = desk.turn(desk.open("minimal"), script(["say", "half"], ["shell", "echo oops >&2"], ["exit", code]))
+def test_exit_during_a_turn_is_a_failure(harness: Bench, code: int) -> None:
+    result = harness.turn(harness.open("minimal"), script(["say", "half"], ["shell", "echo oops >&2"], ["exit", code]))
     assert (result.status, result.error_code, result.output) == ("failed", "agent_exited", "half")
     assert result.error_message.endswith(f"status {code} during the turn: oops")
 
 
-def test_oversized_message_fails_the_run(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_message_fails_the_run(harness: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pipes, "MAX_MESSAGE_BYTES", 10_000)
-    result = desk.turn(desk.open("minimal"), script(["say", "x", 100_000]))
+    result = harness.turn(harness.open("minimal"), script(["say", "x", 100_000]))
     assert (result.error_code, result.tree_empty) == ("agent_protocol_error", True)
 
 
-def test_slash_command_needs_consent(desk: Bench) -> None:
-    agent = desk.open("minimal")
-    assert desk.turn(agent, " /logout").error_code == "command_refused"
-    assert desk.turn(agent, "/compact", command=True).output == "/compact"
-    assert desk.turn(agent, "/src/a.py fails").output == "/src/a.py fails"
+def test_slash_command_needs_consent(harness: Bench) -> None:
+    agent = harness.open("minimal")
+    assert harness.turn(agent, " /logout").error_code == "command_refused"
+    assert harness.turn(agent, "/compact", command=True).output == "/compact"
+    assert harness.turn(agent, "/src/a.py fails").output == "/src/a.py fails"
 
 
 @pytest.mark.parametrize(
@@ -179,14 +181,14 @@ def test_slash_command_needs_consent(desk: Bench) -> None:
     ],
 )
 def test_new_process_resumes_without_a_rolled_back_turn(
-    desk: Bench, tmp_path: Path, profile: str, voided: str, kind: str, history: str
+    harness: Bench, tmp_path: Path, profile: str, voided: str, kind: str, history: str
 ) -> None:
-    first = desk.open(profile, home=str(tmp_path))
-    desk.turn(first, "one")
-    ref = desk.turn(first, "two").session_ref
+    first = harness.open(profile, home=str(tmp_path))
+    harness.turn(first, "one")
+    ref = harness.turn(first, "two").session_ref
     first.close(timedelta(0))
-    second = desk.open(profile, home=str(tmp_path), session_ref=ref, is_voided=lambda run: run == voided)
-    assert (second.resume_info.kind, desk.turn(second, script(["history"])).output) == (kind, history)
+    second = harness.open(profile, home=str(tmp_path), session_ref=ref, is_voided=lambda run: run == voided)
+    assert (second.resume_info.kind, harness.turn(second, script(["history"])).output) == (kind, history)
 
 
 @pytest.mark.parametrize(
@@ -201,29 +203,29 @@ def test_new_process_resumes_without_a_rolled_back_turn(
         ("full", {"session/load": {"result": {}}, "session/set_mode": {"error": {}}}, "agent_not_ready", "mode 'ask'"),
     ],
 )
-def test_failed_start_names_its_cause(desk: Bench, profile: str, responses: dict, code: str, message: str) -> None:
+def test_failed_start_names_its_cause(harness: Bench, profile: str, responses: dict, code: str, message: str) -> None:
     with pytest.raises(AgentError, match=message) as caught:
-        desk.open(profile, session_ref="unknown", env={"RESPONSES": json.dumps(responses)})
+        harness.open(profile, session_ref="unknown", env={"RESPONSES": json.dumps(responses)})
     assert caught.value.code == code
 
 
 @pytest.mark.parametrize(("actions", "kept"), [([], False), ([["say", "half"]], True)])
 def test_repeated_run_keeps_its_earlier_prompt_only_if_it_was_answered(
-    desk: Bench, tmp_path: Path, actions: list, kept: bool
+    harness: Bench, tmp_path: Path, actions: list, kept: bool
 ) -> None:
-    first = desk.open("full", home=str(tmp_path))
-    desk.turn(first, "one")
-    ref = desk.turn(first, script(*actions, ["exit", 1])).session_ref
-    second = desk.open("full", home=str(tmp_path), session_ref=ref, run_id="run_2")
+    first = harness.open("full", home=str(tmp_path))
+    harness.turn(first, "one")
+    ref = harness.turn(first, script(*actions, ["exit", 1])).session_ref
+    second = harness.open("full", home=str(tmp_path), session_ref=ref, run_id="run_2")
     repeated = second.run_turn(TurnRequest(run_id="run_2", attempt=2, input="again"), HeldTurn())
     assert repeated.output == "again" + (REPEAT_NOTE if kept else "")
-    history = desk.turn(second, script(["history"])).output
+    history = harness.turn(second, script(["history"])).output
     assert (history.startswith("one"), "exit" in history) == (True, kept)
 
 
-def test_close_lets_the_program_exit_and_leaks_no_descriptor(desk: Bench) -> None:
+def test_close_lets_the_program_exit_and_leaks_no_descriptor(harness: Bench) -> None:
     before = processes.descriptors(os.getpid())
-    agent = desk.open("minimal")
+    agent = harness.open("minimal")
     assert agent.close(timedelta(seconds=30))
     assert agent.started_process.poll().exit_code == 0
     assert processes.descriptors(os.getpid()) <= before

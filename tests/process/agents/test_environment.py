@@ -66,7 +66,7 @@ print("reported")
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
-    directory = tmp_path_factory.mktemp("desk")
+    directory = tmp_path_factory.mktemp("harness")
     profiles = directory / "agents.d"
     profiles.mkdir()
     for text in (_SCREEN, _COMMAND):
@@ -79,10 +79,12 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
 
 @pytest.mark.parametrize("driver", ["screen", "screen-headless", "command"])
 def test_all_drivers_provide_same_environment(shared: Bench, driver: str) -> None:
-    desk, out = shared.fresh(), shared.directory / f"{driver}.json"
-    work = desk.directory / f"work-{driver}"
-    agent = desk.open(driver, env={"TOKEN": SECRET}, cwd=str(work), own_cwd=True, session_id="ses_7", worker_id="w.9")
-    result = desk.turn(agent, f"python3 -I -S {desk.directory}/report.py {out}", env=RUN)
+    harness, out = shared.fresh(), shared.directory / f"{driver}.json"
+    work = harness.directory / f"work-{driver}"
+    agent = harness.open(
+        driver, env={"TOKEN": SECRET}, cwd=str(work), own_cwd=True, session_id="ses_7", worker_id="w.9"
+    )
+    result = harness.turn(agent, f"python3 -I -S {harness.directory}/report.py {out}", env=RUN)
     assert result.status is TurnStatus.COMPLETED and "reported" in result.output, result
     found = json.loads(out.read_text())
     env = found["env"]
@@ -90,26 +92,26 @@ def test_all_drivers_provide_same_environment(shared: Bench, driver: str) -> Non
     told = {**env, **dict(line.split("=", 1) for line in found["told"].splitlines())}
     assert {each: told.get(each) for each in RUN} == RUN
     assert (env["OAH_SESSION_ID"], env["OAH_WORKER_ID"], env["TOKEN"]) == ("ses_7", "w.9", SECRET)
-    assert env["HOME"] == str(desk.directory / "home") and found["cwd"] == str(work)
+    assert env["HOME"] == str(harness.directory / "home") and found["cwd"] == str(work)
     assert not [each for each in env if each.startswith(("PYTEST", "VIRTUAL_ENV", "CI"))], "nothing of the worker's own"
     assert (found["files"], found["bytes"], found["cpu"]) == ([123, 123], [1048576, 1048576], [77, 77])
     assert found["core"] == [0, 0]
     assert found["session"] != os.getsid(0) and found["tty"] != 0 and found["umask"] == 0o022
     assert not [each for each in found["commands"] if SECRET in each or RUN["OAH_RUN_KEY"] in each]
-    desk.close_agents()
+    harness.close_agents()
     assert processes.with_argument(SECRET) == []
     assert result.recording is not None
-    recording = desk.blobs.get(result.recording) or b""
+    recording = harness.blobs.get(result.recording) or b""
     header = json.loads(recording.splitlines()[0])
     assert set(header.get("env", {})) <= {"TERM", "SHELL"}
     assert SECRET.encode() not in recording and RUN["OAH_RUN_KEY"].encode() not in recording
 
 
 def test_scratch_directories_with_run_keys_are_removed(shared: Bench) -> None:
-    desk = shared.fresh()
-    agent = desk.open("screen")
-    desk.turn(agent, "true", env=RUN)
-    kept = list((desk.directory / "scratch").glob("*/run.env"))
+    harness = shared.fresh()
+    agent = harness.open("screen")
+    harness.turn(agent, "true", env=RUN)
+    kept = list((harness.directory / "scratch").glob("*/run.env"))
     assert [oct(Path(each).stat().st_mode & 0o777) for each in kept] == ["0o600"]
-    desk.close_agents()
-    assert list((desk.directory / "scratch").iterdir()) == []
+    harness.close_agents()
+    assert list((harness.directory / "scratch").iterdir()) == []

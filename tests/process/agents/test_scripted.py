@@ -19,74 +19,74 @@ DONE, FAILED, CANCELLED, TIMED_OUT = TurnStatus.COMPLETED, TurnStatus.FAILED, Tu
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
-    with bench(tmp_path_factory.mktemp("desk")) as made:
+    with bench(tmp_path_factory.mktemp("harness")) as made:
         yield made
 
 
 @pytest.fixture
-def desk(shared: Bench) -> Iterator[Bench]:
+def harness(shared: Bench) -> Iterator[Bench]:
     yield shared.fresh()
     shared.close_agents()
 
 
-def test_script_controls_output_and_exit(desk: Bench) -> None:
-    agent = desk.open("scripted")
-    assert desk.turn(agent, "hello\n[[say there]]").output == "said: hello\nthere\n"
-    result = desk.turn(agent, "[[status 6]]")
+def test_script_controls_output_and_exit(harness: Bench) -> None:
+    agent = harness.open("scripted")
+    assert harness.turn(agent, "hello\n[[say there]]").output == "said: hello\nthere\n"
+    result = harness.turn(agent, "[[status 6]]")
     assert (result.status, result.exit_code, result.keep_warm) == (FAILED, 6, True)
-    result = desk.turn(agent, "[[say last]]\n[[exit 0]]")
+    result = harness.turn(agent, "[[say last]]\n[[exit 0]]")
     assert (result.status, result.output, result.keep_warm) == (DONE, "last\n", False)
 
 
-def test_echo_and_raw_mode_change_nothing_about_the_answer(desk: Bench) -> None:
-    agent = desk.open("scripted")
-    desk.turn(agent, "[[echo on]]")
-    assert desk.turn(agent, "with echo").output == "said: with echo\n"
-    assert desk.turn(agent, "[[raw]]\nraw\n[[cooked]]").output == "said: raw\n"
-    assert desk.turn(agent, "cooked again").output == "said: cooked again\n"
+def test_echo_and_raw_mode_change_nothing_about_the_answer(harness: Bench) -> None:
+    agent = harness.open("scripted")
+    harness.turn(agent, "[[echo on]]")
+    assert harness.turn(agent, "with echo").output == "said: with echo\n"
+    assert harness.turn(agent, "[[raw]]\nraw\n[[cooked]]").output == "said: raw\n"
+    assert harness.turn(agent, "cooked again").output == "said: cooked again\n"
 
 
-def test_broken_and_split_characters_do_not_break_the_answer(desk: Bench) -> None:
-    result = desk.turn(desk.open("scripted"), "[[bytes e29883 41 ff c3a9 e298 42 0a]]")
+def test_broken_and_split_characters_do_not_break_the_answer(harness: Bench) -> None:
+    result = harness.turn(harness.open("scripted"), "[[bytes e29883 41 ff c3a9 e298 42 0a]]")
     assert result.status is DONE
     assert result.output == "☃A\ufffdé\ufffdB\n"
 
 
-def test_spinner_output_keeps_final_frame(desk: Bench) -> None:
-    assert desk.turn(desk.open("scripted"), "[[spinner 0.3]]").output == "done\n"
+def test_spinner_output_keeps_final_frame(harness: Bench) -> None:
+    assert harness.turn(harness.open("scripted"), "[[spinner 0.3]]").output == "done\n"
 
 
-def test_a_program_that_never_ends_its_turn_runs_into_the_timeout(desk: Bench) -> None:
+def test_a_program_that_never_ends_its_turn_runs_into_the_timeout(harness: Bench) -> None:
     for text in ("[[no-marker]]\nx", "[[hang]]", "[[dialog Proceed?]]"):
-        agent = desk.open("scripted")
-        assert desk.turn(agent, text, timeout=0.5).status is TIMED_OUT
+        agent = harness.open("scripted")
+        assert harness.turn(agent, text, timeout=0.5).status is TIMED_OUT
 
 
-def test_signal_ignoring_process_tree_is_killed(desk: Bench) -> None:
-    agent = desk.open("scripted")
+def test_signal_ignoring_process_tree_is_killed(harness: Bench) -> None:
+    agent = harness.open("scripted")
     text = f"[[ignore INT,TERM,HUP,QUIT]]\n[[grandchild {sleep_argument(7401)}]]\n[[say go]]\n[[hang]]"
-    result = desk.turn(agent, text, control=HeldTurn(cancel_when="go"))
+    result = harness.turn(agent, text, control=HeldTurn(cancel_when="go"))
     assert (result.status, result.tree_empty) == (CANCELLED, True)
     assert sleeping_pids(7401) == []
 
 
-def test_a_stopped_program_is_killed_too(desk: Bench) -> None:
-    result = desk.turn(desk.open("scripted"), "[[say go]]\n[[stop]]", control=HeldTurn(cancel_when="go"))
+def test_a_stopped_program_is_killed_too(harness: Bench) -> None:
+    result = harness.turn(harness.open("scripted"), "[[say go]]\n[[stop]]", control=HeldTurn(cancel_when="go"))
     assert (result.status, result.tree_empty) == (CANCELLED, True)
 
 
-def test_a_program_that_gives_its_terminal_up_is_ended(desk: Bench) -> None:
-    result = desk.turn(desk.open("scripted"), "[[say before]]\n[[leave]]")
+def test_a_program_that_gives_its_terminal_up_is_ended(harness: Bench) -> None:
+    result = harness.turn(harness.open("scripted"), "[[say before]]\n[[leave]]")
     assert (result.status, result.output, result.tree_empty) == (FAILED, "before\n", True)
     assert result.error_code == "agent_killed"
 
 
-def test_a_flood_keeps_head_and_tail_in_constant_memory(desk: Bench) -> None:
+def test_a_flood_keeps_head_and_tail_in_constant_memory(harness: Bench) -> None:
     """Memory stays bounded over 40 MB of output, and dropped bytes are counted."""
-    agent = desk.open("scripted")
-    desk.turn(agent, "[[flood 4000000]]")
+    agent = harness.open("scripted")
+    harness.turn(agent, "[[flood 4000000]]")
     before = _resident_kib()
-    result = desk.turn(agent, "[[say first]]\n[[flood 40000000]]\n[[say last]]", timeout=120)
+    result = harness.turn(agent, "[[say first]]\n[[flood 40000000]]\n[[say last]]", timeout=120)
     grown = _resident_kib() - before
     assert result.status is DONE
     assert result.output.startswith("first\n")  # Later output may have been dropped.
@@ -101,11 +101,11 @@ def _resident_kib() -> int:
         return int(file.read().split()[1]) * resource.getpagesize() // 1024
 
 
-def test_ledger_agent_records_process_lifetimes(desk: Bench, tmp_path: Path) -> None:
+def test_ledger_agent_records_process_lifetimes(harness: Bench, tmp_path: Path) -> None:
     ledger = tmp_path / "ledger"
     env = {"OAH_LEDGER": str(ledger)}
     for name in ("run_a", "run_b"):
-        agent = desk.open("ledger", env=env, run_id=name)
+        agent = harness.open("ledger", env=env, run_id=name)
         agent.bind(run_id=name, attempt=2)
         result = agent.run_turn(TurnRequest(run_id=name, attempt=2, input="0.3 grandchild"), HeldTurn())
         assert (result.status, result.tree_empty) == (DONE, True)
@@ -122,7 +122,7 @@ def test_ledger_agent_records_process_lifetimes(desk: Bench, tmp_path: Path) -> 
     assert sorted(gaps)[len(gaps) // 2] < 100_000_000
 
 
-def test_checker_detects_overlapping_attempts(desk: Bench, tmp_path: Path) -> None:
+def test_checker_detects_overlapping_attempts(harness: Bench, tmp_path: Path) -> None:
     """Negative control: the first attempt is still alive when the second starts."""
     ledger = tmp_path / "ledger"
     agent = Path(__file__).parents[3] / "oah" / "testing" / "ledger_agent.py"
@@ -133,15 +133,15 @@ for attempt in ("1", "2"):
     subprocess.Popen([sys.executable, {str(agent)!r}, "0.5"], env=env)
     time.sleep(0.1)
 """
-    desk.turn(desk.open("python"), text)
+    harness.turn(harness.open("python"), text)
     eventually(lambda: len({line.attempt for line in read_ledger(ledger)}) == 2, what="both attempts wrote")
     eventually(
         lambda: judge(read_ledger(ledger), [LedgerRun(run="r", session="s", position=1, attempt=2)]), what="a violation"
     )
 
 
-def test_the_scripted_agent_needs_nothing_but_python(desk: Bench) -> None:
-    agent = desk.open("scripted")
+def test_the_scripted_agent_needs_nothing_but_python(harness: Bench) -> None:
+    agent = harness.open("scripted")
     assert agent.process is not None
     command = Path(f"/proc/{agent.process.pid}/cmdline").read_bytes().split(b"\0")
     assert b"-I" in command

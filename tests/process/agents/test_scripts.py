@@ -25,14 +25,14 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
 
 
 @pytest.fixture
-def desk(shared: Bench) -> Iterator[Bench]:
+def harness(shared: Bench) -> Iterator[Bench]:
     yield shared
     shared.close_agents()
 
 
 @pytest.mark.parametrize("profile", ["shell", "exec"])
-def test_slow_consumer_loses_no_output(desk: Bench, profile: str) -> None:
-    agent = desk.open(profile)
+def test_slow_consumer_loses_no_output(harness: Bench, profile: str) -> None:
+    agent = harness.open(profile)
 
     class StallsUntilBufferIsFull(HeldTurn):
         def on_output(self, text: str) -> None:
@@ -43,19 +43,19 @@ def test_slow_consumer_loses_no_output(desk: Bench, profile: str) -> None:
             super().on_output(text)
 
     control = StallsUntilBufferIsFull()
-    result = desk.turn(agent, "echo; seq -f %099g 1 100000", control=control, timeout=120)
+    result = harness.turn(agent, "echo; seq -f %099g 1 100000", control=control, timeout=120)
     assert (result.status, result.dropped_bytes, result.output_cut) == (TurnStatus.COMPLETED, 0, False)
-    assert desk.blobs.get(result.output_blob) == b"\n" + b"".join(b"%099d\n" % n for n in range(1, 100_001))
+    assert harness.blobs.get(result.output_blob) == b"\n" + b"".join(b"%099d\n" % n for n in range(1, 100_001))
     assert control.text.count(LIMIT_NOTICE) == 1
     assert control.text.endswith("0100000\n")
 
 
-def test_background_job_is_not_blocked_between_runs(desk: Bench) -> None:
-    agent = desk.open("shell")
-    desk.turn(agent, "mkfifo gate; (read < gate; seq -f %099g 1 40000; touch flooded) &")
-    (desk.directory / "gate").write_text("\n")
-    eventually((desk.directory / "flooded").exists, within=60)
-    assert desk.turn(agent, "echo mine").output.startswith("mine\n")
+def test_background_job_is_not_blocked_between_runs(harness: Bench) -> None:
+    agent = harness.open("shell")
+    harness.turn(agent, "mkfifo gate; (read < gate; seq -f %099g 1 40000; touch flooded) &")
+    (harness.directory / "gate").write_text("\n")
+    eventually((harness.directory / "flooded").exists, within=60)
+    assert harness.turn(agent, "echo mine").output.startswith("mine\n")
 
 
 @pytest.mark.parametrize(
@@ -73,28 +73,28 @@ def test_background_job_is_not_blocked_between_runs(desk: Bench) -> None:
         ("printf() { :; }; read() { :; }; readonly status=1; PATH=", "", 0),
     ],
 )
-def test_shell_settings_last_for_one_run(desk: Bench, script: str, output: str, code: int) -> None:
-    agent = desk.open("shell")
-    result = desk.turn(agent, f"kept=yes; {script}")
+def test_shell_settings_last_for_one_run(harness: Bench, script: str, output: str, code: int) -> None:
+    agent = harness.open("shell")
+    result = harness.turn(agent, f"kept=yes; {script}")
     assert (result.output, result.exit_code, result.keep_warm) == (output, code, True)
-    result = desk.turn(agent, "false; echo $kept$unset; echo err >&2; false | true")
+    result = harness.turn(agent, "false; echo $kept$unset; echo err >&2; false | true")
     assert (result.output, result.exit_code) == ("yes\nerr\n", 0)
 
 
 @pytest.mark.parametrize("ending", ["true", "exec >log.txt; sh -c 'echo $((6 * 7)) >&2; exec sleep 60'"])
-def test_tracing_does_not_reveal_the_run_key(desk: Bench, ending: str) -> None:
-    agent, env = desk.open("shell"), {"OAH_RUN_KEY": "dummy-run-key"}
-    first = desk.turn(agent, f"set -x; {ending}", env=env, control=HeldTurn(cancel_when="42"))
-    second = desk.turn(agent, "echo ${#OAH_RUN_KEY}", env=env)
+def test_tracing_does_not_reveal_the_run_key(harness: Bench, ending: str) -> None:
+    agent, env = harness.open("shell"), {"OAH_RUN_KEY": "dummy-run-key"}
+    first = harness.turn(agent, f"set -x; {ending}", env=env, control=HeldTurn(cancel_when="42"))
+    second = harness.turn(agent, "echo ${#OAH_RUN_KEY}", env=env)
     assert second.output == "13\n"
     for result in (first, second):
-        recording = desk.blobs.get(result.recording)
+        recording = harness.blobs.get(result.recording)
         assert b"dummy-run-key" not in recording
         assert b"__oah" not in recording
 
 
-def test_failure_under_errexit_reports_that_the_shell_exited(desk: Bench) -> None:
-    result = desk.turn(desk.open("shell"), "set -e; echo before; false; echo after")
+def test_failure_under_errexit_reports_that_the_shell_exited(harness: Bench) -> None:
+    result = harness.turn(harness.open("shell"), "set -e; echo before; false; echo after")
     assert (result.output, result.exit_code, result.keep_warm) == ("before\n", 1, False)
     assert "the next run starts a new one" in result.error_message
 
@@ -104,19 +104,19 @@ def test_failure_under_errexit_reports_that_the_shell_exited(desk: Bench) -> Non
     [("shell", "read x", "steer ses_1"), ("python", "input()", "steer ses_1"), ("exec", "cat", "attach --write")],
 )
 def test_script_that_waits_for_input_says_so(
-    desk: Bench, monkeypatch: pytest.MonkeyPatch, profile: str, script: str, hint: str
+    harness: Bench, monkeypatch: pytest.MonkeyPatch, profile: str, script: str, hint: str
 ) -> None:
     monkeypatch.setattr(blocked_input, "HINT_SECONDS", 0.0)
     monkeypatch.setattr(blocked_input, "POLL_SECONDS", 0.0)
-    result = desk.turn(desk.open(profile), script, control=HeldTurn(cancel_when=hint))
+    result = harness.turn(harness.open(profile), script, control=HeldTurn(cancel_when=hint))
     assert result.status is TurnStatus.CANCELLED
     assert hint not in result.output
 
 
-def open_impatient(desk: Bench, monkeypatch: pytest.MonkeyPatch, profile: str) -> PtyAgent:
+def open_impatient(harness: Bench, monkeypatch: pytest.MonkeyPatch, profile: str) -> PtyAgent:
     """Open an agent whose built-in wait for input is a thousand times shorter."""
     monkeypatch.setattr(blocked_input, "POLL_SECONDS", 0.0)
-    agent = desk.open(profile)
+    agent = harness.open(profile)
     agent.profile = replace(agent.profile, input_eof=agent.profile.input_eof / 1000)
     return agent
 
@@ -130,20 +130,20 @@ def open_impatient(desk: Bench, monkeypatch: pytest.MonkeyPatch, profile: str) -
     ],
 )
 def test_unanswered_read_gets_end_of_file(
-    desk: Bench, monkeypatch: pytest.MonkeyPatch, profile: str, script: str
+    harness: Bench, monkeypatch: pytest.MonkeyPatch, profile: str, script: str
 ) -> None:
-    agent, control = open_impatient(desk, monkeypatch, profile), HeldTurn()
-    result = desk.turn(agent, script, control=control, timeout=None)
+    agent, control = open_impatient(harness, monkeypatch, profile), HeldTurn()
+    result = harness.turn(agent, script, control=control, timeout=None)
     assert (result.status, result.output) == (TurnStatus.COMPLETED, "end\n")
     assert control.text.count("sending end-of-file") == 1
     if profile != "exec":
-        assert desk.turn(agent, script, timeout=None).output == "end\n"
+        assert harness.turn(agent, script, timeout=None).output == "end\n"
 
 
-def test_prompt_for_any_key_is_not_answered(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    agent = open_impatient(desk, monkeypatch, "shell")
+def test_prompt_for_any_key_is_not_answered(harness: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    agent = open_impatient(harness, monkeypatch, "shell")
     script = "timeout --foreground 1 bash -c 'read -n1 key'; echo $?"
-    assert desk.turn(agent, script, control=HeldTurn(), timeout=None).output == "124\n"
+    assert harness.turn(agent, script, control=HeldTurn(), timeout=None).output == "124\n"
 
 
 class AnnouncedWait(HeldTurn):
@@ -153,29 +153,29 @@ class AnnouncedWait(HeldTurn):
 
 @pytest.mark.parametrize(("control", "timeout"), [(HeldTurn, 60), (AnnouncedWait, None)])
 def test_run_with_a_time_limit_or_an_announced_wait_gets_no_end_of_file(
-    desk: Bench, monkeypatch: pytest.MonkeyPatch, control: type[HeldTurn], timeout: float | None
+    harness: Bench, monkeypatch: pytest.MonkeyPatch, control: type[HeldTurn], timeout: float | None
 ) -> None:
-    agent = open_impatient(desk, monkeypatch, "shell")
-    assert desk.turn(agent, READ_FOR_A_SECOND, control=control(), timeout=timeout).output == "124\n"
+    agent = open_impatient(harness, monkeypatch, "shell")
+    assert harness.turn(agent, READ_FOR_A_SECOND, control=control(), timeout=timeout).output == "124\n"
 
 
-def test_run_that_has_received_input_gets_no_end_of_file(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    agent = open_impatient(desk, monkeypatch, "shell")
+def test_run_that_has_received_input_gets_no_end_of_file(harness: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    agent = open_impatient(harness, monkeypatch, "shell")
 
     class Answers(HeldTurn):
         def on_output(self, text: str) -> None:
             if "?" in text:
                 agent.live_view.send_keys(b"yes\n", LONG)
 
-    result = desk.turn(agent, f"echo '?'; read x; echo $x; {READ_FOR_A_SECOND}", control=Answers(), timeout=None)
+    result = harness.turn(agent, f"echo '?'; read x; echo $x; {READ_FOR_A_SECOND}", control=Answers(), timeout=None)
     assert result.output == "?\nyes\n124\n"
 
 
-def test_silent_script_gets_no_input_hint(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_script_gets_no_input_hint(harness: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(blocked_input, "HINT_SECONDS", 0.0)
     monkeypatch.setattr(blocked_input, "POLL_SECONDS", 0.0)
     control = HeldTurn()
-    assert desk.once("sleep 60", control=control, timeout=1).status is TurnStatus.TIMED_OUT
+    assert harness.once("sleep 60", control=control, timeout=1).status is TurnStatus.TIMED_OUT
     assert control.text == ""
 
 
@@ -188,12 +188,12 @@ def test_silent_script_gets_no_input_hint(desk: Bench, monkeypatch: pytest.Monke
         ("import sys\nsys.stdout.close()", ""),
     ],
 )
-def test_python_runs_scripts(desk: Bench, script: str, output: str) -> None:
-    result = desk.turn(desk.open("python"), script)
+def test_python_runs_scripts(harness: Bench, script: str, output: str) -> None:
+    result = harness.turn(harness.open("python"), script)
     assert (result.status, result.output) == (TurnStatus.COMPLETED, output)
 
 
 @pytest.mark.parametrize("line", ["#!/bin/bash", "#! /usr/bin/env bash", "#!/bin/bash -eu "])
-def test_exec_uses_the_interpreter_of_the_shebang_line(desk: Bench, line: str) -> None:
-    result = desk.once(f"{line}\nset -o pipefail\nwords=(a b)\necho ${{words[1]}}")
+def test_exec_uses_the_interpreter_of_the_shebang_line(harness: Bench, line: str) -> None:
+    result = harness.once(f"{line}\nset -o pipefail\nwords=(a b)\necho ${{words[1]}}")
     assert (result.status, result.output) == (TurnStatus.COMPLETED, "b\n")

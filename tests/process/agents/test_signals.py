@@ -110,8 +110,8 @@ def test_pending_check_delays_only_the_runs_of_its_profile(tmp_path: Path) -> No
 def test_prompt_wider_than_the_terminal_is_submitted(tmp_path: Path) -> None:
     install(tmp_path)
     (tmp_path / "logger.toml").write_text(PROFILE)
-    with bench(tmp_path, profiles=tmp_path) as desk, mock_model() as model:
-        agent = desk.open("logger", env={"PATH": str(tmp_path), "MODEL_URL": model.url})
-        result = desk.turn(agent, f"{list(range(100))} [[say:Read.]]")
-        desk.close_agents()
+    with bench(tmp_path, profiles=tmp_path) as harness, mock_model() as model:
+        agent = harness.open("logger", env={"PATH": str(tmp_path), "MODEL_URL": model.url})
+        result = harness.turn(agent, f"{list(range(100))} [[say:Read.]]")
+        harness.close_agents()
     assert (result.status, result.output) == ("completed", "Read.")

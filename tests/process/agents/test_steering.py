@@ -23,12 +23,12 @@ BRIEF = timedelta(seconds=0.4)
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
-    with bench(tmp_path_factory.mktemp("desk")) as made:
+    with bench(tmp_path_factory.mktemp("harness")) as made:
         yield made
 
 
 @pytest.fixture
-def desk(shared: Bench) -> Iterator[Bench]:
+def harness(shared: Bench) -> Iterator[Bench]:
     yield shared.fresh()
     shared.close_agents()
 
@@ -39,10 +39,10 @@ def pool() -> Iterator[ThreadPoolExecutor]:
         yield made
 
 
-def start_turn(desk: Bench, pool: ThreadPoolExecutor, agent: PtyAgent, text: str) -> Future[TurnResult]:
+def start_turn(harness: Bench, pool: ThreadPoolExecutor, agent: PtyAgent, text: str) -> Future[TurnResult]:
     """Start a turn and wait for it to print `go`."""
     control = HeldTurn()
-    turn = pool.submit(desk.turn, agent, text, control=control)
+    turn = pool.submit(harness.turn, agent, text, control=control)
     eventually(lambda: "go" in control.text or turn.done(), what="the turn says go")
     return turn
 
@@ -56,36 +56,36 @@ def start_turn(desk: Bench, pool: ThreadPoolExecutor, agent: PtyAgent, text: str
     ],
 )
 def test_steer_is_typed_once_and_verified(
-    desk: Bench, pool: ThreadPoolExecutor, profile: str, text: str, answer: str
+    harness: Bench, pool: ThreadPoolExecutor, profile: str, text: str, answer: str
 ) -> None:
-    agent = desk.open(profile)
-    turn = start_turn(desk, pool, agent, text)
+    agent = harness.open(profile)
+    turn = start_turn(harness, pool, agent, text)
     assert agent.steer("yes of course", PATIENCE) is InputDelivery.DELIVERED
     result = turn.result(20)
     assert (result.status, result.keep_warm) == (TurnStatus.COMPLETED, True)
     assert result.output.count("yes of course") == 1 and answer in result.output
-    assert "yes" not in desk.turn(agent, text="echo next" if profile == "shell" else "").output
+    assert "yes" not in harness.turn(agent, text="echo next" if profile == "shell" else "").output
 
 
-def test_several_texts_come_in_their_order(desk: Bench, pool: ThreadPoolExecutor) -> None:
-    agent = desk.open("shell")
-    turn = start_turn(desk, pool, agent, "echo go; for n in 1 2 3; do read -r line; echo got:$line; done")
+def test_several_texts_come_in_their_order(harness: Bench, pool: ThreadPoolExecutor) -> None:
+    agent = harness.open("shell")
+    turn = start_turn(harness, pool, agent, "echo go; for n in 1 2 3; do read -r line; echo got:$line; done")
     for word in ("one", "two", "three"):
         assert agent.steer(word, PATIENCE) is InputDelivery.DELIVERED
     assert turn.result(20).output.split() == ["go", "got:one", "got:two", "got:three"]
 
 
-def test_a_program_in_raw_mode_gets_the_return_key(desk: Bench, pool: ThreadPoolExecutor) -> None:
-    agent = desk.open("shell")
+def test_a_program_in_raw_mode_gets_the_return_key(harness: Bench, pool: ThreadPoolExecutor) -> None:
+    agent = harness.open("shell")
     reads = "import os, tty; tty.setraw(0); print('go', flush=True); print(ascii(os.read(0, 99)), end='')"
-    turn = start_turn(desk, pool, agent, f'python3 -c "{reads}"; stty sane')
+    turn = start_turn(harness, pool, agent, f'python3 -c "{reads}"; stty sane')
     agent.steer("key", BRIEF)
     assert r"b'key\r'" in turn.result(20).output
 
 
 @pytest.mark.parametrize("profile", ["shell", "python", "scripted"])
 def test_unread_input_does_not_reach_next_run(
-    desk: Bench, pool: ThreadPoolExecutor, profile: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    harness: Bench, pool: ThreadPoolExecutor, profile: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(steering_queue, "UNREAD_INPUT_SECONDS", 0.3)
     trap = tmp_path / "trap"
@@ -94,26 +94,26 @@ def test_unread_input_does_not_reach_next_run(
         "python": "import time; print('go'); time.sleep(1.2); print('over')",
         "scripted": "[[say go]]\n[[sleep 1.2]]\n[[say over]]",
     }[profile]
-    agent = desk.open(profile)
-    turn = start_turn(desk, pool, agent, text)
+    agent = harness.open(profile)
+    turn = start_turn(harness, pool, agent, text)
     assert agent.steer(f"echo leaked > {trap}", BRIEF) is InputDelivery.UNVERIFIED
     result = turn.result(20)
     assert (result.status, result.keep_warm) == (TurnStatus.COMPLETED, True)
-    again = desk.turn(agent, "echo next" if profile == "shell" else "")
+    again = harness.turn(agent, "echo next" if profile == "shell" else "")
     assert again.status is TurnStatus.COMPLETED and "leaked" not in again.output
     assert not trap.exists()
 
 
-def test_agent_is_discarded_after_unverified_final_steer(desk: Bench, pool: ThreadPoolExecutor) -> None:
-    agent = desk.open("shell")
-    turn = start_turn(desk, pool, agent, "echo go; sleep 1")
+def test_agent_is_discarded_after_unverified_final_steer(harness: Bench, pool: ThreadPoolExecutor) -> None:
+    agent = harness.open("shell")
+    turn = start_turn(harness, pool, agent, "echo go; sleep 1")
     assert agent.steer("unheard", PATIENCE) is InputDelivery.UNVERIFIED
     assert not turn.result(20).keep_warm
 
 
-def test_steer_reports_missed_or_unsupported(desk: Bench) -> None:
-    agent = desk.open("shell")
+def test_steer_reports_missed_or_unsupported(harness: Bench) -> None:
+    agent = harness.open("shell")
     assert agent.steer("hello", BRIEF) is InputDelivery.MISSED
-    assert "hello" not in desk.turn(agent, "echo quiet").output
+    assert "hello" not in harness.turn(agent, "echo quiet").output
     assert agent.steer("hello", BRIEF) is InputDelivery.MISSED
-    assert desk.open("exec").steer("hello", PATIENCE) is InputDelivery.UNSUPPORTED
+    assert harness.open("exec").steer("hello", PATIENCE) is InputDelivery.UNSUPPORTED

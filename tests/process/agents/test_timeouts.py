@@ -18,12 +18,12 @@ while :; do for c in '|' / - '\'; do i=$((i+1)); printf '\r%s Working... (%ss)' 
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
-    with bench(tmp_path_factory.mktemp("desk")) as made:
+    with bench(tmp_path_factory.mktemp("harness")) as made:
         yield made
 
 
 @pytest.fixture
-def desk(shared: Bench) -> Iterator[Bench]:
+def harness(shared: Bench) -> Iterator[Bench]:
     yield shared.fresh()
     shared.close_agents()
 
@@ -38,52 +38,57 @@ def ended(result: TurnResult, reason: TimeoutReason | None) -> None:
 
 
 @pytest.mark.parametrize("profile", ["shell", "exec"])
-def test_silent_agent_hits_idle_timeout(desk: Bench, profile: str) -> None:
-    ended(desk.turn(desk.open(profile), f"echo go; sleep {sleep_argument(7501)}", idle=after(0.8)), TimeoutReason.IDLE)
+def test_silent_agent_hits_idle_timeout(harness: Bench, profile: str) -> None:
+    ended(
+        harness.turn(harness.open(profile), f"echo go; sleep {sleep_argument(7501)}", idle=after(0.8)),
+        TimeoutReason.IDLE,
+    )
     assert sleeping_pids(7501) == []
 
 
 @pytest.mark.parametrize("profile", ["shell", "exec", "busy"])
-def test_spinner_does_not_reset_idle_timeout(desk: Bench, profile: str) -> None:
-    ended(desk.turn(desk.open(profile), SPINNER, idle=after(1.5)), TimeoutReason.IDLE)
+def test_spinner_does_not_reset_idle_timeout(harness: Bench, profile: str) -> None:
+    ended(harness.turn(harness.open(profile), SPINNER, idle=after(1.5)), TimeoutReason.IDLE)
 
 
-def test_periodic_output_resets_idle_timeout(desk: Bench) -> None:
-    result = desk.turn(desk.open("exec"), "for i in 1 2 3 4 5 6 7 8; do echo step; sleep 0.5; done", idle=after(3))
+def test_periodic_output_resets_idle_timeout(harness: Bench) -> None:
+    result = harness.turn(
+        harness.open("exec"), "for i in 1 2 3 4 5 6 7 8; do echo step; sleep 0.5; done", idle=after(3)
+    )
     assert result.status is TurnStatus.COMPLETED
 
 
-def test_cpu_progress_resets_idle_timeout(desk: Bench) -> None:
+def test_cpu_progress_resets_idle_timeout(harness: Bench) -> None:
     work = "timeout 5 sh -c 'while :; do :; done'; echo done"
-    result = desk.turn(desk.open("busy"), work)
+    result = harness.turn(harness.open("busy"), work)
     assert (result.status, result.output) == (TurnStatus.COMPLETED, "done\n")
-    ended(desk.turn(desk.open("exec"), work, idle=after(1.5)), TimeoutReason.IDLE)
+    ended(harness.turn(harness.open("exec"), work, idle=after(1.5)), TimeoutReason.IDLE)
 
 
-def test_no_cpu_or_output_hits_idle_timeout(desk: Bench) -> None:
-    ended(desk.turn(desk.open("busy"), "sleep 60"), TimeoutReason.IDLE)
+def test_no_cpu_or_output_hits_idle_timeout(harness: Bench) -> None:
+    ended(harness.turn(harness.open("busy"), "sleep 60"), TimeoutReason.IDLE)
 
 
-def test_earliest_limit_sets_timeout_reason(desk: Bench) -> None:
-    ended(desk.turn(desk.open("exec"), "sleep 60", timeout=20, deadline_in=after(0.3)), TimeoutReason.DEADLINE)
-    ended(desk.turn(desk.open("exec"), "sleep 60", timeout=0.3, deadline_in=after(20)), TimeoutReason.RUN)
-    ended(desk.turn(desk.open("shell"), "sleep 60", timeout=20, deadline_in=after(0)), TimeoutReason.DEADLINE)
+def test_earliest_limit_sets_timeout_reason(harness: Bench) -> None:
+    ended(harness.turn(harness.open("exec"), "sleep 60", timeout=20, deadline_in=after(0.3)), TimeoutReason.DEADLINE)
+    ended(harness.turn(harness.open("exec"), "sleep 60", timeout=0.3, deadline_in=after(20)), TimeoutReason.RUN)
+    ended(harness.turn(harness.open("shell"), "sleep 60", timeout=20, deadline_in=after(0)), TimeoutReason.DEADLINE)
 
 
 @pytest.mark.parametrize("reason", [TimeoutReason.STEP, TimeoutReason.MODEL])
-def test_external_timeout_ends_turn_immediately(desk: Bench, reason: TimeoutReason) -> None:
+def test_external_timeout_ends_turn_immediately(harness: Bench, reason: TimeoutReason) -> None:
     class Told(HeldTurn):
         def on_output(self, text: str) -> None:
             self.over = reason
 
     ended(
-        desk.turn(desk.open("shell"), f"trap '' INT TERM; echo go; sleep {sleep_argument(7502)}", control=Told()),
+        harness.turn(harness.open("shell"), f"trap '' INT TERM; echo go; sleep {sleep_argument(7502)}", control=Told()),
         reason,
     )
     assert sleeping_pids(7502) == []
 
 
-def test_idle_timeout_waits_for_external_progress_check(desk: Bench) -> None:
+def test_idle_timeout_waits_for_external_progress_check(harness: Bench) -> None:
     asked: list[timedelta] = []
 
     class Heard(HeldTurn):
@@ -91,6 +96,6 @@ def test_idle_timeout_waits_for_external_progress_check(desk: Bench) -> None:
             asked.append(seen)
             return None if len(asked) <= 2 else timedelta(0) if len(asked) == 3 else seen
 
-    ended(desk.turn(desk.open("exec"), "sleep 60", idle=after(0.4), control=Heard()), TimeoutReason.IDLE)
+    ended(harness.turn(harness.open("exec"), "sleep 60", idle=after(0.4), control=Heard()), TimeoutReason.IDLE)
     assert len(asked) == 4, "two without an answer, one that heard of a step, one that heard of nothing"
     assert asked[3] < asked[2] + after(0.4), "counted anew from what was heard"

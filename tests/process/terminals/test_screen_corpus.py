@@ -75,8 +75,8 @@ CORPUS = [
 
 
 @pytest.fixture(scope="module")
-def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
-    with bench(tmp_path_factory.mktemp("desk")) as made:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
+    with bench(tmp_path_factory.mktemp("harness")) as made:
         yield made
 
 
@@ -85,23 +85,23 @@ def submits(path: Path) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("alternate", [False, True], ids=["main-screen", "other-screen"])
-def test_every_text_arrives_as_text_and_once(desk: Bench, tmp_path: Path, alternate: bool) -> None:
+def test_every_text_arrives_as_text_and_once(harness: Bench, tmp_path: Path, alternate: bool) -> None:
     """Each turn must wait for its delayed reply. The corpus is split across several agents."""
     assert len(CORPUS) >= 50
     texts = CORPUS[:: 4 if alternate else 1]
     agents = 2 if alternate else 5
     with ThreadPoolExecutor(agents) as pool:
         parts = [(texts[n::agents], tmp_path / f"{n}") for n in range(agents)]
-        list(pool.map(lambda part: converse(desk, *part, alternate=alternate), parts))
-    desk.close_agents()
+        list(pool.map(lambda part: converse(harness, *part, alternate=alternate), parts))
+    harness.close_agents()
 
 
-def converse(desk: Bench, texts: list[str], path: Path, *, alternate: bool) -> None:
+def converse(harness: Bench, texts: list[str], path: Path, *, alternate: bool) -> None:
     """Send the texts to one agent in order."""
-    agent = desk.open("inky", env={"INKY": json.dumps({"alternate": alternate}), "OAH_SUBMITS": str(path)})
+    agent = harness.open("inky", env={"INKY": json.dumps({"alternate": alternate}), "OAH_SUBMITS": str(path)})
     for number, text in enumerate(texts):
         last = f"[[say this was {number}]]"
-        result = desk.turn(agent, f"{text}\n{last}")
+        result = harness.turn(agent, f"{text}\n{last}")
         assert (result.status, result.delivery) == (TurnStatus.COMPLETED, InjectionOutcome.CONFIRMED), (text, result)
         assert f"this was {number}" in result.output, text
         assert result.keep_warm
@@ -111,9 +111,9 @@ def converse(desk: Bench, texts: list[str], path: Path, *, alternate: bool) -> N
 
 
 @pytest.mark.parametrize("text", ["/quit", "  /quit", "!ls", "\u200b/quit", "\x1b[201~/quit"[6:], "\t!ls"])
-def test_commands_are_refused(desk: Bench, tmp_path: Path, text: str) -> None:
+def test_commands_are_refused(harness: Bench, tmp_path: Path, text: str) -> None:
     path = tmp_path / "submits"
-    agent = desk.open("inky", env={"OAH_SUBMITS": str(path)})
-    assert desk.turn(agent, text).error_code == "command_refused"
+    agent = harness.open("inky", env={"OAH_SUBMITS": str(path)})
+    assert harness.turn(agent, text).error_code == "command_refused"
     assert not path.exists()
-    desk.close_agents()
+    harness.close_agents()

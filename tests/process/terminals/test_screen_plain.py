@@ -50,7 +50,7 @@ _PROGRAMS = {
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
-    directory = tmp_path_factory.mktemp("desk")
+    directory = tmp_path_factory.mktemp("harness")
     profiles = directory / "agents.d"
     profiles.mkdir()
     for name, (argv, start) in _PROGRAMS.items():
@@ -64,7 +64,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
 
 
 @pytest.fixture
-def desk(shared: Bench) -> Iterator[Bench]:
+def harness(shared: Bench) -> Iterator[Bench]:
     yield shared.fresh()
     shared.close_agents()
 
@@ -84,11 +84,11 @@ _TALKS = {
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=pytest.mark.system if name == "sqlite" else ()) for name in _TALKS]
 )
-def test_an_interpreter_confirms_and_answers(desk: Bench, name: str) -> None:
-    agent = desk.open(name)
+def test_an_interpreter_confirms_and_answers(harness: Bench, name: str) -> None:
+    agent = harness.open(name)
     talk = _TALKS[name]
     for text, answer in talk:
-        result = desk.turn(agent, text)
+        result = harness.turn(agent, text)
         assert (result.status, result.delivery, result.keep_warm) == (DONE, InjectionOutcome.CONFIRMED, True), (
             text,
             result,
@@ -96,41 +96,41 @@ def test_an_interpreter_confirms_and_answers(desk: Bench, name: str) -> None:
         assert result.output.strip() == answer
 
 
-def test_silence_does_not_end_interpreter_turn(desk: Bench) -> None:
+def test_silence_does_not_end_interpreter_turn(harness: Bench) -> None:
     begun = time.monotonic()
-    result = desk.turn(desk.open("bash"), "sleep 2.5; echo over")
+    result = harness.turn(harness.open("bash"), "sleep 2.5; echo over")
     assert result.output.strip() == "over"
     assert time.monotonic() - begun > 2.5
 
 
-def test_cat_confirms_every_line(desk: Bench) -> None:
-    agent = desk.open("cat")
+def test_cat_confirms_every_line(harness: Bench) -> None:
+    agent = harness.open("cat")
     for text in ("hello", "another line", "漢字 🙂"):
-        result = desk.turn(agent, text)
+        result = harness.turn(agent, text)
         assert (result.status, result.delivery) == (DONE, InjectionOutcome.CONFIRMED)
         assert text in result.output
 
 
-def test_a_sink_is_unverified_once(desk: Bench) -> None:
-    agent = desk.open("sink")
+def test_a_sink_is_unverified_once(harness: Bench) -> None:
+    agent = harness.open("sink")
     begun = time.monotonic()
-    result = desk.turn(agent, "hello")
+    result = harness.turn(agent, "hello")
     assert (result.status, result.delivery, result.output) == (DONE, InjectionOutcome.UNVERIFIED, "")
     assert time.monotonic() - begun < 40
-    swallowed = desk.directory / "swallowed"
+    swallowed = harness.directory / "swallowed"
     eventually(lambda: swallowed.read_text() == "hello\n", what="it was given once")
 
 
 @pytest.mark.parametrize("size", [255, 1023, 1024, 4095])
-def test_lines_that_a_cooked_terminal_takes_arrive_whole(desk: Bench, size: int) -> None:
-    result = desk.turn(desk.open("cat"), "x" * size)
+def test_lines_that_a_cooked_terminal_takes_arrive_whole(harness: Bench, size: int) -> None:
+    result = harness.turn(harness.open("cat"), "x" * size)
     assert (result.status, result.delivery) == (DONE, InjectionOutcome.CONFIRMED)
     assert result.output.replace("\n", "").count("x") == size
 
 
-def test_overlong_line_is_rejected_before_typing(desk: Bench) -> None:
-    agent = desk.open("cat")
+def test_overlong_line_is_rejected_before_typing(harness: Bench) -> None:
+    agent = harness.open("cat")
     for text in ("x" * 4096, "x" * 65536, "漢" * 1400):
-        result = desk.turn(agent, text)
+        result = harness.turn(agent, text)
         assert (result.status, result.error_code, result.keep_warm) == (TurnStatus.FAILED, "line_too_long", True)
-    assert desk.turn(agent, "short").output.strip().splitlines()[-1] == "short"
+    assert harness.turn(agent, "short").output.strip().splitlines()[-1] == "short"

@@ -39,7 +39,7 @@ PATIENCE = timedelta(seconds=8)
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
-    directory = tmp_path_factory.mktemp("desk")
+    directory = tmp_path_factory.mktemp("harness")
     profiles = directory / "agents.d"
     profiles.mkdir()
     text = (TESTING_AGENTS / "inky.toml").read_text()
@@ -54,7 +54,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
 
 
 @pytest.fixture
-def desk(shared: Bench) -> Iterator[Bench]:
+def harness(shared: Bench) -> Iterator[Bench]:
     yield shared.fresh()
     shared.close_agents()
 
@@ -68,13 +68,13 @@ def pool() -> Iterator[ThreadPoolExecutor]:
 class Inky:
     """An agent and the input submitted to it."""
 
-    def __init__(self, desk: Bench, path: Path, **options: object) -> None:
-        self.desk, self.path = desk, path
+    def __init__(self, harness: Bench, path: Path, **options: object) -> None:
+        self.harness, self.path = harness, path
         env = {"INKY": json.dumps(options), "OAH_SUBMITS": str(path)}
-        self.agent = cast(ScreenAgent, desk.open("inky", env=env))
+        self.agent = cast(ScreenAgent, harness.open("inky", env=env))
 
     def turn(self, text: str, **more: Any) -> TurnResult:
-        return self.desk.turn(self.agent, text, **more)
+        return self.harness.turn(self.agent, text, **more)
 
     def resume(self, answer: str | None, control: HeldTurn | None = None) -> TurnResult:
         request = TurnRequest(run_id="run_1", attempt=1, input="", timeout=timedelta(seconds=30), ladder=QUICK_LADDER)
@@ -112,8 +112,8 @@ def digest(text: str) -> str:
     ],
     ids=["plain", "other-screen", "asks-and-blank", "slow-keys", "loud"],
 )
-def test_a_conversation(desk: Bench, path: Path, options: dict[str, Any]) -> None:
-    inky = Inky(desk, path, **options)
+def test_a_conversation(harness: Bench, path: Path, options: dict[str, Any]) -> None:
+    inky = Inky(harness, path, **options)
     texts = ["hello there", "one\ntwo\nthree", "row\n" * 40 + "the end"]
     for text in texts:
         result = inky.turn(text)
@@ -123,17 +123,17 @@ def test_a_conversation(desk: Bench, path: Path, options: dict[str, Any]) -> Non
 
 
 @pytest.mark.parametrize("size", [10, 63, 64, 65, 255, 256, 1023, 1024, 4095, 4096, 17_000, 65_536])
-def test_texts_of_every_size_are_submitted_exactly_once(desk: Bench, path: Path, size: int) -> None:
+def test_texts_of_every_size_are_submitted_exactly_once(harness: Bench, path: Path, size: int) -> None:
     """These programs treat Enter immediately after a paste as a newline."""
-    inky = Inky(desk, path)
+    inky = Inky(harness, path)
     lines = "".join(f"row {n} of a long text that fills its line\n" for n in range(size // 20 + 1))
     text = lines[: size - 1] + "."
     result = inky.turn(text)
     assert (result.status, inky.texts) == (DONE, [text])
 
 
-def test_a_long_line_without_bracketed_paste_is_submitted_once(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path, bracketed=False)
+def test_a_long_line_without_bracketed_paste_is_submitted_once(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path, bracketed=False)
     texts = ["short", "x" * 60 + " y" * 300]
     for text in texts:
         assert inky.turn(text).status is DONE
@@ -142,20 +142,20 @@ def test_a_long_line_without_bracketed_paste_is_submitted_once(desk: Bench, path
     assert inky.turn("goes on").status is DONE
 
 
-def test_swallowed_enter_is_retried_without_retyping(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path, eat=2)
+def test_swallowed_enter_is_retried_without_retyping(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path, eat=2)
     assert inky.turn("hello").delivery is InjectionOutcome.CONFIRMED
     assert inky.texts == ["hello"]
 
 
-def test_unsubmitted_input_fails_delivery(desk: Bench, path: Path) -> None:
-    result = Inky(desk, path, stuck=True).turn("hello")
+def test_unsubmitted_input_fails_delivery(harness: Bench, path: Path) -> None:
+    result = Inky(harness, path, stuck=True).turn("hello")
     assert (result.status, result.error_code, result.delivery) == (FAILED, "delivery_failed", InjectionOutcome.FAILED)
     assert (result.keep_warm, result.tree_empty) == (False, True), "or it might be taken later"
 
 
-def test_user_draft_is_not_merged_with_input(desk: Bench, path: Path, monkeypatch: Any) -> None:
-    inky = Inky(desk, path, draft="half a li")
+def test_user_draft_is_not_merged_with_input(harness: Bench, path: Path, monkeypatch: Any) -> None:
+    inky = Inky(harness, path, draft="half a li")
     _shorten(inky, patience=timedelta(seconds=0.5))
     result = inky.turn("hello")
     assert (result.error_code, result.keep_warm, inky.texts) == ("composer_not_empty", True, [])
@@ -172,8 +172,8 @@ def _shorten(inky: Inky, **more: Any) -> None:
     inky.agent.screen.rules = dataclasses.replace(rules, injection=dataclasses.replace(rules.injection, **more))
 
 
-def test_slash_command_requires_command_flag(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_slash_command_requires_command_flag(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     result = inky.turn("/clear it")
     assert (result.error_code, result.keep_warm, inky.submits) == ("command_refused", True, [])
     inky.turn("/clear it", command=True)
@@ -181,15 +181,15 @@ def test_slash_command_requires_command_flag(desk: Bench, path: Path) -> None:
     assert inky.submits[1]["command"]
 
 
-def test_write_to_non_reading_agent_times_out(desk: Bench, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    inky = Inky(desk, path)
+def test_write_to_non_reading_agent_times_out(harness: Bench, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    inky = Inky(harness, path)
     inky.turn("[[no-read]]", timeout=0.7)
-    inky = Inky(desk, path, hold=60)
+    inky = Inky(harness, path, hold=60)
     begun = time.monotonic()
     result = inky.turn("x" * 200_000)
     assert result.error_code == "agent_not_reading"
     assert time.monotonic() - begun < 40
-    inky = Inky(desk, path, hold=60)
+    inky = Inky(harness, path, hold=60)
     control, typing = HeldTurn(), threading.Event()
     write = ScreenTerminal.write
 
@@ -210,8 +210,8 @@ def test_write_to_non_reading_agent_times_out(desk: Bench, path: Path, monkeypat
 # Turn completion
 
 
-def test_silence_does_not_end_turn_and_spinner_is_idle(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_silence_does_not_end_turn_and_spinner_is_idle(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     begun = time.monotonic()
     assert inky.turn("[[silent 2.5]]\n[[say done]]").output == "done"
     assert time.monotonic() - begun > 2.5
@@ -220,16 +220,16 @@ def test_silence_does_not_end_turn_and_spinner_is_idle(desk: Bench, path: Path) 
     assert result.error_code == TimeoutReason.IDLE
 
 
-def test_prompt_like_reply_does_not_end_turn(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_prompt_like_reply_does_not_end_turn(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     for said in ("> ", "Do you want to proceed?", "? for help", "─" * 60, "esc to interrupt", "$ "):
         result = inky.turn(f"[[say {said}]]\n[[sleep 0.7]]\n[[say really over]]")
         assert (result.status, result.output.splitlines()[-1].strip()) == (DONE, "really over"), said
     assert len(inky.texts) == 6
 
 
-def test_terminal_answer_clears_question(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_terminal_answer_clears_question(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     result = inky.turn("[[permission]]\n[[say done]]")
     assert result.status is WAITING and inky.agent.has_pending_question()
     assert inky.agent.live_view is not None
@@ -240,8 +240,8 @@ def test_terminal_answer_clears_question(desk: Bench, path: Path) -> None:
     assert [each["text"] for each in inky.submits if each.get("dialog")] == ["1"], "nothing was typed besides"
 
 
-def test_an_answer_that_comes_too_late_is_not_typed(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_an_answer_that_comes_too_late_is_not_typed(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     assert inky.turn("[[permission]]\n[[say done]]").status is WAITING
     assert inky.agent.live_view is not None
     inky.agent.live_view.send_keys(b"3", timedelta(seconds=2))
@@ -250,9 +250,9 @@ def test_an_answer_that_comes_too_late_is_not_typed(desk: Bench, path: Path) -> 
     assert len(inky.texts) == 2, "and no text came of it"
 
 
-def test_a_long_reply_is_whole_and_is_shown_as_it_grows(desk: Bench, path: Path) -> None:
+def test_a_long_reply_is_whole_and_is_shown_as_it_grows(harness: Bench, path: Path) -> None:
     control = HeldTurn()
-    inky = Inky(desk, path)
+    inky = Inky(harness, path)
     result = inky.turn("[[lines 100]]", control=control)
     lines = [line.strip() for line in result.output.splitlines()]
     assert lines == [f"line {n} of a long answer" for n in range(100)]
@@ -260,29 +260,29 @@ def test_a_long_reply_is_whole_and_is_shown_as_it_grows(desk: Bench, path: Path)
     assert 3 < len(control.shown) < 20, "a few times a second"
 
 
-def test_alternate_screen_keeps_tail_of_long_reply(desk: Bench, path: Path) -> None:
-    result = Inky(desk, path, alternate=True).turn("[[lines 100]]")
+def test_alternate_screen_keeps_tail_of_long_reply(harness: Bench, path: Path) -> None:
+    result = Inky(harness, path, alternate=True).turn("[[lines 100]]")
     assert (result.status, result.output.splitlines()[-1].strip()) == (DONE, "line 99 of a long answer")
 
 
-def test_output_flood_uses_bounded_cpu(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_output_flood_uses_bounded_cpu(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     begun = time.process_time()
     result = inky.turn("[[flood 40000000]]\n[[say over]]", timeout=60)
     assert (result.status, result.output.splitlines()[-1]) == (DONE, "over")
     assert time.process_time() - begun < 15
 
 
-def test_agent_exit_is_reported(desk: Bench, path: Path) -> None:
-    result = Inky(desk, path).turn("[[exit 7]]")
+def test_agent_exit_is_reported(harness: Bench, path: Path) -> None:
+    result = Inky(harness, path).turn("[[exit 7]]")
     assert (result.status, result.error_code, result.exit_code) == (FAILED, "exit_nonzero", 7)
     assert result.keep_warm is False
-    result = Inky(desk, path).turn("[[kill]]")
+    result = Inky(harness, path).turn("[[kill]]")
     assert (result.error_code, result.exit_code) == ("agent_killed", -11)
 
 
-def test_a_cancel_interrupts_and_keeps_the_program(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
-    inky = Inky(desk, path)
+def test_a_cancel_interrupts_and_keeps_the_program(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
+    inky = Inky(harness, path)
     control = HeldTurn()
     request = TurnRequest(run_id="run_0", attempt=1, input="[[sleep 30]]")
     turn = pool.submit(inky.agent.run_turn, request, control)
@@ -295,8 +295,8 @@ def test_a_cancel_interrupts_and_keeps_the_program(desk: Bench, path: Path, pool
     assert inky.turn("again").status is DONE
 
 
-def test_a_cancel_of_a_program_that_ignores_keys_kills_it(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
-    inky = Inky(desk, path)
+def test_a_cancel_of_a_program_that_ignores_keys_kills_it(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
+    inky = Inky(harness, path)
     control = HeldTurn()
     turn = pool.submit(inky.turn, f"[[grandchild {sleep_argument(7501)}]]\n[[no-read]]", control=control)
     eventually(lambda: sleeping_pids(7501), what="a grandchild")
@@ -308,8 +308,8 @@ def test_a_cancel_of_a_program_that_ignores_keys_kills_it(desk: Bench, path: Pat
     assert sleeping_pids(7501) == []
 
 
-def test_scrolled_off_reply_is_marked_truncated(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path, alternate=True)
+def test_scrolled_off_reply_is_marked_truncated(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path, alternate=True)
     short = inky.turn("[[say all of it]]")
     assert (short.output, short.output_cut) == ("all of it", False)
     result = inky.turn("[[lines 60]]")
@@ -318,7 +318,7 @@ def test_scrolled_off_reply_is_marked_truncated(desk: Bench, path: Path) -> None
     assert first == TRUNCATION_NOTICE
     assert rest[-1].strip() == "line 59 of a long answer" and "line 0 " not in result.output
     assert result.recording is not None
-    recording = (desk.blobs.get(result.recording) or b"").decode()
+    recording = (harness.blobs.get(result.recording) or b"").decode()
     assert all(f"line {n} of a long answer" in recording for n in range(60)), "the recording has all that was drawn"
     assert not inky.turn("[[say and on]]").output_cut
 
@@ -326,8 +326,8 @@ def test_scrolled_off_reply_is_marked_truncated(desk: Bench, path: Path) -> None
 # Questions
 
 
-def test_turn_resumes_after_dialog_answer(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_turn_resumes_after_dialog_answer(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     result = inky.turn("[[permission]]")
     assert result.status is WAITING
     assert result.question is not None
@@ -346,8 +346,8 @@ def test_turn_resumes_after_dialog_answer(desk: Bench, path: Path) -> None:
         inky.resume("1")
 
 
-def test_a_question_takes_free_text_and_an_unknown_dialog_asks_too(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_a_question_takes_free_text_and_an_unknown_dialog_asks_too(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     asked = inky.turn("[[question]]\n[[unknown]]")
     assert asked.question is not None
     assert asked.question.name == "question"
@@ -359,8 +359,8 @@ def test_a_question_takes_free_text_and_an_unknown_dialog_asks_too(desk: Bench, 
     assert (result.status, result.output.splitlines()) == (DONE, ["answered dark blue", "answered y"])
 
 
-def test_continuous_typing_does_not_block_answer(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
-    inky = Inky(desk, path)
+def test_continuous_typing_does_not_block_answer(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
+    inky = Inky(harness, path)
     assert inky.turn("[[permission]]").status is WAITING
     live, over = inky.agent.live_view, threading.Event()
     assert live is not None
@@ -383,8 +383,8 @@ def test_continuous_typing_does_not_block_answer(desk: Bench, path: Path, pool: 
 COUNTS = "Continuing in {seconds} s…"
 
 
-def test_a_dialog_that_counts_down_is_one_question(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_a_dialog_that_counts_down_is_one_question(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     asked = inky.turn(f"[[countdown 1000 0.2 {COUNTS}]]")
     assert asked.status is WAITING and asked.question is not None and "Continuing in " in asked.question.text
     before = inky.agent.snapshot().text
@@ -395,8 +395,8 @@ def test_a_dialog_that_counts_down_is_one_question(desk: Bench, path: Path) -> N
     assert [each["text"] for each in inky.submits if each.get("dialog")] == ["1"]
 
 
-def test_a_dialog_that_answers_itself_is_left_and_no_answer_is_typed(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_a_dialog_that_answers_itself_is_left_and_no_answer_is_typed(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     assert inky.turn(f"[[countdown 10 0.1 {COUNTS}]]\n[[say done]]").status is WAITING
     eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has answered itself")
     result = inky.resume("1")
@@ -404,8 +404,8 @@ def test_a_dialog_that_answers_itself_is_left_and_no_answer_is_typed(desk: Bench
     assert len(inky.texts) == 1, "nothing was typed besides"
 
 
-def test_unrecognized_countdown_raises_bounded_questions(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_unrecognized_countdown_raises_bounded_questions(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     asked = [inky.turn("[[countdown 1000 0.7 patience {}]]")]
     for _ in range(MAX_UNPROMPTED_CHANGES):
         eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has become another")
@@ -422,16 +422,16 @@ def test_unrecognized_countdown_raises_bounded_questions(desk: Bench, path: Path
     assert inky.resume(None).output == "answered 2"
 
 
-def test_a_policy_answers_without_a_wait(desk: Bench, path: Path) -> None:
+def test_a_policy_answers_without_a_wait(harness: Bench, path: Path) -> None:
     control = HeldTurn()
     control.answers = ["1", "yes"]
-    result = Inky(desk, path).turn("[[permission]]\n[[permission]]", control=control)
+    result = Inky(harness, path).turn("[[permission]]\n[[permission]]", control=control)
     assert (result.status, result.output.splitlines()) == (DONE, ["answered 1", "answered 1"])
     assert len(control.asked) == 2
 
 
-def test_a_trust_dialog_at_the_start_asks_before_the_text_is_given(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path, trust=True)
+def test_a_trust_dialog_at_the_start_asks_before_the_text_is_given(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path, trust=True)
     asked = inky.turn("hello")
     assert (asked.status, asked.question is not None and asked.question.name) == (WAITING, "trust")
     assert inky.submits == []
@@ -439,8 +439,8 @@ def test_a_trust_dialog_at_the_start_asks_before_the_text_is_given(desk: Bench, 
     assert (result.status, inky.texts) == (DONE, ["1", "hello"])
 
 
-def test_terminal_answer_takes_precedence(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_terminal_answer_takes_precedence(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     inky.turn("[[permission]]")
     inky.agent.started_process.terminal.write(b"2", timedelta(seconds=1))
     eventually(lambda: any(each.get("dialog") for each in inky.submits), what="the dialog is answered")
@@ -450,25 +450,25 @@ def test_terminal_answer_takes_precedence(desk: Bench, path: Path) -> None:
     assert [each["text"] for each in inky.submits if each.get("dialog")] == ["2"], "1 was not typed"
 
 
-def test_a_waiting_turn_can_be_cancelled_timed_out_and_closed(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_a_waiting_turn_can_be_cancelled_timed_out_and_closed(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     inky.turn("[[permission]]")
     control = HeldTurn()
     control.cancel()
     assert inky.resume(None, control).status is CANCELLED
-    inky = Inky(desk, path)
+    inky = Inky(harness, path)
     inky.turn("[[permission]]")
     control = HeldTurn()
     control.over = TimeoutReason.STEP
     result = inky.resume(None, control)
     assert (result.status, result.tree_empty) == (TurnStatus.TIMED_OUT, True)
-    inky = Inky(desk, path)
+    inky = Inky(harness, path)
     inky.turn("[[permission]]")
     assert inky.agent.close(timedelta(seconds=0.2))
 
 
-def test_login_prompt_fails_as_agent_blocked(desk: Bench, path: Path) -> None:
-    result = Inky(desk, path).turn("[[login]]")
+def test_login_prompt_fails_as_agent_blocked(harness: Bench, path: Path) -> None:
+    result = Inky(harness, path).turn("[[login]]")
     assert (result.status, result.error_code) == (FAILED, "agent_blocked")
     assert "Select login method" in (result.error_message or "")
 
@@ -487,16 +487,16 @@ def start_turn(inky: Inky, pool: ThreadPoolExecutor, text: str) -> Future[TurnRe
     return turn
 
 
-def test_steer_is_delivered_to_live_turn(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
-    inky = Inky(desk, path)
+def test_steer_is_delivered_to_live_turn(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
+    inky = Inky(harness, path)
     turn = start_turn(inky, pool, "[[sleep 3]]\n[[say over]]")
     assert inky.agent.steer("and this\nas well", PATIENCE) is InputDelivery.DELIVERED
     assert turn.result().status is DONE
     assert inky.texts == ["[[sleep 3]]\n[[say over]]", "and this\nas well"]
 
 
-def test_steer_is_not_typed_into_dialog_or_draft(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
-    inky = Inky(desk, path)
+def test_steer_is_not_typed_into_dialog_or_draft(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
+    inky = Inky(harness, path)
     turn = start_turn(inky, pool, "[[draft half a li]]\n[[sleep 3]]")
     eventually(lambda: "half a li" in draft(inky), what="a person types")
     assert inky.agent.steer("hello", timedelta(seconds=0.7)) is InputDelivery.MISSED
@@ -508,8 +508,8 @@ def test_steer_is_not_typed_into_dialog_or_draft(desk: Bench, path: Path, pool: 
     assert "hello" not in inky.texts
 
 
-def test_steer_does_not_send_slash_command(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
-    inky = Inky(desk, path)
+def test_steer_does_not_send_slash_command(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
+    inky = Inky(harness, path)
     turn = start_turn(inky, pool, "[[sleep 1.5]]")
     assert inky.agent.steer("/quit", PATIENCE) is InputDelivery.MISSED
     assert turn.result().status is DONE
@@ -519,9 +519,9 @@ def test_steer_does_not_send_slash_command(desk: Bench, path: Path, pool: Thread
 # Between turns
 
 
-def test_warm_agent_terminal_is_serviced(desk: Bench, path: Path) -> None:
+def test_warm_agent_terminal_is_serviced(harness: Bench, path: Path) -> None:
     """Between turns, the agent queries its terminal and writes more than the buffers hold."""
-    inky = Inky(desk, path)
+    inky = Inky(harness, path)
     inky.turn("hello")
     terminal = inky.agent.started_process.terminal
     terminal.write(b"\x1b[200~[[ask]]\n[[flood 8000000]]\n[[say through]]\x1b[201~", timedelta(seconds=2))
@@ -532,8 +532,8 @@ def test_warm_agent_terminal_is_serviced(desk: Bench, path: Path) -> None:
     assert inky.turn("again").status is DONE
 
 
-def test_resize_reaches_agent_and_screen(desk: Bench, path: Path) -> None:
-    inky = Inky(desk, path)
+def test_resize_reaches_agent_and_screen(harness: Bench, path: Path) -> None:
+    inky = Inky(harness, path)
     inky.agent.resize(rows=30, columns=72)
     result = inky.turn("x" * 100)
     assert (result.status, inky.agent.snapshot().columns) == (DONE, 72)
@@ -543,13 +543,13 @@ def test_resize_reaches_agent_and_screen(desk: Bench, path: Path) -> None:
 # Startup failures
 
 
-def test_startup_failures_have_distinct_codes(desk: Bench, path: Path) -> None:
+def test_startup_failures_have_distinct_codes(harness: Bench, path: Path) -> None:
     for profile, code in (
         ("inky-login", "agent_blocked"),
         ("inky-ends", "agent_not_ready"),
         ("inky-dumb", "agent_not_ready"),
     ):
         with pytest.raises(AgentError) as caught:
-            desk.open(profile)
+            harness.open(profile)
         assert caught.value.code == code, caught.value.message
-    assert desk.host.live_agent_ids() == ()
+    assert harness.host.live_agent_ids() == ()

@@ -27,7 +27,7 @@ DONE = TurnStatus.COMPLETED
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Iterator[Bench]:
+def harness(tmp_path: Path) -> Iterator[Bench]:
     with bench(tmp_path) as made:
         yield made
 
@@ -45,13 +45,13 @@ def zombies(*parents: int) -> set[int]:
 
 
 @contextmanager
-def nothing_left(desk: Bench) -> Iterator[None]:
+def nothing_left(harness: Bench) -> Iterator[None]:
     """Assert that neither this process nor the host leaks resources. Ignore orphans adopted from earlier tests."""
-    pid = desk.host.host_pid
+    pid = harness.host.host_pid
     before, others = resource_counts(pid), zombies(pid)
     yield
-    assert desk.host.live_agent_ids() == ()
-    assert desk.host.host_pid == pid
+    assert harness.host.live_agent_ids() == ()
+    assert harness.host.host_pid == pid
     eventually(
         lambda: all(map(le, resource_counts(pid), before)),
         what=f"threads, descriptors as before: {before}, not {resource_counts(pid)}",
@@ -63,28 +63,28 @@ def nothing_left(desk: Bench) -> Iterator[None]:
 RUNS = 5_000 if FULL else 1_000
 
 
-def test_thousands_of_runs_leave_nothing(desk: Bench) -> None:
+def test_thousands_of_runs_leave_nothing(harness: Bench) -> None:
     """Reuse warm agents, starting a fresh one every 250 runs."""
 
     def session(number: int) -> int:
         done = 0
         for turn in range(5):
-            agent = desk.agents.open(_spec(desk, f"{number}-{turn}"))
-            done += sum(desk.turn(agent, f"[[say {turn}]]").status is DONE for turn in range(RUNS // 20))
+            agent = harness.agents.open(_spec(harness, f"{number}-{turn}"))
+            done += sum(harness.turn(agent, f"[[say {turn}]]").status is DONE for turn in range(RUNS // 20))
             assert agent.close(timedelta(seconds=1))
         return done
 
     with ThreadPoolExecutor(4) as pool:
-        list(pool.map(lambda n: desk.once("true").status, range(8)))
-        desk.close_agents()
-        with nothing_left(desk):
+        list(pool.map(lambda n: harness.once("true").status, range(8)))
+        harness.close_agents()
+        with nothing_left(harness):
             assert sum(pool.map(session, range(4))) == RUNS
 
 
 SPAWNS = 5_000 if FULL else 500
 
 
-def test_spawning_with_busy_threads_leaks_nothing(desk: Bench) -> None:
+def test_spawning_with_busy_threads_leaks_nothing(harness: Bench) -> None:
     """Threads that log and allocate would hold locks during an in-process fork."""
     over, log = threading.Event(), logging.getLogger("tests.busy")
     log.addHandler(logging.StreamHandler(io.StringIO()))
@@ -94,7 +94,7 @@ def test_spawning_with_busy_threads_leaks_nothing(desk: Bench) -> None:
             log.warning("%s", [str(number) for number in range(20)])
 
     def start(number: int) -> None:
-        process = desk.host.spawn(spec("sh", "-c", f"exit {number % 100}"))
+        process = harness.host.spawn(spec("sh", "-c", f"exit {number % 100}"))
         notice = process.wait(LONG)
         assert notice is not None
         assert notice.exit_code == number % 100
@@ -102,14 +102,14 @@ def test_spawning_with_busy_threads_leaks_nothing(desk: Bench) -> None:
         process.terminal.close()
 
     start(0)
-    with nothing_left(desk), ThreadPoolExecutor(30) as threads, ThreadPoolExecutor(4) as pool:
+    with nothing_left(harness), ThreadPoolExecutor(30) as threads, ThreadPoolExecutor(4) as pool:
         for _ in range(30):
             threads.submit(busy)
         try:
             points = []
             for part in range(5):
                 list(pool.map(start, range(part * SPAWNS // 5, (part + 1) * SPAWNS // 5)))
-                points.append((*resource_counts(desk.host.host_pid)[1:], resident_kib(desk.host.host_pid)))
+                points.append((*resource_counts(harness.host.host_pid)[1:], resident_kib(harness.host.host_pid)))
         finally:
             over.set()
     descriptors = [point[:2] for point in points]
@@ -117,7 +117,7 @@ def test_spawning_with_busy_threads_leaks_nothing(desk: Bench) -> None:
     assert points[-1][2] - points[1][2] < 2048, f"the host grows: {points}"
 
 
-def _spec(desk: Bench, name: str):  # type: ignore[no-untyped-def]
+def _spec(harness: Bench, name: str):  # type: ignore[no-untyped-def]
     from oah.adapters.pty.host.connection import boottime
     from oah.ports.agent import AgentSpec
 
@@ -129,21 +129,21 @@ def _spec(desk: Bench, name: str):  # type: ignore[no-untyped-def]
         run_id="run_0",
         attempt=1,
         worker_id="w.1",
-        cwd=str(desk.directory),
-        home=str(desk.directory / "home"),
+        cwd=str(harness.directory),
+        home=str(harness.directory / "home"),
         deadline_boottime=boottime() + 300,
     )
 
 
-def test_programs_and_screens_leave_nothing(desk: Bench) -> None:
-    desk.once("true")
-    agent = desk.open("inky")
-    desk.turn(agent, "hello")
-    desk.close_agents()
-    with nothing_left(desk):
+def test_programs_and_screens_leave_nothing(harness: Bench) -> None:
+    harness.once("true")
+    agent = harness.open("inky")
+    harness.turn(agent, "hello")
+    harness.close_agents()
+    with nothing_left(harness):
         for _ in range(20):
-            assert desk.once("true").status is DONE
+            assert harness.once("true").status is DONE
         for _ in range(2):
-            agents = [desk.open("inky") for _ in range(2)]
-            assert all(desk.turn(agent, "hello").status is DONE for agent in agents)
-            desk.close_agents()
+            agents = [harness.open("inky") for _ in range(2)]
+            assert all(harness.turn(agent, "hello").status is DONE for agent in agents)
+            harness.close_agents()

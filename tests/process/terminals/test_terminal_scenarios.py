@@ -29,19 +29,19 @@ MIB = 1024
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
-    with bench(tmp_path_factory.mktemp("desk")) as made:
+    with bench(tmp_path_factory.mktemp("harness")) as made:
         yield made
 
 
 @pytest.fixture
-def desk(shared: Bench) -> Iterator[Bench]:
+def harness(shared: Bench) -> Iterator[Bench]:
     yield shared.fresh()
     shared.close_agents()
 
 
-def test_non_reading_writer_does_not_deadlock(desk: Bench) -> None:
+def test_non_reading_writer_does_not_deadlock(harness: Bench) -> None:
     """Both buffers fill. The write times out while the program's output is still drained."""
-    process = desk.host.spawn(
+    process = harness.host.spawn(
         spec(
             "bash",
             "-c",
@@ -56,44 +56,44 @@ def test_non_reading_writer_does_not_deadlock(desk: Bench) -> None:
         assert caught.value.code == "agent_not_reading"
         assert 0.6 < time.monotonic() - begun < 20
     read_until(process, b"END")
-    assert desk.host.kill(process.agent_id)
+    assert harness.host.kill(process.agent_id)
 
 
 @pytest.mark.parametrize("profile", ["exec", "shell", "inky"])
-def test_flood_uses_linear_time_and_constant_memory(desk: Bench, profile: str) -> None:
+def test_flood_uses_linear_time_and_constant_memory(harness: Bench, profile: str) -> None:
     """Use one very long line, the worst case for line scanning, and many lines for the screen driver."""
     shell = f"head -c {FLOOD_BYTES} /dev/zero | tr '\\0' x; echo; echo over"
     size = FLOOD_BYTES // 5 if profile == "inky" else FLOOD_BYTES
-    agent = desk.open(profile)
-    desk.turn(agent, "[[flood 1000000]]" if profile == "inky" else "true")
-    agent = agent if profile != "exec" else desk.open(profile)
+    agent = harness.open(profile)
+    harness.turn(agent, "[[flood 1000000]]" if profile == "inky" else "true")
+    agent = agent if profile != "exec" else harness.open(profile)
     begun, used = time.monotonic(), time.process_time()
-    with watched_memory(os.getpid(), desk.host.host_pid) as grown:
-        result = desk.turn(agent, f"[[flood {size}]]\n[[say over]]" if profile == "inky" else shell, timeout=100)
+    with watched_memory(os.getpid(), harness.host.host_pid) as grown:
+        result = harness.turn(agent, f"[[flood {size}]]\n[[say over]]" if profile == "inky" else shell, timeout=100)
     seconds, used = time.monotonic() - begun, time.process_time() - used
     assert result.status is DONE, result
     assert result.output.rstrip().endswith("over"), result
     assert grown[os.getpid()] < 48 * MIB, f"{grown} KiB"
-    assert grown[desk.host.host_pid] < 4 * MIB, f"{grown} KiB"
+    assert grown[harness.host.host_pid] < 4 * MIB, f"{grown} KiB"
     assert used < 2 + size / 10_000_000, f"{used:.1f} s of processor time in {seconds:.1f} s"
 
 
-def test_exit_status_survives_early_terminal_close(desk: Bench) -> None:
-    result = desk.once("echo tail; exec </dev/null >/dev/null 2>&1; sleep 0.7; exit 7")
+def test_exit_status_survives_early_terminal_close(harness: Bench) -> None:
+    result = harness.once("echo tail; exec </dev/null >/dev/null 2>&1; sleep 0.7; exit 7")
     assert (result.status, result.exit_code, result.output) == (FAILED, 7, "tail\n")
-    result = desk.once("echo tail; kill -SEGV $$")
+    result = harness.once("echo tail; kill -SEGV $$")
     assert (result.exit_code, result.output) == (-11, "tail\n")
 
 
-def test_output_just_before_exit_is_kept(desk: Bench) -> None:
+def test_output_just_before_exit_is_kept(harness: Bench) -> None:
     """The terminal reader gets EIO while the kernel may still hold output."""
     for number in range(20):
-        result = desk.once(f"seq 1 {number * 200}; printf 'the tail %s' {number}; exit {number}")
+        result = harness.once(f"seq 1 {number * 200}; printf 'the tail %s' {number}; exit {number}")
         assert result.output.splitlines()[-1] == f"the tail {number}"
         assert result.exit_code == number
 
 
-def test_other_waiters_cannot_reap_agents(desk: Bench) -> None:
+def test_other_waiters_cannot_reap_agents(harness: Bench) -> None:
     """Waiting for any child in this process must never return an agent."""
     over = threading.Event()
     agent_pids: set[int] = set()
@@ -108,7 +108,7 @@ def test_other_waiters_cannot_reap_agents(desk: Bench) -> None:
     thread.start()
     try:
         for code in range(1, 9):
-            process = desk.host.spawn(spec("sh", "-c", f"exit {code}"))
+            process = harness.host.spawn(spec("sh", "-c", f"exit {code}"))
             agent_pids.add(process.pid)
             notice = process.wait(LONG)
             assert notice is not None
@@ -121,13 +121,13 @@ def test_other_waiters_cannot_reap_agents(desk: Bench) -> None:
 
 
 @pytest.mark.parametrize("profile", ["exec", "inky"])
-def test_cancel_interrupts_wait_on_silent_agent(desk: Bench, profile: str) -> None:
+def test_cancel_interrupts_wait_on_silent_agent(harness: Bench, profile: str) -> None:
     text = (
         f"sleep {sleep_argument(7601)}"
         if profile == "exec"
         else f"[[grandchild {sleep_argument(7601)}]]\n[[silent 60]]"
     )
-    agent, control = desk.open(profile), HeldTurn()
+    agent, control = harness.open(profile), HeldTurn()
     request = TurnRequest(run_id="run_1", attempt=1, input=text, ladder=KillEscalation())
     with ThreadPoolExecutor(1) as pool:
         turn = pool.submit(agent.run_turn, request, control)
@@ -157,23 +157,23 @@ time.sleep(60)
 """
 
 
-def test_fragmented_terminal_queries_are_answered(desk: Bench) -> None:
+def test_fragmented_terminal_queries_are_answered(harness: Bench) -> None:
     """Without a reply, the program exits with status 9 before it is ready."""
-    directory = desk.directory / "asking.d"
+    directory = harness.directory / "asking.d"
     directory.mkdir()
-    (desk.directory / "ask.py").write_text(_ASK)
+    (harness.directory / "ask.py").write_text(_ASK)
     (directory / "asks.toml").write_text(
         f'name = "asks"\nkind = "screen"\nready_seconds = 20\n'
-        f'argv = ["{{python}}", "-I", "{desk.directory / "ask.py"}"]\n'
+        f'argv = ["{{python}}", "-I", "{harness.directory / "ask.py"}"]\n'
         "[screen]\nsettle_seconds = 0.2\n[screen.composer]\nstart = '^> ready()$'\n"
     )
-    with bench(desk.directory / "other", profiles=directory) as other:
+    with bench(harness.directory / "other", profiles=directory) as other:
         agent = other.open("asks")
         assert agent.is_alive()
 
 
-def test_blank_startup_fails_and_unknown_dialog_waits(desk: Bench) -> None:
-    directory = desk.directory / "starts.d"
+def test_blank_startup_fails_and_unknown_dialog_waits(harness: Bench) -> None:
+    directory = harness.directory / "starts.d"
     directory.mkdir()
     for name, shell in (("blank", "sleep 60"), ("strange", "echo are you sure; sleep 60")):
         (directory / f"{name}.toml").write_text(
@@ -181,7 +181,7 @@ def test_blank_startup_fails_and_unknown_dialog_waits(desk: Bench) -> None:
             "[screen]\nsettle_seconds = 0.1\nready_without = 0.5\nunknown_seconds = 0.3\n"
             "[screen.composer]\nstart = '^> ()$'\n"
         )
-    with bench(desk.directory / "starts", profiles=directory) as other:
+    with bench(harness.directory / "starts", profiles=directory) as other:
         with pytest.raises(AgentError) as caught:
             other.open("blank")
         assert caught.value.code == "agent_not_ready"
@@ -204,8 +204,8 @@ def test_terminal_query_is_answered_once() -> None:
     assert drawn == "ab"
 
 
-def test_mass_kill_does_not_delay_deadline_extensions(desk: Bench) -> None:
-    host = desk.host
+def test_mass_kill_does_not_delay_deadline_extensions(harness: Bench) -> None:
+    host = harness.host
     spawned = [host.spawn(spec("sh", "-c", f"sleep {sleep_argument(7604)} & wait", life=30)) for _ in range(60)]
     ended, kept = spawned[:20], spawned[20:]
     took: list[float] = []
@@ -233,12 +233,12 @@ _LEFT = {
 
 
 @pytest.mark.parametrize("end", ["exit", "cancel"])
-def test_detached_grandchildren_are_killed(desk: Bench, end: str) -> None:
+def test_detached_grandchildren_are_killed(harness: Bench, end: str) -> None:
     script = "\n".join(each.format(sleep_argument(7605)) for each in _LEFT.values())
     control, wait = HeldTurn(), f"while :; do sleep {sleep_argument(7606)}; done"
     with ThreadPoolExecutor(1) as pool:
         text = f"{script}\n" + ("sleep 0.2; exit 0" if end == "exit" else wait)
-        turn = pool.submit(desk.once, text, control=control)
+        turn = pool.submit(harness.once, text, control=control)
         eventually(lambda: len(sleeping_pids(7605)) == len(_LEFT), what="all of them")
         control.cancel() if end == "cancel" else None
         result = turn.result()
@@ -247,21 +247,21 @@ def test_detached_grandchildren_are_killed(desk: Bench, end: str) -> None:
     assert sleeping_pids(7605) + sleeping_pids(7606) == []
 
 
-def test_agent_has_tty_and_streams_output(desk: Bench) -> None:
+def test_agent_has_tty_and_streams_output(harness: Bench) -> None:
     """With a pipe, the program would buffer 4,096 bytes of output."""
     control = HeldTurn()
     script = "import sys, time; print(sys.stdin.isatty(), sys.stdout.isatty()); time.sleep(60)"
     with ThreadPoolExecutor(1) as pool:
-        turn = pool.submit(desk.once, f'python3 -c "{script}"', control=control)
+        turn = pool.submit(harness.once, f'python3 -c "{script}"', control=control)
         eventually(lambda: "True True" in control.text, what="its first words while it works")
         assert not turn.done()
         control.cancel()
         assert turn.result().status is CANCELLED
 
 
-def test_exit_kills_grandchildren(desk: Bench) -> None:
-    agent = desk.open("inky")
-    result = desk.turn(agent, f"[[grandchild {sleep_argument(7602)}]]\n[[exit 0]]")
+def test_exit_kills_grandchildren(harness: Bench) -> None:
+    agent = harness.open("inky")
+    result = harness.turn(agent, f"[[grandchild {sleep_argument(7602)}]]\n[[exit 0]]")
     assert result.exit_code == 0
-    desk.close_agents()
+    harness.close_agents()
     assert sleeping_pids(7602) == []

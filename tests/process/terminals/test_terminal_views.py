@@ -32,7 +32,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
 
 
 @pytest.fixture
-def desk(shared: Bench) -> Iterator[Bench]:
+def harness(shared: Bench) -> Iterator[Bench]:
     yield shared.fresh()
     shared.close_agents()
 
@@ -43,8 +43,8 @@ def pool() -> Iterator[ThreadPoolExecutor]:
         yield made
 
 
-def live_of(desk: Bench) -> LiveView:
-    found = desk.agents._context.lives.find(SESSION)
+def live_of(harness: Bench) -> LiveView:
+    found = harness.agents._context.lives.find(SESSION)
     assert found is not None
     return found
 
@@ -68,25 +68,25 @@ class Follower:
 
 
 @pytest.mark.parametrize("profile", ["shell", "inky"])
-def test_late_viewer_matches_agent_screen(desk: Bench, profile: str) -> None:
-    agent = desk.open(profile)
-    live = live_of(desk)
-    assert desk.turn(agent, "echo first" if profile == "shell" else "first").status is TurnStatus.COMPLETED
+def test_late_viewer_matches_agent_screen(harness: Bench, profile: str) -> None:
+    agent = harness.open(profile)
+    live = live_of(harness)
+    assert harness.turn(agent, "echo first" if profile == "shell" else "first").status is TurnStatus.COMPLETED
     viewer = Follower(live)
     assert viewer.same()
     text = "for i in 1 2 3; do echo again $i; done" if profile == "shell" else "[[lines 5]]\n[[say again 3]]"
-    assert desk.turn(agent, text).status is TurnStatus.COMPLETED
+    assert harness.turn(agent, text).status is TurnStatus.COMPLETED
     eventually(viewer.same, within=5)
     assert "again 3" in viewer.model.capture().text
 
 
-def test_stalled_viewer_does_not_slow_agent(desk: Bench) -> None:
+def test_stalled_viewer_does_not_slow_agent(harness: Bench) -> None:
     """Skipped bytes are counted exactly."""
-    agent = desk.open("shell")
-    live = live_of(desk)
+    agent = harness.open("shell")
+    live = live_of(harness)
     at = live.end_offset
     begun = time.monotonic()
-    result = desk.turn(agent, "yes 0123456789012345678901234567890123456789 | head -c 20000000; echo; echo over")
+    result = harness.turn(agent, "yes 0123456789012345678901234567890123456789 | head -c 20000000; echo; echo over")
     seconds = time.monotonic() - begun
     assert result.status is TurnStatus.COMPLETED
     assert seconds < 15
@@ -101,10 +101,10 @@ def test_stalled_viewer_does_not_slow_agent(desk: Bench) -> None:
     assert kept is not None and len(kept) == RING_BUFFER_BYTES
 
 
-def test_terminal_state_reports_current_run(desk: Bench, pool: ThreadPoolExecutor) -> None:
-    agent = desk.open("shell")
-    live = live_of(desk)
-    turn = pool.submit(desk.turn, agent, "read line; echo got $line")
+def test_terminal_state_reports_current_run(harness: Bench, pool: ThreadPoolExecutor) -> None:
+    agent = harness.open("shell")
+    live = live_of(harness)
+    turn = pool.submit(harness.turn, agent, "read line; echo got $line")
     eventually(lambda: live.state().run_id == "run_1", what="bound")
     assert not turn.done()
     eventually(lambda: type_line(live, b"hello\r") and turn.done(), within=10, every=0.2)
@@ -115,7 +115,7 @@ def test_terminal_state_reports_current_run(desk: Bench, pool: ThreadPoolExecuto
     assert agent.close(timedelta(0))
     waiting.result(timeout=60)
     assert live.state().ended
-    assert desk.agents._context.lives.find(SESSION) is None
+    assert harness.agents._context.lives.find(SESSION) is None
     with pytest.raises(AgentError) as refused:
         live.send_keys(b"x", SOON)
     assert refused.value.code == "agent_gone"
@@ -126,12 +126,12 @@ def type_line(live: LiveView, keys: bytes) -> bool:
     return True
 
 
-def test_user_draft_is_not_merged_with_input(desk: Bench, pool: ThreadPoolExecutor) -> None:
+def test_user_draft_is_not_merged_with_input(harness: Bench, pool: ThreadPoolExecutor) -> None:
     """Input waits for the user's line to end. If it does not, the input is rejected and the agent stays warm."""
-    agent = desk.open("shell")
-    live = live_of(desk)
+    agent = harness.open("shell")
+    live = live_of(harness)
     live.send_keys(b"echo by han", SOON)
-    turn = pool.submit(desk.turn, agent, "echo by queue")
+    turn = pool.submit(harness.turn, agent, "echo by queue")
     eventually(lambda: live.state().run_id == "run_1", what="bound")
     time_of_silence(live)
     assert not turn.done()
@@ -141,23 +141,23 @@ def test_user_draft_is_not_merged_with_input(desk: Bench, pool: ThreadPoolExecut
     assert "by hand" in live.screen().text
     live.send_keys(b"rm -r", SOON)
     live.detach_writer()
-    assert desk.turn(agent, "echo fine").output.strip() == "fine"
+    assert harness.turn(agent, "echo fine").output.strip() == "fine"
 
 
 @pytest.mark.parametrize("profile", ["shell", "python"])
-def test_input_waits_for_user_command(desk: Bench, pool: ThreadPoolExecutor, profile: str) -> None:
+def test_input_waits_for_user_command(harness: Bench, pool: ThreadPoolExecutor, profile: str) -> None:
     """A program may discard input sent before its prompt."""
-    agent = desk.open(profile)
-    live = live_of(desk)
-    marked = desk.directory / f"hand-{profile}"
+    agent = harness.open(profile)
+    live = live_of(harness)
+    marked = harness.directory / f"hand-{profile}"
     text = "echo by queue" if profile == "shell" else "print('by queue')"
     for _ in range(3):  # The user's line finishes quickly or is invalid.
         live.send_keys(b"true\r", SOON)
-        result = desk.turn(agent, text)
+        result = harness.turn(agent, text)
         assert (result.status, result.output.strip()) == (TurnStatus.COMPLETED, "by queue")
     if profile == "shell":
         live.send_keys(f"until [ -e {marked} ]; do sleep 0.05; done; echo by hand\r".encode(), SOON)
-        turn = pool.submit(desk.turn, agent, text)
+        turn = pool.submit(harness.turn, agent, text)
         eventually(lambda: live.state().run_id is not None, what="bound")
         time_of_silence(live)
         assert not turn.done()
@@ -167,23 +167,23 @@ def test_input_waits_for_user_command(desk: Bench, pool: ThreadPoolExecutor, pro
         assert "by hand" in live.screen().text
 
 
-def test_unfinished_user_command_is_not_disturbed(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unfinished_user_command_is_not_disturbed(harness: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("oah.adapters.pty.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
-    agent = desk.open("shell")
-    live_of(desk).send_keys(b"for i in 1 2 3\r", SOON)  # The shell waits for more input.
-    result = desk.turn(agent, "echo by queue")
+    agent = harness.open("shell")
+    live_of(harness).send_keys(b"for i in 1 2 3\r", SOON)  # The shell waits for more input.
+    result = harness.turn(agent, "echo by queue")
     assert (result.error_code, result.keep_warm) == ("composer_not_empty", True)
-    live_of(desk).send_keys(b"\x03", SOON)
-    assert desk.turn(agent, "echo fine").output.strip() == "fine"
+    live_of(harness).send_keys(b"\x03", SOON)
+    assert harness.turn(agent, "echo fine").output.strip() == "fine"
 
 
-def test_rejected_long_line_does_not_block_input(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    agent = desk.open("shell")
+def test_rejected_long_line_does_not_block_input(harness: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    agent = harness.open("shell")
     with pytest.raises(AgentError) as refused:
-        live_of(desk).send_keys(b"x" * 5000 + b"\r", SOON)
+        live_of(harness).send_keys(b"x" * 5000 + b"\r", SOON)
     assert refused.value.code == "line_too_long"
     monkeypatch.setattr("oah.adapters.pty.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
-    assert desk.turn(agent, "echo by queue").output.strip() == "by queue"
+    assert harness.turn(agent, "echo by queue").output.strip() == "by queue"
 
 
 @pytest.mark.parametrize(
@@ -194,47 +194,47 @@ def test_rejected_long_line_does_not_block_input(desk: Bench, monkeypatch: pytes
         ("python", "", "print('by queue')"),
     ],
 )
-def test_prompt_returns_after_user_command(desk: Bench, profile: str, line: str, text: str) -> None:
+def test_prompt_returns_after_user_command(harness: Bench, profile: str, line: str, text: str) -> None:
     """This also holds after an empty line or a shell startup file that sets prompt variables."""
-    agent = desk.open(profile)
-    desk.turn(agent, "kept=1")
-    live_of(desk).send_keys(f"{line}\r".encode(), SOON)
-    result = desk.turn(agent, text)
+    agent = harness.open(profile)
+    harness.turn(agent, "kept=1")
+    live_of(harness).send_keys(f"{line}\r".encode(), SOON)
+    result = harness.turn(agent, text)
     assert (result.status, result.output.strip()) == (TurnStatus.COMPLETED, "by queue")
-    assert desk.turn(agent, "echo $kept" if profile == "shell" else "kept").output.strip() == "1"
+    assert harness.turn(agent, "echo $kept" if profile == "shell" else "kept").output.strip() == "1"
 
 
 @pytest.mark.parametrize(
     ("profile", "line", "text"), [("shell", "sleep 0.2", "echo by queue"), ("python", "x", "print('by queue')")]
 )
-def test_multiline_user_input_loses_no_run_input(desk: Bench, profile: str, line: str, text: str) -> None:
+def test_multiline_user_input_loses_no_run_input(harness: Bench, profile: str, line: str, text: str) -> None:
     """The program prompts before reading the second line and is interrupted during the third."""
-    agent, live = desk.open(profile), live_of(desk)
+    agent, live = harness.open(profile), live_of(harness)
     for keys in ("", line, "\x03"):
         live.send_keys(b"\r", SOON)
         live.send_keys(keys.encode() if keys == "\x03" else f"{keys}\r".encode(), SOON)
-        result = desk.turn(agent, text)
+        result = harness.turn(agent, text)
         assert (result.status, result.output.strip()) == (TurnStatus.COMPLETED, "by queue")
 
 
-def test_typeahead_after_user_command_is_read(desk: Bench) -> None:
+def test_typeahead_after_user_command_is_read(harness: Bench) -> None:
     """Run input can arrive at any time after user lines. Input left unread by a run is discarded."""
-    agent, live, marked = desk.open("shell"), live_of(desk), desk.directory / "first"
+    agent, live, marked = harness.open("shell"), live_of(harness), harness.directory / "first"
     live.send_keys(f"until [ -e {marked} ]; do sleep 0.05; done\r".encode(), SOON)
     live.send_keys(b"echo the $((1 + 1))nd\r", SOON)
     marked.touch()
     eventually(lambda: "the 2nd" in live.screen().text, within=10, what="it is read")
-    assert desk.turn(agent, "echo by queue").output.strip() == "by queue"
+    assert harness.turn(agent, "echo by queue").output.strip() == "by queue"
 
 
-def test_verbose_user_command_blocks_input_until_done(desk: Bench, pool: ThreadPoolExecutor) -> None:
-    agent = desk.open("shell")
-    live, marked = live_of(desk), desk.directory / "done"
+def test_verbose_user_command_blocks_input_until_done(harness: Bench, pool: ThreadPoolExecutor) -> None:
+    agent = harness.open("shell")
+    live, marked = live_of(harness), harness.directory / "done"
     flood = f"yes 0123456789 | head -c {3 * RING_BUFFER_BYTES}; until [ -e {marked} ]; do sleep 0.05; done"
     begun = live.end_offset
     live.send_keys(f"{flood}\r".encode(), SOON)
     eventually(lambda: live.end_offset - begun >= 3 * RING_BUFFER_BYTES, within=20, what="it has said all")
-    turn = pool.submit(desk.turn, agent, "echo by queue")
+    turn = pool.submit(harness.turn, agent, "echo by queue")
     eventually(lambda: live.state().run_id is not None, what="bound")
     time_of_silence(live)
     assert not turn.done()
@@ -242,14 +242,14 @@ def test_verbose_user_command_blocks_input_until_done(desk: Bench, pool: ThreadP
     assert turn.result(timeout=60).output.strip() == "by queue"
 
 
-def test_prompt_is_detected_despite_later_output(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_prompt_is_detected_despite_later_output(harness: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """A background job keeps printing."""
-    agent = desk.open("shell")
-    live, begun = live_of(desk), live_of(desk).end_offset
+    agent = harness.open("shell")
+    live, begun = live_of(harness), live_of(harness).end_offset
     live.send_keys(f"(yes 0123456789 | head -c {3 * RING_BUFFER_BYTES}) &\r".encode(), SOON)
     eventually(lambda: live.end_offset - begun >= 3 * RING_BUFFER_BYTES, within=20, what="it has said all")
     monkeypatch.setattr("oah.adapters.pty.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
-    assert desk.turn(agent, "echo by queue").output.strip().startswith("by queue")
+    assert harness.turn(agent, "echo by queue").output.strip().startswith("by queue")
 
 
 def time_of_silence(live: LiveView) -> None:
@@ -257,9 +257,9 @@ def time_of_silence(live: LiveView) -> None:
     live.wait(live.end_offset, live.state().version, timedelta(seconds=0.4))
 
 
-def test_keystrokes_wait_for_input_delivery(desk: Bench) -> None:
-    agent = desk.open("inky")
-    live = live_of(desk)
+def test_keystrokes_wait_for_input_delivery(harness: Bench) -> None:
+    agent = harness.open("inky")
+    live = live_of(harness)
     terminal = agent.started_process.terminal
     typed = threading.Event()
 
@@ -281,12 +281,12 @@ def test_keystrokes_wait_for_input_delivery(desk: Bench) -> None:
     assert refused.value.code == "typing_busy"
 
 
-def test_a_writer_resizes_and_leaves_the_size_as_it_was(desk: Bench) -> None:
-    agent = desk.open("shell")
-    live = live_of(desk)
+def test_a_writer_resizes_and_leaves_the_size_as_it_was(harness: Bench) -> None:
+    agent = harness.open("shell")
+    live = live_of(harness)
     live.resize(rows=24, columns=80)
     assert (live.state().rows, live.state().columns) == (24, 80)
-    assert desk.turn(agent, "stty size").output.strip() == "24 80"
+    assert harness.turn(agent, "stty size").output.strip() == "24 80"
     assert len(live.screen().lines) == 24
     live.detach_writer()
-    assert desk.turn(agent, "stty size").output.strip() == "40 100"
+    assert harness.turn(agent, "stty size").output.strip() == "40 100"

@@ -117,43 +117,43 @@ def run(play: Coroutine[Any, Any, None]) -> None:
 
 def test_reconnecting_writer_does_not_repeat_takeover(monkeypatch: pytest.MonkeyPatch) -> None:
     async def play() -> None:
-        desk = ViewHarness(monkeypatch, takeover=True)
-        task = asyncio.create_task(desk.view.run())
-        await desk.until(lambda: any(note.type == "granted" for note in desk.socket.said))
-        desk.taken = True
-        desk.line.frames.put_nowait(None)  # disconnect; another writer now has the keyboard
+        harness = ViewHarness(monkeypatch, takeover=True)
+        task = asyncio.create_task(harness.view.run())
+        await harness.until(lambda: any(note.type == "granted" for note in harness.socket.said))
+        harness.taken = True
+        harness.line.frames.put_nowait(None)  # disconnect; another writer now has the keyboard
         async with asyncio.timeout(20):
             await task
-        assert desk.asked == [True, False]
-        assert desk.socket.refused() == ["writer_present"]
-        assert desk.socket.code == viewer.WRITER_PRESENT
+        assert harness.asked == [True, False]
+        assert harness.socket.refused() == ["writer_present"]
+        assert harness.socket.code == viewer.WRITER_PRESENT
 
     run(play())
 
 
 def test_lagging_writer_cannot_type_into_next_run(monkeypatch: pytest.MonkeyPatch) -> None:
     async def play() -> None:
-        desk = ViewHarness(monkeypatch)
-        desk.view._generation, desk.view._offset = desk.room.generation, 0
-        desk.room.buffer.append(b"x")
-        task = asyncio.create_task(desk.view.run())
-        await desk.until(lambda: desk.view._write_connection is not None and desk.view._offset == 1)
-        desk.socket.typed.put_nowait(b"for this run")
-        await desk.until(lambda: desk.line.keyed)
-        desk.socket.reads.clear()  # the reader lags while the terminal moves to the next run
-        desk.room.buffer.append(b"y" * 200_000)
-        desk.bind("run_2", 200_001)
-        before = desk.socket.pieces
-        desk.room.wake()
-        await desk.until(lambda: desk.socket.pieces > before)
-        assert desk.view._has_terminal, "there is more for it to see"
-        desk.socket.typed.put_nowait(b"rm -r .")
-        await desk.until(desk.socket.typed.empty)
+        harness = ViewHarness(monkeypatch)
+        harness.view._generation, harness.view._offset = harness.room.generation, 0
+        harness.room.buffer.append(b"x")
+        task = asyncio.create_task(harness.view.run())
+        await harness.until(lambda: harness.view._write_connection is not None and harness.view._offset == 1)
+        harness.socket.typed.put_nowait(b"for this run")
+        await harness.until(lambda: harness.line.keyed)
+        harness.socket.reads.clear()  # the reader lags while the terminal moves to the next run
+        harness.room.buffer.append(b"y" * 200_000)
+        harness.bind("run_2", 200_001)
+        before = harness.socket.pieces
+        harness.room.wake()
+        await harness.until(lambda: harness.socket.pieces > before)
+        assert harness.view._has_terminal, "there is more for it to see"
+        harness.socket.typed.put_nowait(b"rm -r .")
+        await harness.until(harness.socket.typed.empty)
         for _ in range(10):
             await asyncio.sleep(0)
-        desk.socket.reads.set()
-        await desk.until(desk.socket.refused)
-        assert (desk.line.keyed, desk.socket.refused()) == ([b"for this run"], ["not_writing"])
+        harness.socket.reads.set()
+        await harness.until(harness.socket.refused)
+        assert (harness.line.keyed, harness.socket.refused()) == ([b"for this run"], ["not_writing"])
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 

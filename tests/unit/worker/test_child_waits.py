@@ -86,7 +86,7 @@ class LendingHarness:
 
 
 @pytest.fixture
-def desk() -> Any:
+def harness() -> Any:
     made = LendingHarness(resume_answered=[[ResumedAnswer("", "children", 9)]])
     yield made
     made.over.set()
@@ -94,78 +94,78 @@ def desk() -> Any:
     assert made.crashes == []
 
 
-def test_a_lent_slot_takes_another_run_at_once(desk: LendingHarness) -> None:
-    assert desk.slots.idle == 0
-    desk.lend()
-    assert (desk.slots.idle, desk.slots.busy, desk.freed) == (1, 0, 1)
-    assert desk.slots.working == [desk.assignment], "its turn goes on"
-    assert desk.entry.phase is LeasePhase.WAITING
-    ((_, (_, [free]), _),) = desk.broker.calls
+def test_a_lent_slot_takes_another_run_at_once(harness: LendingHarness) -> None:
+    assert harness.slots.idle == 0
+    harness.lend()
+    assert (harness.slots.idle, harness.slots.busy, harness.freed) == (1, 0, 1)
+    assert harness.slots.working == [harness.assignment], "its turn goes on"
+    assert harness.entry.phase is LeasePhase.WAITING
+    ((_, (_, [free]), _),) = harness.broker.calls
     assert (free.session_id, free.token, free.target) == (F.session_id, F.token, TargetPlacement.PARKED)
     other = Assignment(started(fence(2).session_id, F.token), fence(2), ReadyClass.SUBAGENT)
-    desk.slots.assign(other)
-    eventually(lambda: desk.slots.working == [desk.assignment], within=5, what="the other one has run")
-    assert desk.slots.idle == 1
+    harness.slots.assign(other)
+    eventually(lambda: harness.slots.working == [harness.assignment], within=5, what="the other one has run")
+    assert harness.slots.idle == 1
 
 
-def test_duplicate_stale_or_late_lend_is_ignored(desk: LendingHarness) -> None:
-    desk.lend(attempt=2)
-    assert desk.slots.idle == 0
-    desk.lend()
-    desk.lend()
-    assert (desk.slots.idle, desk.freed) == (1, 1)
-    desk.over.set()
-    eventually(lambda: desk.slots.working == [], within=5, what="ended")
-    assert (desk.slots.idle, desk.slots.used, len(desk.waiting)) == (1, 0, 0)
-    desk.lend()
-    assert desk.freed == 1
+def test_duplicate_stale_or_late_lend_is_ignored(harness: LendingHarness) -> None:
+    harness.lend(attempt=2)
+    assert harness.slots.idle == 0
+    harness.lend()
+    harness.lend()
+    assert (harness.slots.idle, harness.freed) == (1, 1)
+    harness.over.set()
+    eventually(lambda: harness.slots.working == [], within=5, what="ended")
+    assert (harness.slots.idle, harness.slots.used, len(harness.waiting)) == (1, 0, 0)
+    harness.lend()
+    assert harness.freed == 1
 
 
-def test_broker_update_is_retried_until_success(desk: LendingHarness) -> None:
-    desk.broker.answers["free"] = [Unavailable("away"), EpochMismatch("flushed"), []]
-    for raises in (desk.lend, desk.lending):
+def test_broker_update_is_retried_until_success(harness: LendingHarness) -> None:
+    harness.broker.answers["free"] = [Unavailable("away"), EpochMismatch("flushed"), []]
+    for raises in (harness.lend, harness.lending):
         with pytest.raises(Unavailable):
             raises()
-    assert desk.slots.idle == 1, "the slot is free all the same"
-    desk.lending()
-    desk.lending()
-    assert desk.broker.called("free") == 3
+    assert harness.slots.idle == 1, "the slot is free all the same"
+    harness.lending()
+    harness.lending()
+    assert harness.broker.called("free") == 3
 
 
-def test_parent_reclaims_slot_after_children_end(desk: LendingHarness) -> None:
-    desk.lend()
-    desk.lending()
-    assert desk.broker.called("ensure") == 0
-    desk.children_end()
-    desk.lending()
-    ((_, (_, [call]), _),) = [each for each in desk.broker.calls if each[0] == "ensure"]
+def test_parent_reclaims_slot_after_children_end(harness: LendingHarness) -> None:
+    harness.lend()
+    harness.lending()
+    assert harness.broker.called("ensure") == 0
+    harness.children_end()
+    harness.lending()
+    ((_, (_, [call]), _),) = [each for each in harness.broker.calls if each[0] == "ensure"]
     assert (call.session_id, call.ready_class) == (F.session_id, ReadyClass.RESUME)
-    desk.claimer.notify_work()
-    desk.claimer.step()
-    assert desk.store.calls[-1][1] == (WORKER, [(desk.fence, 4)])
-    assert (desk.slots.idle, desk.slots.busy, desk.entry.phase) == (0, 1, LeasePhase.RUNNING)
-    assert len(desk.waiting) == 0 and desk.assignment.lent is None
+    harness.claimer.notify_work()
+    harness.claimer.step()
+    assert harness.store.calls[-1][1] == (WORKER, [(harness.fence, 4)])
+    assert (harness.slots.idle, harness.slots.busy, harness.entry.phase) == (0, 1, LeasePhase.RUNNING)
+    assert len(harness.waiting) == 0 and harness.assignment.lent is None
 
 
-def test_parent_that_cannot_resume_is_parked_again(desk: LendingHarness) -> None:
-    desk.store.answers["resume_answered"] = [[None]]
-    desk.broker.answers["claim"] = [desk.claimed, ClaimReply((), False, None, timedelta(0))]
-    desk.lend()
-    desk.claimer.notify_work()
-    desk.claimer.step()
-    assert (desk.slots.idle, desk.entry.phase) == (1, LeasePhase.RESUMING)
-    desk.claimer.step()  # updates the broker
-    assert desk.entry.phase is LeasePhase.WAITING and desk.waiting.child_wait_count == 1
+def test_parent_that_cannot_resume_is_parked_again(harness: LendingHarness) -> None:
+    harness.store.answers["resume_answered"] = [[None]]
+    harness.broker.answers["claim"] = [harness.claimed, ClaimReply((), False, None, timedelta(0))]
+    harness.lend()
+    harness.claimer.notify_work()
+    harness.claimer.step()
+    assert (harness.slots.idle, harness.entry.phase) == (1, LeasePhase.RESUMING)
+    harness.claimer.step()  # updates the broker
+    assert harness.entry.phase is LeasePhase.WAITING and harness.waiting.child_wait_count == 1
 
 
-def test_only_children_start_beyond_waiting_limit(desk: LendingHarness) -> None:
+def test_only_children_start_beyond_waiting_limit(harness: LendingHarness) -> None:
     """Otherwise waiting parents would fill the worker and their children could never start."""
-    desk.lend()
-    object.__setattr__(desk.context.rules, "waiting", 0)
-    assert desk.claimer.new_run_capacity() == 1
-    desk.claimer.notify_work()
-    desk.claimer.step()
-    classes = {ready_class for _, ready_class in desk.requests[0].order}
+    harness.lend()
+    object.__setattr__(harness.context.rules, "waiting", 0)
+    assert harness.claimer.new_run_capacity() == 1
+    harness.claimer.notify_work()
+    harness.claimer.step()
+    classes = {ready_class for _, ready_class in harness.requests[0].order}
     assert classes == {ReadyClass.RESUME, ReadyClass.SUBAGENT}
 
 

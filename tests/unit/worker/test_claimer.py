@@ -100,15 +100,15 @@ def starting(act: Callable[[], object] = lambda: None) -> Callable[..., Any]:
 def test_session_with_closing_agent_is_not_started() -> None:
     """The owner row is about to be deleted, so a run under the old token would lose its lease."""
     store = ScriptedStore(start=[starting()], drop_owner=[[RunTransitionResult(True, ReadyClass.INTERACTIVE)]])
-    desk = ClaimerHarness(store=store)
-    desk.agent._on_close = desk.claim
-    desk.keeper.evict([S])
-    assert desk.agent.closed == 1 and store.called("start") == 0
-    desk.settler.step()
-    assert desk.frees() == [FreeRequest(S, T, TargetPlacement.READY, ReadyClass.INTERACTIVE)], (
+    harness = ClaimerHarness(store=store)
+    harness.agent._on_close = harness.claim
+    harness.keeper.evict([S])
+    assert harness.agent.closed == 1 and store.called("start") == 0
+    harness.settler.step()
+    assert harness.frees() == [FreeRequest(S, T, TargetPlacement.READY, ReadyClass.INTERACTIVE)], (
         "it comes back under a new token"
     )
-    assert len(desk.table) == 0
+    assert len(harness.table) == 0
 
 
 def test_wake_tokens_are_ignored_until_the_backlog_is_claimed() -> None:
@@ -122,11 +122,11 @@ def test_wake_tokens_are_ignored_until_the_backlog_is_claimed() -> None:
 
 
 def test_agent_of_starting_session_is_not_closed() -> None:
-    desk = ClaimerHarness(store=ScriptedStore(start=[starting(lambda: desk.keeper.evict([S]))]))
-    desk.claim()
-    assert desk.agent.closed == 0 and desk.phase is LeasePhase.RUNNING
-    desk.keeper.evict([S])
-    assert desk.agent.closed == 0 and desk.parked.take(S) is desk.agent
+    harness = ClaimerHarness(store=ScriptedStore(start=[starting(lambda: harness.keeper.evict([S]))]))
+    harness.claim()
+    assert harness.agent.closed == 0 and harness.phase is LeasePhase.RUNNING
+    harness.keeper.evict([S])
+    assert harness.agent.closed == 0 and harness.parked.take(S) is harness.agent
 
 
 @pytest.mark.parametrize("late", [False, True], ids=["sql away", "too late"])
@@ -134,80 +134,82 @@ def test_released_warm_session_stays_ready(*, late: bool) -> None:
     """Otherwise the owner would not learn of the queued run until reconciliation."""
 
     def claim(*args: Any) -> ClaimReply:
-        desk.clock.seconds += 60 if late else 0
+        harness.clock.seconds += 60 if late else 0
         return CALLED
 
-    desk = ClaimerHarness(store=ScriptedStore(start=[Unavailable("away")]), claim=[claim])
-    desk.claim()
-    assert desk.frees() == [FreeRequest(S, T, TargetPlacement.PARKED, ReadyClass.INTERACTIVE)]
-    assert desk.phase is LeasePhase.PARKED
+    harness = ClaimerHarness(store=ScriptedStore(start=[Unavailable("away")]), claim=[claim])
+    harness.claim()
+    assert harness.frees() == [FreeRequest(S, T, TargetPlacement.PARKED, ReadyClass.INTERACTIVE)]
+    assert harness.phase is LeasePhase.PARKED
 
 
 def test_uncommitted_in_doubt_start_leaves_session_ready() -> None:
-    desk = ClaimerHarness(store=ScriptedStore(start=[InDoubt("cut")], resolve_in_doubt_start=[[NothingEligible(S)]]))
-    desk.claim()
-    assert desk.frees() == [FreeRequest(S, T, TargetPlacement.PARKED, ReadyClass.INTERACTIVE)]
+    harness = ClaimerHarness(store=ScriptedStore(start=[InDoubt("cut")], resolve_in_doubt_start=[[NothingEligible(S)]]))
+    harness.claim()
+    assert harness.frees() == [FreeRequest(S, T, TargetPlacement.PARKED, ReadyClass.INTERACTIVE)]
 
 
 def test_failed_park_is_retried_before_next_claim() -> None:
     """Otherwise the idle session's lease would be renewed forever and its runs would never be dispatched."""
-    desk = ClaimerHarness(
+    harness = ClaimerHarness(
         store=ScriptedStore(start=[[NothingEligible(S)]]),
         claim=[CALLED, ClaimReply((), False, None, timedelta(0))],
         free=[Unavailable("away"), Unavailable("still"), [FreeResult(Placement.PARKED)]],
     )
-    desk.claim()
-    assert desk.phase is LeasePhase.TAKEN and desk.claimer.pending() is not None
+    harness.claim()
+    assert harness.phase is LeasePhase.TAKEN and harness.claimer.pending() is not None
     for _ in range(2):
-        desk.clock.seconds += 5
-        desk.claimer.step()
-    assert desk.redis.called("free") == 3 and desk.phase is LeasePhase.PARKED
-    order = [name for name, _, _ in desk.redis.calls if name in ("claim", "free")]
+        harness.clock.seconds += 5
+        harness.claimer.step()
+    assert harness.redis.called("free") == 3 and harness.phase is LeasePhase.PARKED
+    order = [name for name, _, _ in harness.redis.calls if name in ("claim", "free")]
     assert order == ["claim", "free", "free", "free", "claim"], "never a second claim before it"
-    desk.keeper.evict([S])
-    assert desk.agent.closed == 1
+    harness.keeper.evict([S])
+    assert harness.agent.closed == 1
 
 
 def test_releases_do_not_skew_class_rotation() -> None:
     """No class starves when claims and releases alternate."""
-    desk = ClaimerHarness(
+    harness = ClaimerHarness(
         store=ScriptedStore(start=[[NothingEligible(S)]]),
         claim=[
             lambda epoch, of: ClaimReply((ClaimedSession(SessionId("new"), U, False, BACKGROUND),), False, None, None)
         ],
         free=[[FreeResult(Placement.IDLE)]],
     )
-    cycle = build_class_cycle(desk.context.claim_rules)
+    cycle = build_class_cycle(harness.context.claim_rules)
     for _ in cycle:
-        desk.claim()
-    firsts = [args[1].order[1][1] for name, args, _ in desk.redis.calls if name == "claim"]
+        harness.claim()
+    firsts = [args[1].order[1][1] for name, args, _ in harness.redis.calls if name == "claim"]
     assert sorted(firsts) == sorted(cycle)
 
 
 def test_claim_with_new_token_keeps_existing_ownership() -> None:
     """Redis lost the lease and granted it again. The SQL start response identifies the owner."""
     active = AlreadyActive(S, WorkerId("w.1"), T, True, timedelta(0))
-    desk = ClaimerHarness(
+    harness = ClaimerHarness(
         store=ScriptedStore(start=[[active]], get_owners=[[]]),
         claim=[NEW],
         restore=[[True]],
         release=[[FreeResult(Placement.READY)]],
     )
-    desk.claim()
-    assert desk.store.called("start") == 1
-    assert desk.phase is LeasePhase.PARKED and desk.table.mark_view() == [(S, T)]
+    harness.claim()
+    assert harness.store.called("start") == 1
+    assert harness.phase is LeasePhase.PARKED and harness.table.mark_view() == [(S, T)]
 
 
 def test_unkillable_warm_agent_holds_session() -> None:
     """A second process tree must not start, so an operator has to intervene."""
     cordoned: list[str] = []
     after = RunTransitionResult(True, ReadyClass.INTERACTIVE, (HoldReason.UNKILLABLE,))
-    desk = ClaimerHarness(WarmAgent(empty=False), store=ScriptedStore(hold_session=[None], drop_owner=[[after]]))
-    desk.keeper.cordon = cordoned.append
-    desk.keeper.evict([S])
-    desk.settler.step()
-    assert [name for name, _, _ in desk.store.calls] == ["hold_session", "drop_owner"]
-    assert cordoned and desk.frees() == [FreeRequest(S, T, TargetPlacement.HELD, None, None, (HoldReason.UNKILLABLE,))]
+    harness = ClaimerHarness(WarmAgent(empty=False), store=ScriptedStore(hold_session=[None], drop_owner=[[after]]))
+    harness.keeper.cordon = cordoned.append
+    harness.keeper.evict([S])
+    harness.settler.step()
+    assert [name for name, _, _ in harness.store.calls] == ["hold_session", "drop_owner"]
+    assert cordoned and harness.frees() == [
+        FreeRequest(S, T, TargetPlacement.HELD, None, None, (HoldReason.UNKILLABLE,))
+    ]
 
 
 def test_warm_agent_is_closed_when_bind_fails() -> None:
@@ -215,52 +217,52 @@ def test_warm_agent_is_closed_when_bind_fails() -> None:
         def bind(self, *, run_id: str, attempt: int) -> None:
             raise OSError("no space left on device")
 
-    desk = ClaimerHarness(Unbound(), store=ScriptedStore(start=[starting()]))
-    desk.claim()
-    (assignment,) = desk.slots.working
+    harness = ClaimerHarness(Unbound(), store=ScriptedStore(start=[starting()]))
+    harness.claim()
+    (assignment,) = harness.slots.working
     attempts = build(
         AttemptExecutor,
-        desk.context,
-        desk.table,
-        desk.parked,
-        desk.settler,
+        harness.context,
+        harness.table,
+        harness.parked,
+        harness.settler,
         cordon=lambda reason: None,
         draining=lambda: False,
         mark_now=lambda: None,
-        hooks=build(HookRunner, desk.context),
+        hooks=build(HookRunner, harness.context),
     )
     attempts(assignment)
-    assert desk.agent.closed == 1 and desk.settler.unsettled == 1
+    assert harness.agent.closed == 1 and harness.settler.unsettled == 1
 
 
 @pytest.mark.parametrize("cordoned", [True, False])
 def test_cordoned_worker_hands_off_ready_warm_sessions(*, cordoned: bool) -> None:
     waiting = SimpleNamespace(session_id=S, ready_class=ReadyClass.INTERACTIVE, holds=())
-    desk = ClaimerHarness(store=ScriptedStore(get_queued_sessions=[[waiting]]))
-    desk.keeper.is_accepting = lambda: not cordoned
-    desk.keeper()
-    desk.clock.seconds += 2
-    desk.keeper()
-    assert desk.agent.closed == int(cordoned), "after the affinity window, though slots are idle"
+    harness = ClaimerHarness(store=ScriptedStore(get_queued_sessions=[[waiting]]))
+    harness.keeper.is_accepting = lambda: not cordoned
+    harness.keeper()
+    harness.clock.seconds += 2
+    harness.keeper()
+    assert harness.agent.closed == int(cordoned), "after the affinity window, though slots are idle"
 
 
 def test_agent_stays_warm_during_backoff() -> None:
     held = SimpleNamespace(session_id=S, ready_class=ReadyClass.INTERACTIVE, holds=(HoldReason.BACKOFF,))
-    desk = ClaimerHarness(store=ScriptedStore(get_queued_sessions=[[held]]))
-    desk.keeper.is_accepting = lambda: False
-    desk.keeper()
-    desk.clock.seconds += 2
-    desk.keeper()
-    assert desk.agent.closed == 0
+    harness = ClaimerHarness(store=ScriptedStore(get_queued_sessions=[[held]]))
+    harness.keeper.is_accepting = lambda: False
+    harness.keeper()
+    harness.clock.seconds += 2
+    harness.keeper()
+    assert harness.agent.closed == 0
 
 
 def test_held_warm_session_is_parked_until_hold_ends() -> None:
     """The worker keeps the live agent's session and passes the hold's expiry to Redis."""
     until = timedelta(seconds=9)
-    desk = ClaimerHarness(store=ScriptedStore(start=[[SessionHeld(S, (HoldReason.BACKOFF,), until)]]))
-    desk.claim()
-    assert desk.frees() == [FreeRequest(S, T, TargetPlacement.PARKED, None, until, (HoldReason.BACKOFF,))]
-    assert desk.phase is LeasePhase.PARKED and desk.agent.closed == 0
+    harness = ClaimerHarness(store=ScriptedStore(start=[[SessionHeld(S, (HoldReason.BACKOFF,), until)]]))
+    harness.claim()
+    assert harness.frees() == [FreeRequest(S, T, TargetPlacement.PARKED, None, until, (HoldReason.BACKOFF,))]
+    assert harness.phase is LeasePhase.PARKED and harness.agent.closed == 0
 
 
 LIGHT, HEAVY = Lane("default", "light"), Lane("default", "heavy")
@@ -370,16 +372,18 @@ def test_full_elastic_worker_requests_slots_on_hint() -> None:
 def test_memory_pressure_evicts_warm_agents_one_at_a_time() -> None:
     """Otherwise the worker would wait forever for memory held by its own idle agents."""
     store = ScriptedStore(drop_owner=[[RunTransitionResult(True, None)]], get_queued_sessions=[[]])
-    desk = ClaimerHarness(store=store)
+    harness = ClaimerHarness(store=store)
     other, second = SessionId("ses_2"), WarmAgent()
-    desk.table.apply_claim(U, [ClaimedSession(other, U, False, ReadyClass.INTERACTIVE)], sent_at=desk.clock.seconds)
-    desk.table.record_start(started(other, U), U, begun_at=desk.clock.seconds)
-    desk.table.set_parked(other, U)
-    desk.parked.put(other, U, second)
+    harness.table.apply_claim(
+        U, [ClaimedSession(other, U, False, ReadyClass.INTERACTIVE)], sent_at=harness.clock.seconds
+    )
+    harness.table.record_start(started(other, U), U, begun_at=harness.clock.seconds)
+    harness.table.set_parked(other, U)
+    harness.parked.put(other, U, second)
     short = SimpleNamespace(short_of_memory=False)
-    desk.keeper.scaler = short  # type: ignore[assignment]
+    harness.keeper.scaler = short  # type: ignore[assignment]
     closed = []
     for short.short_of_memory in (False, True, False, True, True):
-        desk.keeper()
-        closed.append((desk.agent.closed, second.closed))
+        harness.keeper()
+        closed.append((harness.agent.closed, second.closed))
     assert closed == [(0, 0), (1, 0), (1, 0), (1, 1), (1, 1)], "the longest idle first"

@@ -43,40 +43,40 @@ class ControlHarness:
 
 
 def test_idle_time_requires_confirmation_by_later_mark() -> None:
-    desk = ControlHarness()
-    assert desk.control.idle_for(5 * SECOND) is None
-    assert desk.control.idle_for(5 * SECOND) is None
-    assert desk.marks == 1, "asked once"
-    desk.marked(99.9)
-    assert desk.control.idle_for(5 * SECOND) is None, "that mark had begun before"
-    desk.marked(100.5)
-    desk.now = 101.0
-    assert desk.control.idle_for(6 * SECOND) == 6 * SECOND
-    assert desk.control.idle_for(6 * SECOND) is None, "the next question is a new one"
-    assert desk.marks == 2
+    harness = ControlHarness()
+    assert harness.control.idle_for(5 * SECOND) is None
+    assert harness.control.idle_for(5 * SECOND) is None
+    assert harness.marks == 1, "asked once"
+    harness.marked(99.9)
+    assert harness.control.idle_for(5 * SECOND) is None, "that mark had begun before"
+    harness.marked(100.5)
+    harness.now = 101.0
+    assert harness.control.idle_for(6 * SECOND) == 6 * SECOND
+    assert harness.control.idle_for(6 * SECOND) is None, "the next question is a new one"
+    assert harness.marks == 2
 
 
 def test_steps_reset_the_idle_time() -> None:
-    desk = ControlHarness()
-    desk.control.settler = Mock()
+    harness = ControlHarness()
+    harness.control.settler = Mock()
     for outcome in (None, StepOutcome.COMPLETED):
-        desk.control.on_step(StepReport("call", StepKind.TOOL, "make", outcome))
-        desk.now += 2
-        assert desk.control.idle_for(60 * SECOND) is None
-        desk.marked(desk.now)
-        assert desk.control.idle_for(60 * SECOND) == 2 * SECOND
+        harness.control.on_step(StepReport("call", StepKind.TOOL, "make", outcome))
+        harness.now += 2
+        assert harness.control.idle_for(60 * SECOND) is None
+        harness.marked(harness.now)
+        assert harness.control.idle_for(60 * SECOND) == 2 * SECOND
 
 
 def test_activity_recorded_in_sql_reduces_idle_time() -> None:
-    desk = ControlHarness()
-    assert desk.control.idle_for(5 * SECOND) is None
-    desk.marked(100.5, heard=2 * SECOND)
-    desk.now = 101.0
-    assert desk.control.idle_for(6 * SECOND) == 2.5 * SECOND
-    assert desk.control.idle_for(SECOND) is None
-    desk.marked(102.0, heard=30 * SECOND)
-    desk.now = 102.0
-    assert desk.control.idle_for(SECOND) == SECOND, "older words change nothing"
+    harness = ControlHarness()
+    assert harness.control.idle_for(5 * SECOND) is None
+    harness.marked(100.5, heard=2 * SECOND)
+    harness.now = 101.0
+    assert harness.control.idle_for(6 * SECOND) == 2.5 * SECOND
+    assert harness.control.idle_for(SECOND) is None
+    harness.marked(102.0, heard=30 * SECOND)
+    harness.now = 102.0
+    assert harness.control.idle_for(SECOND) == SECOND, "older words change nothing"
 
 
 @pytest.mark.parametrize(
@@ -90,15 +90,15 @@ def test_activity_recorded_in_sql_reduces_idle_time() -> None:
     ],
 )
 def test_timeout_stop_is_distinct_from_cancel(reason: StopReason, cancel: bool, overdue: TimeoutReason | None) -> None:
-    desk = ControlHarness()
-    assert (desk.control.cancel_requested(), desk.control.overdue()) == (False, None)
-    stop = StopRequest(desk.fence, reason, "somebody")
-    assert desk.table.request_stop(stop), "news"
-    assert not desk.table.request_stop(stop), "and no news"
-    assert (desk.control.cancel_requested(), desk.control.overdue()) == (cancel, overdue)
+    harness = ControlHarness()
+    assert (harness.control.cancel_requested(), harness.control.overdue()) == (False, None)
+    stop = StopRequest(harness.fence, reason, "somebody")
+    assert harness.table.request_stop(stop), "news"
+    assert not harness.table.request_stop(stop), "and no news"
+    assert (harness.control.cancel_requested(), harness.control.overdue()) == (cancel, overdue)
 
 
 def test_stop_for_other_attempt_is_ignored() -> None:
-    desk = ControlHarness()
-    assert not desk.table.request_stop(StopRequest(fence(2), StopReason.CANCEL))
-    assert desk.entry.phase is LeasePhase.RUNNING and not desk.entry.cancel_requested
+    harness = ControlHarness()
+    assert not harness.table.request_stop(StopRequest(fence(2), StopReason.CANCEL))
+    assert harness.entry.phase is LeasePhase.RUNNING and not harness.entry.cancel_requested

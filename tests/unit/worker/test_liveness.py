@@ -15,8 +15,7 @@ from oah.worker.liveness import LivenessCheck
 from tests.support import eventually
 from tests.support.clock import ManualClock
 from tests.support.worker_doubles import ScriptedStore
-from tests.unit.worker.test_claimer import ClaimerHarness as ClaimDesk
-from tests.unit.worker.test_claimer import S
+from tests.unit.worker.test_claimer import ClaimerHarness, S
 
 
 class Duty:
@@ -56,7 +55,7 @@ class LivenessHarness:
 
 
 @pytest.fixture
-def desk() -> Iterator[LivenessHarness]:
+def harness() -> Iterator[LivenessHarness]:
     made = LivenessHarness()
     assert made.alive.stuck() == [], "not before it has started"
     for engine in (made.settler, made.claimer):
@@ -71,38 +70,38 @@ def desk() -> Iterator[LivenessHarness]:
     assert made.alive.stuck() == [], "nor after it was stopped"
 
 
-def test_idle_worker_is_live_while_hints_arrive(desk: LivenessHarness) -> None:
-    assert [desk.passed(59) for _ in range(5)] == [[]] * 5
-    assert desk.passed(61, hinted=False) == ["the claimer loop has been stalled for 61 s"]
-    assert desk.passed(1) == []
+def test_idle_worker_is_live_while_hints_arrive(harness: LivenessHarness) -> None:
+    assert [harness.passed(59) for _ in range(5)] == [[]] * 5
+    assert harness.passed(61, hinted=False) == ["the claimer loop has been stalled for 61 s"]
+    assert harness.passed(1) == []
 
 
-def test_hung_step_fails_liveness(desk: LivenessHarness) -> None:
-    desk.claims.due = True
-    desk.claimer.wake()
-    assert desk.claims.hangs.wait(60)
-    assert desk.passed(1, hinted=False) == [] and desk.passed(59, hinted=False) == []
-    assert desk.passed(1, hinted=False) == ["the claimer loop has been stalled for 60 s"]
-    desk.claims.free.set()
-    eventually(lambda: desk.alive.stuck() == [], within=5)
+def test_hung_step_fails_liveness(harness: LivenessHarness) -> None:
+    harness.claims.due = True
+    harness.claimer.wake()
+    assert harness.claims.hangs.wait(60)
+    assert harness.passed(1, hinted=False) == [] and harness.passed(59, hinted=False) == []
+    assert harness.passed(1, hinted=False) == ["the claimer loop has been stalled for 60 s"]
+    harness.claims.free.set()
+    eventually(lambda: harness.alive.stuck() == [], within=5)
 
 
-def test_settler_may_idle_but_not_hang(desk: LivenessHarness) -> None:
-    assert [desk.passed(100) for _ in range(3)] == [[]] * 3
-    desk.settles.due = True
-    desk.settler.wake()
-    assert desk.settles.hangs.wait(60)
-    assert desk.passed(1) == []
-    assert desk.passed(60) == ["the settler loop has been stalled for 60 s"]
+def test_settler_may_idle_but_not_hang(harness: LivenessHarness) -> None:
+    assert [harness.passed(100) for _ in range(3)] == [[]] * 3
+    harness.settles.due = True
+    harness.settler.wake()
+    assert harness.settles.hangs.wait(60)
+    assert harness.passed(1) == []
+    assert harness.passed(60) == ["the settler loop has been stalled for 60 s"]
 
 
 def test_in_doubt_start_reports_progress_during_sql_outage() -> None:
     """Agents can continue after the outage, so restarting the worker would kill them needlessly."""
     moved: list[int] = []
     away = Unavailable("away")
-    desk = ClaimDesk(
+    harness = ClaimerHarness(
         store=ScriptedStore(start=[InDoubt("cut")], resolve_in_doubt_start=[away, away, [NothingEligible(S)]])
     )
-    desk.claimer.starter.report_progress = lambda: moved.append(desk.store.called("resolve_in_doubt_start"))
-    desk.claim()
+    harness.claimer.starter.report_progress = lambda: moved.append(harness.store.called("resolve_in_doubt_start"))
+    harness.claim()
     assert moved == [0, 1, 2]

@@ -73,27 +73,27 @@ def answered(store: ScriptedStore) -> list[Any]:
 
 def test_steer_is_delivered_acknowledged_and_published() -> None:
     store, agent = ScriptedStore(complete_command=[12]), fake_steerable_agent(InputDelivery.DELIVERED)
-    desk = CommandHarness(store, agent)
-    desk.steer()
+    harness = CommandHarness(store, agent)
+    harness.steer()
     assert answered(store) == [(7, InputDelivery.DELIVERED)] and agent.told == ["hello"]
-    eventually(lambda: desk.hints == [(F.session_id, 12)], within=5, what="the hint")
+    eventually(lambda: harness.hints == [(F.session_id, 12)], within=5, what="the hint")
 
 
 @pytest.mark.parametrize("why", ["attempt", "cancelled", "lost"])
 def test_steer_misses_stale_cancelled_or_lost_attempt(why: str) -> None:
     store, agent = ScriptedStore(complete_command=[12]), fake_steerable_agent(InputDelivery.DELIVERED)
-    desk = CommandHarness(store, agent)
-    desk.entry.cancel_requested = why == "cancelled"
-    desk.assignment.lost = why == "lost"
-    desk.steer(attempt=desk.run.run.attempt + (why == "attempt"))
+    harness = CommandHarness(store, agent)
+    harness.entry.cancel_requested = why == "cancelled"
+    harness.assignment.lost = why == "lost"
+    harness.steer(attempt=harness.run.run.attempt + (why == "attempt"))
     assert answered(store) == [(7, InputDelivery.MISSED)] and agent.told == []
 
 
 def test_steer_waits_for_agent_startup() -> None:
     store, agent = ScriptedStore(complete_command=[12]), fake_steerable_agent(InputDelivery.UNVERIFIED)
-    desk = CommandHarness(store)
-    desk.steer()
-    desk.assignment.agent = agent
+    harness = CommandHarness(store)
+    harness.steer()
+    harness.assignment.agent = agent
     assert answered(store) == [(7, InputDelivery.UNVERIFIED)] and agent.told == ["hello"]
 
 
@@ -129,8 +129,8 @@ def test_input_is_delivered_only_if_run_was_resumed(event: int, delivery: InputD
         resume_run=[SimpleNamespace(event_number=event)], complete_input_command=[SimpleNamespace(event_number=0)]
     )
     agent = fake_steerable_agent(InputDelivery.DELIVERED)
-    desk = CommandHarness(store, agent)
-    desk.errands(desk.command(CommandKind.INPUT, text="yes"))
+    harness = CommandHarness(store, agent)
+    harness.errands(harness.command(CommandKind.INPUT, text="yes"))
     eventually(lambda: store.called("complete_input_command"), within=10, what="an answer")
     [(args, named)] = [(args, named) for name, args, named in store.calls if name == "complete_input_command"]
     assert (args[1:], named) == ((7, delivery), {"resumed": bool(event)})
@@ -138,24 +138,26 @@ def test_input_is_delivered_only_if_run_was_resumed(event: int, delivery: InputD
 
 
 def test_kill_applies_only_to_named_attempt() -> None:
-    desk = CommandHarness(ScriptedStore())
-    desk.errands(desk.command(CommandKind.KILL, attempt=99, after_ms=5))
-    assert (desk.entry.cancel_requested, desk.entry.kill_after) == (False, None)
-    desk.errands(desk.command(CommandKind.KILL, after_ms=1_500))
-    assert (desk.entry.cancel_requested, desk.entry.kill_after) == (True, timedelta(seconds=1.5))
-    again = desk.table.record_start(desk.run, F.token, begun_at=1.0)
+    harness = CommandHarness(ScriptedStore())
+    harness.errands(harness.command(CommandKind.KILL, attempt=99, after_ms=5))
+    assert (harness.entry.cancel_requested, harness.entry.kill_after) == (False, None)
+    harness.errands(harness.command(CommandKind.KILL, after_ms=1_500))
+    assert (harness.entry.cancel_requested, harness.entry.kill_after) == (True, timedelta(seconds=1.5))
+    again = harness.table.record_start(harness.run, F.token, begun_at=1.0)
     assert again.kill_after is None, "the next run of the session has its own"
 
 
 def test_closed_session_keeps_agent_for_queued_runs() -> None:
-    desk = CommandHarness(ScriptedStore())
+    harness = CommandHarness(ScriptedStore())
     close = WorkerCommand(8, WORKER, CommandKind.CLOSE, "me", data={"session_id": F.session_id})
-    desk.errands(close)
-    eventually(lambda: desk.ended == [[F.session_id]], within=5, what="the parked agent is ended, should there be one")
-    desk.errands.on_parked(F.session_id, RunTransitionResult(True, ReadyClass.INTERACTIVE))
-    desk.errands.on_parked(SessionId("another"), RunTransitionResult(True, None))
-    assert len(desk.ended) == 1
-    desk.errands.on_parked(F.session_id, RunTransitionResult(True, None))
-    eventually(lambda: len(desk.ended) == 2, within=5, what="the last agent is ended")
-    desk.errands(WorkerCommand(9, WORKER, CommandKind.CLOSE, "me", data={"session_id": "not ours"}))
-    assert len(desk.ended) == 2
+    harness.errands(close)
+    eventually(
+        lambda: harness.ended == [[F.session_id]], within=5, what="the parked agent is ended, should there be one"
+    )
+    harness.errands.on_parked(F.session_id, RunTransitionResult(True, ReadyClass.INTERACTIVE))
+    harness.errands.on_parked(SessionId("another"), RunTransitionResult(True, None))
+    assert len(harness.ended) == 1
+    harness.errands.on_parked(F.session_id, RunTransitionResult(True, None))
+    eventually(lambda: len(harness.ended) == 2, within=5, what="the last agent is ended")
+    harness.errands(WorkerCommand(9, WORKER, CommandKind.CLOSE, "me", data={"session_id": "not ours"}))
+    assert len(harness.ended) == 2

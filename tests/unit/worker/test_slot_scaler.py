@@ -75,196 +75,196 @@ class ElasticHarness:
 
 
 def test_starts_at_minimum_and_grows_immediately() -> None:
-    desk = ElasticHarness()
-    assert (desk.slots.size, desk.sizes(3)) == (2, [2, 2, 2])
-    assert desk.broker.called("queue_stats") == 0, "while a slot is idle whatever is ready is claimed anyway"
-    desk.use(2)
-    desk.ready = {OWN: 3, OTHER: 50}
-    assert (desk.sizes(1), desk.told) == ([5], ["opened"])
-    desk.use(5)
-    desk.ready = {OWN: 50}
-    assert desk.sizes(2) == [8, 8]
+    harness = ElasticHarness()
+    assert (harness.slots.size, harness.sizes(3)) == (2, [2, 2, 2])
+    assert harness.broker.called("queue_stats") == 0, "while a slot is idle whatever is ready is claimed anyway"
+    harness.use(2)
+    harness.ready = {OWN: 3, OTHER: 50}
+    assert (harness.sizes(1), harness.told) == ([5], ["opened"])
+    harness.use(5)
+    harness.ready = {OWN: 50}
+    assert harness.sizes(2) == [8, 8]
 
 
 def test_slots_close_after_idle_timeout() -> None:
-    desk = ElasticHarness()
-    desk.use(2)
-    desk.ready = {OWN: 4}
-    desk.sizes(1)
-    desk.use(6)
-    desk.ready = {}
-    desk.sizes(30)
-    desk.use(3)
-    sizes = desk.sizes(70)
+    harness = ElasticHarness()
+    harness.use(2)
+    harness.ready = {OWN: 4}
+    harness.sizes(1)
+    harness.use(6)
+    harness.ready = {}
+    harness.sizes(30)
+    harness.use(3)
+    sizes = harness.sizes(70)
     assert sizes[:57] == [6] * 57 and sizes[-5:] == [3] * 5, "used sixty seconds ago, they may be used again"
     assert sorted(set(sizes)) == [3, 6], "one step"
-    desk.use(0)
-    assert desk.sizes(70)[-1] == 2
+    harness.use(0)
+    assert harness.sizes(70)[-1] == 2
 
 
 def test_brief_use_between_samples_keeps_slots_open() -> None:
-    desk = ElasticHarness()
-    desk.use(2)
-    desk.ready = {OWN: 6}
-    desk.sizes(1)
+    harness = ElasticHarness()
+    harness.use(2)
+    harness.ready = {OWN: 6}
+    harness.sizes(1)
     for _ in range(100):
-        desk.use(7)
-        desk.use(1)
-        desk.ready = {}
-        assert desk.sizes(1)[0] >= 7
+        harness.use(7)
+        harness.use(1)
+        harness.ready = {}
+        assert harness.sizes(1)[0] >= 7
 
 
 def test_load_that_goes_up_and_down_does_not_flap() -> None:
-    desk = ElasticHarness()
-    changes, before = 0, desk.slots.size
+    harness = ElasticHarness()
+    changes, before = 0, harness.slots.size
     for second in range(600):
         wanted = 7 if second % 40 < 10 else 1
-        desk.use(min(wanted, desk.slots.size))
-        desk.ready = {OWN: wanted - min(wanted, desk.slots.size)}
-        size = desk.sizes(1)[0]
+        harness.use(min(wanted, harness.slots.size))
+        harness.ready = {OWN: wanted - min(wanted, harness.slots.size)}
+        size = harness.sizes(1)[0]
         changes, before = changes + (size != before), size
     assert changes <= 2
 
 
 def test_pressure_blocks_growth_until_it_clears() -> None:
-    desk = ElasticHarness()
-    desk.use(2)
-    desk.ready = {OWN: 6}
-    desk.usage = SHORT
-    assert (set(desk.sizes(30)), desk.told) == ({2}, [True])
-    assert (desk.elastic.pressure.names, desk.elastic.short_of_memory) == (("memory",), True)
-    desk.usage = replace(SHORT, memory=0.88)
-    assert set(desk.sizes(30)) == {2}
-    desk.usage = CALM
-    assert (desk.sizes(1), desk.told) == ([8], [True, False, "opened"])
-    assert not desk.elastic.short_of_memory
+    harness = ElasticHarness()
+    harness.use(2)
+    harness.ready = {OWN: 6}
+    harness.usage = SHORT
+    assert (set(harness.sizes(30)), harness.told) == ({2}, [True])
+    assert (harness.elastic.pressure.names, harness.elastic.short_of_memory) == (("memory",), True)
+    harness.usage = replace(SHORT, memory=0.88)
+    assert set(harness.sizes(30)) == {2}
+    harness.usage = CALM
+    assert (harness.sizes(1), harness.told) == ([8], [True, False, "opened"])
+    assert not harness.elastic.short_of_memory
 
 
 def test_no_slots_open_while_intake_is_stopped() -> None:
-    desk = ElasticHarness()
-    desk.use(2)
-    desk.ready = {OWN: 6}
-    desk.elastic.is_accepting = lambda: False
-    assert (desk.sizes(5), desk.broker.called("queue_stats")) == ([2] * 5, 0)
-    desk.elastic.is_accepting = lambda: True
-    assert desk.sizes(1) == [8]
+    harness = ElasticHarness()
+    harness.use(2)
+    harness.ready = {OWN: 6}
+    harness.elastic.is_accepting = lambda: False
+    assert (harness.sizes(5), harness.broker.called("queue_stats")) == ([2] * 5, 0)
+    harness.elastic.is_accepting = lambda: True
+    assert harness.sizes(1) == [8]
 
 
 def test_slots_open_for_warm_sessions_and_resumes() -> None:
     """Queue metrics omit ready warm sessions. Without new slots, their agents would wait or be evicted."""
-    desk = ElasticHarness()
-    desk.use(2)
-    desk.elastic.ready_warm_profiles = lambda: ["noop"] * 3
-    assert desk.sizes(1) == [5]
-    desk.use(5)
-    desk.elastic.ready_warm_profiles, desk.elastic.resumable_profiles = list, lambda: ["noop"]
-    assert desk.sizes(1) == [6]
-    desk.use(2)
-    desk.elastic.resumable_profiles = desk.elastic.ready_warm_profiles = list
-    assert desk.sizes(70)[-1] == 2
-    desk.use(1)
+    harness = ElasticHarness()
+    harness.use(2)
+    harness.elastic.ready_warm_profiles = lambda: ["noop"] * 3
+    assert harness.sizes(1) == [5]
+    harness.use(5)
+    harness.elastic.ready_warm_profiles, harness.elastic.resumable_profiles = list, lambda: ["noop"]
+    assert harness.sizes(1) == [6]
+    harness.use(2)
+    harness.elastic.resumable_profiles = harness.elastic.ready_warm_profiles = list
+    assert harness.sizes(70)[-1] == 2
+    harness.use(1)
     asked: list[None] = []
-    desk.elastic.ready_warm_profiles = lambda: asked.append(None) or []  # type: ignore[func-returns-value]
-    desk.sizes(1)
+    harness.elastic.ready_warm_profiles = lambda: asked.append(None) or []  # type: ignore[func-returns-value]
+    harness.sizes(1)
     assert not asked, "a slot is idle: it is claimed anyway"
-    desk.use(2)
-    desk.sizes(2, every=0.01)
+    harness.use(2)
+    harness.sizes(2, every=0.01)
     assert 8 <= len(asked) <= 9, "however often it is woken"
 
 
 def test_draining_worker_opens_slots_only_for_resumes() -> None:
     """Otherwise the drain deadline would end those runs."""
-    desk = ElasticHarness()
-    desk.use(2)
-    desk.ready, desk.elastic.is_accepting = {OWN: 6}, lambda: False
-    desk.elastic.ready_warm_profiles, desk.elastic.resumable_profiles = (lambda: ["noop"] * 3), (lambda: ["noop"])
-    assert desk.sizes(3) == [3] * 3
-    desk.usage = SHORT
-    desk.elastic.resumable_profiles = lambda: ["noop"] * 2
-    assert desk.sizes(3) == [3] * 3, "under pressure those that run end first"
+    harness = ElasticHarness()
+    harness.use(2)
+    harness.ready, harness.elastic.is_accepting = {OWN: 6}, lambda: False
+    harness.elastic.ready_warm_profiles, harness.elastic.resumable_profiles = (lambda: ["noop"] * 3), (lambda: ["noop"])
+    assert harness.sizes(3) == [3] * 3
+    harness.usage = SHORT
+    harness.elastic.resumable_profiles = lambda: ["noop"] * 2
+    assert harness.sizes(3) == [3] * 3, "under pressure those that run end first"
 
 
 def test_failed_warm_session_query_adds_no_slots() -> None:
-    desk = ElasticHarness()
-    desk.use(2)
+    harness = ElasticHarness()
+    harness.use(2)
 
     def away() -> list[str]:
         raise Unavailable("away")
 
-    desk.elastic.ready_warm_profiles, desk.elastic.resumable_profiles = away, (lambda: ["noop"])
-    assert desk.sizes(1) == [3]
+    harness.elastic.ready_warm_profiles, harness.elastic.resumable_profiles = away, (lambda: ["noop"])
+    assert harness.sizes(1) == [3]
 
 
 def test_under_pressure_idle_slots_still_close() -> None:
-    desk = ElasticHarness()
-    desk.use(2)
-    desk.ready = {OWN: 6}
-    desk.sizes(1)
-    desk.use(0)
-    desk.usage = SHORT
-    assert desk.sizes(70)[-1] == 2
+    harness = ElasticHarness()
+    harness.use(2)
+    harness.ready = {OWN: 6}
+    harness.sizes(1)
+    harness.use(0)
+    harness.usage = SHORT
+    assert harness.sizes(70)[-1] == 2
 
 
 def test_size_is_stable_during_broker_outage() -> None:
-    desk = ElasticHarness()
-    desk.use(2)
-    desk.ready = {OWN: 4}
-    desk.sizes(1)
-    desk.use(6)
-    desk.broker.answers["queue_stats"] = [Unavailable("away")]
-    assert set(desk.sizes(100)) == {6}
-    desk.usage = SHORT
-    desk.sizes(1)
-    assert desk.elastic.pressure, "pressure is judged all the same"
+    harness = ElasticHarness()
+    harness.use(2)
+    harness.ready = {OWN: 4}
+    harness.sizes(1)
+    harness.use(6)
+    harness.broker.answers["queue_stats"] = [Unavailable("away")]
+    assert set(harness.sizes(100)) == {6}
+    harness.usage = SHORT
+    harness.sizes(1)
+    assert harness.elastic.pressure, "pressure is judged all the same"
 
 
 @pytest.mark.parametrize("least", [None, 8, 20])
 def test_fixed_pool_keeps_size_without_querying_broker(least: int | None) -> None:
-    desk = ElasticHarness(least=least)
-    desk.use(8)
-    desk.ready = {OWN: 40}
-    assert set(desk.sizes(10)) == {8}
-    assert desk.broker.called("queue_stats") == 0
+    harness = ElasticHarness(least=least)
+    harness.use(8)
+    harness.ready = {OWN: 40}
+    assert set(harness.sizes(10)) == {8}
+    assert harness.broker.called("queue_stats") == 0
 
 
 def test_heavy_agents_open_as_many_slots_as_they_take() -> None:
-    desk = ElasticHarness(weight=3)
-    desk.ready = {OWN: 2}
-    assert desk.sizes(1) == [6], "the two slots that are open fit none of them"
-    desk.use(2)
-    assert desk.slots.used == 6
+    harness = ElasticHarness(weight=3)
+    harness.ready = {OWN: 2}
+    assert harness.sizes(1) == [6], "the two slots that are open fit none of them"
+    harness.use(2)
+    assert harness.slots.used == 6
 
 
 def test_subagent_reserve_is_not_general_capacity() -> None:
     """The only open slot is idle but unavailable to interactive runs."""
-    desk = ElasticHarness(least=1, reserve=1)
-    desk.ready = {OWN: 2}
-    assert desk.sizes(1) == [3]
-    desk.use(2)
-    desk.ready = {}
-    assert set(desk.sizes(70)) == {3, 2}
+    harness = ElasticHarness(least=1, reserve=1)
+    harness.ready = {OWN: 2}
+    assert harness.sizes(1) == [3]
+    harness.use(2)
+    harness.ready = {}
+    assert set(harness.sizes(70)) == {3, 2}
 
 
 def test_slot_reservation_survives_broker_outage() -> None:
     """Otherwise every error would restart a heavy lane's wait."""
-    desk = ElasticHarness(least=8)
-    desk.elastic.shares._groups = {1: (OTHER,), 6: (OWN,)}
-    desk.ready = {OWN: 1}
-    desk.use(1)
-    desk.sizes(8)
-    assert desk.elastic.shares.reserved_lanes == (OWN,)
-    desk.broker.answers["queue_stats"] = [Unavailable("away")]
-    desk.sizes(2)
-    assert desk.elastic.shares.reserved_lanes == (OWN,)
+    harness = ElasticHarness(least=8)
+    harness.elastic.shares._groups = {1: (OTHER,), 6: (OWN,)}
+    harness.ready = {OWN: 1}
+    harness.use(1)
+    harness.sizes(8)
+    assert harness.elastic.shares.reserved_lanes == (OWN,)
+    harness.broker.answers["queue_stats"] = [Unavailable("away")]
+    harness.sizes(2)
+    assert harness.elastic.shares.reserved_lanes == (OWN,)
 
 
 def test_view_reports_usage_and_recent_resizes() -> None:
-    desk = ElasticHarness()
-    desk.use(2)
-    desk.ready = {OWN: 3}
-    desk.usage = replace(CALM, disk=None)
-    desk.sizes(1)
-    view = desk.elastic.view()
+    harness = ElasticHarness()
+    harness.use(2)
+    harness.ready = {OWN: 3}
+    harness.usage = replace(CALM, disk=None)
+    harness.sizes(1)
+    view = harness.elastic.view()
     assert {key: view[key] for key in ("slots", "slots_min", "slots_max", "busy", "weight", "idle", "pressure")} == {
         "slots": 5,
         "slots_min": 2,
@@ -286,24 +286,24 @@ moments = st.tuples(st.integers(0, 10), st.integers(0, 30), st.booleans(), st.bo
 @given(st.integers(1, 8), st.lists(moments, min_size=1, max_size=40), st.integers(0, 20))
 def test_size_stays_in_bounds_and_converges(least: int, life: list[Any], constant: int) -> None:
     """Each step gives slots used (possibly over capacity), ready sessions, memory pressure and broker outage."""
-    desk = ElasticHarness(least=least)
+    harness = ElasticHarness(least=least)
     for used, ready, short, away in life:
-        before = desk.slots.size
-        desk.use(used)
-        desk.ready = {OWN: ready}
-        desk.usage = SHORT if short else CALM
-        desk.broker.answers["queue_stats"] = [Unavailable("away")] if away else [desk._figures]
-        (size,) = desk.sizes(1)
+        before = harness.slots.size
+        harness.use(used)
+        harness.ready = {OWN: ready}
+        harness.usage = SHORT if short else CALM
+        harness.broker.answers["queue_stats"] = [Unavailable("away")] if away else [harness._figures]
+        (size,) = harness.sizes(1)
         assert least <= size <= 8
-        assert size <= before or not desk.elastic.pressure, "nothing opens under pressure"
+        assert size <= before or not harness.elastic.pressure, "nothing opens under pressure"
         assert size >= min(used, before), "nothing in use closes"
-    desk.broker.answers["queue_stats"] = [desk._figures]
-    desk.usage = CALM
+    harness.broker.answers["queue_stats"] = [harness._figures]
+    harness.usage = CALM
     sizes = []
     for _ in range(200):
-        desk.use(min(constant, desk.slots.size))
-        desk.ready = {OWN: constant - min(constant, desk.slots.size)}
-        sizes += desk.sizes(1)
+        harness.use(min(constant, harness.slots.size))
+        harness.ready = {OWN: constant - min(constant, harness.slots.size)}
+        sizes += harness.sizes(1)
     assert sizes[-100:] == [min(max(constant, least), 8)] * 100, "under constant load it is right, and stays"
 
 
@@ -334,7 +334,7 @@ def test_report_capacity_supports_fixed_and_elastic_workers() -> None:
 
 def test_workers_sharing_queue_do_not_oscillate() -> None:
     """Two workers share six concurrent four-second runs. Both grow for the same backlog and may overshoot."""
-    desks = [ElasticHarness(least=2), ElasticHarness(least=2)]
+    harnesses = [ElasticHarness(least=2), ElasticHarness(least=2)]
     ends: list[list[int]] = [[], []]
     changes: list[list[int]] = [[], []]
     for second in range(400):
@@ -342,14 +342,14 @@ def test_workers_sharing_queue_do_not_oscillate() -> None:
         ready = 6 - sum(map(len, ends))
         for turn in (0, 1):
             at = (second + turn) % 2
-            taken = min(ready, desks[at].slots.size - len(ends[at]))
+            taken = min(ready, harnesses[at].slots.size - len(ends[at]))
             ends[at] += [second + 4] * taken
             ready -= taken
-        for each, desk in enumerate(desks):
-            desk.use(len(ends[each]))
-            desk.ready = {OWN: ready}
-            before = desk.slots.size
-            if desk.sizes(1) != [before]:
+        for each, harness in enumerate(harnesses):
+            harness.use(len(ends[each]))
+            harness.ready = {OWN: ready}
+            before = harness.slots.size
+            if harness.sizes(1) != [before]:
                 changes[each].append(second)
     assert all(len(each) <= 3 for each in changes), changes
     assert all(second < 100 for each in changes for second in each), changes

@@ -65,7 +65,7 @@ class SlotsHarness:
 
 
 @pytest.fixture
-def desk() -> Iterator[SlotsHarness]:
+def harness() -> Iterator[SlotsHarness]:
     made = SlotsHarness(2)
     yield made
     made.end(*made.all)
@@ -74,54 +74,54 @@ def desk() -> Iterator[SlotsHarness]:
     assert made.crashes == []
 
 
-def test_resize_adjusts_thread_count(desk: SlotsHarness) -> None:
-    assert (desk.slots.size, desk.slots.idle, desk.threads) == (2, 2, 2)
-    desk.slots.resize(5)
-    works = [desk.give() for _ in range(5)]
-    assert desk.slots.idle == 0
-    desk.end(*works[1:])
-    desk.slots.resize(2)
-    eventually(lambda: desk.threads == 2, within=5)
-    assert (desk.slots.size, desk.slots.idle, desk.slots.used) == (2, 1, 1)
+def test_resize_adjusts_thread_count(harness: SlotsHarness) -> None:
+    assert (harness.slots.size, harness.slots.idle, harness.threads) == (2, 2, 2)
+    harness.slots.resize(5)
+    works = [harness.give() for _ in range(5)]
+    assert harness.slots.idle == 0
+    harness.end(*works[1:])
+    harness.slots.resize(2)
+    eventually(lambda: harness.threads == 2, within=5)
+    assert (harness.slots.size, harness.slots.idle, harness.slots.used) == (2, 1, 1)
 
 
-def test_a_slot_that_is_in_use_closes_when_it_is_free(desk: SlotsHarness) -> None:
-    works = [desk.give() for _ in range(2)]
-    desk.slots.resize(1)
-    assert (len(desk.slots.working), desk.slots.idle) == (2, 0), "nothing is interrupted"
-    desk.end(works[0])
-    eventually(lambda: desk.threads == 1, within=5)
-    assert desk.slots.idle == 0
-    desk.end(works[1])
-    assert (desk.slots.idle, desk.freed) == (1, 2)
+def test_a_slot_that_is_in_use_closes_when_it_is_free(harness: SlotsHarness) -> None:
+    works = [harness.give() for _ in range(2)]
+    harness.slots.resize(1)
+    assert (len(harness.slots.working), harness.slots.idle) == (2, 0), "nothing is interrupted"
+    harness.end(works[0])
+    eventually(lambda: harness.threads == 1, within=5)
+    assert harness.slots.idle == 0
+    harness.end(works[1])
+    assert (harness.slots.idle, harness.freed) == (1, 2)
 
 
-def test_assignment_runs_even_if_slot_closed_after_claim(desk: SlotsHarness) -> None:
-    desk.slots.resize(1)
-    works = [desk.give() for _ in range(3)]
-    assert (desk.slots.used, desk.slots.idle) == (3, 0)
-    desk.end(*works)
-    eventually(lambda: desk.threads == 1, within=5)
+def test_assignment_runs_even_if_slot_closed_after_claim(harness: SlotsHarness) -> None:
+    harness.slots.resize(1)
+    works = [harness.give() for _ in range(3)]
+    assert (harness.slots.used, harness.slots.idle) == (3, 0)
+    harness.end(*works)
+    eventually(lambda: harness.threads == 1, within=5)
 
 
-def test_an_agent_takes_as_many_slots_as_it_weighs(desk: SlotsHarness) -> None:
-    desk.slots.resize(8)
-    heavy, light = desk.give(6), desk.give()
-    assert (desk.slots.used, desk.slots.idle, len(desk.slots.working)) == (7, 1, 2)
-    over = desk.give(6)
-    assert (desk.slots.used, desk.slots.idle) == (13, 0), (
+def test_an_agent_takes_as_many_slots_as_it_weighs(harness: SlotsHarness) -> None:
+    harness.slots.resize(8)
+    heavy, light = harness.give(6), harness.give()
+    assert (harness.slots.used, harness.slots.idle, len(harness.slots.working)) == (7, 1, 2)
+    over = harness.give(6)
+    assert (harness.slots.used, harness.slots.idle) == (13, 0), (
         "one that was parked here goes on, its memory is in use anyway"
     )
-    desk.end(heavy, over)
-    assert (desk.slots.used, desk.slots.idle) == (1, 7)
-    desk.end(light)
+    harness.end(heavy, over)
+    assert (harness.slots.used, harness.slots.idle) == (1, 7)
+    harness.end(light)
 
 
-def test_peak_resets_on_read(desk: SlotsHarness) -> None:
-    desk.slots.resize(8)
-    desk.end(desk.give(3), desk.give(2))
-    assert desk.slots.peak() == 5
-    assert desk.slots.peak() == 0
-    work = desk.give()
-    assert (desk.slots.peak(), desk.slots.peak()) == (1, 1)
-    desk.end(work)
+def test_peak_resets_on_read(harness: SlotsHarness) -> None:
+    harness.slots.resize(8)
+    harness.end(harness.give(3), harness.give(2))
+    assert harness.slots.peak() == 5
+    assert harness.slots.peak() == 0
+    work = harness.give()
+    assert (harness.slots.peak(), harness.slots.peak()) == (1, 1)
+    harness.end(work)

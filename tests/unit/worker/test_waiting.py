@@ -96,194 +96,194 @@ class WaitingHarness:
 
 
 def test_resume_is_enqueued_only_after_answer() -> None:
-    desk = WaitingHarness()
-    desk.park()
-    desk.waiting()
-    assert desk.broker.called("ensure") == 0 and desk.waiting.resumable_count == 0
-    desk.answer()
-    desk.waiting()
-    ((_, (_, [call]), _),) = desk.broker.calls
+    harness = WaitingHarness()
+    harness.park()
+    harness.waiting()
+    assert harness.broker.called("ensure") == 0 and harness.waiting.resumable_count == 0
+    harness.answer()
+    harness.waiting()
+    ((_, (_, [call]), _),) = harness.broker.calls
     assert (call.session_id, call.ready_class) == (F.session_id, ReadyClass.RESUME)
-    assert (desk.hints, desk.waiting.resumable_count) == (1, 1)
+    assert (harness.hints, harness.waiting.resumable_count) == (1, 1)
 
 
 def test_resume_is_reenqueued_until_claimed() -> None:
-    desk = WaitingHarness()
-    desk.park()
-    desk.answer()
-    desk.broker.answers["ensure"] = [EpochMismatch("flushed"), []]
-    desk.waiting()
-    assert desk.waiting.resumable_count == 0, "another epoch: nobody was called"
-    desk.waiting()
-    desk.waiting()
-    assert desk.broker.called("ensure") == 2, "not more often than once a second"
-    desk.clock.seconds += 1.5
-    desk.waiting()
-    assert desk.broker.called("ensure") == 3
-    desk.waiting.take(F.session_id)
-    desk.waiting()
-    assert desk.broker.called("ensure") == 3
+    harness = WaitingHarness()
+    harness.park()
+    harness.answer()
+    harness.broker.answers["ensure"] = [EpochMismatch("flushed"), []]
+    harness.waiting()
+    assert harness.waiting.resumable_count == 0, "another epoch: nobody was called"
+    harness.waiting()
+    harness.waiting()
+    assert harness.broker.called("ensure") == 2, "not more often than once a second"
+    harness.clock.seconds += 1.5
+    harness.waiting()
+    assert harness.broker.called("ensure") == 3
+    harness.waiting.take(F.session_id)
+    harness.waiting()
+    assert harness.broker.called("ensure") == 3
 
 
 @pytest.mark.parametrize("why", ["cancelled", "dead", "lost"])
 def test_cancelled_dead_or_lost_run_finishes_once(why: str) -> None:
-    desk = WaitingHarness()
-    desk.park()
-    desk.entry.cancel_requested = why == "cancelled"
-    desk.agent.lives = why != "dead"
-    desk.assignment.lost = why == "lost"
-    desk.waiting()
-    desk.waiting()
-    eventually(lambda: desk.finished == [desk.assignment], within=5, what="ended")
-    eventually(lambda: len(desk.waiting) == 0, within=5, what="nobody waits")
-    assert desk.waiting.take(F.session_id) is None
+    harness = WaitingHarness()
+    harness.park()
+    harness.entry.cancel_requested = why == "cancelled"
+    harness.agent.lives = why != "dead"
+    harness.assignment.lost = why == "lost"
+    harness.waiting()
+    harness.waiting()
+    eventually(lambda: harness.finished == [harness.assignment], within=5, what="ended")
+    eventually(lambda: len(harness.waiting) == 0, within=5, what="nobody waits")
+    assert harness.waiting.take(F.session_id) is None
 
 
 def test_dismissed_dialog_counts_as_terminal_answer() -> None:
-    desk = WaitingHarness(answer_question=[WorkerId("w.1")])
-    desk.park()
-    desk.agent.shown = False
-    desk.waiting()
-    assert desk.store.called("answer_question") == 0, "once may be the middle of a repaint"
-    desk.agent.shown = True
-    desk.waiting()
-    desk.agent.shown = False
-    desk.waiting()
-    assert desk.store.called("answer_question") == 0
-    desk.waiting()
-    ((inside, number, text),) = [args for name, args, _ in desk.store.calls if name == "answer_question"]
-    assert (inside.fence, inside.by, number, text) == (desk.fence, "terminal", 1, "")
-    assert desk.broker.called("ensure") == 0
-    desk.answer()
-    desk.waiting()
-    assert desk.broker.called("ensure") == 1, "it takes a slot like any other"
+    harness = WaitingHarness(answer_question=[WorkerId("w.1")])
+    harness.park()
+    harness.agent.shown = False
+    harness.waiting()
+    assert harness.store.called("answer_question") == 0, "once may be the middle of a repaint"
+    harness.agent.shown = True
+    harness.waiting()
+    harness.agent.shown = False
+    harness.waiting()
+    assert harness.store.called("answer_question") == 0
+    harness.waiting()
+    ((inside, number, text),) = [args for name, args, _ in harness.store.calls if name == "answer_question"]
+    assert (inside.fence, inside.by, number, text) == (harness.fence, "terminal", 1, "")
+    assert harness.broker.called("ensure") == 0
+    harness.answer()
+    harness.waiting()
+    assert harness.broker.called("ensure") == 1, "it takes a slot like any other"
 
 
 def test_first_answer_wins() -> None:
-    desk = WaitingHarness(answer_question=[Conflict("answered", code="already_answered")])
-    desk.park()
-    desk.agent.shown = False
-    desk.waiting()
-    desk.waiting()
-    desk.answer()
-    desk.waiting()
-    assert desk.broker.called("ensure") == 1 and desk.waiting.resumable_count == 1
-    calls = desk.store.called("answer_question")
-    desk.waiting()
-    desk.waiting()
-    assert desk.store.called("answer_question") == calls, "it is called already"
+    harness = WaitingHarness(answer_question=[Conflict("answered", code="already_answered")])
+    harness.park()
+    harness.agent.shown = False
+    harness.waiting()
+    harness.waiting()
+    harness.answer()
+    harness.waiting()
+    assert harness.broker.called("ensure") == 1 and harness.waiting.resumable_count == 1
+    calls = harness.store.called("answer_question")
+    harness.waiting()
+    harness.waiting()
+    assert harness.store.called("answer_question") == calls, "it is called already"
 
 
 def test_terminal_answer_resumes_without_input() -> None:
-    desk = WaitingHarness(resume_answered=[[ResumedAnswer("", "terminal", 7)]])
-    desk.park()
-    desk.claimer.notify_work()
-    desk.claimer.step()
-    assert desk.assigned == [desk.assignment] and desk.assignment.answer is None
-    assert desk.entry.phase is LeasePhase.RUNNING
+    harness = WaitingHarness(resume_answered=[[ResumedAnswer("", "terminal", 7)]])
+    harness.park()
+    harness.claimer.notify_work()
+    harness.claimer.step()
+    assert harness.assigned == [harness.assignment] and harness.assignment.answer is None
+    assert harness.entry.phase is LeasePhase.RUNNING
 
 
 def test_waiting_run_is_not_evicted_and_keeps_fence() -> None:
-    desk = WaitingHarness()
-    desk.park()
-    assert desk.entry.phase is LeasePhase.WAITING and desk.entry.phase.parked
-    assert not desk.table.unpark(F.session_id, F.token), "nobody ends it for want of room"
-    assert desk.table.get_by_fence(desk.fence) is desk.entry
+    harness = WaitingHarness()
+    harness.park()
+    assert harness.entry.phase is LeasePhase.WAITING and harness.entry.phase.parked
+    assert not harness.table.unpark(F.session_id, F.token), "nobody ends it for want of room"
+    assert harness.table.get_by_fence(harness.fence) is harness.entry
 
 
 def test_answered_run_resumes_with_same_agent() -> None:
-    desk = WaitingHarness(resume_answered=[[ResumedAnswer("1", "ann", 7)]])
-    desk.park()
-    desk.claimer.notify_work()
-    desk.claimer.step()
-    assert desk.assigned == [desk.assignment] and desk.assignment.answer == "1"
-    assert desk.entry.phase is LeasePhase.RUNNING
-    assert desk.store.calls[-1][1] == (WorkerId("w.1"), [(desk.fence, 1)])
-    assert desk.broker.called("free") == 0, "and no start was asked for"
+    harness = WaitingHarness(resume_answered=[[ResumedAnswer("1", "ann", 7)]])
+    harness.park()
+    harness.claimer.notify_work()
+    harness.claimer.step()
+    assert harness.assigned == [harness.assignment] and harness.assignment.answer == "1"
+    assert harness.entry.phase is LeasePhase.RUNNING
+    assert harness.store.calls[-1][1] == (WorkerId("w.1"), [(harness.fence, 1)])
+    assert harness.broker.called("free") == 0, "and no start was asked for"
 
 
 def test_unanswered_claimed_session_is_parked_again() -> None:
-    desk = WaitingHarness(resume_answered=[[None]])
-    desk.park()
-    desk.claimer.notify_work()
-    desk.claimer.step()
-    assert desk.assigned == [] and desk.entry.phase is LeasePhase.RESUMING and desk.claimer.busy
-    desk.claimer.stopped = True
-    desk.claimer.step()
-    (free,) = next(args[1] for name, args, _ in desk.broker.calls if name == "free")
+    harness = WaitingHarness(resume_answered=[[None]])
+    harness.park()
+    harness.claimer.notify_work()
+    harness.claimer.step()
+    assert harness.assigned == [] and harness.entry.phase is LeasePhase.RESUMING and harness.claimer.busy
+    harness.claimer.stopped = True
+    harness.claimer.step()
+    (free,) = next(args[1] for name, args, _ in harness.broker.calls if name == "free")
     assert (free.target, free.ready_class) == (TargetPlacement.PARKED, None)
-    assert desk.entry.phase is LeasePhase.WAITING and desk.waiting.get_step_number(F.session_id) == 1
+    assert harness.entry.phase is LeasePhase.WAITING and harness.waiting.get_step_number(F.session_id) == 1
 
 
 def test_store_outage_leaves_resume_pending() -> None:
-    desk = WaitingHarness(resume_answered=[Unavailable("gone")])
-    desk.park()
-    desk.claimer.notify_work()
-    desk.claimer.step()
-    desk.claimer.stopped = True
-    desk.claimer.step()
-    (free,) = next(args[1] for name, args, _ in desk.broker.calls if name == "free")
+    harness = WaitingHarness(resume_answered=[Unavailable("gone")])
+    harness.park()
+    harness.claimer.notify_work()
+    harness.claimer.step()
+    harness.claimer.stopped = True
+    harness.claimer.step()
+    (free,) = next(args[1] for name, args, _ in harness.broker.calls if name == "free")
     assert (free.target, free.ready_class) == (TargetPlacement.PARKED, ReadyClass.RESUME)
-    assert desk.waiting.get_step_number(F.session_id) == 1
+    assert harness.waiting.get_step_number(F.session_id) == 1
 
 
 @pytest.mark.parametrize("why", ["cordoned", "draining"])
 def test_cordoned_or_draining_worker_claims_resumes(why: str) -> None:
-    desk = WaitingHarness(resume_answered=[[ResumedAnswer("1", "ann", 7)]])
-    setattr(desk.claimer, why, True)
-    desk.park()
-    assert desk.claimer.claim_capacity() == 0
-    desk.answer()
-    desk.waiting()
-    assert desk.claimer.claim_capacity() == 1 and desk.claimer.new_run_capacity() == 0
-    desk.claimer.notify_work()
-    desk.claimer.step()
-    assert desk.request.resumes_only and desk.request.order == ()
-    assert desk.assigned == [desk.assignment]
+    harness = WaitingHarness(resume_answered=[[ResumedAnswer("1", "ann", 7)]])
+    setattr(harness.claimer, why, True)
+    harness.park()
+    assert harness.claimer.claim_capacity() == 0
+    harness.answer()
+    harness.waiting()
+    assert harness.claimer.claim_capacity() == 1 and harness.claimer.new_run_capacity() == 0
+    harness.claimer.notify_work()
+    harness.claimer.step()
+    assert harness.request.resumes_only and harness.request.order == ()
+    assert harness.assigned == [harness.assignment]
 
 
 def test_waiting_runs_over_limit_reduce_capacity() -> None:
-    desk = WaitingHarness()
-    assert desk.claimer.new_run_capacity() == 2
-    object.__setattr__(desk.context.rules, "waiting", 0)
-    desk.park()
-    assert desk.claimer.new_run_capacity() == 1
+    harness = WaitingHarness()
+    assert harness.claimer.new_run_capacity() == 2
+    object.__setattr__(harness.context.rules, "waiting", 0)
+    harness.park()
+    assert harness.claimer.new_run_capacity() == 1
 
 
-def service(desk: WaitingHarness) -> SettleRuns:
-    part: Any = desk.context
+def service(harness: WaitingHarness) -> SettleRuns:
+    part: Any = harness.context
     return SettleRuns(part.store, part.broker, part.epochs, part.telemetry)
 
 
 def test_fenced_question_closes_agent() -> None:
-    desk = WaitingHarness(record_questions=[[RecordedQuestion(refused())]])
+    harness = WaitingHarness(record_questions=[[RecordedQuestion(refused())]])
     ended: list[Any] = []
-    asking = QuestionRecorder(desk.context, desk.table, desk.waiting, service(desk))
-    asks = SuspendedAttempt(desk.assignment, desk.assignment.waited)  # type: ignore[arg-type]
+    asking = QuestionRecorder(harness.context, harness.table, harness.waiting, service(harness))
+    asks = SuspendedAttempt(harness.assignment, harness.assignment.waited)  # type: ignore[arg-type]
     assert asking.record_questions([asks], lambda fence, agent: ended.append(agent)) == []
-    assert ended == [desk.agent] and len(desk.waiting) == 0
+    assert ended == [harness.agent] and len(harness.waiting) == 0
 
 
 def test_recorded_question_parks_session() -> None:
-    desk = WaitingHarness(record_questions=[[RecordedQuestion(settled(), 4)]])
-    asking = QuestionRecorder(desk.context, desk.table, desk.waiting, service(desk))
-    asks = SuspendedAttempt(desk.assignment, desk.assignment.waited)  # type: ignore[arg-type]
+    harness = WaitingHarness(record_questions=[[RecordedQuestion(settled(), 4)]])
+    asking = QuestionRecorder(harness.context, harness.table, harness.waiting, service(harness))
+    asks = SuspendedAttempt(harness.assignment, harness.assignment.waited)  # type: ignore[arg-type]
     (ended,) = asking.record_questions([asks], lambda fence, agent: None)
-    assert ended.parked and ended.waits and desk.waiting.get_step_number(F.session_id) == 4
-    (asked,) = desk.store.calls[-1][1][0]
-    assert (asked.fence, asked.key, asked.reason) == (desk.fence, "key", "permission: may I?")
-    assert asked.timeout == timedelta(days=1) and desk.entry.phase is LeasePhase.WAITING
+    assert ended.parked and ended.waits and harness.waiting.get_step_number(F.session_id) == 4
+    (asked,) = harness.store.calls[-1][1][0]
+    assert (asked.fence, asked.key, asked.reason) == (harness.fence, "key", "permission: may I?")
+    assert asked.timeout == timedelta(days=1) and harness.entry.phase is LeasePhase.WAITING
 
 
 def test_rule_answers_mid_turn_and_is_recorded() -> None:
-    desk = WaitingHarness()
+    harness = WaitingHarness()
     told: list[Any] = []
     settler: Any = SimpleNamespace(queue_answer=told.append)
     rule = auto_answer.Rule(auto_answer.Action.ALLOW, "yes", kinds=(DialogKind.PERMISSION,))
 
     def control(policy: auto_answer.Rules) -> WorkerTurnControl:
-        return WorkerTurnControl(desk.entry, desk.assignment, settler, 100, lambda: 0.0, lambda: None, policy)
+        return WorkerTurnControl(harness.entry, harness.assignment, settler, 100, lambda: 0.0, lambda: None, policy)
 
     assert control(auto_answer.ASK_ALWAYS).answer(QUESTION) is None and told == []
     assert control(auto_answer.Rules(profile=(rule,))).answer(QUESTION) == "1"
-    assert (told[0].fence, told[0].rule, told[0].how) == (desk.fence, "yes", "allowed")
+    assert (told[0].fence, told[0].rule, told[0].how) == (harness.fence, "yes", "allowed")

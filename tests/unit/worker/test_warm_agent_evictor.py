@@ -60,60 +60,60 @@ class AffinityHarness:
 
 
 @pytest.fixture
-def desk() -> AffinityHarness:
+def harness() -> AffinityHarness:
     return AffinityHarness()
 
 
-def test_full_worker_keeps_session_for_affinity_window(desk: AffinityHarness) -> None:
-    assert desk.after(0) == desk.after(WINDOW - 0.1) == []
-    assert desk.after(0.2) == [CALLED.session_id], "and what nobody waits for stays warm"
+def test_full_worker_keeps_session_for_affinity_window(harness: AffinityHarness) -> None:
+    assert harness.after(0) == harness.after(WINDOW - 0.1) == []
+    assert harness.after(0.2) == [CALLED.session_id], "and what nobody waits for stays warm"
 
 
-def test_free_slot_resets_affinity_window(desk: AffinityHarness) -> None:
-    desk.after(0)
-    desk.slots.idle = 1
-    desk.after(WINDOW)
-    desk.slots.idle = 0
-    assert desk.after(0.1) == []
+def test_free_slot_resets_affinity_window(harness: AffinityHarness) -> None:
+    harness.after(0)
+    harness.slots.idle = 1
+    harness.after(WINDOW)
+    harness.slots.idle = 0
+    assert harness.after(0.1) == []
 
 
-def test_cordoned_worker_hands_off_immediately(desk: AffinityHarness) -> None:
-    desk.slots.idle, desk.keeper.is_accepting = 2, lambda: False
-    assert desk.after(0) == [CALLED.session_id]
+def test_cordoned_worker_hands_off_immediately(harness: AffinityHarness) -> None:
+    harness.slots.idle, harness.keeper.is_accepting = 2, lambda: False
+    assert harness.after(0) == [CALLED.session_id]
 
 
-def test_worker_under_pressure_keeps_session_for_window(desk: AffinityHarness) -> None:
+def test_worker_under_pressure_keeps_session_for_window(harness: AffinityHarness) -> None:
     elastic: Any = SimpleNamespace(pressure=Pressure({"load": 1.0}), short_of_memory=False)  # type: ignore[dict-item]
-    desk.slots.idle, desk.keeper.is_accepting, desk.keeper.scaler = 2, lambda: False, elastic
-    assert desk.after(0) == []
-    assert desk.after(WINDOW) == [CALLED.session_id]
+    harness.slots.idle, harness.keeper.is_accepting, harness.keeper.scaler = 2, lambda: False, elastic
+    assert harness.after(0) == []
+    assert harness.after(WINDOW) == [CALLED.session_id]
 
 
-def test_capped_session_is_eventually_handed_off(desk: AffinityHarness) -> None:
+def test_capped_session_is_eventually_handed_off(harness: AffinityHarness) -> None:
     """Other workers are woken first and would always take the freed capacity."""
-    desk.slots.idle = 1
-    assert [desk.after(WINDOW) for _ in range(MAX_BLOCKED_WINDOWS)] == [[]] * MAX_BLOCKED_WINDOWS
-    assert desk.after(WINDOW) == [CALLED.session_id]
+    harness.slots.idle = 1
+    assert [harness.after(WINDOW) for _ in range(MAX_BLOCKED_WINDOWS)] == [[]] * MAX_BLOCKED_WINDOWS
+    assert harness.after(WINDOW) == [CALLED.session_id]
 
 
-def test_started_session_resets_blocked_count(desk: AffinityHarness) -> None:
-    desk.slots.idle = 1
-    desk.after(WINDOW)
-    waiting = desk.store.answers["get_queued_sessions"][0]
-    desk.store.answers["get_queued_sessions"] = [[]]
-    desk.after(WINDOW)
-    desk.store.answers["get_queued_sessions"] = [waiting]
-    assert [desk.after(WINDOW) for _ in range(MAX_BLOCKED_WINDOWS)] == [[]] * MAX_BLOCKED_WINDOWS
+def test_started_session_resets_blocked_count(harness: AffinityHarness) -> None:
+    harness.slots.idle = 1
+    harness.after(WINDOW)
+    waiting = harness.store.answers["get_queued_sessions"][0]
+    harness.store.answers["get_queued_sessions"] = [[]]
+    harness.after(WINDOW)
+    harness.store.answers["get_queued_sessions"] = [waiting]
+    assert [harness.after(WINDOW) for _ in range(MAX_BLOCKED_WINDOWS)] == [[]] * MAX_BLOCKED_WINDOWS
 
 
-def test_sql_is_polled_once_per_window_only_with_warm_agents(desk: AffinityHarness) -> None:
-    desk.slots.idle = 1
+def test_sql_is_polled_once_per_window_only_with_warm_agents(harness: AffinityHarness) -> None:
+    harness.slots.idle = 1
     for _ in range(40):
-        desk.after(0.1)
-    assert desk.store.called("get_queued_sessions") <= 3
+        harness.after(0.1)
+    assert harness.store.called("get_queued_sessions") <= 3
     for each in (CALLED, IDLE):
-        desk.keeper.warm_agents.take(each.session_id)
-    before = desk.store.called("get_queued_sessions")
+        harness.keeper.warm_agents.take(each.session_id)
+    before = harness.store.called("get_queued_sessions")
     for _ in range(5):
-        desk.after(WINDOW)
-    assert desk.store.called("get_queued_sessions") == before
+        harness.after(WINDOW)
+    assert harness.store.called("get_queued_sessions") == before

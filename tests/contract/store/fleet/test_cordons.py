@@ -19,12 +19,12 @@ ELSEWHERE = replace(W1, id=WorkerId("w.7"), host="bee")
 HOUR = timedelta(hours=1)
 
 
-def audited(clerk: StoreDriver) -> list[str]:
-    return [" ".join(row) for row in clerk.behind.query("SELECT action, subject FROM audit ORDER BY id")]
+def audited(store_driver: StoreDriver) -> list[str]:
+    return [" ".join(row) for row in store_driver.behind.query("SELECT action, subject FROM audit ORDER BY id")]
 
 
-def test_cordon_persists_until_uncordon(clerk: StoreDriver) -> None:
-    store = clerk.store
+def test_cordon_persists_until_uncordon(store_driver: StoreDriver) -> None:
+    store = store_driver.store
     store.cordons.cordon_workers([W1, V1], lasting=None, by="op")
     kept = store.cordons.get_cordon("ant", "w")
     assert kept is not None and (kept.worker_id, kept.by, kept.until, kept.left) == ("w.1", "op", None, None)
@@ -50,7 +50,7 @@ def test_cordon_persists_until_uncordon(clerk: StoreDriver) -> None:
     assert [each.kind for each in store.commands.take_commands(V1.id)] == [CommandKind.CORDON], (
         "nobody is there to be told"
     )
-    assert audited(clerk) == [
+    assert audited(store_driver) == [
         "worker.cordon v.1",
         "worker.cordon w.1",
         "worker.cordon w.2",
@@ -60,19 +60,19 @@ def test_cordon_persists_until_uncordon(clerk: StoreDriver) -> None:
     ]
 
 
-def test_expired_cordon_is_ignored_and_deleted(clerk: StoreDriver) -> None:
-    clerk.store.cordons.cordon_workers([W1], lasting=HOUR, by="op")
-    clerk.store.cordons.cordon_workers([V1], lasting=timedelta(0), by="op")
-    assert clerk.store.cordons.get_cordon("ant", "v") is None
-    assert [each.name for each in clerk.store.cordons.list_cordons()] == ["w"]
-    clerk.store.cordons.cordon_workers([ELSEWHERE], lasting=None, by="op")
-    assert len(clerk.behind.query("SELECT name FROM worker_cordons")) == 2, "its row is gone"
+def test_expired_cordon_is_ignored_and_deleted(store_driver: StoreDriver) -> None:
+    store_driver.store.cordons.cordon_workers([W1], lasting=HOUR, by="op")
+    store_driver.store.cordons.cordon_workers([V1], lasting=timedelta(0), by="op")
+    assert store_driver.store.cordons.get_cordon("ant", "v") is None
+    assert [each.name for each in store_driver.store.cordons.list_cordons()] == ["w"]
+    store_driver.store.cordons.cordon_workers([ELSEWHERE], lasting=None, by="op")
+    assert len(store_driver.behind.query("SELECT name FROM worker_cordons")) == 2, "its row is gone"
 
 
-def test_worker_commands_do_not_change_stored_cordons(clerk: StoreDriver) -> None:
+def test_worker_commands_do_not_change_stored_cordons(store_driver: StoreDriver) -> None:
     """Commands from rollouts and scaling neither create nor remove persistent cordons."""
-    clerk.store.cordons.cordon_workers([W1], lasting=None, by="op")
+    store_driver.store.cordons.cordon_workers([W1], lasting=None, by="op")
     for kind in (CommandKind.CORDON, CommandKind.DRAIN, CommandKind.UNCORDON):
-        clerk.store.commands.send_worker_command(V1.id, kind, by="rollout:ro_1")
-    clerk.store.commands.send_worker_command(W1.id, CommandKind.UNCORDON, by="scale")
-    assert [each.name for each in clerk.store.cordons.list_cordons()] == ["w"]
+        store_driver.store.commands.send_worker_command(V1.id, kind, by="rollout:ro_1")
+    store_driver.store.commands.send_worker_command(W1.id, CommandKind.UNCORDON, by="scale")
+    assert [each.name for each in store_driver.store.cordons.list_cordons()] == ["w"]

@@ -40,12 +40,12 @@ def new(
     )
 
 
-def ids(clerk: StoreDriver, **where: object) -> list[str]:
-    return [each.id for each in clerk.store.scaling.list_scale_decisions(DecisionFilter(**where)).items]  # type: ignore[arg-type]
+def ids(store_driver: StoreDriver, **where: object) -> list[str]:
+    return [each.id for each in store_driver.store.scaling.list_scale_decisions(DecisionFilter(**where)).items]  # type: ignore[arg-type]
 
 
-def test_a_decision_is_read_as_it_was_written(clerk: StoreDriver) -> None:
-    store = clerk.store
+def test_a_decision_is_read_as_it_was_written(store_driver: StoreDriver) -> None:
+    store = store_driver.store
     assert store.scaling.get_open_decision("default") is None
     written = store.scaling.add_decision(new(1, going=GOING, inputs={"ready": 3}, detail={"size": 4}))
     assert store.scaling.get_open_decision("default") == written
@@ -63,8 +63,8 @@ def test_a_decision_is_read_as_it_was_written(clerk: StoreDriver) -> None:
     assert store.scaling.list_scale_decisions(DecisionFilter()).items == (done,)
 
 
-def test_commands_are_written_with_decision(clerk: StoreDriver) -> None:
-    store = clerk.store
+def test_commands_are_written_with_decision(store_driver: StoreDriver) -> None:
+    store = store_driver.store
     row = store.scaling.add_decision(new(1, going=GOING), orders=ORDERS)
     [first, second] = [store.commands.take_commands(order.worker_id) for order in ORDERS]
     assert [(each.kind, each.by, each.data) for each in (*first, *second)] == [
@@ -81,8 +81,8 @@ def test_commands_are_written_with_decision(clerk: StoreDriver) -> None:
     }
 
 
-def test_conflicting_decision_is_rejected(clerk: StoreDriver) -> None:
-    store = clerk.store
+def test_conflicting_decision_is_rejected(store_driver: StoreDriver) -> None:
+    store = store_driver.store
     read = store.scaling.add_decision(new(1, going=GOING))
     with pytest.raises(Conflict) as caught:
         store.scaling.add_decision(new(2), orders=ORDERS)
@@ -112,23 +112,23 @@ def test_conflicting_decision_is_rejected(clerk: StoreDriver) -> None:
     }
 
 
-def test_decisions_are_paged_and_filtered_by_pool(clerk: StoreDriver) -> None:
+def test_decisions_are_paged_and_filtered_by_pool(store_driver: StoreDriver) -> None:
     for number in range(5):
-        clerk.store.scaling.add_decision(new(number, ScaleOutcome.SCALED, pool="a" if number % 2 else "b"))
-    assert ids(clerk) == ["dec_4", "dec_3", "dec_2", "dec_1", "dec_0"]
-    assert ids(clerk, pool="a") == ["dec_3", "dec_1"]
-    first = clerk.store.scaling.list_scale_decisions(DecisionFilter(limit=3))
+        store_driver.store.scaling.add_decision(new(number, ScaleOutcome.SCALED, pool="a" if number % 2 else "b"))
+    assert ids(store_driver) == ["dec_4", "dec_3", "dec_2", "dec_1", "dec_0"]
+    assert ids(store_driver, pool="a") == ["dec_3", "dec_1"]
+    first = store_driver.store.scaling.list_scale_decisions(DecisionFilter(limit=3))
     assert len(first.items) == 3
-    assert ids(clerk, limit=3, cursor=first.next_cursor) == ["dec_1", "dec_0"]
+    assert ids(store_driver, limit=3, cursor=first.next_cursor) == ["dec_1", "dec_0"]
     for wrong in (DecisionFilter(limit=0), DecisionFilter(cursor="x")):
         with pytest.raises(InvalidRequest):
-            clerk.store.scaling.list_scale_decisions(wrong)
+            store_driver.store.scaling.list_scale_decisions(wrong)
 
 
-def test_only_finished_decisions_are_pruned(clerk: StoreDriver) -> None:
-    store = clerk.store
+def test_only_finished_decisions_are_pruned(store_driver: StoreDriver) -> None:
+    store = store_driver.store
     store.scaling.add_decision(new(1, ScaleOutcome.SCALED))
     kept: ScaleDecision = store.scaling.add_decision(new(2, going=GOING))
     assert store.retention.prune(RetentionKind.SCALE_DECISIONS, timedelta(days=1), after=None, limit=10).count == 0
     gone = store.retention.prune(RetentionKind.SCALE_DECISIONS, timedelta(0), after=None, limit=10)
-    assert (gone.count, ids(clerk)) == (1, [kept.id])
+    assert (gone.count, ids(store_driver)) == (1, [kept.id])

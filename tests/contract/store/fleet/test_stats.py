@@ -7,15 +7,15 @@ from oah.ports.store.stats import LaneRunCounts
 from tests.support.store_driver import StoreDriver
 
 
-def test_active_runs_by_lane(clerk: StoreDriver) -> None:
-    assert clerk.store.stats.count_runs_by_lane() == {}
+def test_active_runs_by_lane(store_driver: StoreDriver) -> None:
+    assert store_driver.store.stats.count_runs_by_lane() == {}
     python, gpu = Lane("default", "python"), Lane("gpu", "shell")
     for name, lane in (("a", python), ("b", python), ("c", gpu), ("d", gpu), ("e", gpu)):
-        clerk.session(name, lane=lane)
+        store_driver.session(name, lane=lane)
         for _ in range(3):
-            clerk.submit(name)
-    assert clerk.store.stats.count_runs_by_lane() == {}, "what is queued is the broker's figure"
+            store_driver.submit(name)
+    assert store_driver.store.stats.count_runs_by_lane() == {}, "what is queued is the broker's figure"
     for name in "abcd":
-        clerk.start(name)
-    clerk.behind.query("UPDATE runs SET status = 'waiting_tool' WHERE session_id = 'c' AND status = 'running'")
-    assert clerk.store.stats.count_runs_by_lane() == {python: LaneRunCounts(2, 0), gpu: LaneRunCounts(1, 1)}
+        store_driver.start(name)
+    store_driver.behind.query("UPDATE runs SET status = 'waiting_tool' WHERE session_id = 'c' AND status = 'running'")
+    assert store_driver.store.stats.count_runs_by_lane() == {python: LaneRunCounts(2, 0), gpu: LaneRunCounts(1, 1)}

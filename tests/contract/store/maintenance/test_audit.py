@@ -13,8 +13,8 @@ from oah.ports.store.commands import CommandKind
 from tests.support.store_driver import StoreDriver
 
 
-def test_operator_actions_are_audited(clerk: StoreDriver) -> None:
-    store = clerk.store
+def test_operator_actions_are_audited(store_driver: StoreDriver) -> None:
+    store = store_driver.store
     store.access.create_key(
         KeyId("k1"),
         "d",
@@ -27,8 +27,8 @@ def test_operator_actions_are_audited(clerk: StoreDriver) -> None:
     for _ in range(2):
         store.access.revoke_key(KeyId("k1"), by="a")
     store.commands.send_worker_command(WorkerId("w.1"), CommandKind.CORDON, by="b")
-    clerk.submit(run_id="r")
-    clerk.settle(clerk.start(), RunStatus.FAILED)
+    store_driver.submit(run_id="r")
+    store_driver.settle(store_driver.start(), RunStatus.FAILED)
     store.runs.annotate_run(RunId("r"), None, "the disk was full", by="b")
     store.requeues.requeue(RunId("r"), None, by="b", reason="fixed")
     store.jobs.create_job("job_1", "k", workspace_id=None, arguments={}, total=0, by="b")
@@ -47,9 +47,9 @@ def test_operator_actions_are_audited(clerk: StoreDriver) -> None:
     assert rows[3].workspace_id is None
 
 
-def test_audit_rows_can_be_filtered_and_paged(clerk: StoreDriver) -> None:
-    store = clerk.store
-    clerk.submit(run_id="r")
+def test_audit_rows_can_be_filtered_and_paged(store_driver: StoreDriver) -> None:
+    store = store_driver.store
+    store_driver.submit(run_id="r")
     for number in range(3):
         store.runs.annotate_run(RunId("r"), None, f"{number}", by=f"by{number}")
     store.commands.send_worker_command(WorkerId("w.1"), CommandKind.DRAIN, by="by1")

@@ -91,8 +91,8 @@ def test_jobs_are_listed_newest_first_and_by_workspace(store: Store) -> None:
         store.jobs.cancel_job("job_2", DEFAULT_WORKSPACE, by="me")
 
 
-def test_statistics_count_open_and_recently_ended_jobs(clerk: StoreDriver) -> None:
-    store = clerk.store
+def test_statistics_count_open_and_recently_ended_jobs(store_driver: StoreDriver) -> None:
+    store = store_driver.store
     for number in range(4):
         make(store, f"job_{number}", kind="requeue" if number else "purge")
     for job_id, state in (("job_0", JobState.FAILED), ("job_1", JobState.COMPLETED)):
@@ -102,8 +102,8 @@ def test_statistics_count_open_and_recently_ended_jobs(clerk: StoreDriver) -> No
     first = store.jobs.job_stats(since=None)
     assert (first.queued, first.running, dict(first.ended)) == (1, 1, {})
     assert store.jobs.job_stats(since=first.until).ended == {}, "their ends are younger than a commit may be late"
-    earlier = "ended_at - 4000000" if clerk.url.startswith("sqlite") else "ended_at - interval '4 seconds'"
-    clerk.behind.query(f"UPDATE jobs SET ended_at = {earlier} WHERE ended_at IS NOT NULL")
+    earlier = "ended_at - 4000000" if store_driver.url.startswith("sqlite") else "ended_at - interval '4 seconds'"
+    store_driver.behind.query(f"UPDATE jobs SET ended_at = {earlier} WHERE ended_at IS NOT NULL")
     again = store.jobs.job_stats(since=first.until - LONG)
     assert again.ended == {("purge", JobState.FAILED): 1, ("requeue", JobState.COMPLETED): 1}
     assert store.jobs.job_stats(since=again.until).ended == {}

@@ -18,32 +18,32 @@ LONG = timedelta(minutes=1)
 END = "listed"
 
 
-def fail(clerk: StoreDriver, run_id: str, session: str = "s1", status: RunStatus = RunStatus.FAILED) -> None:
-    clerk.submit(session, run_id)
-    clerk.settle(clerk.start(session), status)
+def fail(store_driver: StoreDriver, run_id: str, session: str = "s1", status: RunStatus = RunStatus.FAILED) -> None:
+    store_driver.submit(session, run_id)
+    store_driver.settle(store_driver.start(session), status)
 
 
 def ids(*names: str) -> list[RunId]:
     return [RunId(name) for name in names]
 
 
-def begin(clerk: StoreDriver, job_id: str = "job_1") -> JobFence:
-    clerk.store.jobs.create_job(job_id, "requeue", workspace_id=None, arguments={}, total=0, by="me")
-    assert clerk.store.jobs.claim_job(job_id, "h", stale_for=LONG)
+def begin(store_driver: StoreDriver, job_id: str = "job_1") -> JobFence:
+    store_driver.store.jobs.create_job(job_id, "requeue", workspace_id=None, arguments={}, total=0, by="me")
+    assert store_driver.store.jobs.claim_job(job_id, "h", stale_for=LONG)
     return JobFence(job_id, "h")
 
 
-def test_bulk_requeue_keeps_order_and_reports_each_run(clerk: StoreDriver) -> None:
-    store = clerk.store
-    clerk.session("s2")
-    clerk.session("s3")
+def test_bulk_requeue_keeps_order_and_reports_each_run(store_driver: StoreDriver) -> None:
+    store = store_driver.store
+    store_driver.session("s2")
+    store_driver.session("s3")
     for run_id, session in (("a", "s1"), ("b", "s1"), ("c", "s2"), ("d", "s3"), ("e", "s1")):
-        fail(clerk, run_id, session, RunStatus.COMPLETED if run_id == "e" else RunStatus.FAILED)
+        fail(store_driver, run_id, session, RunStatus.COMPLETED if run_id == "e" else RunStatus.FAILED)
     store.sessions.close_session(SessionId("s3"), None)
-    clerk.submit("s2", "waits")
+    store_driver.submit("s2", "waits")
     wanted = ids("b", "waits", "e", "nobody", "d", "a", "c", "a")
     planned = store.requeues.requeue_runs(wanted, None, by="me", dry_run=True)
-    assert clerk.run("a").status is RunStatus.FAILED
+    assert store_driver.run("a").status is RunStatus.FAILED
     done = store.requeues.requeue_runs(wanted, None, by="me", reason="the host was down")
     expected = ["requeued", "invalid_status", "requeued", "not_found", "session_closed", "requeued", "requeued"]
     assert [each.outcome for each in done] == [each.outcome for each in planned] == expected
@@ -53,45 +53,47 @@ def test_bulk_requeue_keeps_order_and_reports_each_run(clerk: StoreDriver) -> No
     )
     for each in done:
         if each.accepted is not None:
-            run = clerk.run(each.run_id)
+            run = store_driver.run(each.run_id)
             assert (each.accepted.run.position, each.accepted.run.status) == (run.position, run.status)
             assert each.accepted.event_number <= store.sessions.get_session(run.session_id, None).event_seq
             step = store.runs.list_steps(run.id)[-1]
             assert step.name == "run.requeued" and step.data["reason"] == "the host was down"
-    rows = clerk.behind.query("SELECT actor, subject FROM audit WHERE action = 'run.requeued' ORDER BY subject")
+    rows = store_driver.behind.query("SELECT actor, subject FROM audit WHERE action = 'run.requeued' ORDER BY subject")
     assert [tuple(row) for row in rows] == [("me", run_id) for run_id in ("a", "b", "c", "e")]
-    assert clerk.events("s2")[-1] == "run.queued"
-    clerk.audit()
-    assert clerk.start("s1").run.id == "a"
+    assert store_driver.events("s2")[-1] == "run.queued"
+    store_driver.audit()
+    assert store_driver.start("s1").run.id == "a"
 
 
-def test_a_foreign_run_is_not_found(clerk: StoreDriver) -> None:
-    fail(clerk, "a")
-    [each] = clerk.store.requeues.requeue_runs(ids("a"), OTHER, by="me")
-    assert each.outcome is RequeueOutcome.NOT_FOUND and clerk.run("a").status is RunStatus.FAILED
-    assert clerk.store.requeues.requeue_runs([], None, by="me") == []
+def test_a_foreign_run_is_not_found(store_driver: StoreDriver) -> None:
+    fail(store_driver, "a")
+    [each] = store_driver.store.requeues.requeue_runs(ids("a"), OTHER, by="me")
+    assert each.outcome is RequeueOutcome.NOT_FOUND and store_driver.run("a").status is RunStatus.FAILED
+    assert store_driver.store.requeues.requeue_runs([], None, by="me") == []
 
 
-def test_requeue_clears_past_deadline_and_start_timeout(clerk: StoreDriver) -> None:
-    clerk.submit(run_id="a", start_timeout=timedelta(hours=1), deadline_at=datetime.now(UTC) + timedelta(hours=1))
-    clerk.submit(run_id="b", deadline_at=datetime.now(UTC) + timedelta(hours=1))
+def test_requeue_clears_past_deadline_and_start_timeout(store_driver: StoreDriver) -> None:
+    store_driver.submit(
+        run_id="a", start_timeout=timedelta(hours=1), deadline_at=datetime.now(UTC) + timedelta(hours=1)
+    )
+    store_driver.submit(run_id="b", deadline_at=datetime.now(UTC) + timedelta(hours=1))
     for _ in range(2):
-        clerk.settle(clerk.start(), RunStatus.FAILED)
-    at = "1000000" if clerk.url.startswith("sqlite") else "timestamptz 'epoch'"
-    clerk.behind.query(f"UPDATE runs SET deadline_at = {at} WHERE id = 'a'")
-    clerk.store.requeues.requeue_runs(ids("a", "b"), None, by="me")
-    assert (clerk.run("a").deadline_at, clerk.run("a").start_by) == (None, None)
-    assert clerk.run("b").deadline_at is not None
+        store_driver.settle(store_driver.start(), RunStatus.FAILED)
+    at = "1000000" if store_driver.url.startswith("sqlite") else "timestamptz 'epoch'"
+    store_driver.behind.query(f"UPDATE runs SET deadline_at = {at} WHERE id = 'a'")
+    store_driver.store.requeues.requeue_runs(ids("a", "b"), None, by="me")
+    assert (store_driver.run("a").deadline_at, store_driver.run("a").start_by) == (None, None)
+    assert store_driver.run("b").deadline_at is not None
 
 
-def test_a_job_lists_pages_then_requeues_chunks_each_once(clerk: StoreDriver) -> None:
-    store = clerk.store
-    clerk.session("s2")
+def test_a_job_lists_pages_then_requeues_chunks_each_once(store_driver: StoreDriver) -> None:
+    store = store_driver.store
+    store_driver.session("s2")
     for number in range(7):
-        fail(clerk, f"r{number}", f"s{1 + number % 2}")
-    fail(clerk, "kept", status=RunStatus.CANCELLED)
-    fence = begin(clerk)
-    fail(clerk, "later")
+        fail(store_driver, f"r{number}", f"s{1 + number % 2}")
+    fail(store_driver, "kept", status=RunStatus.CANCELLED)
+    fence = begin(store_driver)
+    fail(store_driver, "later")
     where = RequeueFilter(status=(RunStatus.FAILED,))
     pages = 0
     while store.jobs.get_job("job_1", None).cursor != END:
@@ -105,28 +107,33 @@ def test_a_job_lists_pages_then_requeues_chunks_each_once(clerk: StoreDriver) ->
     assert again is not None and (again.done, again.failed) == (3, 0)
     with pytest.raises(LeaseError):
         store.requeues.requeue_items(fence, None, by="me", reason=None, limit=3)
-    assert clerk.run("r6").status is RunStatus.FAILED, "the chunk of who had lost the job was undone"
-    clerk.settle(clerk.start(), RunStatus.FAILED)  # r0 fails again but must not be requeued twice.
+    assert store_driver.run("r6").status is RunStatus.FAILED, "the chunk of who had lost the job was undone"
+    store_driver.settle(store_driver.start(), RunStatus.FAILED)  # r0 fails again but must not be requeued twice.
     second = JobFence("job_1", "h2")
     while store.requeues.requeue_items(second, None, by="me", reason=None, limit=3) is not None:
         pass
     job = store.jobs.get_job("job_1", None)
     assert (job.total, job.done, job.failed) == (7, 7, 0)
     assert store.requeues.count_job_outcomes("job_1") == {"requeued": 7}
-    assert {clerk.run(name).status for name in ("kept", "later", "r0")} == {RunStatus.CANCELLED, RunStatus.FAILED}
-    steps = clerk.behind.query("SELECT run_id, count(*) FROM run_steps WHERE name = 'run.requeued' GROUP BY run_id")
+    assert {store_driver.run(name).status for name in ("kept", "later", "r0")} == {
+        RunStatus.CANCELLED,
+        RunStatus.FAILED,
+    }
+    steps = store_driver.behind.query(
+        "SELECT run_id, count(*) FROM run_steps WHERE name = 'run.requeued' GROUP BY run_id"
+    )
     assert {row[1] for row in steps} == {1} and len(steps) == 7
     data = store.runs.list_steps(RunId("r5"))[-1].data
     assert data["job_id"] == "job_1" and data["requeued_by"] == "me"
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_job_by_ids_records_each_outcome(clerk: StoreDriver) -> None:
-    store = clerk.store
-    fail(clerk, "a")
-    fail(clerk, "b")
-    clerk.submit(run_id="c")
-    fence = begin(clerk)
+def test_job_by_ids_records_each_outcome(store_driver: StoreDriver) -> None:
+    store = store_driver.store
+    fail(store_driver, "a")
+    fail(store_driver, "b")
+    store_driver.submit(run_id="c")
+    fence = begin(store_driver)
     store.requeues.stage_requeue_by_ids(fence, ids("ghost", "c", "b", "a", "a"), None, last=END)
     store.requeues.requeue_items(fence, None, by="me", reason="why", limit=10)
     assert store.requeues.requeue_items(fence, None, by="me", reason="why", limit=10) is None
@@ -137,15 +144,15 @@ def test_job_by_ids_records_each_outcome(clerk: StoreDriver) -> None:
     assert [run.id for run in store.runs.list_session_queue(SessionId("s1"), limit=9)] == ["c", "a", "b"]
 
 
-def test_filters_select_runs(clerk: StoreDriver) -> None:
-    store = clerk.store
-    clerk.session("s2")
-    fail(clerk, "failed")
-    fail(clerk, "late", "s2", RunStatus.TIMED_OUT)
-    fail(clerk, "gone", "s2", RunStatus.CANCELLED)
-    clerk.submit(run_id="bad")
-    clerk.start()
-    clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
+def test_filters_select_runs(store_driver: StoreDriver) -> None:
+    store = store_driver.store
+    store_driver.session("s2")
+    fail(store_driver, "failed")
+    fail(store_driver, "late", "s2", RunStatus.TIMED_OUT)
+    fail(store_driver, "gone", "s2", RunStatus.CANCELLED)
+    store_driver.submit(run_id="bad")
+    store_driver.start()
+    store_driver.recover(store_driver.owner(), RecoveryAction.QUARANTINE)
     hour = timedelta(hours=1)
     now = datetime.now(UTC)
 
@@ -167,14 +174,14 @@ def test_filters_select_runs(clerk: StoreDriver) -> None:
     assert store.requeues.count_requeue(RequeueFilter(), sample=1).total == 3
 
 
-def test_bulk_requeue_marks_letters_redriven(clerk: StoreDriver) -> None:
+def test_bulk_requeue_marks_letters_redriven(store_driver: StoreDriver) -> None:
     for run_id in ("a", "b"):
-        clerk.submit(run_id=run_id)
-        clerk.start()
-        clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
-    clerk.store.requeues.requeue_runs(ids("b", "a"), None, by="me")
-    assert {row[0] for row in clerk.behind.query("SELECT state FROM dead_letters")} == {"redriven"}
-    assert clerk.events().count("dead_letter.redriven") == 2
-    rows = clerk.behind.query("SELECT count(*) FROM audit WHERE action = 'dead_letter.redriven'")
+        store_driver.submit(run_id=run_id)
+        store_driver.start()
+        store_driver.recover(store_driver.owner(), RecoveryAction.QUARANTINE)
+    store_driver.store.requeues.requeue_runs(ids("b", "a"), None, by="me")
+    assert {row[0] for row in store_driver.behind.query("SELECT state FROM dead_letters")} == {"redriven"}
+    assert store_driver.events().count("dead_letter.redriven") == 2
+    rows = store_driver.behind.query("SELECT count(*) FROM audit WHERE action = 'dead_letter.redriven'")
     assert rows[0][0] == 2
-    clerk.audit()
+    store_driver.audit()

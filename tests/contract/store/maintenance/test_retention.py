@@ -29,18 +29,18 @@ DAY = timedelta(days=1)
 RULES = Rules()
 
 
-def age(clerk: StoreDriver, by: timedelta, *columns: str, where: str = "1 = 1") -> None:
+def age(store_driver: StoreDriver, by: timedelta, *columns: str, where: str = "1 = 1") -> None:
     """Backdate the timestamps in the given `table.column` columns."""
-    given: Any = by if clerk.url.startswith("postgres") else by // MICROSECOND
+    given: Any = by if store_driver.url.startswith("postgres") else by // MICROSECOND
     for name in columns:
         table, column = name.split(".")
-        clerk.behind.query(f"UPDATE {table} SET {column} = {column} - ? WHERE {where}", given)
+        store_driver.behind.query(f"UPDATE {table} SET {column} = {column} - ? WHERE {where}", given)
 
 
-def age_all(clerk: StoreDriver, by: timedelta) -> None:
+def age_all(store_driver: StoreDriver, by: timedelta) -> None:
     """Backdate the retention timestamps of existing rows."""
     age(
-        clerk,
+        store_driver,
         by,
         *("runs.ended_at", "runs.created_at", "run_events.at", "run_attempts.ended_at", "sessions.closed_at"),
         *("dead_letters.last_at", "audit.at", "idempotency_keys.created_at", "workers.started_at"),
@@ -48,15 +48,15 @@ def age_all(clerk: StoreDriver, by: timedelta) -> None:
     )
 
 
-def done(clerk: StoreDriver, run: str, session: str = "s1", **more: Any) -> str:
+def done(store_driver: StoreDriver, run: str, session: str = "s1", **more: Any) -> str:
     """Submit and complete a run."""
-    clerk.submit(session, run)
-    clerk.settle(clerk.start(session), **more)
+    store_driver.submit(session, run)
+    store_driver.settle(store_driver.start(session), **more)
     return run
 
 
-def count(clerk: StoreDriver, table: str, where: str = "1 = 1") -> int:
-    return int(clerk.behind.query(f"SELECT count(*) FROM {table} WHERE {where}")[0][0])
+def count(store_driver: StoreDriver, table: str, where: str = "1 = 1") -> int:
+    return int(store_driver.behind.query(f"SELECT count(*) FROM {table} WHERE {where}")[0][0])
 
 
 @pytest.fixture
@@ -64,72 +64,74 @@ def blobs(tmp_path: Path) -> DirectoryBlobs:
     return DirectoryBlobs(tmp_path / "blobs")
 
 
-def prune(clerk: StoreDriver, blobs: DirectoryBlobs, rules: Rules = RULES, **more: Any) -> dict[RetentionKind, int]:
+def prune(
+    store_driver: StoreDriver, blobs: DirectoryBlobs, rules: Rules = RULES, **more: Any
+) -> dict[RetentionKind, int]:
     """Run a full pruning pass and return the nonzero counts."""
     keeper = RetentionPruner(
-        clerk.store.retention, blobs, more.pop("registry", None), NullTelemetry(), rules, windows=None, **more
+        store_driver.store.retention, blobs, more.pop("registry", None), NullTelemetry(), rules, windows=None, **more
     )
     return {what: number for what, number in keeper().items() if number}
 
 
-def test_prune_deletes_old_runs_and_dependent_rows(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
-    clerk.session("s2")
-    done(clerk, "old")
-    clerk.submit("s2", "again")
-    clerk.start("s2")
-    clerk.recover(clerk.owner("s2"))
-    clerk.settle(clerk.start("s2"))
-    age_all(clerk, 31 * DAY)
-    done(clerk, "young")
-    clerk.submit(run_id="waits")
-    assert prune(clerk, blobs) == {RetentionKind.EVENTS: 9, RetentionKind.RUNS: 2}
+def test_prune_deletes_old_runs_and_dependent_rows(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
+    store_driver.session("s2")
+    done(store_driver, "old")
+    store_driver.submit("s2", "again")
+    store_driver.start("s2")
+    store_driver.recover(store_driver.owner("s2"))
+    store_driver.settle(store_driver.start("s2"))
+    age_all(store_driver, 31 * DAY)
+    done(store_driver, "young")
+    store_driver.submit(run_id="waits")
+    assert prune(store_driver, blobs) == {RetentionKind.EVENTS: 9, RetentionKind.RUNS: 2}
     for run in ("old", "again"):
         with pytest.raises(NotFound):
-            clerk.run(run)
+            store_driver.run(run)
         for table in ("run_events", "run_steps", "run_attempts"):
-            assert count(clerk, table, f"run_id = '{run}'") == 0
-    assert clerk.run("young").status is RunStatus.COMPLETED
-    assert clerk.run("waits").status is RunStatus.QUEUED
-    assert clerk.events() == ["run.queued", "run.started", "run.completed", "run.queued"]
-    assert prune(clerk, blobs) == {}
+            assert count(store_driver, table, f"run_id = '{run}'") == 0
+    assert store_driver.run("young").status is RunStatus.COMPLETED
+    assert store_driver.run("waits").status is RunStatus.QUEUED
+    assert store_driver.events() == ["run.queued", "run.started", "run.completed", "run.queued"]
+    assert prune(store_driver, blobs) == {}
 
 
-def test_events_are_pruned_before_run(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
-    done(clerk, "a")
-    age_all(clerk, 15 * DAY)
-    assert prune(clerk, blobs) == {RetentionKind.EVENTS: 3}
-    assert clerk.run("a").result == "done"
-    assert clerk.events() == []
+def test_events_are_pruned_before_run(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
+    done(store_driver, "a")
+    age_all(store_driver, 15 * DAY)
+    assert prune(store_driver, blobs) == {RetentionKind.EVENTS: 3}
+    assert store_driver.run("a").result == "done"
+    assert store_driver.events() == []
 
 
-def test_event_pruning_stops_at_unfinished_run(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
-    done(clerk, "first")
-    clerk.submit(run_id="long")
-    started = clerk.start()
-    clerk.submit(run_id="later", delay=90 * DAY)
-    age_all(clerk, 60 * DAY)
-    assert prune(clerk, blobs) == {RetentionKind.EVENTS: 3, RetentionKind.RUNS: 1}
-    assert clerk.events() == ["run.queued", "run.started", "run.queued"]
-    clerk.settle(started)
-    assert prune(clerk, blobs) == {RetentionKind.EVENTS: 2}, "up to the first event of the one that waits"
-    numbers = [event.number for event in clerk.store.events.list_events(S1, after=0, limit=10)]
+def test_event_pruning_stops_at_unfinished_run(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
+    done(store_driver, "first")
+    store_driver.submit(run_id="long")
+    started = store_driver.start()
+    store_driver.submit(run_id="later", delay=90 * DAY)
+    age_all(store_driver, 60 * DAY)
+    assert prune(store_driver, blobs) == {RetentionKind.EVENTS: 3, RetentionKind.RUNS: 1}
+    assert store_driver.events() == ["run.queued", "run.started", "run.queued"]
+    store_driver.settle(started)
+    assert prune(store_driver, blobs) == {RetentionKind.EVENTS: 2}, "up to the first event of the one that waits"
+    numbers = [event.number for event in store_driver.store.events.list_events(S1, after=0, limit=10)]
     assert numbers == [6, 7], "what is left has no gaps"
-    assert clerk.run("later").status is RunStatus.QUEUED
-    clerk.store.runs.cancel(RunId("later"), None, by="someone")
-    age_all(clerk, 60 * DAY)
-    assert prune(clerk, blobs)[RetentionKind.RUNS] == 2
-    assert clerk.events() == []
+    assert store_driver.run("later").status is RunStatus.QUEUED
+    store_driver.store.runs.cancel(RunId("later"), None, by="someone")
+    age_all(store_driver, 60 * DAY)
+    assert prune(store_driver, blobs)[RetentionKind.RUNS] == 2
+    assert store_driver.events() == []
 
 
-def test_stream_detects_pruned_events(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
-    done(clerk, "a")
-    age_all(clerk, 15 * DAY)
-    done(clerk, "b")
-    prune(clerk, blobs)
-    seen = clerk.store.sessions.get_session(S1, None).event_seq
+def test_stream_detects_pruned_events(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
+    done(store_driver, "a")
+    age_all(store_driver, 15 * DAY)
+    done(store_driver, "b")
+    prune(store_driver, blobs)
+    seen = store_driver.store.sessions.get_session(S1, None).event_seq
     assert seen == 6
     about = StreamSource(S1, None, seen)
-    assert [find_reset_position(clerk.store.events, about, after=number) for number in (0, 1, 2, 3, 4, 6)] == [
+    assert [find_reset_position(store_driver.store.events, about, after=number) for number in (0, 1, 2, 3, 4, 6)] == [
         3,
         3,
         3,
@@ -137,47 +139,47 @@ def test_stream_detects_pruned_events(clerk: StoreDriver, blobs: DirectoryBlobs)
         None,
         None,
     ]
-    assert [e.number for e in clerk.store.events.list_events_since({S1: 0}, limit=10)] == [4, 5, 6]
-    age_all(clerk, 15 * DAY)
-    prune(clerk, blobs)
-    assert find_reset_position(clerk.store.events, about, after=2) == 6, "all are gone: begin behind the last"
-    assert find_reset_position(clerk.store.events, about, after=6) is None
+    assert [e.number for e in store_driver.store.events.list_events_since({S1: 0}, limit=10)] == [4, 5, 6]
+    age_all(store_driver, 15 * DAY)
+    prune(store_driver, blobs)
+    assert find_reset_position(store_driver.store.events, about, after=2) == 6, "all are gone: begin behind the last"
+    assert find_reset_position(store_driver.store.events, about, after=6) is None
 
 
 def test_a_dead_letter_keeps_its_run_until_it_is_redriven_purged_or_old(
-    clerk: StoreDriver, blobs: DirectoryBlobs
+    store_driver: StoreDriver, blobs: DirectoryBlobs
 ) -> None:
     for run in ("a", "b"):
-        clerk.submit(run_id=run)
-        clerk.start()
-        clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
-    age_all(clerk, 40 * DAY)
-    assert RetentionKind.RUNS not in prune(clerk, blobs)
-    assert {clerk.run(run).status for run in ("a", "b")} == {RunStatus.FAILED}
-    clerk.store.dead_letters.purge_chunk(["dl_a.1"], None, by="ops")
-    age(clerk, 15 * DAY, "run_events.at")
-    assert prune(clerk, blobs)[RetentionKind.RUNS] == 1
+        store_driver.submit(run_id=run)
+        store_driver.start()
+        store_driver.recover(store_driver.owner(), RecoveryAction.QUARANTINE)
+    age_all(store_driver, 40 * DAY)
+    assert RetentionKind.RUNS not in prune(store_driver, blobs)
+    assert {store_driver.run(run).status for run in ("a", "b")} == {RunStatus.FAILED}
+    store_driver.store.dead_letters.purge_chunk(["dl_a.1"], None, by="ops")
+    age(store_driver, 15 * DAY, "run_events.at")
+    assert prune(store_driver, blobs)[RetentionKind.RUNS] == 1
     with pytest.raises(NotFound):
-        clerk.run("a")
-    age_all(clerk, 60 * DAY)
-    gone = prune(clerk, blobs)
+        store_driver.run("a")
+    age_all(store_driver, 60 * DAY)
+    gone = prune(store_driver, blobs)
     assert (gone[RetentionKind.DEAD_LETTERS], gone[RetentionKind.RUNS]) == (1, 1)
-    assert clerk.store.dead_letters.list_dead_letters(DeadLetterFilter()).items == ()
+    assert store_driver.store.dead_letters.list_dead_letters(DeadLetterFilter()).items == ()
 
 
-def test_parent_is_pruned_after_children(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
-    clerk.session("child")
-    done(clerk, "parent")
-    clerk.submit("child", "c", parent_run_id=RunId("parent"))
-    age_all(clerk, 40 * DAY)
-    assert RetentionKind.RUNS not in prune(clerk, blobs)
-    clerk.settle(clerk.start("child"))
-    age_all(clerk, 40 * DAY)
-    assert prune(clerk, blobs)[RetentionKind.RUNS] == 1, "the child; the parent was looked at before"
-    assert prune(clerk, blobs)[RetentionKind.RUNS] == 1
+def test_parent_is_pruned_after_children(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
+    store_driver.session("child")
+    done(store_driver, "parent")
+    store_driver.submit("child", "c", parent_run_id=RunId("parent"))
+    age_all(store_driver, 40 * DAY)
+    assert RetentionKind.RUNS not in prune(store_driver, blobs)
+    store_driver.settle(store_driver.start("child"))
+    age_all(store_driver, 40 * DAY)
+    assert prune(store_driver, blobs)[RetentionKind.RUNS] == 1, "the child; the parent was looked at before"
+    assert prune(store_driver, blobs)[RetentionKind.RUNS] == 1
 
 
-def test_interrupted_blob_pruning_is_completed(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
+def test_interrupted_blob_pruning_is_completed(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
     for key in ("rec/a", "out/a", "rec/b"):
         blobs.put(key, b"x")
     from oah.core.model.run import Outcome
@@ -185,109 +187,113 @@ def test_interrupted_blob_pruning_is_completed(clerk: StoreDriver, blobs: Direct
     from tests.support.store_driver import fence_of
 
     for run in ("a", "b"):
-        clerk.submit(run_id=run)
+        store_driver.submit(run_id=run)
         outcome = Outcome(
             RunStatus.COMPLETED,
             "long",
             recording_blob=f"rec/{run}",
             result_blob="out/a" if run == "a" else None,
         )
-        clerk.store.attempts.settle([Settlement(fence_of(clerk.start()), outcome)])
+        store_driver.store.attempts.settle([Settlement(fence_of(store_driver.start()), outcome)])
         if run == "a":
-            age_all(clerk, 15 * DAY)
+            age_all(store_driver, 15 * DAY)
     blobs.delete("rec/a")  # Simulate a crash between deleting the blob and its reference.
-    assert RetentionKind.RECORDINGS not in prune(clerk, blobs), "only real deletions are counted"
-    assert clerk.store.runs.list_attempts(RunId("a"))[0].recording_blob is None
-    assert clerk.store.runs.list_attempts(RunId("b"))[0].recording_blob == "rec/b"
+    assert RetentionKind.RECORDINGS not in prune(store_driver, blobs), "only real deletions are counted"
+    assert store_driver.store.runs.list_attempts(RunId("a"))[0].recording_blob is None
+    assert store_driver.store.runs.list_attempts(RunId("b"))[0].recording_blob == "rec/b"
     assert sorted(blobs.keys()) == ["out/a", "rec/b"]
-    assert clerk.run("a").result_blob == "out/a", "results live as long as their run"
-    age_all(clerk, 31 * DAY)
-    gone = prune(clerk, blobs)
+    assert store_driver.run("a").result_blob == "out/a", "results live as long as their run"
+    age_all(store_driver, 31 * DAY)
+    gone = prune(store_driver, blobs)
     assert (gone[RetentionKind.RECORDINGS], gone[RetentionKind.RUNS]) == (1, 2)
     assert list(blobs.keys()) == []
 
 
-def test_unreferenced_blobs_are_pruned_with_run(clerk: StoreDriver, blobs: DirectoryBlobs, tmp_path: Path) -> None:
+def test_unreferenced_blobs_are_pruned_with_run(
+    store_driver: StoreDriver, blobs: DirectoryBlobs, tmp_path: Path
+) -> None:
     """Examples are the recording of a lost attempt and the large output of a retried one."""
     for run in ("old", "older"):
-        done(clerk, run)
-    age_all(clerk, 31 * DAY)
-    done(clerk, "young")
+        done(store_driver, run)
+    age_all(store_driver, 31 * DAY)
+    done(store_driver, "young")
     for run in ("old", "older", "young"):
         for key in (recording_key(run, 1), recording_key(run, 2), output_key(run, 1)):
             blobs.put(key, b"x")
-    assert prune(clerk, blobs)[RetentionKind.RUNS] == 2
+    assert prune(store_driver, blobs)[RetentionKind.RUNS] == 2
     assert sorted(blobs.keys()) == ["outputs/young/1.txt", "recordings/young/1.cast", "recordings/young/2.cast"]
     assert sorted(path.name for path in (tmp_path / "blobs").glob("*/*")) == ["young", "young"], "no empty folder"
 
 
-def test_blob_store_outage_keeps_rows(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
+def test_blob_store_outage_keeps_rows(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
     class Away(DirectoryBlobs):
         def delete(self, key: str) -> bool:
             raise Unavailable("away")
 
-    done(clerk, "a")
-    clerk.behind.query("UPDATE run_attempts SET recording_blob = 'rec/a'")
-    age_all(clerk, 31 * DAY)
+    done(store_driver, "a")
+    store_driver.behind.query("UPDATE run_attempts SET recording_blob = 'rec/a'")
+    age_all(store_driver, 31 * DAY)
     with pytest.raises(Unavailable):
-        prune(clerk, Away(blobs.root if hasattr(blobs, "root") else Path("/nonexistent")))
-    assert clerk.store.runs.list_attempts(RunId("a"))[0].recording_blob == "rec/a"
-    assert prune(clerk, blobs)[RetentionKind.RUNS] == 1
+        prune(store_driver, Away(blobs.root if hasattr(blobs, "root") else Path("/nonexistent")))
+    assert store_driver.store.runs.list_attempts(RunId("a"))[0].recording_blob == "rec/a"
+    assert prune(store_driver, blobs)[RetentionKind.RUNS] == 1
 
 
-def test_idempotency_keys_expire_after_a_day_if_run_ended(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
+def test_idempotency_keys_expire_after_a_day_if_run_ended(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
     for run in ("a", "b", "c"):
-        clerk.submit(run_id=run, idempotency_key=f"key-{run}", request_hash="h")
-    clerk.settle(clerk.start())
-    age(clerk, 25 * timedelta(hours=1), "idempotency_keys.created_at", where="key <> 'key-b'")
-    assert prune(clerk, blobs, Rules(runs=None)) == {RetentionKind.IDEMPOTENCY_KEYS: 1}
-    assert sorted(row[0] for row in clerk.behind.query("SELECT key FROM idempotency_keys")) == ["key-b", "key-c"]
+        store_driver.submit(run_id=run, idempotency_key=f"key-{run}", request_hash="h")
+    store_driver.settle(store_driver.start())
+    age(store_driver, 25 * timedelta(hours=1), "idempotency_keys.created_at", where="key <> 'key-b'")
+    assert prune(store_driver, blobs, Rules(runs=None)) == {RetentionKind.IDEMPOTENCY_KEYS: 1}
+    assert sorted(row[0] for row in store_driver.behind.query("SELECT key FROM idempotency_keys")) == ["key-b", "key-c"]
 
 
-def test_empty_closed_sessions_are_pruned(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
+def test_empty_closed_sessions_are_pruned(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
     for name in ("closed", "young", "unused"):
-        clerk.session(name)
-    done(clerk, "a", "closed")
-    done(clerk, "b")
-    clerk.store.sessions.close_session(SessionId("closed"), None)
-    clerk.store.sessions.close_session(SessionId("unused"), None)
-    age_all(clerk, 31 * DAY)
-    clerk.store.sessions.close_session(SessionId("young"), None)
-    gone = prune(clerk, blobs)
+        store_driver.session(name)
+    done(store_driver, "a", "closed")
+    done(store_driver, "b")
+    store_driver.store.sessions.close_session(SessionId("closed"), None)
+    store_driver.store.sessions.close_session(SessionId("unused"), None)
+    age_all(store_driver, 31 * DAY)
+    store_driver.store.sessions.close_session(SessionId("young"), None)
+    gone = prune(store_driver, blobs)
     assert (gone[RetentionKind.SESSIONS], gone[RetentionKind.RUNS]) == (2, 2)
-    assert sorted(row[0] for row in clerk.behind.query("SELECT id FROM sessions")) == ["s1", "young"]
+    assert sorted(row[0] for row in store_driver.behind.query("SELECT id FROM sessions")) == ["s1", "young"]
 
 
-def test_old_audit_jobs_commands_and_workers_are_pruned(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
-    store = clerk.store
+def test_old_audit_jobs_commands_and_workers_are_pruned(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
+    store = store_driver.store
     for name in ("old", "alive", "owns"):
         store.recovery.record_worker(WorkerId(name), name, "here")
         store.commands.send_worker_command(WorkerId(name), CommandKind.CORDON, by="ops")
-    clerk.submit(run_id="a")
-    clerk.start(worker="owns")
+    store_driver.submit(run_id="a")
+    store_driver.start(worker="owns")
     for job in ("done", "open"):
         store.jobs.create_job(job, "redrive", workspace_id=None, arguments={}, total=1, by="ops")
     store.jobs.cancel_job("done", None, by="ops")
-    clerk.behind.query("INSERT INTO job_items (job_id, number, subject, outcome) VALUES ('done', 1, 'x', 'redriven')")
-    age_all(clerk, 100 * DAY)
+    store_driver.behind.query(
+        "INSERT INTO job_items (job_id, number, subject, outcome) VALUES ('done', 1, 'x', 'redriven')"
+    )
+    age_all(store_driver, 100 * DAY)
     store.commands.send_worker_command(WorkerId("young"), CommandKind.CORDON, by="ops")
 
     class Registry:
         def list_workers(self) -> list[Any]:
             return [type("Report", (), {"id": "alive"})()]
 
-    gone = prune(clerk, blobs, registry=Registry())
+    gone = prune(store_driver, blobs, registry=Registry())
     assert gone[RetentionKind.AUDIT] >= 3
     assert (gone[RetentionKind.JOBS], gone[RetentionKind.COMMANDS], gone[RetentionKind.WORKERS]) == (1, 3, 1)
-    assert sorted(row[0] for row in clerk.behind.query("SELECT id FROM workers")) == ["alive", "owns"]
-    assert [row[0] for row in clerk.behind.query("SELECT id FROM jobs")] == ["open"]
-    assert count(clerk, "job_items") == 0
-    assert count(clerk, "audit") == 1
+    assert sorted(row[0] for row in store_driver.behind.query("SELECT id FROM workers")) == ["alive", "owns"]
+    assert [row[0] for row in store_driver.behind.query("SELECT id FROM jobs")] == ["open"]
+    assert count(store_driver, "job_items") == 0
+    assert count(store_driver, "audit") == 1
 
 
-def test_disabled_rules_prune_nothing(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
-    done(clerk, "a")
-    age_all(clerk, 1_000 * DAY)
+def test_disabled_rules_prune_nothing(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
+    done(store_driver, "a")
+    age_all(store_driver, 1_000 * DAY)
     kept = Rules(
         events=None,
         recordings=None,
@@ -298,67 +304,70 @@ def test_disabled_rules_prune_nothing(clerk: StoreDriver, blobs: DirectoryBlobs)
         webhook_deliveries=None,
         workers=None,
     )
-    assert prune(clerk, blobs, kept) == {}
-    assert clerk.events() == ["run.queued", "run.started", "run.completed"]
+    assert prune(store_driver, blobs, kept) == {}
+    assert store_driver.events() == ["run.queued", "run.started", "run.completed"]
 
 
-def test_a_dry_run_counts_and_touches_nothing(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
+def test_a_dry_run_counts_and_touches_nothing(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
     for number in range(4):
-        done(clerk, f"r{number}")
-    age_all(clerk, 31 * DAY)
-    keeper = RetentionPruner(clerk.store.retention, blobs, None, NullTelemetry(), RULES, window=3, windows=None)
+        done(store_driver, f"r{number}")
+    age_all(store_driver, 31 * DAY)
+    keeper = RetentionPruner(store_driver.store.retention, blobs, None, NullTelemetry(), RULES, window=3, windows=None)
     told = {what: number for what, number in keeper(dry_run=True).items() if number}
     assert told == {RetentionKind.EVENTS: 12, RetentionKind.RUNS: 4}
-    assert len(clerk.events()) == 12
+    assert len(store_driver.events()) == 12
     assert {what: number for what, number in keeper().items() if number} == told
 
 
-def test_pruning_resumes_across_bounded_batches(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
+def test_pruning_resumes_across_bounded_batches(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
     for number in range(7):
-        done(clerk, f"r{number}")
-    clerk.submit("s1", "dead")
-    clerk.start()
-    clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
-    age(clerk, 15 * DAY, "run_events.at")
-    prune(clerk, blobs)
-    age_all(clerk, 31 * DAY)
-    age(clerk, 31 * DAY, "runs.ended_at", where="id = 'dead'")  # The oldest run, protected by its dead letter.
-    keeper = RetentionPruner(clerk.store.retention, blobs, None, NullTelemetry(), RULES, window=2, windows=1)
+        done(store_driver, f"r{number}")
+    store_driver.submit("s1", "dead")
+    store_driver.start()
+    store_driver.recover(store_driver.owner(), RecoveryAction.QUARANTINE)
+    age(store_driver, 15 * DAY, "run_events.at")
+    prune(store_driver, blobs)
+    age_all(store_driver, 31 * DAY)
+    age(store_driver, 31 * DAY, "runs.ended_at", where="id = 'dead'")  # The oldest run, protected by its dead letter.
+    keeper = RetentionPruner(store_driver.store.retention, blobs, None, NullTelemetry(), RULES, window=2, windows=1)
     went = [keeper()[RetentionKind.RUNS] for _ in range(5)]
     assert went == [1, 2, 2, 2, 0], "what stays is walked past"
-    assert clerk.run("dead").status is RunStatus.FAILED
-    stopped = RetentionPruner(clerk.store.retention, blobs, None, NullTelemetry(), RULES)
+    assert store_driver.run("dead").status is RunStatus.FAILED
+    stopped = RetentionPruner(store_driver.store.retention, blobs, None, NullTelemetry(), RULES)
     assert stopped(lambda: False) == {plan_pruning(RULES)[0].what: 0}
 
 
-def test_concurrent_requeue_and_prune_have_one_winner(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
+def test_concurrent_requeue_and_prune_have_one_winner(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
     for number in range(12):
-        run = done(clerk, f"r{number}")
-        age_all(clerk, 31 * DAY)
-        clerk.store.retention.prune(RetentionKind.EVENTS, 14 * DAY, after=None, limit=100)
+        run = done(store_driver, f"r{number}")
+        age_all(store_driver, 31 * DAY)
+        store_driver.store.retention.prune(RetentionKind.EVENTS, 14 * DAY, after=None, limit=100)
         with ThreadPoolExecutor(2) as pool:
-            pruned = pool.submit(clerk.store.retention.prune_runs, [RunId(run)], 30 * DAY)
-            requeued = pool.submit(_requeue, clerk, run)
+            pruned = pool.submit(store_driver.store.retention.prune_runs, [RunId(run)], 30 * DAY)
+            requeued = pool.submit(_requeue, store_driver, run)
         assert (pruned.result(), requeued.result()) in [(1, False), (0, True)]
         if requeued.result():
-            assert clerk.run(run).status is RunStatus.QUEUED
-            assert len(clerk.store.runs.list_attempts(RunId(run))) == 1, "nothing of it has gone"
-            clerk.settle(clerk.start())
+            assert store_driver.run(run).status is RunStatus.QUEUED
+            assert len(store_driver.store.runs.list_attempts(RunId(run))) == 1, "nothing of it has gone"
+            store_driver.settle(store_driver.start())
 
 
-def _requeue(clerk: StoreDriver, run: str) -> bool:
+def _requeue(store_driver: StoreDriver, run: str) -> bool:
     try:
-        clerk.store.requeues.requeue(RunId(run), None, by="ops")
+        store_driver.store.requeues.requeue(RunId(run), None, by="ops")
     except (NotFound, Conflict):
         return False
     return True
 
 
-def test_generic_prune_rejects_runs(clerk: StoreDriver) -> None:
+def test_generic_prune_rejects_runs(store_driver: StoreDriver) -> None:
     with pytest.raises(Broken):
-        clerk.store.retention.prune(RetentionKind.RUNS, DAY, after=None, limit=1)
-    assert clerk.store.retention.prune_runs([], DAY) == 0
-    assert clerk.store.retention.prune(RetentionKind.EVENTS, DAY, after=RetentionCursor(("zzz",)), limit=1).mark is None
+        store_driver.store.retention.prune(RetentionKind.RUNS, DAY, after=None, limit=1)
+    assert store_driver.store.retention.prune_runs([], DAY) == 0
+    assert (
+        store_driver.store.retention.prune(RetentionKind.EVENTS, DAY, after=RetentionCursor(("zzz",)), limit=1).mark
+        is None
+    )
 
 
 def test_plan_orders_dependents_first_and_clamps_ages() -> None:

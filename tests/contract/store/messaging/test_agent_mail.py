@@ -23,15 +23,15 @@ from tests.support.waiting import eventually
 
 
 @pytest.fixture
-def mail(clerk: StoreDriver) -> AgentMail:
-    return AgentMail(clerk, clerk.session("ses_1"))
+def mail(store_driver: StoreDriver) -> AgentMail:
+    return AgentMail(store_driver, store_driver.session("ses_1"))
 
 
 def test_lazy_session_gets_messages_before_next_prompt(mail: AgentMail) -> None:
     first, second = mail.send("one", "two")
     assert (first.seq, second.seq, first.wake, second.wake) == (1, 2, None, None)
     assert mail.nothing_to_start()
-    mail.clerk.submit(mail.session)
+    mail.store_driver.submit(mail.session)
     run, fence = mail.start()
     assert run.kind is RunKind.PROMPT
     one = mail.taken(fence)
@@ -82,7 +82,7 @@ def test_recovered_wake_coexists_with_next_wake(mail: AgentMail) -> None:
     assert mail.deliver_all(fence) == ["one"]
     [sent] = mail.send("two")
     assert sent.wake is not None, "nobody looks again"
-    mail.clerk.recover(mail.clerk.owner(mail.session))
+    mail.store_driver.recover(mail.store_driver.owner(mail.session))
     again, fence = mail.start()
     assert (again.id, again.attempt) == (first.id, 2)
     assert mail.deliver_all(fence) == ["two"]
@@ -97,9 +97,9 @@ def test_recovered_wake_coexists_with_next_wake(mail: AgentMail) -> None:
 
 def test_queued_run_suppresses_wake(mail: AgentMail) -> None:
     mail.eager()
-    mail.clerk.submit(mail.session)
+    mail.store_driver.submit(mail.session)
     assert mail.send("hello")[0].wake is None
-    mail.clerk.submit(mail.session, delay=timedelta(hours=1))
+    mail.store_driver.submit(mail.session, delay=timedelta(hours=1))
     _, fence = mail.start()
     assert mail.deliver_all(fence) == ["hello"]
     assert mail.send("during the turn")[0].wake is not None, "only a delayed run waits now"
@@ -114,7 +114,7 @@ def test_unacked_message_is_redelivered_after_recovery(mail: AgentMail) -> None:
     mail.over(fence, one)
     two = mail.taken(fence)
     mail.done(fence, two)
-    mail.clerk.recover(mail.clerk.owner(mail.session))  # the worker is gone
+    mail.store_driver.recover(mail.store_driver.owner(mail.session))  # the worker is gone
     run, again = mail.start()
     assert (run.kind, run.attempt) == (RunKind.WAKE, 2)
     assert mail.take(fence) is None, "the fence is shut"
@@ -132,7 +132,7 @@ def test_stale_delivery_ack_is_ignored(mail: AgentMail) -> None:
     _, fence = mail.start()
     one = mail.taken(fence)
     mail.done(fence, one)
-    mail.clerk.recover(mail.clerk.owner(mail.session))
+    mail.store_driver.recover(mail.store_driver.owner(mail.session))
     _, again = mail.start()
     assert mail.take(fence) is None, "the fence is shut"
     second = mail.taken(again)
@@ -151,7 +151,7 @@ def test_stale_delivery_ack_is_ignored(mail: AgentMail) -> None:
 
 
 def test_exhausted_message_is_dead_lettered_and_sender_notified(mail: AgentMail) -> None:
-    mail.clerk.session("origin")
+    mail.store_driver.session("origin")
     sender = Sender(by="run:r9", session_id=SessionId("origin"))
     mail.eager().send("poison", sender=sender)
     mail.send("next")
@@ -177,18 +177,18 @@ def test_exhausted_message_is_dead_lettered_and_sender_notified(mail: AgentMail)
 
 
 def test_expired_message_is_dead_lettered_and_sender_notified(mail: AgentMail) -> None:
-    mail.clerk.session("origin")
+    mail.store_driver.session("origin")
     [sent] = mail.send("late", sender=Sender(by="k", session_id=SessionId("origin")))
     mail.send("kept")
     mail.expire(sent.message_id)
-    mail.clerk.submit(mail.session)
+    mail.store_driver.submit(mail.session)
     _, fence = mail.start()
     kept = mail.taken(fence)
     assert kept.payload == b"kept", "what has expired is given to nobody, swept or not"
     assert mail.sweep().expired == 1
     assert mail.states() == ["expired", "queued"]
     assert mail.events()[-1] == "message.expired"
-    assert mail.clerk.events("origin") == ["message.failed"]
+    assert mail.store_driver.events("origin") == ["message.failed"]
     [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.MESSAGE)).items
     assert letter.code == "expired"
     assert mail.sweep().expired == 0
@@ -222,7 +222,7 @@ def test_full_mailbox_rejects_new_messages(mail: AgentMail) -> None:
     assert isinstance(answers[12], LimitReached)
     assert answers[12].code == "mailbox_full"
     assert mail.states() == ["queued"] * 12
-    mail.clerk.submit(mail.session)
+    mail.store_driver.submit(mail.session)
     _, fence = mail.start()
     first = mail.taken(fence)
     assert first.payload == b"0"
@@ -306,7 +306,9 @@ def test_next_wake_waits_for_backoff(mail: AgentMail) -> None:
     mail.resumable().eager().send("hello")
     _, fence = mail.start()
     mail.end(fence, RunStatus.FAILED)
-    mail.clerk.behind.query("UPDATE sessions SET wake_after = (SELECT max(created_at) FROM runs) WHERE id = 'ses_1'")
+    mail.store_driver.behind.query(
+        "UPDATE sessions SET wake_after = (SELECT max(created_at) FROM runs) WHERE id = 'ses_1'"
+    )
     _extend_backoff(mail)
     [wake] = mail.sweep(Rules(pause=timedelta(seconds=30), failures=3)).wakes
     assert wake.due_in is not None
@@ -316,14 +318,14 @@ def test_next_wake_waits_for_backoff(mail: AgentMail) -> None:
 
 def _extend_backoff(mail: AgentMail) -> None:
     """Extend the wake backoff by one minute."""
-    sqlite = mail.clerk.url.startswith("sqlite")
+    sqlite = mail.store_driver.url.startswith("sqlite")
     plus = "wake_after + 60000000" if sqlite else "wake_after + interval '60 seconds'"
-    mail.clerk.behind.query(f"UPDATE sessions SET wake_after = {plus} WHERE id = 'ses_1'")
+    mail.store_driver.behind.query(f"UPDATE sessions SET wake_after = {plus} WHERE id = 'ses_1'")
 
 
 def test_sweep_creates_missing_wake(mail: AgentMail) -> None:
     mail.eager()
-    run = mail.clerk.submit(mail.session)
+    run = mail.store_driver.submit(mail.session)
     mail.send("hello")
     mail.store.runs.cancel(run.id, None, by="x")
     assert mail.nothing_to_start()
@@ -334,7 +336,7 @@ def test_sweep_creates_missing_wake(mail: AgentMail) -> None:
 
 
 def test_steer_message_reaches_active_turn(mail: AgentMail) -> None:
-    mail.clerk.submit(mail.session)
+    mail.store_driver.submit(mail.session)
     _, fence = mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
     assert sent.look == "w.1"
@@ -350,12 +352,12 @@ def test_steer_message_reaches_active_turn(mail: AgentMail) -> None:
 
 
 def test_steer_message_is_redelivered_after_recovery(mail: AgentMail) -> None:
-    mail.resumable().clerk.submit(mail.session)
+    mail.resumable().store_driver.submit(mail.session)
     mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
     [command] = mail.store.commands.take_commands(sent.look)
     mail.store.commands.complete_command(command.id, InputDelivery.DELIVERED)
-    mail.clerk.recover(mail.clerk.owner(mail.session))  # The turn is lost with its worker.
+    mail.store_driver.recover(mail.store_driver.owner(mail.session))  # The turn is lost with its worker.
     _, again = mail.start()
     message = mail.taken(again)
     assert (message.payload, message.redelivered) == (b"listen", True)
@@ -367,7 +369,7 @@ def test_steer_message_is_redelivered_after_recovery(mail: AgentMail) -> None:
 def test_steer_message_that_misses_turn_stays_queued(mail: AgentMail) -> None:
     [early] = mail.send("nobody works", mode=MessageMode.STEER)
     assert early.look is None
-    mail.clerk.submit(mail.session)
+    mail.store_driver.submit(mail.session)
     _, fence = mail.start()
     assert mail.deliver_all(fence) == ["nobody works"]
     [late] = mail.send("missed", mode=MessageMode.STEER)
@@ -383,7 +385,7 @@ def test_steer_message_that_misses_turn_stays_queued(mail: AgentMail) -> None:
 
 
 def test_typed_message_counts_as_attempt_despite_later_failure(mail: AgentMail) -> None:
-    mail.resumable().clerk.submit(mail.session)
+    mail.resumable().store_driver.submit(mail.session)
     mail.send("one")
     _, fence = mail.start()
     message = mail.taken(fence)
@@ -398,7 +400,7 @@ def test_typed_message_counts_as_attempt_despite_later_failure(mail: AgentMail) 
 
 def test_late_steer_confirmation_acks_message(mail: AgentMail) -> None:
     """The confirmation arrives after the sweep has requeued the message. The cursor must still advance."""
-    mail.resumable().clerk.submit(mail.session)
+    mail.resumable().store_driver.submit(mail.session)
     _, fence = mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
     [command] = mail.store.commands.take_commands(sent.look)
@@ -413,7 +415,7 @@ def test_late_steer_confirmation_acks_message(mail: AgentMail) -> None:
 
 
 def test_delayed_message_creates_no_run_in_closed_session(mail: AgentMail) -> None:
-    origin = SessionId(mail.clerk.session("ses_2"))
+    origin = SessionId(mail.store_driver.session("ses_2"))
     sender = Sender(by="run:r", session_id=origin)
     [sent] = mail.send("later", mode=MessageMode.RUN, delay=timedelta(milliseconds=1), sender=sender)
     mail.store.sessions.close_session(mail.session, None)
@@ -421,13 +423,13 @@ def test_delayed_message_creates_no_run_in_closed_session(mail: AgentMail) -> No
     found = mail.one(sent.message_id)
     assert (found.state, found.reason, found.run_id) == (MessageState.DEAD, "session_closed", None)
     assert mail.nothing_to_start()
-    assert mail.clerk.events(origin)[-1] == "message.failed"
+    assert mail.store_driver.events(origin)[-1] == "message.failed"
     mail.audit()
 
 
 def test_lost_conversation_notifies_every_sender(mail: AgentMail) -> None:
     """A send locks only its own sender, not the senders of earlier messages."""
-    first, second = (SessionId(mail.clerk.session(name)) for name in ("ses_2", "ses_3"))
+    first, second = (SessionId(mail.store_driver.session(name)) for name in ("ses_2", "ses_3"))
     mail.talked(keep=True)
     mail.send("one", sender=Sender(by="run:a", session_id=first))
     _, fence = mail.start_parked()
@@ -436,7 +438,7 @@ def test_lost_conversation_notifies_every_sender(mail: AgentMail) -> None:
     mail.send("two", sender=Sender(by="run:b", session_id=second))
     mail.sweep()
     assert mail.states() == ["dead", "dead"]
-    assert [mail.clerk.events(each)[-1] for each in (first, second)] == ["message.failed"] * 2
+    assert [mail.store_driver.events(each)[-1] for each in (first, second)] == ["message.failed"] * 2
 
 
 def test_wakes_back_off_while_user_is_typing(mail: AgentMail) -> None:
@@ -479,7 +481,7 @@ def test_run_mode_message_creates_run(mail: AgentMail) -> None:
 
 
 def test_agent_ack_covers_only_delivered_messages(mail: AgentMail) -> None:
-    mail.clerk.submit(mail.session)
+    mail.store_driver.submit(mail.session)
     mail.send("one", "two", "three")
     _, fence = mail.start()
     for _ in range(2):
@@ -498,8 +500,8 @@ def test_a_delayed_message_has_no_number_until_it_is_due(mail: AgentMail) -> Non
     [sent] = mail.send("later", delay=timedelta(hours=1))
     assert (sent.seq, sent.wake) == (None, None)
     assert mail.sweep().wakes == ()
-    moment = "1" if mail.clerk.url.startswith("sqlite") else "now() - interval '1 second'"
-    mail.clerk.behind.query(f"UPDATE messages SET due_at = {moment}")
+    moment = "1" if mail.store_driver.url.startswith("sqlite") else "now() - interval '1 second'"
+    mail.store_driver.behind.query(f"UPDATE messages SET due_at = {moment}")
     swept = mail.store.message_expiry.sweep_mailboxes()
     assert [each.seq for each in swept.sent] == [1]
     _, fence = mail.start()
@@ -533,7 +535,7 @@ def test_overdue_event_is_emitted_once(mail: AgentMail) -> None:
 
 
 def test_untried_message_is_requeued_and_refused_one_is_dead(mail: AgentMail) -> None:
-    mail.clerk.submit(mail.session)
+    mail.store_driver.submit(mail.session)
     mail.send("one", "two")
     _, fence = mail.start()
     one = mail.taken(fence)
@@ -558,7 +560,7 @@ def test_state_changes_go_to_callback_webhook(mail: AgentMail) -> None:
             by="key:k1",
         )
     )
-    mail.clerk.submit(mail.session)
+    mail.store_driver.submit(mail.session)
     mail.send("one", callback=hook.id)
     mail.send("nobody is told")
     mail.send("unknown", callback="wh_nowhere")

@@ -425,9 +425,9 @@ def test_purge_keeps_sequence_counter(mail: MailDriver) -> None:
     assert [each.message.payload for each in mail.lease(box)] == [b"y"]
 
 
-def test_session_mailbox_rejects_lease_purge_and_delete(clerk: StoreDriver) -> None:
-    mail = MailDriver(clerk.store, clerk.url)
-    session = clerk.session("ses_1")
+def test_session_mailbox_rejects_lease_purge_and_delete(store_driver: StoreDriver) -> None:
+    mail = MailDriver(store_driver.store, store_driver.url)
+    session = store_driver.session("ses_1")
     sent = mail.send("hello", to=session)
     assert (sent.seq, sent.session_id) == (1, session)
     box = mail.store.mailboxes.get_mailbox(DEFAULT_WORKSPACE, session)

@@ -22,10 +22,10 @@ P = RunId("parent")
 
 
 @pytest.fixture
-def fence(clerk: StoreDriver) -> RunFence:
+def fence(store_driver: StoreDriver) -> RunFence:
     """Start a parent run and return its fence."""
-    clerk.submit("s1", P)
-    return fence_of(clerk.start())
+    store_driver.submit("s1", P)
+    return fence_of(store_driver.start())
 
 
 def parent(fence: RunFence, **bounds: int) -> ParentAttempt:
@@ -37,116 +37,126 @@ def session(name: str, run: RunId = P, lane: Lane = LANE) -> Session:
     return Session(SessionId(name), DEFAULT_WORKSPACE, lane, SessionState.OPEN, at, parent_run_id=run)
 
 
-def send(clerk: StoreDriver, by: ParentAttempt, *names: str, **more: str) -> list[AcceptedRun | RequestError]:
+def send(store_driver: StoreDriver, by: ParentAttempt, *names: str, **more: str) -> list[AcceptedRun | RequestError]:
     """Submit each child to a new session."""
     for name in names:
-        clerk.store.child_runs.open_child_session(session(f"s-{name}"), replace(by, bounds=ChildBounds()))
-    return clerk.send(*(clerk.new(f"s-{name}", name, parent_run_id=by.run_id, parent=by, **more) for name in names))
+        store_driver.store.child_runs.open_child_session(session(f"s-{name}"), replace(by, bounds=ChildBounds()))
+    return store_driver.send(
+        *(store_driver.new(f"s-{name}", name, parent_run_id=by.run_id, parent=by, **more) for name in names)
+    )
 
 
 def codes(answers: list[AcceptedRun | RequestError]) -> list[str]:
     return ["ok" if isinstance(answer, AcceptedRun) else answer.code for answer in answers]
 
 
-def test_child_limits_apply_per_batch_item(clerk: StoreDriver, fence: RunFence) -> None:
+def test_child_limits_apply_per_batch_item(store_driver: StoreDriver, fence: RunFence) -> None:
     by = parent(fence, live=2, in_all=3)
-    assert codes(send(clerk, by, "a", "b", "c")) == ["ok", "ok", "too_many_live_children"]
-    clerk.settle(clerk.start("s-a", worker="w.2"))
-    assert codes(send(clerk, by, "d", "e")) == ["ok", "too_many_children"]
-    found = clerk.store.runs.list_runs(RunFilter(parent_run_id=P)).items
+    assert codes(send(store_driver, by, "a", "b", "c")) == ["ok", "ok", "too_many_live_children"]
+    store_driver.settle(store_driver.start("s-a", worker="w.2"))
+    assert codes(send(store_driver, by, "d", "e")) == ["ok", "too_many_children"]
+    found = store_driver.store.runs.list_runs(RunFilter(parent_run_id=P)).items
     assert sorted(run.id for run in found) == ["a", "b", "d"]
     assert all(run.parent_run_id == P for run in found)
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_concurrent_submits_respect_child_limit(clerk: StoreDriver, fence: RunFence) -> None:
+def test_concurrent_submits_respect_child_limit(store_driver: StoreDriver, fence: RunFence) -> None:
     """The submits use separate transactions and sessions and share only the parent."""
     names = [f"c{number}" for number in range(8)]
     for name in names:
-        clerk.store.child_runs.open_child_session(session(f"s-{name}"), parent(fence))
+        store_driver.store.child_runs.open_child_session(session(f"s-{name}"), parent(fence))
     by = parent(fence, live=3)
-    runs = [clerk.new(f"s-{name}", name, parent_run_id=P, parent=by) for name in names]
+    runs = [store_driver.new(f"s-{name}", name, parent_run_id=P, parent=by) for name in names]
     with ThreadPoolExecutor(8) as pool:
-        answers = [answer for [answer] in pool.map(lambda run: clerk.send(run), runs)]
+        answers = [answer for [answer] in pool.map(lambda run: store_driver.send(run), runs)]
     assert codes(answers).count("ok") == 3
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_tree_depth_is_limited(clerk: StoreDriver, fence: RunFence) -> None:
+def test_tree_depth_is_limited(store_driver: StoreDriver, fence: RunFence) -> None:
     by = parent(fence, depth=2)
-    assert codes(send(clerk, by, "a")) == ["ok"]
-    below = parent(fence_of(clerk.start("s-a", worker="w.2")), depth=2)
-    clerk.store.child_runs.open_child_session(session("s-b", RunId("a")), below)
-    assert codes(clerk.send(clerk.new("s-b", "b", parent_run_id=RunId("a"), parent=below))) == ["ok"]
-    lowest = parent(fence_of(clerk.start("s-b", worker="w.3")), depth=2)
-    clerk.store.child_runs.open_child_session(session("s-c", RunId("b")), lowest)
-    assert codes(clerk.send(clerk.new("s-c", "c", parent_run_id=RunId("b"), parent=lowest))) == ["tree_too_deep"]
+    assert codes(send(store_driver, by, "a")) == ["ok"]
+    below = parent(fence_of(store_driver.start("s-a", worker="w.2")), depth=2)
+    store_driver.store.child_runs.open_child_session(session("s-b", RunId("a")), below)
+    assert codes(store_driver.send(store_driver.new("s-b", "b", parent_run_id=RunId("a"), parent=below))) == ["ok"]
+    lowest = parent(fence_of(store_driver.start("s-b", worker="w.3")), depth=2)
+    store_driver.store.child_runs.open_child_session(session("s-c", RunId("b")), lowest)
+    assert codes(store_driver.send(store_driver.new("s-c", "c", parent_run_id=RunId("b"), parent=lowest))) == [
+        "tree_too_deep"
+    ]
 
 
-def test_parentless_run_inherits_session_depth(clerk: StoreDriver, fence: RunFence) -> None:
+def test_parentless_run_inherits_session_depth(store_driver: StoreDriver, fence: RunFence) -> None:
     """Otherwise a parentless run in a child session could bypass the depth limit."""
-    clerk.store.child_runs.open_child_session(session("s-a"), parent(fence))
-    clerk.submit("s-a", "woken")
-    below = parent(fence_of(clerk.start("s-a", worker="w.2")), depth=1)
-    clerk.store.child_runs.open_child_session(session("s-b", RunId("woken")), below)
-    new = clerk.new("s-b", "b", parent_run_id=RunId("woken"), parent=below)
-    assert codes(clerk.send(new)) == ["tree_too_deep"]
-    assert codes(clerk.send(replace(new, parent=replace(below, bounds=ChildBounds(depth=2))))) == ["ok"]
+    store_driver.store.child_runs.open_child_session(session("s-a"), parent(fence))
+    store_driver.submit("s-a", "woken")
+    below = parent(fence_of(store_driver.start("s-a", worker="w.2")), depth=1)
+    store_driver.store.child_runs.open_child_session(session("s-b", RunId("woken")), below)
+    new = store_driver.new("s-b", "b", parent_run_id=RunId("woken"), parent=below)
+    assert codes(store_driver.send(new)) == ["tree_too_deep"]
+    assert codes(store_driver.send(replace(new, parent=replace(below, bounds=ChildBounds(depth=2))))) == ["ok"]
 
 
 @pytest.mark.parametrize("how", ["settled", "released", "again"])
-def test_ended_attempt_cannot_create_children(clerk: StoreDriver, fence: RunFence, how: str) -> None:
+def test_ended_attempt_cannot_create_children(store_driver: StoreDriver, fence: RunFence, how: str) -> None:
     by = parent(fence)
-    assert codes(send(clerk, by, "a")) == ["ok"]
+    assert codes(send(store_driver, by, "a")) == ["ok"]
     if how == "settled":
-        clerk.settle(fence)
+        store_driver.settle(fence)
     else:
-        clerk.store.attempts.release([fence])
-    later = parent(fence_of(clerk.start("s1"))) if how == "again" else None
+        store_driver.store.attempts.release([fence])
+    later = parent(fence_of(store_driver.start("s1"))) if how == "again" else None
     for name in ("s-a", "s-new"):
         with pytest.raises(Conflict) as caught:
-            clerk.store.child_runs.open_child_session(session(name), by)
+            store_driver.store.child_runs.open_child_session(session(name), by)
         assert caught.value.code == "attempt_over"
-    refused, other = clerk.send(clerk.new("s-a", "b", parent_run_id=P, parent=by), clerk.new("s-a", "c"))
+    refused, other = store_driver.send(
+        store_driver.new("s-a", "b", parent_run_id=P, parent=by), store_driver.new("s-a", "c")
+    )
     assert codes([refused, other]) == ["attempt_over", "ok"], "nobody else's submit is refused with it"
     if later is not None:
-        clerk.store.child_runs.open_child_session(session("s-a"), later)
-        assert codes(clerk.send(clerk.new("s-a", "d", parent_run_id=P, parent=later))) == ["ok"]
-    clerk.audit()
+        store_driver.store.child_runs.open_child_session(session("s-a"), later)
+        assert codes(store_driver.send(store_driver.new("s-a", "d", parent_run_id=P, parent=later))) == ["ok"]
+    store_driver.audit()
 
 
-def test_stopping_run_cannot_create_children(clerk: StoreDriver, fence: RunFence) -> None:
-    clerk.store.child_runs.open_child_session(session("s-a"), parent(fence))
-    clerk.store.runs.cancel(P, None, by="somebody")
-    assert codes(clerk.send(clerk.new("s-a", "a", parent_run_id=P, parent=parent(fence)))) == ["run_stopping"]
+def test_stopping_run_cannot_create_children(store_driver: StoreDriver, fence: RunFence) -> None:
+    store_driver.store.child_runs.open_child_session(session("s-a"), parent(fence))
+    store_driver.store.runs.cancel(P, None, by="somebody")
+    assert codes(store_driver.send(store_driver.new("s-a", "a", parent_run_id=P, parent=parent(fence)))) == [
+        "run_stopping"
+    ]
     with pytest.raises(Conflict) as caught:
-        clerk.store.child_runs.open_child_session(session("s-b"), parent(fence))
+        store_driver.store.child_runs.open_child_session(session("s-b"), parent(fence))
     assert caught.value.code == "run_stopping"
 
 
-def test_replay_does_not_count_toward_limit(clerk: StoreDriver, fence: RunFence) -> None:
+def test_replay_does_not_count_toward_limit(store_driver: StoreDriver, fence: RunFence) -> None:
     by = parent(fence, live=1)
     same = {"idempotency_key": "k", "request_hash": "h"}
-    assert codes(send(clerk, by, "a", **same)) == ["ok"]
-    clerk.store.attempts.release([fence])
-    later = parent(fence_of(clerk.start("s1")), live=1)
-    [again] = clerk.send(clerk.new("s-a", "b", parent_run_id=P, parent=later, **same))
+    assert codes(send(store_driver, by, "a", **same)) == ["ok"]
+    store_driver.store.attempts.release([fence])
+    later = parent(fence_of(store_driver.start("s1")), live=1)
+    [again] = store_driver.send(store_driver.new("s-a", "b", parent_run_id=P, parent=later, **same))
     assert isinstance(again, AcceptedRun) and again.replayed and again.run.id == "a"
-    assert codes(clerk.send(clerk.new("s-a", "b", parent_run_id=P, parent=later))) == ["too_many_live_children"]
+    assert codes(store_driver.send(store_driver.new("s-a", "b", parent_run_id=P, parent=later))) == [
+        "too_many_live_children"
+    ]
 
 
-def test_open_child_session_is_idempotent(clerk: StoreDriver, fence: RunFence) -> None:
+def test_open_child_session_is_idempotent(store_driver: StoreDriver, fence: RunFence) -> None:
     by = parent(fence, in_all=2)
-    made, before = clerk.store.child_runs.open_child_session(session("s-a"), by)
+    made, before = store_driver.store.child_runs.open_child_session(session("s-a"), by)
     assert (made.parent_run_id, before) == (P, False)
-    assert clerk.store.child_runs.open_child_session(session("s-a"), by) == (made, True)
-    assert clerk.store.sessions.get_session(SessionId("s-a"), None) == made
-    clerk.store.child_runs.open_child_session(session("s-b"), by)
+    assert store_driver.store.child_runs.open_child_session(session("s-a"), by) == (made, True)
+    assert store_driver.store.sessions.get_session(SessionId("s-a"), None) == made
+    store_driver.store.child_runs.open_child_session(session("s-b"), by)
     with pytest.raises(Conflict) as caught:
-        clerk.store.child_runs.open_child_session(session("s-c"), by)
+        store_driver.store.child_runs.open_child_session(session("s-c"), by)
     assert caught.value.code == "too_many_children"
-    assert clerk.store.child_runs.open_child_session(session("s-a"), by)[1], "what is there is no further one"
+    assert store_driver.store.child_runs.open_child_session(session("s-a"), by)[1], "what is there is no further one"
     for other in (session("s-a", lane=Lane("default", "python")), session("s1")):
         with pytest.raises(Conflict) as caught:
-            clerk.store.child_runs.open_child_session(other, by)
+            store_driver.store.child_runs.open_child_session(other, by)
         assert caught.value.code == "idempotency_conflict"

@@ -18,81 +18,83 @@ PARENT = RunId("parent")
 
 
 @pytest.fixture
-def family(clerk: StoreDriver) -> RunFence:
+def family(store_driver: StoreDriver) -> RunFence:
     """A running parent with two queued children."""
-    clerk.submit("s1", PARENT)
-    fence = fence_of(clerk.start())
+    store_driver.submit("s1", PARENT)
+    fence = fence_of(store_driver.start())
     for name in ("a", "b"):
-        clerk.session(f"s{name}")
-        clerk.submit(f"s{name}", name, parent_run_id=PARENT)
+        store_driver.session(f"s{name}")
+        store_driver.submit(f"s{name}", name, parent_run_id=PARENT)
     return fence
 
 
-def wait(clerk: StoreDriver, fence: RunFence, timeout: timedelta | None = None) -> RunUpdateResult:
-    return clerk.store.steps.wait_run(
+def wait(store_driver: StoreDriver, fence: RunFence, timeout: timedelta | None = None) -> RunUpdateResult:
+    return store_driver.store.steps.wait_run(
         RunCaller(PARENT, fence=fence, by="agent"), "child runs", timeout=timeout, children=True
     )
 
 
-def end(clerk: StoreDriver, name: str) -> None:
-    clerk.settle(clerk.start(f"s{name}", worker="w.2"))
+def end(store_driver: StoreDriver, name: str) -> None:
+    store_driver.settle(store_driver.start(f"s{name}", worker="w.2"))
 
 
-def test_wait_parks_run_and_notifies_worker(clerk: StoreDriver, family: RunFence) -> None:
-    told = wait(clerk, family)
+def test_wait_parks_run_and_notifies_worker(store_driver: StoreDriver, family: RunFence) -> None:
+    told = wait(store_driver, family)
     assert told.event_number and told.run.status is RunStatus.WAITING_TOOL
-    assert clerk.owner().parked
-    [command] = clerk.store.commands.take_commands(W)
+    assert store_driver.owner().parked
+    [command] = store_driver.store.commands.take_commands(W)
     assert (command.kind, command.run_id, command.attempt, command.data) == (CommandKind.LEND, PARENT, 1, {"number": 1})
-    assert wait(clerk, family).event_number == 0 and clerk.store.commands.take_commands(W) == []
-    clerk.audit()
+    assert wait(store_driver, family).event_number == 0 and store_driver.store.commands.take_commands(W) == []
+    store_driver.audit()
 
 
-def test_parent_resumes_after_last_child(clerk: StoreDriver, family: RunFence) -> None:
-    wait(clerk, family)
-    end(clerk, "a")
-    assert clerk.store.child_runs.filter_runs_with_live_children([PARENT, RunId("a")]) == {PARENT}
-    assert clerk.store.questions.resume_answered(W, [(family, 1)]) == [None]
-    end(clerk, "b")
-    assert clerk.store.child_runs.filter_runs_with_live_children([PARENT]) == set()
-    [resumed] = clerk.store.questions.resume_answered(W, [(family, 1)])
+def test_parent_resumes_after_last_child(store_driver: StoreDriver, family: RunFence) -> None:
+    wait(store_driver, family)
+    end(store_driver, "a")
+    assert store_driver.store.child_runs.filter_runs_with_live_children([PARENT, RunId("a")]) == {PARENT}
+    assert store_driver.store.questions.resume_answered(W, [(family, 1)]) == [None]
+    end(store_driver, "b")
+    assert store_driver.store.child_runs.filter_runs_with_live_children([PARENT]) == set()
+    [resumed] = store_driver.store.questions.resume_answered(W, [(family, 1)])
     assert resumed is not None and resumed.by == "children" and resumed.event_number
-    assert clerk.run(PARENT).status is RunStatus.RUNNING and not clerk.owner().parked
-    assert clerk.store.runs.list_steps(PARENT)[0].outcome == "completed"
-    assert clerk.settle(family).applied
-    clerk.audit()
+    assert store_driver.run(PARENT).status is RunStatus.RUNNING and not store_driver.owner().parked
+    assert store_driver.store.runs.list_steps(PARENT)[0].outcome == "completed"
+    assert store_driver.settle(family).applied
+    store_driver.audit()
 
 
-def test_wait_without_live_children_is_noop(clerk: StoreDriver, family: RunFence) -> None:
+def test_wait_without_live_children_is_noop(store_driver: StoreDriver, family: RunFence) -> None:
     for name in ("a", "b"):
-        end(clerk, name)
-    told = wait(clerk, family)
+        end(store_driver, name)
+    told = wait(store_driver, family)
     assert (told.event_number, told.run.status) == (0, RunStatus.RUNNING)
-    assert clerk.store.commands.take_commands(W) == [] and clerk.store.runs.list_steps(PARENT) == []
+    assert store_driver.store.commands.take_commands(W) == [] and store_driver.store.runs.list_steps(PARENT) == []
 
 
-def test_wait_ignores_children_in_parent_session(clerk: StoreDriver, family: RunFence) -> None:
+def test_wait_ignores_children_in_parent_session(store_driver: StoreDriver, family: RunFence) -> None:
     """Such a child is queued behind its parent, so waiting for it would deadlock."""
-    clerk.submit("s1", "later", parent_run_id=PARENT)
-    wait(clerk, family)
+    store_driver.submit("s1", "later", parent_run_id=PARENT)
+    wait(store_driver, family)
     for name in ("a", "b"):
-        end(clerk, name)
-    assert clerk.store.child_runs.filter_runs_with_live_children([PARENT]) == set()
-    [resumed] = clerk.store.questions.resume_answered(W, [(family, 1)])
-    assert resumed is not None and wait(clerk, family).run.status is RunStatus.RUNNING, "and it does not wait again"
-    clerk.audit()
+        end(store_driver, name)
+    assert store_driver.store.child_runs.filter_runs_with_live_children([PARENT]) == set()
+    [resumed] = store_driver.store.questions.resume_answered(W, [(family, 1)])
+    assert resumed is not None and wait(store_driver, family).run.status is RunStatus.RUNNING, (
+        "and it does not wait again"
+    )
+    store_driver.audit()
 
 
-def test_early_resume_waits_for_slot(clerk: StoreDriver, family: RunFence) -> None:
-    wait(clerk, family)
-    told = clerk.store.steps.resume_run(RunCaller(PARENT, fence=family, by="agent"))
+def test_early_resume_waits_for_slot(store_driver: StoreDriver, family: RunFence) -> None:
+    wait(store_driver, family)
+    told = store_driver.store.steps.resume_run(RunCaller(PARENT, fence=family, by="agent"))
     assert told.run.status is RunStatus.WAITING_TOOL, "it has none yet"
-    [resumed] = clerk.store.questions.resume_answered(W, [(family, 1)])
+    [resumed] = store_driver.store.questions.resume_answered(W, [(family, 1)])
     assert resumed is not None and resumed.by == "agent"
 
 
-def test_waiting_parent_can_settle(clerk: StoreDriver, family: RunFence) -> None:
-    wait(clerk, family)
-    assert clerk.settle(family).applied
-    assert clerk.store.questions.resume_answered(W, [(family, 1)]) == [None]
-    clerk.audit()
+def test_waiting_parent_can_settle(store_driver: StoreDriver, family: RunFence) -> None:
+    wait(store_driver, family)
+    assert store_driver.settle(family).applied
+    assert store_driver.store.questions.resume_answered(W, [(family, 1)]) == [None]
+    store_driver.audit()

@@ -16,9 +16,9 @@ MOVED = SessionHome(
 )
 
 
-def test_settle_records_session_ref_and_home(store: Store, clerk: StoreDriver) -> None:
-    clerk.submit()
-    begun = clerk.start()
+def test_settle_records_session_ref_and_home(store: Store, store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    begun = store_driver.start()
     assert (begun.session.session_ref, begun.session.home) == (None, None)
     outcome = Outcome(
         RunStatus.COMPLETED,
@@ -36,35 +36,35 @@ def test_settle_records_session_ref_and_home(store: Store, clerk: StoreDriver) -
     assert (attempt.agent, attempt.agent_reason, attempt.home) == ("fresh", "first", "local")
 
 
-def test_session_ref_and_home_persist_until_replaced(store: Store, clerk: StoreDriver) -> None:
+def test_session_ref_and_home_persist_until_replaced(store: Store, store_driver: StoreDriver) -> None:
     for _ in range(3):
-        clerk.submit()
+        store_driver.submit()
     store.attempts.settle(
-        [Settlement(fence_of(clerk.start()), Outcome(RunStatus.COMPLETED, session_ref="abc", home=HOME))]
+        [Settlement(fence_of(store_driver.start()), Outcome(RunStatus.COMPLETED, session_ref="abc", home=HOME))]
     )
-    second = clerk.start()
+    second = store_driver.start()
     assert (second.session.session_ref, second.session.home) == ("abc", HOME)
-    clerk.settle(second)
+    store_driver.settle(second)
     assert store.sessions.get_session(second.session.id, None).session_ref == "abc"
-    third = clerk.start()
+    third = store_driver.start()
     store.attempts.settle([Settlement(fence_of(third), Outcome(RunStatus.COMPLETED, session_ref="def", home=MOVED))])
     session = store.sessions.get_session(third.session.id, None)
     assert (session.session_ref, session.home) == ("def", MOVED)
 
 
-def test_a_refused_settle_changes_no_session(store: Store, clerk: StoreDriver) -> None:
-    clerk.submit()
-    begun = clerk.start()
-    clerk.settle(begun)
+def test_a_refused_settle_changes_no_session(store: Store, store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    begun = store_driver.start()
+    store_driver.settle(begun)
     late = Settlement(fence_of(begun), Outcome(RunStatus.COMPLETED, session_ref="late", home=HOME))
     assert not store.attempts.settle([late])[0].applied
     session = store.sessions.get_session(begun.session.id, None)
     assert (session.session_ref, session.home) == (None, None)
 
 
-def test_retry_records_session_ref_and_home(store: Store, clerk: StoreDriver) -> None:
-    clerk.submit()
-    begun = clerk.start()
+def test_retry_records_session_ref_and_home(store: Store, store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    begun = store_driver.start()
     outcome = Outcome(
         RunStatus.FAILED,
         error=RunError("x", "y"),
@@ -82,9 +82,9 @@ def test_retry_records_session_ref_and_home(store: Store, clerk: StoreDriver) ->
     assert (attempt.agent_reason, attempt.home) == ("first", "local")
 
 
-def test_opened_agent_record_survives_recovery(store: Store, clerk: StoreDriver) -> None:
-    clerk.submit()
-    begun = clerk.start()
+def test_opened_agent_record_survives_recovery(store: Store, store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    begun = store_driver.start()
     assert store.conversations.record_agent_opened(
         fence_of(begun), OpenedAgent(agent="fresh", reason="first", session_ref="abc", home=HOME)
     )
@@ -94,20 +94,20 @@ def test_opened_agent_record_survives_recovery(store: Store, clerk: StoreDriver)
     assert [dict(each.data) for each in told] == [
         {"agent": "fresh", "reason": "first", "session_ref": "abc", "home": {"mode": "local", "host": "h1"}}
     ]
-    clerk.recover(clerk.owner())
-    again = clerk.start()
+    store_driver.recover(store_driver.owner())
+    again = store_driver.start()
     assert (again.session.session_ref, again.session.home) == ("abc", HOME)
     [first, _] = store.runs.list_attempts(begun.run.id)
     assert (first.agent, first.agent_reason, first.home, first.outcome) == ("fresh", "first", "local", "worker_lost")
 
 
-def test_abandoned_conversation_clears_session_ref(store: Store, clerk: StoreDriver) -> None:
+def test_abandoned_conversation_clears_session_ref(store: Store, store_driver: StoreDriver) -> None:
     for _ in range(2):
-        clerk.submit()
+        store_driver.submit()
     store.attempts.settle(
-        [Settlement(fence_of(clerk.start()), Outcome(RunStatus.COMPLETED, session_ref="abc", home=HOME))]
+        [Settlement(fence_of(store_driver.start()), Outcome(RunStatus.COMPLETED, session_ref="abc", home=HOME))]
     )
-    second = clerk.start()
+    second = store_driver.start()
     assert store.conversations.record_agent_opened(
         fence_of(second), OpenedAgent(agent="fresh", reason="home_lost", before="abc", home=MOVED)
     )
@@ -117,10 +117,10 @@ def test_abandoned_conversation_clears_session_ref(store: Store, clerk: StoreDri
     assert store.sessions.get_session(second.session.id, None).home == MOVED
 
 
-def test_stale_fence_cannot_record_opened_agent(store: Store, clerk: StoreDriver) -> None:
-    clerk.submit()
-    begun = clerk.start()
-    clerk.recover(clerk.owner())
+def test_stale_fence_cannot_record_opened_agent(store: Store, store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    begun = store_driver.start()
+    store_driver.recover(store_driver.owner())
     assert not store.conversations.record_agent_opened(
         fence_of(begun), OpenedAgent(agent="fresh", reason="first", session_ref="abc", home=HOME)
     )

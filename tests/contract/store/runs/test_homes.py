@@ -38,41 +38,41 @@ KEY = home_archive_prefix(S1) + "00000001-x.tar"
 PACKED = SessionHome(mode=HomeMode.ARCHIVED, host="h1", place="p1", cwd="/w", archive=KEY, generation=1)
 
 
-def complete_run(store: Store, clerk: StoreDriver, home: SessionHome, session: str = "s1") -> None:
-    clerk.submit(session)
-    store.attempts.settle([Settlement(fence_of(clerk.start(session)), Outcome(RunStatus.COMPLETED, home=home))])
+def complete_run(store: Store, store_driver: StoreDriver, home: SessionHome, session: str = "s1") -> None:
+    store_driver.submit(session)
+    store.attempts.settle([Settlement(fence_of(store_driver.start(session)), Outcome(RunStatus.COMPLETED, home=home))])
 
 
-def test_a_session_keeps_the_worktree_that_it_was_made_with(store: Store, clerk: StoreDriver) -> None:
+def test_a_session_keeps_the_worktree_that_it_was_made_with(store: Store, store_driver: StoreDriver) -> None:
     found = store.sessions.get_session(S1, None)
     assert found.worktree is None
     wish = Worktree(repo="/repos/one", ref="main")
     assert store.sessions.create_session(replace(found, id=S2, worktree=wish)).worktree == wish
-    clerk.submit("s2")
-    assert clerk.start("s2").session.worktree == wish
+    store_driver.submit("s2")
+    assert store_driver.start("s2").session.worktree == wish
 
 
-def test_home_expires_when_session_is_closed_old_and_unheld(store: Store, clerk: StoreDriver) -> None:
-    complete_run(store, clerk, LOCAL)
-    clerk.session("s2")
+def test_home_expires_when_session_is_closed_old_and_unheld(store: Store, store_driver: StoreDriver) -> None:
+    complete_run(store, store_driver, LOCAL)
+    store_driver.session("s2")
     wanted = [S1, S2, GONE]
-    age_all(clerk, 2 * DAY)
+    age_all(store_driver, 2 * DAY)
     assert store.retention.find_removable_sessions(wanted, DAY) == RemovableSessions(unknown=frozenset({GONE})), "open"
     store.sessions.close_session(S1, None)
     assert store.retention.find_removable_sessions(wanted, DAY).closed == frozenset(), "young"
-    age_all(clerk, 2 * DAY)
+    age_all(store_driver, 2 * DAY)
     assert store.retention.find_removable_sessions(wanted, DAY).closed == {S1}
     store.sessions.hold_session(S1, None, HoldReason.UNKILLABLE, until_in=None)
     assert store.retention.find_removable_sessions(wanted, DAY).closed == frozenset(), "a process of it may live"
     assert store.retention.find_removable_sessions([], DAY) == RemovableSessions()
 
 
-def test_home_of_owned_session_does_not_expire(store: Store, clerk: StoreDriver) -> None:
-    clerk.submit()
-    begun = clerk.start()
+def test_home_of_owned_session_does_not_expire(store: Store, store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    begun = store_driver.start()
     store.attempts.settle([Settlement(fence_of(begun), Outcome(RunStatus.COMPLETED), keep_owner=True)])
     store.sessions.close_session(S1, None)
-    age_all(clerk, 2 * DAY)
+    age_all(store_driver, 2 * DAY)
     assert store.retention.find_removable_sessions([S1], DAY) == RemovableSessions(), "its agent is warm"
 
 
@@ -98,85 +98,89 @@ class FakeHomes:
 
 @pytest.mark.parametrize(("old", "gone"), [(timedelta(0), [S1]), (2 * DAY, [GONE, S1])])
 def test_cleanup_removes_expired_and_old_unknown_homes(
-    store: Store, clerk: StoreDriver, old: timedelta, gone: list[SessionId]
+    store: Store, store_driver: StoreDriver, old: timedelta, gone: list[SessionId]
 ) -> None:
-    clerk.session("s2")
+    store_driver.session("s2")
     store.sessions.close_session(S1, None)
-    age_all(clerk, 2 * DAY)
+    age_all(store_driver, 2 * DAY)
     place = FakeHomes(old)
     assert HomeCleanup(store.retention, place, NullTelemetry(), DAY)() == len(gone)
     assert place.removed == gone
     assert HomeCleanup(store.retention, place, NullTelemetry(), None)() == 0, "for ever"
 
 
-def test_archives_are_pruned_before_session_rows(store: Store, clerk: StoreDriver, tmp_path: Path) -> None:
+def test_archives_are_pruned_before_session_rows(store: Store, store_driver: StoreDriver, tmp_path: Path) -> None:
     blobs = DirectoryBlobs(tmp_path)
     for key in (KEY, home_archive_prefix(S1) + "00000000-older.tar", home_archive_prefix(S2) + "1.tar"):
         blobs.put(key, b"x")
-    clerk.session("s2")
-    complete_run(store, clerk, PACKED)
-    age_all(clerk, 8 * DAY)
-    assert RetentionKind.HOMES not in prune(clerk, blobs), "open"
+    store_driver.session("s2")
+    complete_run(store, store_driver, PACKED)
+    age_all(store_driver, 8 * DAY)
+    assert RetentionKind.HOMES not in prune(store_driver, blobs), "open"
     store.sessions.close_session(S1, None)
-    age_all(clerk, 8 * DAY)
-    assert prune(clerk, blobs)[RetentionKind.HOMES] == 1
+    age_all(store_driver, 8 * DAY)
+    assert prune(store_driver, blobs)[RetentionKind.HOMES] == 1
     assert list(blobs.keys("homes/")) == [home_archive_prefix(S2) + "1.tar"]
     left = store.sessions.get_session(S1, None).home
     assert left is not None and (left.archive, left.place) == (None, ""), "nobody has it"
-    assert RetentionKind.HOMES not in prune(clerk, blobs)
+    assert RetentionKind.HOMES not in prune(store_driver, blobs)
     blobs.put(KEY, b"x")
-    assert prune(clerk, blobs, Rules(homes=None, runs=None)) == {}
+    assert prune(store_driver, blobs, Rules(homes=None, runs=None)) == {}
 
 
-def try_start_at(clerk: StoreDriver, place: str | None, session: str = "s1") -> StartReply:
-    return clerk.try_start(replace(clerk.claim(session), place=place))[0]
+def try_start_at(store_driver: StoreDriver, place: str | None, session: str = "s1") -> StartReply:
+    return store_driver.try_start(replace(store_driver.claim(session), place=place))[0]
 
 
-def test_a_session_is_started_where_its_home_is(store: Store, clerk: StoreDriver) -> None:
-    complete_run(store, clerk, LOCAL)
-    assert try_start_at(clerk, "p2") == NothingEligible(S1), "there is no run"
-    clerk.submit()
+def test_a_session_is_started_where_its_home_is(store: Store, store_driver: StoreDriver) -> None:
+    complete_run(store, store_driver, LOCAL)
+    assert try_start_at(store_driver, "p2") == NothingEligible(S1), "there is no run"
+    store_driver.submit()
     lane = store.sessions.get_session(S1, None).lane
-    assert try_start_at(clerk, "p2") == SessionOnOtherHost(S1, lane.with_host("p1"))
-    assert clerk.store.runs.list_attempts(store.runs.list_session_queue(S1, limit=1)[0].id) == [], "nothing was begun"
-    clerk.settle(started(try_start_at(clerk, "p1")))
-    clerk.submit()
-    started(try_start_at(clerk, None))
+    assert try_start_at(store_driver, "p2") == SessionOnOtherHost(S1, lane.with_host("p1"))
+    assert store_driver.store.runs.list_attempts(store.runs.list_session_queue(S1, limit=1)[0].id) == [], (
+        "nothing was begun"
+    )
+    store_driver.settle(started(try_start_at(store_driver, "p1")))
+    store_driver.submit()
+    started(try_start_at(store_driver, None))
 
 
-def test_owner_check_precedes_home_check(store: Store, clerk: StoreDriver) -> None:
-    complete_run(store, clerk, LOCAL)
-    clerk.submit()
-    clerk.submit()
-    started(try_start_at(clerk, "p1"))
-    assert isinstance(try_start_at(clerk, "p2"), AlreadyActive)
+def test_owner_check_precedes_home_check(store: Store, store_driver: StoreDriver) -> None:
+    complete_run(store, store_driver, LOCAL)
+    store_driver.submit()
+    store_driver.submit()
+    started(try_start_at(store_driver, "p1"))
+    assert isinstance(try_start_at(store_driver, "p2"), AlreadyActive)
 
 
-def test_hold_check_precedes_home_check(store: Store, clerk: StoreDriver) -> None:
-    complete_run(store, clerk, LOCAL)
-    clerk.submit()
+def test_hold_check_precedes_home_check(store: Store, store_driver: StoreDriver) -> None:
+    complete_run(store, store_driver, LOCAL)
+    store_driver.submit()
     store.sessions.hold_session(S1, None, HoldReason.PAUSED, until_in=None)
-    assert isinstance(try_start_at(clerk, "p2"), SessionHeld)
+    assert isinstance(try_start_at(store_driver, "p2"), SessionHeld)
 
 
 @pytest.mark.parametrize("home", [PACKED, replace(LOCAL, mode=HomeMode.SHARED), replace(LOCAL, bound=False)])
-def test_portable_or_unbound_home_starts_anywhere(store: Store, clerk: StoreDriver, home: SessionHome) -> None:
-    complete_run(store, clerk, home)
-    clerk.submit()
-    assert started(try_start_at(clerk, "p2")).session.home == home
+def test_portable_or_unbound_home_starts_anywhere(store: Store, store_driver: StoreDriver, home: SessionHome) -> None:
+    complete_run(store, store_driver, home)
+    store_driver.submit()
+    assert started(try_start_at(store_driver, "p2")).session.home == home
 
 
-def test_an_archived_home_that_could_not_be_packed_is_bound_to_its_host(store: Store, clerk: StoreDriver) -> None:
-    complete_run(store, clerk, replace(PACKED, archive=None))
-    clerk.submit()
-    assert isinstance(try_start_at(clerk, "p2"), SessionOnOtherHost)
+def test_an_archived_home_that_could_not_be_packed_is_bound_to_its_host(
+    store: Store, store_driver: StoreDriver
+) -> None:
+    complete_run(store, store_driver, replace(PACKED, archive=None))
+    store_driver.submit()
+    assert isinstance(try_start_at(store_driver, "p2"), SessionOnOtherHost)
 
 
-def test_unbind_allows_start_on_other_host(store: Store, clerk: StoreDriver) -> None:
-    complete_run(store, clerk, LOCAL)
+def test_unbind_allows_start_on_other_host(store: Store, store_driver: StoreDriver) -> None:
+    complete_run(store, store_driver, LOCAL)
     assert store.conversations.unbind_homes([(S1, "another"), (GONE, "p1")]) == 0
-    clerk.submit()
-    assert isinstance(try_start_at(clerk, "p2"), SessionOnOtherHost)
+    store_driver.submit()
+    assert isinstance(try_start_at(store_driver, "p2"), SessionOnOtherHost)
     assert store.conversations.unbind_homes([(S1, "p1")]) == 1
     assert store.conversations.unbind_homes([(S1, "p1")]) == 0
-    assert started(try_start_at(clerk, "p2")).session.home == replace(LOCAL, bound=False)
+    assert started(try_start_at(store_driver, "p2")).session.home == replace(LOCAL, bound=False)

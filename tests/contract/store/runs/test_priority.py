@@ -9,20 +9,20 @@ from tests.support.store_driver import EPOCH, StoreDriver, accepted
 S1 = SessionId("s1")
 
 
-def test_session_uses_priority_of_first_run(clerk: StoreDriver) -> None:
-    [answer] = clerk.send(clerk.new(priority=7))
+def test_session_uses_priority_of_first_run(store_driver: StoreDriver) -> None:
+    [answer] = store_driver.send(store_driver.new(priority=7))
     assert build_enqueue_entry(accepted(answer)).priority == 7
-    clerk.submit(priority=-100)
-    assert clerk.run(accepted(answer).run.id).priority == 7
-    [session] = clerk.store.queues.get_queued_sessions([S1], EPOCH)
+    store_driver.submit(priority=-100)
+    assert store_driver.run(accepted(answer).run.id).priority == 7
+    [session] = store_driver.store.queues.get_queued_sessions([S1], EPOCH)
     assert session.priority == 7, "the order within a session is that of acceptance"
-    after = clerk.settle(clerk.start())
+    after = store_driver.settle(store_driver.start())
     assert after.priority == -100
-    assert clerk.settle(clerk.start()).priority == 0, "nothing waits"
+    assert store_driver.settle(store_driver.start()).priority == 0, "nothing waits"
 
 
-def test_a_run_keeps_its_priority_over_retries_and_recoveries(clerk: StoreDriver) -> None:
-    run = clerk.submit(priority=3).id
-    clerk.start()
-    assert clerk.recover(clerk.owner()).priority == 3
-    assert clerk.run(RunId(run)).priority == 3
+def test_a_run_keeps_its_priority_over_retries_and_recoveries(store_driver: StoreDriver) -> None:
+    run = store_driver.submit(priority=3).id
+    store_driver.start()
+    assert store_driver.recover(store_driver.owner()).priority == 3
+    assert store_driver.run(RunId(run)).priority == 3

@@ -36,199 +36,205 @@ def inside(run_id: str = "a", by: str = "ann") -> RunCaller:
     return RunCaller(RunId(run_id), by=by)
 
 
-def ask(clerk: StoreDriver, session: str = "s1", run_id: str = "a") -> tuple[RunFence, RecordedQuestion]:
-    clerk.submit(session, run_id)
-    fence = fence_of(clerk.start(session))
-    return fence, clerk.store.questions.record_questions([asked(fence)])[0]
+def ask(store_driver: StoreDriver, session: str = "s1", run_id: str = "a") -> tuple[RunFence, RecordedQuestion]:
+    store_driver.submit(session, run_id)
+    fence = fence_of(store_driver.start(session))
+    return fence, store_driver.store.questions.record_questions([asked(fence)])[0]
 
 
-def test_question_parks_run_and_emits_event(clerk: StoreDriver) -> None:
-    fence, reply = ask(clerk)
+def test_question_parks_run_and_emits_event(store_driver: StoreDriver) -> None:
+    fence, reply = ask(store_driver)
     assert reply.after.applied and reply.number == 1
-    assert clerk.run("a").status is RunStatus.WAITING_TOOL
-    assert clerk.owner().parked and clerk.owner().run_id == "a"
-    event = clerk.store.events.list_events(SessionId("s1"), after=0, limit=9)[-1]
+    assert store_driver.run("a").status is RunStatus.WAITING_TOOL
+    assert store_driver.owner().parked and store_driver.owner().run_id == "a"
+    event = store_driver.store.events.list_events(SessionId("s1"), after=0, limit=9)[-1]
     assert (event.type, event.number) == ("run.waiting_tool", reply.after.event_number)
     assert event.data["question"]["number"] == 1 and event.data["question"]["deadline"]
     assert question_from_dict(event.data["question"]) == QUESTION
-    again = clerk.store.questions.record_questions([asked(fence)])[0]
+    again = store_driver.store.questions.record_questions([asked(fence)])[0]
     assert (again.number, again.after.event_number) == (1, 0), "a repetition is found by its key"
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_a_run_that_asks_can_be_released_and_asks_again(clerk: StoreDriver) -> None:
+def test_a_run_that_asks_can_be_released_and_asks_again(store_driver: StoreDriver) -> None:
     """A drain that requeues the run does not count against its limits."""
-    fence, _ = ask(clerk)
-    [after] = clerk.store.attempts.release([fence])
+    fence, _ = ask(store_driver)
+    [after] = store_driver.store.attempts.release([fence])
     assert after.applied and after.waiting is not None
-    run = clerk.run("a")
+    run = store_driver.run("a")
     assert (run.status, run.attempt, run.recovery_attempts) == (RunStatus.QUEUED, 1, 0)
-    again = fence_of(clerk.start("s1"))
+    again = fence_of(store_driver.start("s1"))
     assert again.attempt == 2
-    [reply] = clerk.store.questions.record_questions([asked(again, "k9")])
-    assert reply.number > 1 and clerk.store.steps.get_open_waits([fence.run_id])[fence.run_id].number == reply.number
+    [reply] = store_driver.store.questions.record_questions([asked(again, "k9")])
+    assert (
+        reply.number > 1
+        and store_driver.store.steps.get_open_waits([fence.run_id])[fence.run_id].number == reply.number
+    )
 
 
-def test_question_ignores_step_limit(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_question_ignores_step_limit(store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(steps.insert_step, "__kwdefaults__", {"most": 0})
-    _, reply = ask(clerk)
+    _, reply = ask(store_driver)
     assert reply.after.applied and reply.number == 1
 
 
 @pytest.mark.parametrize("wrong", ["token", "attempt", "over"])
-def test_stale_fence_cannot_ask(clerk: StoreDriver, wrong: str) -> None:
-    clerk.submit(run_id="a")
-    fence = fence_of(clerk.start())
+def test_stale_fence_cannot_ask(store_driver: StoreDriver, wrong: str) -> None:
+    store_driver.submit(run_id="a")
+    fence = fence_of(store_driver.start())
     if wrong == "over":
-        clerk.settle(fence)
+        store_driver.settle(fence)
     elif wrong == "token":
         fence = replace(fence, token=ClaimToken("f" * 32))
     else:
         fence = replace(fence, attempt=2)
-    before = clerk.run("a").status
-    reply = clerk.store.questions.record_questions([asked(fence)])[0]
+    before = store_driver.run("a").status
+    reply = store_driver.store.questions.record_questions([asked(fence)])[0]
     assert not reply.after.applied and reply.number == 0
-    assert clerk.run("a").status is before
-    clerk.audit()
+    assert store_driver.run("a").status is before
+    store_driver.audit()
 
 
-def test_a_question_that_has_left_the_screen_is_withdrawn(clerk: StoreDriver) -> None:
-    fence, _ = ask(clerk)
-    assert clerk.store.questions.answer_question(inside(by=TERMINAL_ACTOR), 1, "") == W
+def test_a_question_that_has_left_the_screen_is_withdrawn(store_driver: StoreDriver) -> None:
+    fence, _ = ask(store_driver)
+    assert store_driver.store.questions.answer_question(inside(by=TERMINAL_ACTOR), 1, "") == W
     with pytest.raises(Conflict, match="is no longer on screen") as caught:
-        clerk.store.questions.answer_question(inside(), 1, "1")
+        store_driver.store.questions.answer_question(inside(), 1, "1")
     assert caught.value.code == "already_answered"
-    resumed = clerk.store.questions.resume_answered(W, [(fence, 1)])[0]
+    resumed = store_driver.store.questions.resume_answered(W, [(fence, 1)])[0]
     assert resumed is not None and (resumed.answer, resumed.by) == ("", TERMINAL_ACTOR)
     with pytest.raises(Conflict) as caught:
-        clerk.store.questions.answer_question(inside(), 1, "1")
+        store_driver.store.questions.answer_question(inside(), 1, "1")
     assert caught.value.code == "run_not_waiting"
 
 
-def test_question_is_answered_once_and_owner_resumes_run(clerk: StoreDriver) -> None:
-    fence, _ = ask(clerk)
-    assert clerk.store.questions.resume_answered(W, [(fence, 1)]) == [None], "nobody has answered"
-    assert clerk.store.questions.answer_question(inside(), 1, "2") == W
+def test_question_is_answered_once_and_owner_resumes_run(store_driver: StoreDriver) -> None:
+    fence, _ = ask(store_driver)
+    assert store_driver.store.questions.resume_answered(W, [(fence, 1)]) == [None], "nobody has answered"
+    assert store_driver.store.questions.answer_question(inside(), 1, "2") == W
     with pytest.raises(Conflict) as caught:
-        clerk.store.questions.answer_question(inside(by="bob"), 1, "1")
+        store_driver.store.questions.answer_question(inside(by="bob"), 1, "1")
     assert caught.value.code == "already_answered"
-    assert clerk.run("a").status is RunStatus.WAITING_TOOL, "it waits for a slot"
-    step = clerk.store.steps.get_open_waits([RunId("a")])[RunId("a")]
+    assert store_driver.run("a").status is RunStatus.WAITING_TOOL, "it waits for a slot"
+    step = store_driver.store.steps.get_open_waits([RunId("a")])[RunId("a")]
     assert step.deadline_at is None, "an answered question stands no longer than to its answer"
-    resumed = clerk.store.questions.resume_answered(W, [(fence, 1)])[0]
+    resumed = store_driver.store.questions.resume_answered(W, [(fence, 1)])[0]
     assert resumed is not None and (resumed.answer, resumed.by) == ("2", "ann") and resumed.event_number
-    assert clerk.run("a").status is RunStatus.RUNNING and not clerk.owner().parked
-    event = clerk.store.events.list_events(SessionId("s1"), after=0, limit=9)[-1]
+    assert store_driver.run("a").status is RunStatus.RUNNING and not store_driver.owner().parked
+    event = store_driver.store.events.list_events(SessionId("s1"), after=0, limit=9)[-1]
     assert (event.type, event.data) == ("run.resumed", {"by": "ann", "question": 1, "choice": "2"})
-    repeated = clerk.store.questions.resume_answered(W, [(fence, 1)])[0]
+    repeated = store_driver.store.questions.resume_answered(W, [(fence, 1)])[0]
     assert repeated is not None and (repeated.answer, repeated.event_number) == ("2", 0)
-    clerk.audit()
-    clerk.settle(fence)
-    clerk.audit()
+    store_driver.audit()
+    store_driver.settle(fence)
+    store_driver.audit()
 
 
-def test_only_owner_can_resume(clerk: StoreDriver) -> None:
-    fence, _ = ask(clerk)
-    clerk.store.questions.answer_question(inside(), 1, "1")
-    assert clerk.store.questions.resume_answered(WorkerId("w.2"), [(fence, 1)]) == [None]
-    assert clerk.store.questions.resume_answered(W, [(replace(fence, attempt=2), 1)]) == [None]
-    assert clerk.run("a").status is RunStatus.WAITING_TOOL
+def test_only_owner_can_resume(store_driver: StoreDriver) -> None:
+    fence, _ = ask(store_driver)
+    store_driver.store.questions.answer_question(inside(), 1, "1")
+    assert store_driver.store.questions.resume_answered(WorkerId("w.2"), [(fence, 1)]) == [None]
+    assert store_driver.store.questions.resume_answered(W, [(replace(fence, attempt=2), 1)]) == [None]
+    assert store_driver.run("a").status is RunStatus.WAITING_TOOL
 
 
-def test_an_answer_is_for_one_question(clerk: StoreDriver) -> None:
-    fence, _ = ask(clerk)
-    clerk.store.questions.answer_question(inside(), 1, "1")
-    clerk.store.questions.resume_answered(W, [(fence, 1)])
+def test_an_answer_is_for_one_question(store_driver: StoreDriver) -> None:
+    fence, _ = ask(store_driver)
+    store_driver.store.questions.answer_question(inside(), 1, "1")
+    store_driver.store.questions.resume_answered(W, [(fence, 1)])
     with pytest.raises(Conflict) as caught:
-        clerk.store.questions.answer_question(inside(), 1, "1")
+        store_driver.store.questions.answer_question(inside(), 1, "1")
     assert caught.value.code == "run_not_waiting"
-    assert clerk.store.questions.record_questions([asked(fence, "k2")])[0].number == 2
+    assert store_driver.store.questions.record_questions([asked(fence, "k2")])[0].number == 2
     with pytest.raises(Conflict) as caught:
-        clerk.store.questions.answer_question(inside(), 1, "1")
+        store_driver.store.questions.answer_question(inside(), 1, "1")
     assert caught.value.code == "question_over"
-    assert clerk.store.questions.answer_question(inside(), 2, "words of its own") == W
-    assert clerk.store.questions.resume_answered(W, [(fence, 2)])[0] is not None
-    assert "words" not in str(clerk.store.events.list_events(SessionId("s1"), after=0, limit=20)[-1].data)
+    assert store_driver.store.questions.answer_question(inside(), 2, "words of its own") == W
+    assert store_driver.store.questions.resume_answered(W, [(fence, 2)])[0] is not None
+    assert "words" not in str(store_driver.store.events.list_events(SessionId("s1"), after=0, limit=20)[-1].data)
 
 
-def test_question_lookup_is_scoped_to_workspace(clerk: StoreDriver) -> None:
-    ask(clerk)
-    step = clerk.store.questions.get_open_question(inside())
+def test_question_lookup_is_scoped_to_workspace(store_driver: StoreDriver) -> None:
+    ask(store_driver)
+    step = store_driver.store.questions.get_open_question(inside())
     assert step is not None and question_from_dict(step.data["question"]) == QUESTION
     with pytest.raises(NotFound):
-        clerk.store.questions.get_open_question(RunCaller(RunId("a"), workspace_id=WorkspaceId("other")))
+        store_driver.store.questions.get_open_question(RunCaller(RunId("a"), workspace_id=WorkspaceId("other")))
     with pytest.raises(NotFound):
-        clerk.store.questions.answer_question(RunCaller(RunId("none")), 1, "1")
+        store_driver.store.questions.answer_question(RunCaller(RunId("none")), 1, "1")
 
 
-def test_open_question_blocks_resume_and_input(clerk: StoreDriver) -> None:
-    fence, _ = ask(clerk)
+def test_open_question_blocks_resume_and_input(store_driver: StoreDriver) -> None:
+    fence, _ = ask(store_driver)
     for act in (
-        lambda: clerk.store.steps.resume_run(inside()),
-        lambda: clerk.store.steps.resume_run(RunCaller(RunId("a"), fence=fence)),
-        lambda: clerk.store.steps.send_input_command(inside(), "hello", request_id=RunId("q")),
+        lambda: store_driver.store.steps.resume_run(inside()),
+        lambda: store_driver.store.steps.resume_run(RunCaller(RunId("a"), fence=fence)),
+        lambda: store_driver.store.steps.send_input_command(inside(), "hello", request_id=RunId("q")),
     ):
         with pytest.raises(Conflict) as caught:
             act()
         assert caught.value.code == "question_open"
-    assert clerk.owner().parked
-    clerk.audit()
+    assert store_driver.owner().parked
+    store_driver.audit()
 
 
-def test_a_queued_run_stays_behind_one_that_waits(clerk: StoreDriver) -> None:
-    ask(clerk)
-    clerk.submit(run_id="b")
-    assert not hasattr(clerk.try_start(clerk.claim())[0], "run"), "the session is active"
-    assert clerk.run("b").status is RunStatus.QUEUED
+def test_a_queued_run_stays_behind_one_that_waits(store_driver: StoreDriver) -> None:
+    ask(store_driver)
+    store_driver.submit(run_id="b")
+    assert not hasattr(store_driver.try_start(store_driver.claim())[0], "run"), "the session is active"
+    assert store_driver.run("b").status is RunStatus.QUEUED
 
 
-def test_unanswered_question_times_out(clerk: StoreDriver) -> None:
-    clerk.submit(run_id="a")
-    fence = fence_of(clerk.start())
-    clerk.store.questions.record_questions([asked(fence, timeout=timedelta(milliseconds=1))])
+def test_unanswered_question_times_out(store_driver: StoreDriver) -> None:
+    store_driver.submit(run_id="a")
+    fence = fence_of(store_driver.start())
+    store_driver.store.questions.record_questions([asked(fence, timeout=timedelta(milliseconds=1))])
     eventually(
-        lambda: [each.reason for each in clerk.store.timeouts.stop_overdue(limit=9)] == [StopReason.WAIT_TIMEOUT]
+        lambda: [each.reason for each in store_driver.store.timeouts.stop_overdue(limit=9)] == [StopReason.WAIT_TIMEOUT]
     )
-    assert clerk.run("a").stop_reason is StopReason.WAIT_TIMEOUT
-    clerk.settle(fence, RunStatus.TIMED_OUT)
-    clerk.audit()
+    assert store_driver.run("a").stop_reason is StopReason.WAIT_TIMEOUT
+    store_driver.settle(fence, RunStatus.TIMED_OUT)
+    store_driver.audit()
 
 
 @pytest.mark.parametrize("end", [RunStatus.CANCELLED, RunStatus.TIMED_OUT, RunStatus.FAILED])
-def test_a_run_may_end_while_it_waits(clerk: StoreDriver, end: RunStatus) -> None:
-    fence, _ = ask(clerk)
-    assert clerk.settle(fence, end).applied
-    assert clerk.store.questions.resume_answered(W, [(fence, 1)]) == [None]
+def test_a_run_may_end_while_it_waits(store_driver: StoreDriver, end: RunStatus) -> None:
+    fence, _ = ask(store_driver)
+    assert store_driver.settle(fence, end).applied
+    assert store_driver.store.questions.resume_answered(W, [(fence, 1)]) == [None]
     with pytest.raises(Conflict):
-        clerk.store.questions.answer_question(inside(), 1, "1")
-    clerk.audit()
+        store_driver.store.questions.answer_question(inside(), 1, "1")
+    store_driver.audit()
 
 
 @pytest.mark.parametrize("action", [RecoveryAction.REQUEUE, RecoveryAction.QUARANTINE])
-def test_waiting_run_can_be_recovered(clerk: StoreDriver, action: RecoveryAction) -> None:
-    fence, _ = ask(clerk)
-    assert clerk.recover(clerk.owner(), action).applied
-    assert clerk.store.questions.resume_answered(W, [(fence, 1)]) == [None], "its answer comes too late"
-    clerk.audit()
+def test_waiting_run_can_be_recovered(store_driver: StoreDriver, action: RecoveryAction) -> None:
+    fence, _ = ask(store_driver)
+    assert store_driver.recover(store_driver.owner(), action).applied
+    assert store_driver.store.questions.resume_answered(W, [(fence, 1)]) == [None], "its answer comes too late"
+    store_driver.audit()
 
 
-def test_refused_question_does_not_fail_batch(clerk: StoreDriver) -> None:
-    clerk.session("s2")
-    clerk.submit("s1", "a")
-    clerk.submit("s2", "b")
-    one, two = fence_of(clerk.start("s1")), fence_of(clerk.start("s2"))
-    clerk.settle(one)
-    replies = clerk.store.questions.record_questions([asked(one), asked(two)])
+def test_refused_question_does_not_fail_batch(store_driver: StoreDriver) -> None:
+    store_driver.session("s2")
+    store_driver.submit("s1", "a")
+    store_driver.submit("s2", "b")
+    one, two = fence_of(store_driver.start("s1")), fence_of(store_driver.start("s2"))
+    store_driver.settle(one)
+    replies = store_driver.store.questions.record_questions([asked(one), asked(two)])
     assert [reply.after.applied for reply in replies] == [False, True]
-    assert clerk.store.questions.record_questions([]) == [] and clerk.store.questions.resume_answered(W, []) == []
-    clerk.audit()
+    assert (
+        store_driver.store.questions.record_questions([]) == []
+        and store_driver.store.questions.resume_answered(W, []) == []
+    )
+    store_driver.audit()
 
 
-def test_policy_answer_event_is_fenced(clerk: StoreDriver) -> None:
-    clerk.submit(run_id="a")
-    fence = fence_of(clerk.start())
-    number = clerk.store.questions.record_auto_answer(fence, {"by": "policy", "rule": "ls", "choice": "1"})
-    event = clerk.store.events.list_events(SessionId("s1"), after=0, limit=9)[-1]
+def test_policy_answer_event_is_fenced(store_driver: StoreDriver) -> None:
+    store_driver.submit(run_id="a")
+    fence = fence_of(store_driver.start())
+    number = store_driver.store.questions.record_auto_answer(fence, {"by": "policy", "rule": "ls", "choice": "1"})
+    event = store_driver.store.events.list_events(SessionId("s1"), after=0, limit=9)[-1]
     assert (event.number, event.type, event.data["rule"]) == (number, "run.answered", "ls")
-    clerk.settle(fence)
-    assert clerk.store.questions.record_auto_answer(fence, {}) == 0
+    store_driver.settle(fence)
+    assert store_driver.store.questions.record_auto_answer(fence, {}) == 0

@@ -23,58 +23,61 @@ S1, W1 = SessionId("s1"), WorkerId("w.1")
 SECOND = timedelta(seconds=1)
 
 
-def test_mark_confirms_only_owned_sessions(clerk: StoreDriver) -> None:
+def test_mark_confirms_only_owned_sessions(store_driver: StoreDriver) -> None:
     table = []
     for name in ("a", "b", "parked", "gone"):
-        clerk.session(name)
-        clerk.submit(name)
-        start = clerk.start(name)
+        store_driver.session(name)
+        store_driver.submit(name)
+        start = store_driver.start(name)
         table.append((SessionId(name), fence_of(start).token))
-        clerk.behind.age_owner(name, timedelta(seconds=20))
+        store_driver.behind.age_owner(name, timedelta(seconds=20))
         if name == "parked":
-            clerk.settle(start, keep=True)
+            store_driver.settle(start, keep=True)
         if name == "gone":
-            clerk.settle(start)
+            store_driver.settle(start)
     table[1] = (table[1][0], ClaimToken("other"))
-    reply = clerk.store.attempts.mark(W1, [*table, (SessionId("nowhere"), ClaimToken("x"))], timeout=5 * SECOND)
+    reply = store_driver.store.attempts.mark(W1, [*table, (SessionId("nowhere"), ClaimToken("x"))], timeout=5 * SECOND)
     assert reply == MarkReply(frozenset({SessionId("a"), SessionId("parked")}))
-    ages = {owner.session_id: owner.age for owner in clerk.store.owners.list_owners()}
+    ages = {owner.session_id: owner.age for owner in store_driver.store.owners.list_owners()}
     assert ages[SessionId("a")] < 15 * SECOND < ages[SessionId("b")]
     assert ages[SessionId("parked")] < 15 * SECOND
-    assert clerk.store.attempts.mark(WorkerId("w.2"), table, timeout=5 * SECOND).confirmed == frozenset()
-    assert clerk.store.attempts.mark(W1, [], timeout=5 * SECOND) == MarkReply(frozenset())
+    assert store_driver.store.attempts.mark(WorkerId("w.2"), table, timeout=5 * SECOND).confirmed == frozenset()
+    assert store_driver.store.attempts.mark(W1, [], timeout=5 * SECOND) == MarkReply(frozenset())
 
 
-def test_mark_reports_cancel_requests(clerk: StoreDriver) -> None:
-    clerk.submit(run_id="a")
-    fence = fence_of(clerk.start())
-    clerk.store.runs.cancel(RunId("a"), None, by="someone")
+def test_mark_reports_cancel_requests(store_driver: StoreDriver) -> None:
+    store_driver.submit(run_id="a")
+    fence = fence_of(store_driver.start())
+    store_driver.store.runs.cancel(RunId("a"), None, by="someone")
     for _ in range(2):
-        assert clerk.store.attempts.mark(W1, [(S1, fence.token)], timeout=5 * SECOND).cancels == (fence,)
-    clerk.settle(fence, RunStatus.CANCELLED)
-    assert clerk.store.attempts.mark(W1, [(S1, fence.token)], timeout=5 * SECOND) == MarkReply(frozenset())
+        assert store_driver.store.attempts.mark(W1, [(S1, fence.token)], timeout=5 * SECOND).cancels == (fence,)
+    store_driver.settle(fence, RunStatus.CANCELLED)
+    assert store_driver.store.attempts.mark(W1, [(S1, fence.token)], timeout=5 * SECOND) == MarkReply(frozenset())
 
 
-def test_owner_rows_are_listed_with_what_recovery_needs(clerk: StoreDriver) -> None:
+def test_owner_rows_are_listed_with_what_recovery_needs(store_driver: StoreDriver) -> None:
     for name, worker in (("a", "w.1"), ("b", "w.2"), ("c", "w.2")):
-        clerk.session(name)
-        clerk.submit(name)
-        clerk.start(name, worker=worker)
-    clerk.submit("c")
-    clerk.settle(fence_of_active(clerk, "c"), keep=True)
-    clerk.behind.age_owner("b", timedelta(minutes=1))
-    owners = clerk.store.owners.list_owners()
+        store_driver.session(name)
+        store_driver.submit(name)
+        store_driver.start(name, worker=worker)
+    store_driver.submit("c")
+    store_driver.settle(fence_of_active(store_driver, "c"), keep=True)
+    store_driver.behind.age_owner("b", timedelta(minutes=1))
+    owners = store_driver.store.owners.list_owners()
     assert [owner.session_id for owner in owners] == ["a", "b", "c"]
-    assert [owner.session_id for owner in clerk.store.owners.list_owners(limit=1, after=SessionId("a"))] == ["b"]
-    assert [owner.session_id for owner in clerk.store.owners.list_owners(stale_for=30 * SECOND)] == ["b"]
-    assert [owner.session_id for owner in clerk.store.owners.list_owners_by_worker([WorkerId("w.2")])] == ["b", "c"]
+    assert [owner.session_id for owner in store_driver.store.owners.list_owners(limit=1, after=SessionId("a"))] == ["b"]
+    assert [owner.session_id for owner in store_driver.store.owners.list_owners(stale_for=30 * SECOND)] == ["b"]
+    assert [owner.session_id for owner in store_driver.store.owners.list_owners_by_worker([WorkerId("w.2")])] == [
+        "b",
+        "c",
+    ]
     for worker, host in (("w.1", "h1"), ("w.2", "h2"), ("w.3", "h3"), ("x.1", "h1")):
-        clerk.store.recovery.record_worker(WorkerId(worker), worker.partition(".")[0], host)
-    assert clerk.store.owners.filter_names_owning_sessions(["w", "x", "y"]) == {"w"}
+        store_driver.store.recovery.record_worker(WorkerId(worker), worker.partition(".")[0], host)
+    assert store_driver.store.owners.filter_names_owning_sessions(["w", "x", "y"]) == {"w"}
     assert (
-        clerk.store.owners.filter_names_owning_sessions(["w"], host="h2")
+        store_driver.store.owners.filter_names_owning_sessions(["w"], host="h2")
         == {"w"}
-        != clerk.store.owners.filter_names_owning_sessions(["w"], host="h3")
+        != store_driver.store.owners.filter_names_owning_sessions(["w"], host="h3")
     )
     assert owners[1].age >= 60 * SECOND
     assert (owners[0].run_status, owners[0].attempt, owners[0].ready_class) == (
@@ -85,22 +88,22 @@ def test_owner_rows_are_listed_with_what_recovery_needs(clerk: StoreDriver) -> N
     assert (owners[2].parked, owners[2].run_id, owners[2].ready_class) == (True, None, ReadyClass.INTERACTIVE)
 
 
-def fence_of_active(clerk: StoreDriver, session: str):  # type: ignore[no-untyped-def]
+def fence_of_active(store_driver: StoreDriver, session: str):  # type: ignore[no-untyped-def]
     """Build the active run's fence from the session's owner row."""
     from oah.ports.store.protocol import RunFence
 
-    owner = clerk.owner(session)
+    owner = store_driver.owner(session)
     assert owner.run_id is not None
     return RunFence(owner.session_id, owner.run_id, owner.attempt, owner.token)
 
 
-def test_requeue_keeps_the_place_and_writes_the_record(clerk: StoreDriver) -> None:
-    clerk.submit(run_id="a")
-    clerk.submit(run_id="b")
-    clerk.start()
-    after = clerk.recover(clerk.owner(), reason="worker_lost", by="controller-1")
+def test_requeue_keeps_the_place_and_writes_the_record(store_driver: StoreDriver) -> None:
+    store_driver.submit(run_id="a")
+    store_driver.submit(run_id="b")
+    store_driver.start()
+    after = store_driver.recover(store_driver.owner(), reason="worker_lost", by="controller-1")
     assert (after.applied, after.status, after.waiting) == (True, RunStatus.QUEUED, ReadyClass.SUSPECT)
-    run = clerk.run("a")
+    run = store_driver.run("a")
     assert (run.position, run.attempt, run.recovery_attempts, run.failed_attempts) == (1, 1, 1, 0)
     assert (run.started_at, run.heartbeat_at, run.ended_at, run.error) == (None, None, None, None)
     assert run.recovery_state is RecoveryState.REQUEUED
@@ -120,37 +123,41 @@ def test_requeue_keeps_the_place_and_writes_the_record(clerk: StoreDriver) -> No
         "history": [{"attempt": 1, "worker": "w.1", "at": at, "decision": "requeued", "reason": "worker_lost"}],
     }
     assert at.startswith("20")
-    assert clerk.events()[-2:] == ["run.recovered", "run.queued"]
-    assert [(step.kind, step.name) for step in clerk.store.runs.list_steps(RunId("a"))] == [("system", "run.requeued")]
-    assert clerk.store.runs.list_attempts(RunId("a"))[0].outcome == "worker_lost"
-    assert clerk.store.owners.get_owners([S1]) == []
-    clerk.audit()
+    assert store_driver.events()[-2:] == ["run.recovered", "run.queued"]
+    assert [(step.kind, step.name) for step in store_driver.store.runs.list_steps(RunId("a"))] == [
+        ("system", "run.requeued")
+    ]
+    assert store_driver.store.runs.list_attempts(RunId("a"))[0].outcome == "worker_lost"
+    assert store_driver.store.owners.get_owners([S1]) == []
+    store_driver.audit()
 
 
-def test_recovery_history_keeps_last_ten_entries(clerk: StoreDriver) -> None:
-    clerk.submit(run_id="a")
+def test_recovery_history_keeps_last_ten_entries(store_driver: StoreDriver) -> None:
+    store_driver.submit(run_id="a")
     for _ in range(12):
-        clerk.start()
-        clerk.recover(clerk.owner())
-    record = clerk.run("a").recovery
+        store_driver.start()
+        store_driver.recover(store_driver.owner())
+    record = store_driver.run("a").recovery
     assert record is not None
     assert [told["attempt"] for told in record["history"]] == list(range(3, 13))
     assert (record["attempts"], record["first_recovered_at"] < record["history"][0]["at"]) == (12, True)
 
 
-def test_owner_includes_run_and_workspace_policies(clerk: StoreDriver) -> None:
-    clerk.submit(run_id="a")
-    clerk.start()
-    assert (clerk.owner().run_policy, clerk.owner().workspace_policy) == (Override(), Override())
-    clerk.session("s2")
-    clerk.submit("s2", recovery_strategy="requeue_all", recovery_max_attempts=0)
-    clerk.start("s2")
-    clerk.store.access.update_workspace("default", {"recovery_strategy": Strategy.FAIL, "recovery_max_attempts": 7})
-    assert clerk.owner("s2").run_policy == Override(Strategy.REQUEUE_ALL, 0)
-    assert {owner.workspace_policy for owner in clerk.store.owners.list_owners()} == {Override(Strategy.FAIL, 7)}
-    clerk.behind.query("UPDATE workspaces SET recovery_strategy = 'of_a_later_release'")
-    assert clerk.owner().workspace_policy == Override(None, 7)
-    assert clerk.store.access.get_workspace("default").recovery_strategy is None
+def test_owner_includes_run_and_workspace_policies(store_driver: StoreDriver) -> None:
+    store_driver.submit(run_id="a")
+    store_driver.start()
+    assert (store_driver.owner().run_policy, store_driver.owner().workspace_policy) == (Override(), Override())
+    store_driver.session("s2")
+    store_driver.submit("s2", recovery_strategy="requeue_all", recovery_max_attempts=0)
+    store_driver.start("s2")
+    store_driver.store.access.update_workspace(
+        "default", {"recovery_strategy": Strategy.FAIL, "recovery_max_attempts": 7}
+    )
+    assert store_driver.owner("s2").run_policy == Override(Strategy.REQUEUE_ALL, 0)
+    assert {owner.workspace_policy for owner in store_driver.store.owners.list_owners()} == {Override(Strategy.FAIL, 7)}
+    store_driver.behind.query("UPDATE workspaces SET recovery_strategy = 'of_a_later_release'")
+    assert store_driver.owner().workspace_policy == Override(None, 7)
+    assert store_driver.store.access.get_workspace("default").recovery_strategy is None
 
 
 @pytest.mark.parametrize(
@@ -161,160 +168,165 @@ def test_owner_includes_run_and_workspace_policies(clerk: StoreDriver) -> None:
     ],
 )
 def test_fail_and_quarantine_end_run(
-    clerk: StoreDriver, action: RecoveryAction, state: RecoveryState, kinds: list[str]
+    store_driver: StoreDriver, action: RecoveryAction, state: RecoveryState, kinds: list[str]
 ) -> None:
-    clerk.submit(run_id="a")
-    clerk.submit(run_id="b")
-    clerk.start()
-    after = clerk.recover(clerk.owner(), action)
+    store_driver.submit(run_id="a")
+    store_driver.submit(run_id="b")
+    store_driver.start()
+    after = store_driver.recover(store_driver.owner(), action)
     assert (after.status, after.waiting) == (RunStatus.FAILED, ReadyClass.INTERACTIVE)
-    run = clerk.run("a")
+    run = store_driver.run("a")
     assert (run.status, run.recovery_state, run.recovery_attempts) == (RunStatus.FAILED, state, 1)
     assert isinstance(run.error, RunError) and run.error.code == "worker_lost"
-    assert clerk.events()[3:] == kinds
-    clerk.audit()
+    assert store_driver.events()[3:] == kinds
+    store_driver.audit()
 
 
 @pytest.mark.parametrize("action", list(RecoveryAction))
-def test_cancel_request_overrides_recovery_action(clerk: StoreDriver, action: RecoveryAction) -> None:
-    clerk.submit(run_id="a")
-    clerk.start()
-    owner = clerk.owner()
-    clerk.store.runs.cancel(RunId("a"), None, by="someone")
-    after = clerk.recover(owner, action)
+def test_cancel_request_overrides_recovery_action(store_driver: StoreDriver, action: RecoveryAction) -> None:
+    store_driver.submit(run_id="a")
+    store_driver.start()
+    owner = store_driver.owner()
+    store_driver.store.runs.cancel(RunId("a"), None, by="someone")
+    after = store_driver.recover(owner, action)
     assert (after.applied, after.status) == (True, RunStatus.CANCELLED)
-    assert clerk.run("a").status is RunStatus.CANCELLED
-    clerk.audit()
+    assert store_driver.run("a").status is RunStatus.CANCELLED
+    store_driver.audit()
 
 
 @pytest.mark.parametrize("reason", [each for each in StopReason if each.is_attempt_timeout])
-def test_recovery_clears_attempt_timeout(clerk: StoreDriver, reason: StopReason) -> None:
+def test_recovery_clears_attempt_timeout(store_driver: StoreDriver, reason: StopReason) -> None:
     """The owner died before acting on a step timeout, so the run is recovered normally."""
-    clerk.submit(run_id="a")
-    clerk.start()
-    clerk.store.runs.cancel(RunId("a"), None, by="leader", reason=reason)
-    owner = clerk.owner()
+    store_driver.submit(run_id="a")
+    store_driver.start()
+    store_driver.store.runs.cancel(RunId("a"), None, by="leader", reason=reason)
+    owner = store_driver.owner()
     assert not owner.cancel_requested
-    assert clerk.recover(owner).status is RunStatus.QUEUED
-    run = clerk.run("a")
+    assert store_driver.recover(owner).status is RunStatus.QUEUED
+    run = store_driver.run("a")
     assert (run.cancel_requested_at, run.cancel_requested_by, run.stop_reason) == (None, None, None)
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_recovery_keeps_cancel_actor_and_reason(clerk: StoreDriver) -> None:
-    clerk.submit(run_id="a")
-    clerk.start()
-    clerk.store.runs.cancel(RunId("a"), None, by="someone", reason=StopReason.INTERRUPT)
-    clerk.recover(clerk.owner())
-    event = clerk.store.events.list_events(S1, after=0, limit=100)[-1]
+def test_recovery_keeps_cancel_actor_and_reason(store_driver: StoreDriver) -> None:
+    store_driver.submit(run_id="a")
+    store_driver.start()
+    store_driver.store.runs.cancel(RunId("a"), None, by="someone", reason=StopReason.INTERRUPT)
+    store_driver.recover(store_driver.owner())
+    event = store_driver.store.events.list_events(S1, after=0, limit=100)[-1]
     assert (event.type, event.data["by"], event.data["reason"]) == ("run.cancelled", "someone", "interrupt")
 
 
-def test_recovery_drops_idle_owner(clerk: StoreDriver) -> None:
-    clerk.submit()
-    clerk.settle(clerk.start(), keep=True)
-    clerk.submit()
-    after = clerk.recover(clerk.owner(), RecoveryAction.DROP_OWNER)
+def test_recovery_drops_idle_owner(store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    store_driver.settle(store_driver.start(), keep=True)
+    store_driver.submit()
+    after = store_driver.recover(store_driver.owner(), RecoveryAction.DROP_OWNER)
     assert (after.applied, after.status, after.waiting) == (True, None, ReadyClass.INTERACTIVE)
-    assert clerk.store.owners.get_owners([S1]) == []
-    clerk.audit()
+    assert store_driver.store.owners.get_owners([S1]) == []
+    store_driver.audit()
 
 
-def test_parked_owner_blocks_start_on_other_worker(clerk: StoreDriver) -> None:
-    clerk.submit()
-    clerk.settle(clerk.start(), keep=True)
-    clerk.submit()
-    assert type(clerk.try_start(clerk.claim(), worker="w.2")[0]).__name__ == "AlreadyActive"
+def test_parked_owner_blocks_start_on_other_worker(store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    store_driver.settle(store_driver.start(), keep=True)
+    store_driver.submit()
+    assert type(store_driver.try_start(store_driver.claim(), worker="w.2")[0]).__name__ == "AlreadyActive"
 
 
-def test_mark_after_read_prevents_recovery(clerk: StoreDriver) -> None:
-    clerk.submit()
-    fence = fence_of(clerk.start())
-    clerk.behind.age_owner("s1", timedelta(minutes=1))
-    stale = clerk.store.owners.list_owners(stale_for=30 * SECOND)[0]
-    clerk.store.attempts.mark(W1, [(S1, fence.token)], timeout=5 * SECOND)
-    before = clerk.behind.query("SELECT * FROM runs")
-    assert not clerk.recover(stale).applied
-    assert clerk.behind.query("SELECT * FROM runs") == before
-    assert clerk.settle(fence).applied
-    clerk.audit()
+def test_mark_after_read_prevents_recovery(store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    fence = fence_of(store_driver.start())
+    store_driver.behind.age_owner("s1", timedelta(minutes=1))
+    stale = store_driver.store.owners.list_owners(stale_for=30 * SECOND)[0]
+    store_driver.store.attempts.mark(W1, [(S1, fence.token)], timeout=5 * SECOND)
+    before = store_driver.behind.query("SELECT * FROM runs")
+    assert not store_driver.recover(stale).applied
+    assert store_driver.behind.query("SELECT * FROM runs") == before
+    assert store_driver.settle(fence).applied
+    store_driver.audit()
 
 
 @pytest.mark.parametrize("change", ["settled", "settled_kept", "released", "started_again", "next_run"])
-def test_state_change_after_read_prevents_recovery(clerk: StoreDriver, change: str) -> None:
-    clerk.submit(run_id="a")
-    clerk.submit(run_id="b")
-    token = clerk.token()
-    fence = fence_of(clerk.start(token=token))
-    owner = clerk.owner()
+def test_state_change_after_read_prevents_recovery(store_driver: StoreDriver, change: str) -> None:
+    store_driver.submit(run_id="a")
+    store_driver.submit(run_id="b")
+    token = store_driver.token()
+    fence = fence_of(store_driver.start(token=token))
+    owner = store_driver.owner()
     match change:
         case "settled":
-            clerk.settle(fence)
+            store_driver.settle(fence)
         case "settled_kept":
-            clerk.settle(fence, keep=True)
+            store_driver.settle(fence, keep=True)
         case "released":
-            clerk.store.attempts.release([fence])
+            store_driver.store.attempts.release([fence])
         case "started_again":
-            clerk.store.attempts.release([fence])
-            clerk.start(token=token)
+            store_driver.store.attempts.release([fence])
+            store_driver.start(token=token)
         case "next_run":
-            clerk.settle(fence, keep=True)
-            clerk.start(token=token)
-    rows = clerk.behind.query("SELECT * FROM runs ORDER BY id"), clerk.behind.query("SELECT * FROM session_owners")
-    assert not clerk.recover(owner).applied
-    assert rows == (
-        clerk.behind.query("SELECT * FROM runs ORDER BY id"),
-        clerk.behind.query("SELECT * FROM session_owners"),
+            store_driver.settle(fence, keep=True)
+            store_driver.start(token=token)
+    rows = (
+        store_driver.behind.query("SELECT * FROM runs ORDER BY id"),
+        store_driver.behind.query("SELECT * FROM session_owners"),
     )
-    clerk.audit()
+    assert not store_driver.recover(owner).applied
+    assert rows == (
+        store_driver.behind.query("SELECT * FROM runs ORDER BY id"),
+        store_driver.behind.query("SELECT * FROM session_owners"),
+    )
+    store_driver.audit()
 
 
-def test_owner_with_active_run_is_not_dropped(clerk: StoreDriver) -> None:
-    clerk.submit()
-    clerk.start()
-    assert not clerk.recover(clerk.owner(), RecoveryAction.DROP_OWNER).applied
-    clerk.audit()
+def test_owner_with_active_run_is_not_dropped(store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    store_driver.start()
+    assert not store_driver.recover(store_driver.owner(), RecoveryAction.DROP_OWNER).applied
+    store_driver.audit()
 
 
-def test_stale_item_does_not_fail_recovery_batch(clerk: StoreDriver) -> None:
+def test_stale_item_does_not_fail_recovery_batch(store_driver: StoreDriver) -> None:
     for name in ("a", "b", "c"):
-        clerk.session(name)
-        clerk.submit(name)
-        clerk.start(name)
-    owners = [clerk.owner(name) for name in ("c", "a", "b")]
+        store_driver.session(name)
+        store_driver.submit(name)
+        store_driver.start(name)
+    owners = [store_driver.owner(name) for name in ("c", "a", "b")]
     owners[1] = replace(owners[1], seen_at="2020-01-01T00:00:00.000001+00:00")
     owners.append(replace(owners[0], session_id=SessionId("nowhere")))
     writes = [RecoveryWrite(o, RecoveryAction.REQUEUE, "requeue_running", 3, "worker_lost", "test") for o in owners]
-    assert [after.applied for after in clerk.store.recovery.apply_recovery(writes)] == [True, False, True, False]
-    assert clerk.store.recovery.apply_recovery([]) == []
-    clerk.audit()
+    assert [after.applied for after in store_driver.store.recovery.apply_recovery(writes)] == [True, False, True, False]
+    assert store_driver.store.recovery.apply_recovery([]) == []
+    store_driver.audit()
 
 
-def test_database_error_fails_only_one_recovery(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_database_error_fails_only_one_recovery(store_driver: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("a", "b", "c"):
-        clerk.session(name)
-        clerk.submit(name)
-        clerk.start(name)
+        store_driver.session(name)
+        store_driver.submit(name)
+        store_driver.start(name)
     real = recoveries._build_run_changes
 
     def poisoned(run: Run, *rest: Any) -> dict[str, Any]:
         return {**real(run, *rest), **({"session_id": "nowhere"} if run.session_id == "b" else {})}
 
     monkeypatch.setattr(recoveries, "_build_run_changes", poisoned)
-    writes = [RecoveryWrite(o, RecoveryAction.REQUEUE, "x", 3, "y", "z") for o in clerk.store.owners.list_owners()]
-    assert [after.applied for after in clerk.store.recovery.apply_recovery(writes)] == [True, False, True]
-    assert clerk.owner("b").run_status is RunStatus.RUNNING
-    clerk.audit()
+    writes = [
+        RecoveryWrite(o, RecoveryAction.REQUEUE, "x", 3, "y", "z") for o in store_driver.store.owners.list_owners()
+    ]
+    assert [after.applied for after in store_driver.store.recovery.apply_recovery(writes)] == [True, False, True]
+    assert store_driver.owner("b").run_status is RunStatus.RUNNING
+    store_driver.audit()
 
 
-def test_concurrent_recoveries_apply_once(clerk: StoreDriver) -> None:
+def test_concurrent_recoveries_apply_once(store_driver: StoreDriver) -> None:
     names = [f"t{n}" for n in range(8)]
     for name in names:
-        clerk.session(name)
-        clerk.submit(name, f"{name}-a")
-        clerk.start(name)
-    owners = clerk.store.owners.list_owners()
-    other = open_store(clerk.url)
+        store_driver.session(name)
+        store_driver.submit(name, f"{name}-a")
+        store_driver.start(name)
+    owners = store_driver.store.owners.list_owners()
+    other = open_store(store_driver.url)
     barrier = threading.Barrier(2)
 
     def recover(store: object, order: int) -> list[bool]:
@@ -326,24 +338,24 @@ def test_concurrent_recoveries_apply_once(clerk: StoreDriver) -> None:
         return [after.applied for after in store.recovery.apply_recovery(writes)][::order]  # type: ignore[attr-defined]
 
     with ThreadPoolExecutor(2) as pool:
-        one, two = pool.submit(recover, clerk.store, 1), pool.submit(recover, other, -1)
+        one, two = pool.submit(recover, store_driver.store, 1), pool.submit(recover, other, -1)
         for ours, theirs in zip(one.result(), two.result(), strict=True):
             assert ours != theirs
     other.close()
-    assert all(clerk.run(f"{name}-a").recovery_attempts == 1 for name in names)
-    clerk.audit()
+    assert all(store_driver.run(f"{name}-a").recovery_attempts == 1 for name in names)
+    store_driver.audit()
 
 
-def test_marks_and_recoveries_in_a_race_agree(clerk: StoreDriver) -> None:
+def test_marks_and_recoveries_in_a_race_agree(store_driver: StoreDriver) -> None:
     """For each session, exactly one of the mark and the recovery succeeds."""
     names = [f"t{n}" for n in range(20)]
     table = []
     for name in names:
-        clerk.session(name)
-        clerk.submit(name)
-        table.append((SessionId(name), fence_of(clerk.start(name)).token))
-    owners = clerk.store.owners.list_owners()
-    other = open_store(clerk.url)
+        store_driver.session(name)
+        store_driver.submit(name)
+        table.append((SessionId(name), fence_of(store_driver.start(name)).token))
+    owners = store_driver.store.owners.list_owners()
+    other = open_store(store_driver.url)
     barrier = threading.Barrier(2)
 
     def marks() -> frozenset[SessionId]:
@@ -352,26 +364,26 @@ def test_marks_and_recoveries_in_a_race_agree(clerk: StoreDriver) -> None:
 
     def recoveries() -> set[SessionId]:
         barrier.wait()
-        return {owner.session_id for owner in owners if clerk.recover(owner).applied}
+        return {owner.session_id for owner in owners if store_driver.recover(owner).applied}
 
     with ThreadPoolExecutor(2) as pool:
         confirmed, moved = pool.submit(marks), pool.submit(recoveries)
         assert confirmed.result() | moved.result() == set(names)
         assert not confirmed.result() & moved.result()
     other.close()
-    clerk.audit()
+    store_driver.audit()
 
 
-def test_a_closing_session_closes_when_recovery_ends_its_last_run(clerk: StoreDriver) -> None:
-    clerk.submit()
-    clerk.start()
-    clerk.store.sessions.close_session(S1, None, cancelling=True)
-    clerk.recover(clerk.owner(), RecoveryAction.FAIL)
-    assert clerk.store.sessions.get_session(S1, None).state is SessionState.CLOSED
+def test_a_closing_session_closes_when_recovery_ends_its_last_run(store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    store_driver.start()
+    store_driver.store.sessions.close_session(S1, None, cancelling=True)
+    store_driver.recover(store_driver.owner(), RecoveryAction.FAIL)
+    assert store_driver.store.sessions.get_session(S1, None).state is SessionState.CLOSED
 
 
-def test_mint_epoch_is_compare_and_set(clerk: StoreDriver) -> None:
-    store = clerk.store
+def test_mint_epoch_is_compare_and_set(store_driver: StoreDriver) -> None:
+    store = store_driver.store
     one, two, three = EpochId("one"), EpochId("two"), EpochId("three")
     assert store.recovery.current_epoch() is None
     assert store.recovery.mint_epoch(one, over=None)
@@ -384,18 +396,18 @@ def test_mint_epoch_is_compare_and_set(clerk: StoreDriver) -> None:
     assert store.recovery.has_epoch(one) and store.recovery.has_epoch(two) and not store.recovery.has_epoch(three)
 
 
-def test_concurrent_epoch_mints_have_one_winner(clerk: StoreDriver) -> None:
+def test_concurrent_epoch_mints_have_one_winner(store_driver: StoreDriver) -> None:
     barrier = threading.Barrier(4)
 
     def mint(n: int) -> bool:
         barrier.wait()
-        return clerk.store.recovery.mint_epoch(EpochId(f"e{n}"), over=None)
+        return store_driver.store.recovery.mint_epoch(EpochId(f"e{n}"), over=None)
 
     with ThreadPoolExecutor(4) as pool:
         assert sorted(pool.map(mint, range(4))) == [False, False, False, True]
 
 
-def test_record_worker_is_idempotent(clerk: StoreDriver) -> None:
+def test_record_worker_is_idempotent(store_driver: StoreDriver) -> None:
     for _ in range(2):
-        clerk.store.recovery.record_worker(W1, "w", "host")
-    assert clerk.behind.query("SELECT id, name, host FROM workers") == [("w.1", "w", "host")]
+        store_driver.store.recovery.record_worker(W1, "w", "host")
+    assert store_driver.behind.query("SELECT id, name, host FROM workers") == [("w.1", "w", "host")]

@@ -25,84 +25,86 @@ S1 = SessionId("s1")
 USAGE = Usage(input_tokens=10, output_tokens=5)
 
 
-def complete_run(clerk: StoreDriver, report: RunReport) -> Settlement:
-    clerk.submit()
-    settlement = Settlement(fence_of(clerk.start()), Outcome(RunStatus.COMPLETED, report=report))
-    assert clerk.store.attempts.settle([settlement])[0].applied
+def complete_run(store_driver: StoreDriver, report: RunReport) -> Settlement:
+    store_driver.submit()
+    settlement = Settlement(fence_of(store_driver.start()), Outcome(RunStatus.COMPLETED, report=report))
+    assert store_driver.store.attempts.settle([settlement])[0].applied
     return settlement
 
 
-def test_usage_adds_up_once_and_unknown_values_stay_null(clerk: StoreDriver) -> None:
+def test_usage_adds_up_once_and_unknown_values_stay_null(store_driver: StoreDriver) -> None:
     report = RunReport(usage=USAGE, source="hook", diff=DiffSummary(blob="b", files=1))
-    first = complete_run(clerk, report)
-    assert not clerk.store.attempts.settle([first])[0].applied
-    complete_run(clerk, RunReport(usage=Usage(input_tokens=2**33, cost_usd=0.25)))
-    silent = complete_run(clerk, RunReport())
+    first = complete_run(store_driver, report)
+    assert not store_driver.store.attempts.settle([first])[0].applied
+    complete_run(store_driver, RunReport(usage=Usage(input_tokens=2**33, cost_usd=0.25)))
+    silent = complete_run(store_driver, RunReport())
 
     total = Usage(input_tokens=2**33 + 10, output_tokens=5, cached_tokens=None, cost_usd=0.25)
-    assert clerk.run(first.fence.run_id).report == report
-    assert clerk.run(silent.fence.run_id).report.usage == Usage()
-    assert clerk.store.sessions.get_session(S1, None).usage == total
-    assert clerk.store.usage.usage_by_agent(DEFAULT_WORKSPACE) == {"shell": total}
-    assert clerk.store.usage.usage_by_agent(DEFAULT_WORKSPACE, until=date(2020, 1, 1)) == {}
-    clerk.audit()
+    assert store_driver.run(first.fence.run_id).report == report
+    assert store_driver.run(silent.fence.run_id).report.usage == Usage()
+    assert store_driver.store.sessions.get_session(S1, None).usage == total
+    assert store_driver.store.usage.usage_by_agent(DEFAULT_WORKSPACE) == {"shell": total}
+    assert store_driver.store.usage.usage_by_agent(DEFAULT_WORKSPACE, until=date(2020, 1, 1)) == {}
+    store_driver.audit()
 
 
-def test_usage_of_a_retried_attempt_counts(clerk: StoreDriver) -> None:
-    run = clerk.submit()
+def test_usage_of_a_retried_attempt_counts(store_driver: StoreDriver) -> None:
+    run = store_driver.submit()
     outcome = Outcome(RunStatus.FAILED, report=RunReport(usage=USAGE))
-    clerk.store.attempts.settle([Settlement(fence_of(clerk.start()), outcome, retry=RetryPlan(timedelta(0), 1))])
-    clerk.behind.query("UPDATE sessions SET holds = '{}', held = 0")
-    clerk.store.attempts.settle([Settlement(fence_of(clerk.start()), outcome)])
-    assert clerk.run(run.id).report.usage == Usage(input_tokens=20, output_tokens=10)
+    store_driver.store.attempts.settle(
+        [Settlement(fence_of(store_driver.start()), outcome, retry=RetryPlan(timedelta(0), 1))]
+    )
+    store_driver.behind.query("UPDATE sessions SET holds = '{}', held = 0")
+    store_driver.store.attempts.settle([Settlement(fence_of(store_driver.start()), outcome)])
+    assert store_driver.run(run.id).report.usage == Usage(input_tokens=20, output_tokens=10)
 
 
 @pytest.mark.parametrize("limit", [{"max_tokens": 30}, {"max_cost_usd": 1.0}])
 @pytest.mark.parametrize("release", ["raised", "removed", "period_ended"])
-def test_exhausted_budget_holds_new_runs(clerk: StoreDriver, limit: dict, release: str) -> None:
-    store, budget = clerk.store, Budget(BudgetPeriod.MONTH, **limit)
+def test_exhausted_budget_holds_new_runs(store_driver: StoreDriver, limit: dict, release: str) -> None:
+    store, budget = store_driver.store, Budget(BudgetPeriod.MONTH, **limit)
     store.usage.set_budget(DEFAULT_WORKSPACE, budget, by="admin")
     for _ in range(2):
-        complete_run(clerk, RunReport(usage=replace(USAGE, cost_usd=0.5)))
-    held = clerk.submit()
+        complete_run(store_driver, RunReport(usage=replace(USAGE, cost_usd=0.5)))
+    held = store_driver.submit()
     status = store.usage.get_budget(DEFAULT_WORKSPACE)
     assert status is not None and status.exhausted
-    assert clerk.try_start(clerk.claim()) == [SessionPaused(S1)]
+    assert store_driver.try_start(store_driver.claim()) == [SessionPaused(S1)]
     assert store.pauses.list_over_budget() == [DEFAULT_WORKSPACE]
     assert store.wait_reasons.get_wait_details([held.id])[held.id].over_budget_until == status.resets_at
 
     if release == "period_ended":
-        clerk.behind.query("UPDATE budgets SET exhausted_until = (SELECT min(created_at) FROM runs)")
+        store_driver.behind.query("UPDATE budgets SET exhausted_until = (SELECT min(created_at) FROM runs)")
     else:
         raised = Budget(BudgetPeriod.MONTH, 31, 1.5) if release == "raised" else None
         store.usage.set_budget(DEFAULT_WORKSPACE, raised, by="admin")
     assert store.pauses.list_over_budget() == []
-    assert clerk.start().run.id == held.id
+    assert store_driver.start().run.id == held.id
 
 
-def test_agent_steps_are_idempotent_sanitized_and_fenced(clerk: StoreDriver) -> None:
-    run = clerk.submit()
-    fence = fence_of(clerk.start())
+def test_agent_steps_are_idempotent_sanitized_and_fenced(store_driver: StoreDriver) -> None:
+    run = store_driver.submit()
+    fence = fence_of(store_driver.start())
     start = StepReport("1", StepKind.TOOL, "Bash\0", data={"input": ["\0", float("nan")]})
     end = StepReport("1", StepKind.TOOL, outcome=StepOutcome.DENIED, data={"error": "no"})
     batch = [AgentStep(fence, start), AgentStep(fence, end)]
-    assert clerk.store.agent_steps.record(batch) == {S1: 4}
-    assert clerk.store.agent_steps.record(batch) == {}
-    clerk.settle(fence)
-    assert clerk.store.agent_steps.record([AgentStep(fence, replace(start, call_id="2"))]) == {}
+    assert store_driver.store.agent_steps.record(batch) == {S1: 4}
+    assert store_driver.store.agent_steps.record(batch) == {}
+    store_driver.settle(fence)
+    assert store_driver.store.agent_steps.record([AgentStep(fence, replace(start, call_id="2"))]) == {}
 
-    (step,) = clerk.store.runs.list_steps(run.id)
+    (step,) = store_driver.store.runs.list_steps(run.id)
     assert (step.name, step.outcome, step.data) == ("Bash\ufffd", "denied", {"input": ["\ufffd", None], "error": "no"})
-    assert clerk.events()[2:] == ["run.step_started", "run.step_finished", "run.completed"]
-    clerk.audit()
+    assert store_driver.events()[2:] == ["run.step_started", "run.step_finished", "run.completed"]
+    store_driver.audit()
 
 
-def test_uploads_are_kept_until_their_attempt_is_settled(clerk: StoreDriver) -> None:
-    uploads = clerk.store.uploads
+def test_uploads_are_kept_until_their_attempt_is_settled(store_driver: StoreDriver) -> None:
+    uploads = store_driver.store.uploads
     uploads.add(S1, Upload("a", b"\0\xff"))
     uploads.add(S1, Upload("b", b"old"))
-    clerk.submit()
-    start = clerk.start()
+    store_driver.submit()
+    start = store_driver.start()
     assert start.session.has_uploads
     taken = uploads.missing_from(S1, "disk-1")
     uploads.add(S1, Upload("b", b"newer"))
@@ -110,14 +112,14 @@ def test_uploads_are_kept_until_their_attempt_is_settled(clerk: StoreDriver) -> 
     assert uploads.pending_sizes(S1) == {"b": 5}
     assert list(uploads.missing_from(S1, "disk-2").values()) == [Upload("a", b"\0\xff"), Upload("b", b"newer")]
 
-    clerk.store.attempts.settle([Settlement(fence_of(start), Outcome(RunStatus.COMPLETED, uploads_saved=True))])
+    store_driver.store.attempts.settle([Settlement(fence_of(start), Outcome(RunStatus.COMPLETED, uploads_saved=True))])
     assert list(uploads.missing_from(S1, "disk-2").values()) == [Upload("b", b"newer")]
     assert uploads.discard(S1) == 1
-    assert not clerk.store.sessions.get_session(S1, None).has_uploads
+    assert not store_driver.store.sessions.get_session(S1, None).has_uploads
 
 
-def test_rejected_upload_keeps_the_earlier_one(clerk: StoreDriver) -> None:
-    uploads = clerk.store.uploads
+def test_rejected_upload_keeps_the_earlier_one(store_driver: StoreDriver) -> None:
+    uploads = store_driver.store.uploads
     uploads.add(S1, Upload("a/b", b"kept"))
     for path in ("a", "a/b/c"):
         with pytest.raises(Conflict, match="conflicts with the pending upload"):

@@ -23,11 +23,11 @@ TRACE, PARENT = "ab" * 16, "cd" * 8
 class Collector:
     """An exporter with an in-memory sink, whose clock is set ten seconds after the runs so far."""
 
-    def __init__(self, clerk: StoreDriver, **options) -> None:
+    def __init__(self, store_driver: StoreDriver, **options) -> None:
         self.spans: list[Span] = []
         self.available = True
-        self.now = clerk.store.now() + 10
-        self.export = TraceExporter(clerk.store.run_history, self, lambda: self.now, **options)
+        self.now = store_driver.store.now() + 10
+        self.export = TraceExporter(store_driver.store.run_history, self, lambda: self.now, **options)
 
     def send(self, spans: Sequence[Span]) -> None:
         if not self.available:
@@ -38,24 +38,24 @@ class Collector:
         return sorted(span.attributes["oah.run.id"] for span in self.spans if "oah.run.id" in span.attributes)
 
 
-def cancelled_run(clerk: StoreDriver, **metadata: object) -> str:
-    run = clerk.submit(metadata=metadata)
-    clerk.store.runs.cancel(run.id, None, by="test")
+def cancelled_run(store_driver: StoreDriver, **metadata: object) -> str:
+    run = store_driver.submit(metadata=metadata)
+    store_driver.store.runs.cancel(run.id, None, by="test")
     return run.id
 
 
-def test_trace_covers_a_lost_worker_and_is_the_same_for_every_leader(clerk: StoreDriver) -> None:
-    run = clerk.submit()
-    clerk.start()
-    clerk.recover(clerk.owner())
-    clerk.settle(clerk.start())
-    clerk.submit()  # Unfinished runs are not exported.
-    first, second = Collector(clerk), Collector(clerk)
+def test_trace_covers_a_lost_worker_and_is_the_same_for_every_leader(store_driver: StoreDriver) -> None:
+    run = store_driver.submit()
+    store_driver.start()
+    store_driver.recover(store_driver.owner())
+    store_driver.settle(store_driver.start())
+    store_driver.submit()  # Unfinished runs are not exported.
+    first, second = Collector(store_driver), Collector(store_driver)
     first.export()
     second.export()
 
     root, *children = first.spans
-    assert (root.start, root.end, root.failed) == (run.created_at, clerk.run(run.id).ended_at, False)
+    assert (root.start, root.end, root.failed) == (run.created_at, store_driver.run(run.id).ended_at, False)
     assert [span.name for span in children] == ["queued", "attempt", "queued", "attempt"]
     assert [span.failed for span in children] == [False, True, False, False]
     assert {(span.trace_id, span.parent_id) for span in children} == {(root.trace_id, root.span_id)}
@@ -64,9 +64,9 @@ def test_trace_covers_a_lost_worker_and_is_the_same_for_every_leader(clerk: Stor
 
 
 @pytest.mark.parametrize(("outage", "exported"), [(600, 5), (1000, 0)])
-def test_export_resumes_after_an_outage_within_the_backlog_limit(clerk: StoreDriver, outage, exported) -> None:
-    ids = sorted(cancelled_run(clerk) for _ in range(5))
-    collector = Collector(clerk, batch_size=2)
+def test_export_resumes_after_an_outage_within_the_backlog_limit(store_driver: StoreDriver, outage, exported) -> None:
+    ids = sorted(cancelled_run(store_driver) for _ in range(5))
+    collector = Collector(store_driver, batch_size=2)
     collector.available = False
     with pytest.raises(Unavailable):
         collector.export()
@@ -77,12 +77,12 @@ def test_export_resumes_after_an_outage_within_the_backlog_limit(clerk: StoreDri
     assert collector.run_ids() == ids[:exported]
 
 
-def test_caller_decides_sampling_and_invalid_context_is_ignored(clerk: StoreDriver) -> None:
-    sampled = cancelled_run(clerk, traceparent=f"00-{TRACE}-{PARENT}-01")
-    cancelled_run(clerk, traceparent=f"00-{TRACE}-{PARENT}-00")
-    from_bus = cancelled_run(clerk, trace_id=TRACE)
-    invalid = [cancelled_run(clerk, traceparent=value) for value in ("x", [1], f"00-{'0' * 32}-{PARENT}-01")]
-    never, always = Collector(clerk, sample_ratio=0), Collector(clerk)
+def test_caller_decides_sampling_and_invalid_context_is_ignored(store_driver: StoreDriver) -> None:
+    sampled = cancelled_run(store_driver, traceparent=f"00-{TRACE}-{PARENT}-01")
+    cancelled_run(store_driver, traceparent=f"00-{TRACE}-{PARENT}-00")
+    from_bus = cancelled_run(store_driver, trace_id=TRACE)
+    invalid = [cancelled_run(store_driver, traceparent=value) for value in ("x", [1], f"00-{'0' * 32}-{PARENT}-01")]
+    never, always = Collector(store_driver, sample_ratio=0), Collector(store_driver)
     never.export()
     always.export()
     assert never.run_ids() == [sampled]
@@ -104,15 +104,15 @@ def test_invalid_endpoint_is_rejected(endpoint: str) -> None:
         TracingSettings(endpoint=endpoint)
 
 
-def test_runs_that_end_without_a_worker_are_counted_once(clerk: StoreDriver, store_url: str) -> None:
+def test_runs_that_end_without_a_worker_are_counted_once(store_driver: StoreDriver, store_url: str) -> None:
     telemetry = PrometheusTelemetry(process="test", version="0")
-    clerk.submit()
-    clerk.start()
-    owner, queued = clerk.owner(), clerk.submit()
+    store_driver.submit()
+    store_driver.start()
+    owner, queued = store_driver.owner(), store_driver.submit()
     with closing(open_store(store_url, telemetry=telemetry)) as store, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(clerk, "store", store)
+        patch.setattr(store_driver, "store", store)
         for _ in range(2):
-            clerk.recover(owner, RecoveryAction.FAIL)
+            store_driver.recover(owner, RecoveryAction.FAIL)
             store.runs.cancel(queued.id, None, by="test")
     for status in (RunStatus.FAILED, RunStatus.CANCELLED):
         assert telemetry.value("oah_runs_settled_total", status=status, class_=queued.run_class) == 1

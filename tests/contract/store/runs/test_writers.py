@@ -7,9 +7,9 @@ from oah.ports.store.audit import AuditFilter
 from tests.support.store_driver import StoreDriver
 
 
-def test_writer_change_records_event_and_audit_row(clerk: StoreDriver) -> None:
-    run = clerk.submit(run_id="r")
-    store = clerk.store
+def test_writer_change_records_event_and_audit_row(store_driver: StoreDriver) -> None:
+    run = store_driver.submit(run_id="r")
+    store = store_driver.store
     about = {"workspace_id": DEFAULT_WORKSPACE, "run_id": run.id, "attempt": 1}
     first = store.terminal_audit.record_writer_event(run.session_id, WriterEvent.ATTACHED, by="a", **about)
     second = store.terminal_audit.record_writer_event(
@@ -26,8 +26,8 @@ def test_writer_change_records_event_and_audit_row(clerk: StoreDriver) -> None:
     assert (latest.actor, latest.data["before"], latest.workspace_id) == ("b", "a", DEFAULT_WORKSPACE)
 
 
-def test_missing_session_records_nothing(clerk: StoreDriver) -> None:
-    store = clerk.store
+def test_missing_session_records_nothing(store_driver: StoreDriver) -> None:
+    store = store_driver.store
     note = WriterEvent.DETACHED
     assert not store.terminal_audit.record_writer_event(
         SessionId("none"), note, by="a", workspace_id=DEFAULT_WORKSPACE, run_id=None, attempt=0
