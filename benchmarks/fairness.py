@@ -149,7 +149,7 @@ def flood(pool: Pool, *, big: int, small: int) -> dict[str, Any]:
     pool.run(until=5.0)
     pool.submit("small", small)
     begun = [start for start in pool.run(until=5.0 + small) if start.workspace == "small"]
-    assert len(begun) == small, "all of them began"
+    assert len(begun) == small
     waits = sorted(start.waited for start in begun)
     return {"big": big, "small": small, "p50": round(waits[small // 2], 2), "p95": round(p95(waits), 2)}
 

@@ -81,7 +81,7 @@ def test_every_third_party_library_has_import_contract() -> None:
         for path in python()
         for module in _imported(path) - sys.stdlib_module_names - {"oah"} - housed
     }
-    assert not homeless, "a library without a home: add a contract home-… to pyproject.toml"
+    assert not homeless, "add an import contract home-… for this library to pyproject.toml"
 
 
 # Modules allowed to import dynamically, with the reason.

@@ -28,7 +28,7 @@ def test_the_page_lists_every_command() -> None:
 @pytest.mark.parametrize("name", TABLES)
 def test_generated_tables_are_up_to_date(name: str) -> None:
     page, _ = TABLES[name]
-    assert page.read_text() == fresh(name), "python -m tests.support.reference_pages"
+    assert page.read_text() == fresh(name), "run `make reference`"
 
 
 def test_docs_use_only_existing_commands() -> None:

@@ -38,7 +38,7 @@ def test_sigterm_between_claim_and_start_releases_session(scene: OutageHarness) 
             scene.near.sql.delay(1.0)
             run = act.submit(session, "0.2")
             eventually(lambda: place(scene, session).get("state") == "leased", within=10, what="it is claimed")
-            assert act.rows([run])[run]["attempt"] == 0, "started already: the trap is too slow"
+            assert act.rows([run])[run]["attempt"] == 0, "the run started before the fault was armed"
             scene.fleet.signal("worker-1", signal.SIGTERM)
         told = time.monotonic()
         assert scene.fleet.wait_exit("worker-1", within=20) == 0

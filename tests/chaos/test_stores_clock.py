@@ -39,7 +39,7 @@ def test_redis_clock_jump_does_not_reassign_live_sessions(scene: OutageHarness, 
         scene.near.sql.stall()
         cut = boottime()
         eventually(lambda: boottime() > cut + LEASE + 1, within=LEASE + 5, what="its marks are older than a lease")
-        assert {row["attempt"] for row in act.rows().values()} == {1}, "the other witness has kept them"
+        assert {row["attempt"] for row in act.rows().values()} == {1}
         server.shift(60)
         jumped = boottime()
         assert 59 < server.off_by() < 61

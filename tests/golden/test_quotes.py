@@ -95,9 +95,9 @@ def test_dialog_excludes_preceding_text(profile: str) -> None:
     assert dialog is not None and dialog.whole
     first = dialog_first_row(screen, profile)
     above = "\n".join(screen.lines[: first - 2])
-    assert "make a file" in above or profile == "codex", "the text that we gave is on the screen"
+    assert "make a file" in above or profile == "codex"
     assert "[[use" not in dialog.text and "[[tool" not in dialog.text
-    assert "touch" in dialog.text, "and what it asks about is in the dialog"
+    assert "touch" in dialog.text
 
 
 @pytest.mark.parametrize("profile", sorted(SHOWN))
@@ -113,7 +113,7 @@ def test_quoted_dialog_never_matches_allow_rule(profile: str, gap: int) -> None:
     for text in (quoted, inner):
         lines = (*[""] * (first - len(text)), *text, *screen.lines[first:])
         reading = classify_for_profile(replace(screen, lines=lines), profile)
-        assert reading.condition is ScreenState.ASKING, "the real one is still seen"
+        assert reading.condition is ScreenState.ASKING
         assert reading.dialog is not None
         question = reading.dialog.question
         assert isinstance(decide(question, Rules(workspace=(ALLOW,))), AskUser), question.text
@@ -140,7 +140,7 @@ def test_truncated_dialog_defers_pattern_rules_to_user() -> None:
     assert dialog is not None and not dialog.whole and len(dialog.choices) == 3
     deny = Rule(Action.DENY, "never", pattern=pattern("rm -rf"))
     allow = Rule(Action.ALLOW, "all", kinds=(DialogKind.PERMISSION,))
-    assert not isinstance(decide(dialog.question, Rules(profile=(allow,))), AskUser), "no pattern has to be judged"
+    assert not isinstance(decide(dialog.question, Rules(profile=(allow,))), AskUser)
     assert isinstance(decide(dialog.question, Rules(workspace=(deny,), profile=(allow,))), AskUser)
 
 

@@ -103,7 +103,7 @@ MARKED = {"claude-code", "codex", "gemini", "qwen", "copilot", "aider", "llm"}
 
 def _assert_unrecognised(name: str, mutate: Callable[[str], str]) -> None:
     replay = Replay(recording(name), mutate)
-    assert ScreenState.READY not in replay.start, "a start that was drawn otherwise is not ready"
+    assert ScreenState.READY not in replay.start
     for seen in replay.turns:
         assert seen.over_at is None, f"turn {seen.number} was said to be over: {seen.reply!r}"
 

@@ -270,7 +270,7 @@ def _drain(world: World) -> None:
         "SELECT id, session_id, status, deferred FROM runs WHERE status IN ('queued', 'running', 'waiting_tool')"
     )
     assert not stuck, (stuck, world.redis.snapshot())
-    assert not world.sql.rows("SELECT * FROM session_owners"), "owner rows without an owner"
+    assert not world.sql.rows("SELECT * FROM session_owners")
 
 
 def _try(act: Callable[[], Any]) -> None:

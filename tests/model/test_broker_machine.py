@@ -106,7 +106,7 @@ class BrokerMachine(RuleBasedStateMachine):
         (placed,) = self.broker.enqueue(self.epoch, [hear])
         assert placed.place == self.model.enqueue(name, cls)
         s = self.model[name]
-        assert placed.owner == (s.worker if s.place == "parked" and s.heard else None), "not while it is held"
+        assert placed.owner == (s.worker if s.place == "parked" and s.heard else None)
 
     @rule(name=names, cls=classes, priority=priorities)
     def ensure(self, name: str, cls: str, priority: int) -> None:

@@ -23,7 +23,7 @@ def test_large_backlog_does_not_starve_small_workspace(valkey_server: Any) -> No
         pool = Pool(broker, open_epoch(broker))
         found = flood(pool, big=100_000, small=10)
         assert found["p95"] < 3.0, found
-        assert pool.claim_seconds / pool.claims < 0.05, "a claim in a full queue"
+        assert pool.claim_seconds / pool.claims < 0.05
 
 
 def test_backlog_fairness_holds_on_every_backend(broker: Broker, epoch: EpochId) -> None:
@@ -59,7 +59,7 @@ def test_caps_hold_at_every_moment_and_leave_no_slot_idle(real_server: Any) -> N
         started = pool.run(until=30)
         assert (pool.peak["capped"], pool.peak[""]) == (2, 6)
         assert sum(1 for start in started if start.workspace == "capped") == pytest.approx(60, rel=0.1)
-        assert len(started) == pytest.approx(6 * 30, rel=0.1), "what the caps allow is used"
+        assert len(started) == pytest.approx(6 * 30, rel=0.1)
 
 
 def test_priority_does_not_reduce_other_workspace_share(broker: Broker, epoch: EpochId) -> None:
@@ -72,7 +72,7 @@ def test_priority_does_not_reduce_other_workspace_share(broker: Broker, epoch: E
     urgent = [start for start in later if start.submitted == 2.0]
     assert len(urgent) == 8 and p95(start.waited for start in urgent) < 3.0
     got = Counter(start.workspace for start in later if start.at < 6)
-    assert abs(got["loud"] - got["quiet"]) <= 4, "half of the slots each, as before"
+    assert abs(got["loud"] - got["quiet"]) <= 4
 
 
 def test_suspects_are_not_starved_by_backlog(broker: Broker, epoch: EpochId) -> None:

@@ -427,7 +427,7 @@ class MailMachine(RuleBasedStateMachine):
         wanted = [m for m in self.live(box) if (m.seq or 0) > had.had.get(m.priority, 0)][:limit]
         assert [each.id for each in found] == [each.id for each in wanted]
         for each in found:
-            assert each.id not in seen, "nothing twice"
+            assert each.id not in seen
             seen.append(each.id)
             had = had.advance(each)
         self.had[box.id] = (had, seen)

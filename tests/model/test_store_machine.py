@@ -227,7 +227,7 @@ class StoreMachine(RuleBasedStateMachine):
             assert isinstance(reply, SessionSuspect)
         else:
             assert isinstance(reply, StartedRun)
-            assert (reply.run.id, reply.reason) == (first.id, first.reason), "I4: the first eligible one"
+            assert (reply.run.id, reply.reason) == (first.id, first.reason), "I4: the first eligible run starts"
             first.status, first.token, first.attempt = RunStatus.RUNNING, claim.token, first.attempt + 1
             assert reply.run.attempt == first.attempt
             session.owner, session.parked = claim.token, False

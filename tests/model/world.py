@@ -594,13 +594,13 @@ class World:
             "SELECT id FROM runs WHERE status NOT IN ('running', 'waiting_tool')"
             " AND (worker_id IS NOT NULL OR claim_token IS NOT NULL)"
         )
-        assert not open_fences, "I3: the fence is shut between attempts"
+        assert not open_fences, "I3: no token is valid between attempts"
         worn = self.sql.rows(f"SELECT id FROM runs WHERE failed_attempts > {MAX_RETRIES + 1}")
         assert not worn, "more attempts than the rules allow"
 
     def _check_agents(self) -> None:
         living = [session for worker in self.workers.values() for session in worker.living()]
-        assert len(living) == len(set(living)), "I5: two trees of one session live"
+        assert len(living) == len(set(living)), "I5: a session has two live process trees"
 
     def check_places(self) -> None:
         """Assert that Redis session states match SQL after a full reconciliation."""

@@ -45,17 +45,21 @@ def audit(client: Any) -> dict[str, dict[str, str]]:
         by_place[fields["state"]].add(name)
     _ready(client, found, by_place["ready"])
     leased = by_place["leased"] | by_place["parked"]
-    assert _members(client, keys.LEASES.build()) == leased, "leases"
+    assert _members(client, keys.LEASES.build()) == leased, "the lease index is inconsistent"
     held = by_place["held"] | {name for name in by_place["parked"] if "reasons" in found[name]}
-    assert _members(client, keys.HELD.build()) == held, "held"
-    assert not [name for name in held if found[name].get("heard")], "called, or heard of, while it is held"
+    assert _members(client, keys.HELD.build()) == held, "the hold index is inconsistent"
+    assert not [name for name in held if found[name].get("heard")], "a held session was announced"
     _owners(client, found, leased)
     _called(client, found, by_place["parked"])
     _active(client, found, by_place["leased"])
-    assert _members(client, keys.DUE.build()) == {f.decode() for f in client.hkeys(keys.DUE_SESSION.build())}, "due"
+    assert _members(client, keys.DUE.build()) == {f.decode() for f in client.hkeys(keys.DUE_SESSION.build())}, (
+        "the due index is inconsistent"
+    )
     bound = {name for name in by_place["ready"] if "@" in found[name]["lane"]}
-    assert _members(client, keys.AFFINITY.build()) == bound, "affinity"
-    assert not [name for name in found.keys() - bound if "@" in found[name].get("lane", "")], "bound, but not ready"
+    assert _members(client, keys.AFFINITY.build()) == bound, "the affinity index is inconsistent"
+    assert not [name for name in found.keys() - bound if "@" in found[name].get("lane", "")], (
+        "a bound session is not ready"
+    )
     for key in client.keys(SHARD + "wake:*"):
         assert client.llen(key) <= 64, key
     for key in client.keys(SHARD + "session:*:queue"):
@@ -83,13 +87,17 @@ def _ready(client: Any, found: dict[str, dict[str, str]], ready: set[str]) -> No
             places[name] = rest
             rank = float(found[name]["score"]) - int(found[name].get("priority", 0)) * 1e12
             assert rank == score, f"score of {name}"
-    assert places == {n: f"{found[n]['lane']}:{found[n]['class']}:{found[n]['ws']}" for n in ready}, "ready sets"
+    assert places == {n: f"{found[n]['lane']}:{found[n]['class']}:{found[n]['ws']}" for n in ready}, (
+        "the ready sets are inconsistent"
+    )
     since = {
         (key.decode().removeprefix(SHARD + "ready:since:"), member)
         for key in client.keys(SHARD + "ready:since:*")
         for member in _members(client, key)
     }
-    assert since == {(f"{found[n]['lane']}:{found[n]['class']}", n) for n in ready}, "ready since"
+    assert since == {(f"{found[n]['lane']}:{found[n]['class']}", n) for n in ready}, (
+        "the ready timestamps are inconsistent"
+    )
     standing = {
         (key.decode().removeprefix(SHARD + "ring:"), ws)
         for key in client.keys(SHARD + "ring:*")
@@ -102,7 +110,7 @@ def _ready(client: Any, found: dict[str, dict[str, str]], ready: set[str]) -> No
     }
     assert standing <= rings, f"rings of nothing: {standing - rings}"
     assert rings - standing <= capped, f"ready, but in no ring: {rings - standing - capped}"
-    assert not standing & capped, "in a ring although capped"
+    assert not standing & capped, "a capped workspace is in a ring"
 
 
 def _owners(client: Any, found: dict[str, dict[str, str]], leased: set[str]) -> None:
@@ -111,7 +119,7 @@ def _owners(client: Any, found: dict[str, dict[str, str]], leased: set[str]) -> 
         for key in client.keys(SHARD + "owned:*")
         for member in client.smembers(key)
     }
-    assert owned == {(found[name]["worker"], name) for name in leased}, "owned"
+    assert owned == {(found[name]["worker"], name) for name in leased}, "the owner index is inconsistent"
     for name, fields in found.items():
         if name not in leased:
             assert not fields.keys() & {"worker", "token", "request", "counter"}, f"{name} has an owner's fields"
@@ -123,7 +131,9 @@ def _called(client: Any, found: dict[str, dict[str, str]], parked: set[str]) -> 
         for key in client.keys(SHARD + "ready:worker:*")
         for member in _members(client, key)
     }
-    assert called == {(found[name]["worker"], name) for name in parked if "heard" in found[name]}, "called"
+    assert called == {(found[name]["worker"], name) for name in parked if "heard" in found[name]}, (
+        "the wake-up index is inconsistent"
+    )
 
 
 def _active(client: Any, found: dict[str, dict[str, str]], leased: set[str]) -> None:
@@ -133,7 +143,9 @@ def _active(client: Any, found: dict[str, dict[str, str]], leased: set[str]) -> 
         for member in client.smembers(key)
     }
     groups = {name: ("all", f"ws:{found[name]['ws']}", f"profile:{_profile(found[name])}") for name in leased}
-    assert active == {(group, name) for name, of in groups.items() for group in of}, "active"
+    assert active == {(group, name) for name, of in groups.items() for group in of}, (
+        "the active counts are inconsistent"
+    )
 
 
 def _profile(fields: dict[str, str]) -> str:

@@ -270,7 +270,7 @@ class RunTracker:
         """Assert that all runs ended in order, with no overlapping agents in a session."""
         rows = list(self.rows().values())
         assert len(rows) == len(self.runs)
-        assert not [row for row in rows if row["status"] not in TERMINAL], "runs are left"
+        assert not [row for row in rows if row["status"] not in TERMINAL], "unfinished runs remain"
         ledger = [row for row in rows if self._writes(row)]
         found = judge(self.lines(), ledger_runs(ledger))
         assert not found, f"{len(found)} violations: {found[:5]}"

@@ -191,7 +191,7 @@ def audit(behind: RawDatabase) -> None:
     unended = {row[0] for row in behind.query("SELECT run_id FROM run_attempts WHERE ended_at IS NULL")}
     for run in runs:
         assert attempts[run[0]] == run[4], f"{run[0]}: attempt {run[4]}, recorded {attempts[run[0]]}"
-    assert unended == {run[0] for run in active}, "attempts without an end are those of active runs"
+    assert unended == {run[0] for run in active}, "only active runs may have an open attempt"
 
 
 def _audit_run(run: Sequence[Any], owners: dict[str, tuple[Any, ...]]) -> None:
@@ -213,7 +213,7 @@ def _audit_counts(behind: RawDatabase, runs: Sequence[Sequence[Any]]) -> None:
     kept = behind.query("SELECT workspace_id, sum(queued) FROM workspace_counters GROUP BY workspace_id")
     assert Counter({name: int(number) for name, number in kept if number}) == by_workspace, "workspace counters"
     places = Counter((run[1], run[9]) for run in runs)
-    assert max(places.values(), default=1) == 1, "two runs of a session in one place"
+    assert max(places.values(), default=1) == 1, "two runs of a session have the same position"
 
 
 def _audit_events(behind: RawDatabase) -> None:

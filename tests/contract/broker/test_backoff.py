@@ -53,7 +53,7 @@ def test_owner_is_notified_after_hold_expires(broker_driver: BrokerDriver) -> No
     reply = broker_driver.broker.tick(broker_driver.epoch, limit=9)
     assert reply.holds_ended == ()
     assert reply.next_due_in is not None and 25 * SECOND < reply.next_due_in <= 30 * SECOND
-    assert broker_driver.claim(W2).next_due_in is not None, "an ear knows when to wake"
+    assert broker_driver.claim(W2).next_due_in is not None
     broker_driver.renew(W1, (S, token))
     broker_driver.pass_time(31)
     assert broker_driver.broker.tick(broker_driver.epoch, limit=9).holds_ended == (S,)
@@ -91,7 +91,7 @@ def test_hold_keeps_session_parked(broker_driver: BrokerDriver) -> None:
     token = broker_driver.take()
     broker_driver.free(S, token, TargetPlacement.PARKED, ready_class=BACKGROUND)
     assert broker_driver.hold(S, HoldReason.BACKOFF, until=9 * SECOND) is Placement.PARKED
-    assert broker_driver.claim(W1).sessions == (), "what it was called for waits for the end of the hold"
+    assert broker_driver.claim(W1).sessions == ()
     assert broker_driver.hold(S, HoldReason.PAUSED) is Placement.PARKED
     assert broker_driver.client.hget(SESSION, "reasons") == b"backoff,paused"
     broker_driver.pass_time(10)

@@ -62,7 +62,7 @@ def test_a_bound_session_keeps_its_place_and_wakes_its_host(broker_driver: Broke
     assert broker_driver.client.hget("oah:{0}:session:s", "score") == score
     assert broker_driver.client.llen(keys.WAKE.build(str(THERE))) == 1
     broker_driver.hear(cls=INTERACTIVE)
-    assert broker_driver.view().ready_class is INTERACTIVE, "a better run raises it where it is"
+    assert broker_driver.view().ready_class is INTERACTIVE
     broker_driver.audit()
 
 
@@ -70,7 +70,7 @@ def test_binding_needs_the_token_and_can_be_repeated(broker_driver: BrokerDriver
     token = broker_driver.take()
     assert bind(broker_driver, "f" * 32) is None
     assert bind(broker_driver, token) is Placement.READY
-    assert bind(broker_driver, token) is Placement.READY, "the first answer was lost"
+    assert bind(broker_driver, token) is Placement.READY, "a repeated call returns the lost response"
     assert claimed(broker_driver, W1) == []
 
 
@@ -92,7 +92,7 @@ def test_state_change_clears_binding(broker_driver: BrokerDriver, how: str) -> N
             broker_driver.recover(S, taken.token, TargetPlacement.READY, ready_class=INTERACTIVE)
     broker_driver.audit()
     if how in ("release", "recover"):
-        assert claimed(broker_driver, W1) == [S], "whoever takes it next finds out anew"
+        assert claimed(broker_driver, W1) == [S]
 
 
 def test_tick_lists_due_bindings_and_repairs_index(broker_driver: BrokerDriver) -> None:
@@ -155,9 +155,7 @@ def test_binding_persists_while_host_is_alive(broker_driver: BrokerDriver) -> No
             bound.check_hosts(broker_driver.epoch, broker_driver.broker.tick(broker_driver.epoch, limit=9).bound) == 0
         )
         broker_driver.pass_time(24)
-        assert broker_driver.broker.tick(broker_driver.epoch, limit=9).bound == (), (
-            "asked again when it may have been gone for long"
-        )
+        assert broker_driver.broker.tick(broker_driver.epoch, limit=9).bound == ()
     assert (homes.unbound, claimed(broker_driver, W1), claimed(broker_driver, W2, THERE_TOO)) == ([], [], [S])
 
 

@@ -42,7 +42,7 @@ def test_a_cap_of_a_profile_holds_in_all_pools_and_workspaces(broker_driver: Bro
     taken = names(broker_driver.claim(W1, want=9, order=BOTH, request=request))
     assert "free" in taken and len(taken) == 3
     reply = broker_driver.claim(W2, want=9, order=BOTH)
-    assert (names(reply), reply.more_left) == ([], False), "nobody is to come again at once"
+    assert (names(reply), reply.more_left) == ([], False)
     broker_driver.audit()
 
 

@@ -409,7 +409,7 @@ def test_resume_is_claimed_ahead_of_capped_sessions(broker_driver: BrokerDriver)
     for number in range(20):
         broker_driver.hear(f"warm{number}")
     broker_driver.ensure("waits", cls=ReadyClass.RESUME)
-    assert [c.session_id for c in broker_driver.claim().sessions] == ["waits"], "beyond the cap, and past the others"
+    assert [c.session_id for c in broker_driver.claim().sessions] == ["waits"]
 
 
 def test_resume_while_leased_is_not_lost(broker_driver: BrokerDriver) -> None:
@@ -418,7 +418,7 @@ def test_resume_while_leased_is_not_lost(broker_driver: BrokerDriver) -> None:
     broker_driver.hear("waits")
     assert [c.session_id for c in broker_driver.claim().sessions] == ["waits"]
     assert broker_driver.ensure("waits", cls=ReadyClass.RESUME).place is Placement.LEASED
-    assert broker_driver.free("waits", token, TargetPlacement.PARKED).owner == W1, "called again at once"
+    assert broker_driver.free("waits", token, TargetPlacement.PARKED).owner == W1
     assert broker_driver.claim().sessions[0].ready_class is ReadyClass.RESUME
 
 

@@ -74,7 +74,7 @@ def test_stray_entries_are_removed(broker_driver: BrokerDriver, where: ReadySet,
     }
     assert remove_strays(broker_driver, where) == 2
     assert entries(broker_driver, where) == {"a": EntryConsistency.WELL}
-    assert broker_driver.place("leased") is Placement.LEASED and token, "where it stands is not touched"
+    assert broker_driver.place("leased") is Placement.LEASED and token
     assert remove_strays(broker_driver, where) == 0
 
 
@@ -95,7 +95,7 @@ def test_ensure_repairs_partly_indexed_session(broker_driver: BrokerDriver, lost
     broker_driver.client.sadd("oah:{0}:lanes", "pool/shell")
     found = {**entries(broker_driver), **entries(broker_driver, TAKEN_FROM)}
     assert found == {"a": EntryConsistency.TORN}
-    assert remove_strays(broker_driver, AGES) == remove_strays(broker_driver, TAKEN_FROM) == 0, "its record stands"
+    assert remove_strays(broker_driver, AGES) == remove_strays(broker_driver, TAKEN_FROM) == 0
     broker_driver.ensure("a")
     assert entries(broker_driver) == entries(broker_driver, TAKEN_FROM) == {"a": EntryConsistency.WELL}
 

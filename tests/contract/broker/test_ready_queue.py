@@ -81,7 +81,7 @@ def test_consistent_queue_has_no_faults(scene: QueueHarness) -> None:
     assert scene.pauses == 0
     assert [look.faults for look in looks] == [{}] * len(looks)
     looked = {part: sum(look.looked for look in looks if look.part == part) for part in ("sessions", "owners", "ready")}
-    assert looked == {"sessions": 7, "owners": 2, "ready": 10}, "each ready session by age and in its workspace's set"
+    assert looked == {"sessions": 7, "owners": 2, "ready": 10}
     assert scene.mend() == []
 
 
@@ -182,7 +182,7 @@ def test_leader_repairs_ready_sets_in_pages(scene: QueueHarness) -> None:
         clock.seconds += 2
         mended += tend.recheck()
     assert mended == 3
-    assert scene.faults() == {Fault.NO_PLACE: ["lost"]}, "that one is reconcile's"
+    assert scene.faults() == {Fault.NO_PLACE: ["lost"]}, "reconciliation repairs this session"
     assert telemetry.value("oah_queue_repairs_total", by="leader") == 3
 
 

@@ -69,13 +69,13 @@ def test_depth_reports_sessions_over_workspace_cap(broker_driver: BrokerDriver) 
     for n in range(4):
         broker_driver.hear(f"o{n}", ws="other")
     assert len(broker_driver.claim(want=5).sessions) == 5
-    assert sum(count - out for count, out in depths(broker_driver).values()) == 2, "of the other, or one of each"
+    assert sum(count - out for count, out in depths(broker_driver).values()) == 2
     while broker_driver.claim(want=5).sessions:
         pass
     broker_driver.hear("new", ws="other")
     assert depths(broker_driver) == {(LANE, INTERACTIVE): (8, 7), (LANE, BACKGROUND): (1, 1)}
     oldest = depth(broker_driver).oldest
-    assert oldest is not None and oldest < 30 * SECOND, "the older ones could not be taken"
+    assert oldest is not None and oldest < 30 * SECOND
     assert depth(broker_driver, BACKGROUND).oldest is None
 
 
@@ -93,7 +93,7 @@ def test_depth_reflects_profile_global_and_pool_caps(broker_driver: BrokerDriver
     cap(broker_driver, (group_for_pool("pool"), 0))
     assert {out == count for count, out in depths(broker_driver).values()} == {True}, "the pool is paused"
     assert depth(broker_driver).oldest is None
-    assert broker_driver.broker.queue_stats().oldest_ready is not None, "they wait all the same"
+    assert broker_driver.broker.queue_stats().oldest_ready is not None
     cap(broker_driver)
     assert {out for _, out in depths(broker_driver).values()} == {0}
 

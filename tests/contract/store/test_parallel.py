@@ -124,8 +124,8 @@ def test_sixteen_threads_at_once_keep_every_invariant(store_driver: StoreDriver)
         for run_id in player.submitted:
             store_driver.run(run_id)  # Every accepted run must exist.
     completed = [run_id for player in players for run_id in player.completed]
-    assert completed, "the game reached the end of some runs"
-    assert len(completed) == len(set(completed)), "an outcome was taken twice"
+    assert completed, "the random clients must finish some runs"
+    assert len(completed) == len(set(completed)), "an outcome was recorded twice"
     assert {store_driver.run(run_id).status for run_id in completed} == {RunStatus.COMPLETED}
     _starts_are_in_order(store_driver.behind)
 

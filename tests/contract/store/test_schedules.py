@@ -291,9 +291,7 @@ def test_overlap(store_driver: StoreDriver, scheduler: Callable[..., ScheduleSer
     [first] = until(FiringOutcome.SUBMITTED)
     until(FiringOutcome.SKIPPED)
     assert first.run_id is not None
-    assert [run.id for run in store_driver.store.runs.list_runs(RunFilter()).items] == [first.run_id], (
-        "it has not ended"
-    )
+    assert [run.id for run in store_driver.store.runs.list_runs(RunFilter()).items] == [first.run_id]
     mine.update(made.id, None, {"overlap": Overlap.CANCEL_PREVIOUS}, by="test")
     second = until(FiringOutcome.SUBMITTED, 2)[0]
     assert second.run_id not in (None, first.run_id)
@@ -301,7 +299,7 @@ def test_overlap(store_driver: StoreDriver, scheduler: Callable[..., ScheduleSer
     triggered = mine.trigger("nightly", None, by="someone")
     assert triggered.run_id is not None and triggered in [
         replace(each, at=triggered.at) for each in store_driver.store.firings.firings(made.id)
-    ], "by hand, although the one before waits"
+    ]
 
 
 def test_missed_fire_times_are_recorded_once(
@@ -375,7 +373,7 @@ def test_invalid_schedule_does_not_block_others(
     assert (store_driver.store.schedules.get_schedule(bad.id, None).next_at is None) == ("template" not in broken)
     assert [run.session_id for run in store_driver.store.runs.list_runs(RunFilter()).items] == [
         each.id for each in store_driver.store.sessions.list_sessions(DEFAULT_WORKSPACE).items if each.id != S1
-    ], "no session without a run is left"
+    ]
     run = {"run": {"input": "y"}}
     mended = scheduler().update(
         "bad", None, {"cron": "* * * * *", "timezone": "UTC", "session": own, **run}, by="someone"
@@ -467,7 +465,7 @@ def test_backlogged_schedules_are_not_marked_missed(
     assert [outcomes(store_driver, each) for each in made] == [[FiringOutcome.SUBMITTED]] * 5 + [[]]
     overdue(store_driver, made[5])
     assert not leader()
-    assert outcomes(store_driver, made[5]) == [FiringOutcome.MISSED], "nobody was there for it"
+    assert outcomes(store_driver, made[5]) == [FiringOutcome.MISSED]
 
 
 def test_lookup_prefers_id_to_name(store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:

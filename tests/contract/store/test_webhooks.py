@@ -130,9 +130,7 @@ def test_only_active_matching_webhooks_get_deliveries(store_driver: StoreDriver)
     end_run(store_driver, "b", RunStatus.FAILED)
     webhook(store_driver, "wh_late")
     assert list_deliveries(store_driver, "wh_failed") == [("run.failed", "b")]
-    assert list_deliveries(store_driver, "wh_group") == [("run.completed", "a"), ("run.failed", "b")], (
-        "and nothing that is not over"
-    )
+    assert list_deliveries(store_driver, "wh_group") == [("run.completed", "a"), ("run.failed", "b")]
     assert (
         list_deliveries(store_driver, "wh_letters")
         == list_deliveries(store_driver, "wh_off")
@@ -207,7 +205,7 @@ def test_body_describes_event_and_is_stable_across_retries(store_driver: StoreDr
     end(store_driver, found, RetryDelivery(SECOND))
     store_driver.behind.query("DELETE FROM run_events")
     due(store_driver, sending.id)
-    assert take(store_driver).sendings[0].body == sending.body, "a receiver hears the same each time"
+    assert take(store_driver).sendings[0].body == sending.body, "every attempt sends the same payload"
 
 
 def test_delivery_claim_is_exclusive_until_expiry(store_driver: StoreDriver) -> None:
@@ -218,16 +216,14 @@ def test_delivery_claim_is_exclusive_until_expiry(store_driver: StoreDriver) -> 
     again = take(store_driver)
     assert again.sendings == ()
     assert again.wait is not None
-    assert 35 * SECOND < again.wait <= 40 * SECOND, "its time-out and the hold"
+    assert 35 * SECOND < again.wait <= 40 * SECOND
     assert store_driver.store.deliveries.list_due_webhooks(limit=10) == []
     due(store_driver, first.sendings[0].id)
     assert store_driver.store.deliveries.list_due_webhooks(limit=10) == ["wh_a"]
     second = take(store_driver)
     assert [each.tries for each in second.sendings] == [2]
     end(store_driver, first, Delivered())
-    assert (
-        store_driver.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING
-    ), "no word of the past"
+    assert store_driver.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING
     end(store_driver, second, Delivered(), status=204)
     found = store_driver.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None)
     assert found.state is DeliveryState.DELIVERED
@@ -253,7 +249,7 @@ def test_failed_round_backs_off_then_probes(store_driver: StoreDriver) -> None:
     assert len(probe.sendings) == 1
     assert probe.failures == 1
     end(store_driver, probe, Delivered())
-    assert len(take(store_driver).sendings) == 2, "it is back: all that wait"
+    assert len(take(store_driver).sendings) == 2
     assert store_driver.store.webhooks.get_webhook("wh_a", None).failures == 0
 
 
@@ -266,12 +262,12 @@ def test_exhausted_delivery_is_dead_lettered_without_webhook(store_driver: Store
     assert delivery.state is DeliveryState.FAILED
     [letter] = store_driver.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items
     assert "https://" not in f"{letter.reason} {letter.payload}", (
-        "addresses carry secrets; who reads letters sees the host"
+        "URLs may contain secrets, so dead letters show only the host"
     )
     assert (letter.subject, letter.session_id, letter.code) == (delivery.id, "s1", "webhook_exhausted")
     assert store_driver.store.dead_letters.get_dead_letter(letter.id, None).payload["body"] == found.sendings[0].body
     assert store_driver.events()[-1] == "dead_letter.added"
-    assert list_deliveries(store_driver) == [("run.completed", "a")], "or it would go on for ever"
+    assert list_deliveries(store_driver) == [("run.completed", "a")]
     store_driver.audit()
 
     again = store_driver.store.deliveries.redeliver("wh_a", delivery.id, None, by="someone")
@@ -320,9 +316,7 @@ def test_a_redelivery_has_the_same_id_and_body(store_driver: StoreDriver) -> Non
     assert [(each.id, each.body) for each in second.sendings] == [(each.id, each.body) for each in first.sendings]
     store_driver.store.deliveries.redeliver("wh_a", first.sendings[0].id, None, by="someone")
     end(store_driver, second, Delivered())
-    assert (
-        store_driver.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING
-    ), "asked for meanwhile"
+    assert store_driver.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING
 
 
 @pytest.mark.parametrize(
@@ -341,7 +335,7 @@ def test_gone_or_failing_webhook_is_deactivated(store_driver: StoreDriver, verdi
     rows = store_driver.behind.query("SELECT actor, subject FROM audit WHERE action = 'webhook.deactivated'")
     assert rows == [("webhooks", "wh_a")]
     end_run(store_driver, "c")
-    assert len(list_deliveries(store_driver)) == 2, "nothing new is told"
+    assert len(list_deliveries(store_driver)) == 2
     assert take(store_driver).wait is None
     with pytest.raises(Conflict):
         store_driver.store.deliveries.redeliver(
@@ -351,7 +345,7 @@ def test_gone_or_failing_webhook_is_deactivated(store_driver: StoreDriver, verdi
         store_driver.store.deliveries.add_test_delivery("wh_a", None, by="someone")
     on = store_driver.store.webhooks.update_webhook("wh_a", None, {"active": True}, by="someone")
     assert (on.active, on.failures, on.off_reason, on.not_before) == (True, 0, None, None)
-    assert store_driver.store.deliveries.list_due_webhooks(limit=10) == ["wh_a"], "what was pending goes on"
+    assert store_driver.store.deliveries.list_due_webhooks(limit=10) == ["wh_a"]
 
 
 def test_failed_test_delivery_has_no_side_effects(store_driver: StoreDriver) -> None:
@@ -390,7 +384,7 @@ def test_webhooks_are_kept_listed_changed_and_deleted(store_driver: StoreDriver)
     taken = take(store_driver)
     store_driver.store.webhooks.delete_webhook("wh_a", None, by="x")
     assert take(store_driver) == DeliveryBatch(webhook_id="wh_a")
-    assert not end(store_driver, taken, Delivered()), "what is on its way finds nothing any more"
+    assert not end(store_driver, taken, Delivered())
     for look in (store_driver.store.webhooks.get_webhook, store_driver.store.deliveries.list_deliveries):
         with pytest.raises(NotFound):
             look("wh_a", None)
@@ -497,5 +491,5 @@ def test_concurrent_operations_do_not_deadlock(store_driver: StoreDriver) -> Non
         each.webhook_id for each in store_driver.store.deliveries.list_deliveries("wh_b", None, limit=1_000).items
     } == {"wh_b"}
     b = {each.id for each in store_driver.store.deliveries.list_deliveries("wh_b", None, limit=1_000).items}
-    assert {sent[delivery, 1] for delivery in b} == {1}, "one try each"
+    assert {sent[delivery, 1] for delivery in b} == {1}
     store_driver.audit()

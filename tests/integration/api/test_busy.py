@@ -175,7 +175,7 @@ def test_steer_concurrency_limit_does_not_block_submits(apis: Deployment) -> Non
         answer = http.post(f"/v1/sessions/{of}/runs", json={"input": "one more", "on_busy": "steer"})
         assert (answer.status_code, answer.headers["retry-after"]) == (503, "2")
         assert http.post(f"/v1/sessions/{of}/runs", json={"input": "a run"}).status_code == 202
-    assert apis.store.commands.take_commands(WORKER) == [], "nothing was said"
+    assert apis.store.commands.take_commands(WORKER) == []
 
 
 def test_steer_times_out_on_unresponsive_worker(apis: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -189,7 +189,7 @@ def test_steer_times_out_on_unresponsive_worker(apis: Deployment, monkeypatch: p
         body = {"input": "never taken", "on_busy": "steer"}
         answer = http.post(f"/v1/sessions/{of}/runs", json=body)
     assert (answer.status_code, answer.json()["code"]) == (503, "worker_silent")
-    assert apis.store.commands.take_commands(WORKER) == [], "it is not said later"
+    assert apis.store.commands.take_commands(WORKER) == []
 
 
 @pytest.mark.parametrize(

@@ -89,7 +89,7 @@ def test_run_key_can_submit_read_and_await_child(api: Deployment, agent: Agent) 
     opened = agent.session(title="review")
     assert opened.status_code == 201, opened.text
     session = opened.json()
-    assert (session["lane"], session["parent_run_id"]) == ("far/shell", agent.run.id), "where its parent is"
+    assert (session["lane"], session["parent_run_id"]) == ("far/shell", agent.run.id)
     child = agent.submit(session["id"], "review it").json()["id"]
     shown = agent.http.get(f"/runs/{child}").json()
     assert (shown["parent_run_id"], shown["class"], shown["status"]) == (agent.run.id, "subagent", "queued")
@@ -99,7 +99,7 @@ def test_run_key_can_submit_read_and_await_child(api: Deployment, agent: Agent) 
     with agent.http.stream("GET", f"/runs/{child}/events") as streamed:
         assert api.work(session["id"], output="reviewed") == child
         told = "".join(streamed.iter_text())
-    assert "run.completed" in told, "and the stream has ended"
+    assert "run.completed" in told
     assert agent.http.get(f"/runs/{child}/result").json()["output"] == "reviewed"
     assert agent.http.get(f"/runs/{child}/output").text == "reviewed"
     assert [each["attempt"] for each in agent.http.get(f"/runs/{child}/attempts").json()["items"]] == [1]
@@ -145,7 +145,7 @@ def test_run_key_gets_404_except_for_direct_children(api: Deployment, one: Agent
         assert code(one.http.get(f"/sessions/{session}")) == (404, "not_found")
         assert code(one.http.delete(f"/sessions/{session}")) == (404, "not_found")
     refused = code(one.submit(one.run.session_id))
-    assert refused == (409, "own_session"), "it would wait for itself"
+    assert refused == (409, "own_session"), "a run cannot wait for itself"
     for method in ("GET", "DELETE"):
         assert code(one.http.request(method, f"/sessions/{one.run.session_id}")) == (404, "not_found")
     # Cancelling a child also cancels its descendants.
@@ -193,7 +193,7 @@ def test_invalid_child_submit_is_rejected(one: Agent) -> None:
         {"session_id": session, "input": text, "parent_run_id": run} for text, run in (("bad", "x"), ("good", None))
     ]
     bad, good = one.http.post("/runs:batch", json={"items": items}).json()["items"]
-    assert bad["error"]["code"] == "not_its_child" and good["status"] == "queued", "each member has its own answer"
+    assert bad["error"]["code"] == "not_its_child" and good["status"] == "queued"
     [left] = one.http.get("/runs").json()["items"]
     assert (left["input"], left["parent_run_id"]) == ("good", one.run.id)
 
@@ -261,7 +261,9 @@ def test_later_attempt_finds_existing_children(api: Deployment, agent: Agent) ->
         agent.http.post(f"/runs/{child}/cancel"),
     ):
         assert code(answer) == (401, "unauthorized")
-    assert api.store.runs.get_run(RunId(child), None).status is RunStatus.QUEUED, "children of a lost attempt go on"
+    assert api.store.runs.get_run(RunId(child), None).status is RunStatus.QUEUED, (
+        "children survive their parent's lost attempt"
+    )
 
     again = Agent(api, api.start(agent.run.session_id))
     assert again.fence.attempt == agent.fence.attempt + 1
@@ -296,7 +298,7 @@ def test_streams_per_run_key_are_limited(one: Agent, monkeypatch: pytest.MonkeyP
         for _ in range(2):
             answer = opened.enter_context(one.http.stream("GET", path, params={"keep_alive": 1}))
             reading.append(answer.iter_text())
-            assert next(reading[-1]), "it has begun"
+            assert next(reading[-1])
         with one.http.stream("GET", path) as refused:
             assert refused.status_code == 429
             assert json.loads(refused.read())["code"] == "too_many_readers"

@@ -43,7 +43,7 @@ def test_submit_wait_and_read_result(apis):
         apis.work(session, output="hi")
         done = waiting.result(20)
     assert done["status"] == "completed"
-    assert client.wait(run["id"], timeout=0)["status"] == "completed", "one that has ended is not waited for"
+    assert client.wait(run["id"], timeout=0)["status"] == "completed"
     assert client.result(run["id"])["output"] == "hi"
     assert client.attempts(run["id"])[0]["attempt"] == 1
     assert client.steps(run["id"]) == []
@@ -145,7 +145,7 @@ def test_wait_and_stream_time_out(api):
         client.wait(run, timeout=timedelta(seconds=1.5))
     with pytest.raises(TimeoutError):
         list(client.stream(run, timeout=0.2))
-    assert client.run(run)["status"] == "queued", "the run goes on"
+    assert client.run(run)["status"] == "queued"
 
 
 def test_wait_survives_api_restart(api):
@@ -259,7 +259,7 @@ def test_lost_response_is_retried_with_same_key(pauses):
     assert len(keys[0]) >= 32
     assert pauses == sorted(pauses) or max(pauses) < 1
     client.submit("ses_1", "x")
-    assert transport.requests[-1].headers["idempotency-key"] != keys[0], "another submit has another key"
+    assert transport.requests[-1].headers["idempotency-key"] != keys[0]
 
 
 def test_retry_after_is_honoured(pauses):

@@ -43,7 +43,7 @@ def test_stream_ends_when_key_is_revoked(api):
             lines = response.iter_lines()
             assert "event: run.queued" in [next(lines) for _ in range(5)]
             client.revoke_key(made["id"])
-            assert list(lines).count(": keep-alive") < 5, "and then it has ended"
+            assert list(lines).count(": keep-alive") < 5
         assert http.get(path, headers=headers).status_code == 401
 
 
@@ -235,8 +235,8 @@ def test_reset_when_older_events_are_gone(api, sqlite_url):
     ]  # fmt: skip
     events.close()
     assert next(client.stream(run, after=2, timeout=20)).type == "reset"
-    assert next(client.stream(session, timeout=20)).number == 5, "who asks for no number is told no loss"
-    assert next(client.stream(session, after=4, timeout=20)).number == 5, "nothing behind 4 is missing"
+    assert next(client.stream(session, timeout=20)).number == 5
+    assert next(client.stream(session, after=4, timeout=20)).number == 5
     with engine.begin() as connection:
         connection.execute(text("DELETE FROM run_events"))
     assert (next(client.stream(session, after=6, timeout=20))).number == 7

@@ -316,7 +316,7 @@ def test_foreign_workspace_ids_return_404(shared_api, call, ids, routes):
         }
         never = call(shared_api.secrets["foreigner"], method, path, body, nothing)
         assert never.status_code == 404
-        assert sorted(answer.json()) == sorted(never.json()), "a foreign id looks like one that never was"
+        assert sorted(answer.json()) == sorted(never.json()), "another workspace's ID looks like an unknown ID"
     assert tried >= 19
     assert snapshot(shared_api, ids) == before
 
@@ -416,7 +416,7 @@ def test_keys_over_http(shared_api):
             headers = {"authorization": f"bearer {secret}"}
             assert other.get("/v1/runs", headers=headers).status_code == 200
             assert http.delete(f"/v1/keys/{key_id}").json()["revoked_at"]
-            assert other.get("/v1/runs", headers=headers).status_code == 401, "at once where it was revoked"
+            assert other.get("/v1/runs", headers=headers).status_code == 401
         for body in (
             {"name": "k", "workspace": "foreign", "scopes": ["admin"]},
             {"name": "k", "workspace": "foreign", "scopes": []},
@@ -454,7 +454,7 @@ def test_a_key_revoked_elsewhere_works_for_a_bounded_time(shared_api):
     digest = api_keys.digest(made.secret)
     key, until = keyring._cache[digest]
     keyring._cache[digest] = (key, until - KEY_CACHE_SECONDS - 0.001)
-    assert keyring.get_cached(made.secret) is None, "after that SQL is asked again"
+    assert keyring.get_cached(made.secret) is None
 
 
 def test_workspaces_over_http(shared_api):
@@ -467,7 +467,7 @@ def test_workspaces_over_http(shared_api):
         assert http.post("/v1/workspaces", json={"name": "w", "weight": 0}).status_code == 400
         changed = http.patch("/v1/workspaces/third", json={"weight": 5}).json()
         assert changed["weight"] == 5
-        assert changed["max_queued_runs"] == 1, "what is absent stays"
+        assert changed["max_queued_runs"] == 1
         assert http.get(f"/v1/workspaces/{made.json()['id']}").json()["name"] == "third"
         session = http.post("/v1/sessions", json={"agent": "shell", "workspace": "third"}).json()
         assert session["workspace_id"] == made.json()["id"]

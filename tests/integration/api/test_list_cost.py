@@ -35,6 +35,6 @@ def test_list_cost_is_independent_of_history_size(api, sqlite_url):
             with api.http(who) as http:
                 for name, path in PAGES.items():
                     costs.setdefault((who, name), []).append(count_instructions(http, path))
-    assert costs["admin", "runs"][0] > 10, "no instructions were counted"
+    assert costs["admin", "runs"][0] > 10
     grown = {page: (few, many) for page, (few, many) in costs.items() if many > MAX_RATIO * few + 5}
     assert not grown, str(grown)

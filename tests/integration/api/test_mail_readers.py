@@ -83,7 +83,7 @@ def test_subscriber_gets_backlog_by_priority_then_live_messages(client: Client, 
     client.send_message(box, "live 1")
     first.wait(5)
     client.send_message(box, "live 2", priority="critical")
-    assert first.wait(6) == second.wait(6) == [*stored, "live 1", "live 2"], "every subscriber gets all"
+    assert first.wait(6) == second.wait(6) == [*stored, "live 1", "live 2"]
     late = Reader(client, box, priorities=["critical", "urgent"])
     assert late.wait(3) == ["stored 2", "live 2", "stored 3"]
     client.delete_mailbox(box)
@@ -147,11 +147,11 @@ def test_concurrent_sends_cause_no_gaps_or_duplicates(apis: Deployment) -> None:
     resumed.wait(140)
     assert sorted(early.payloads) == sorted(everything)
     both = [one["payload"].decode() for one in part] + resumed.payloads
-    assert sorted(both) == sorted(everything), "nothing lost, nothing twice"
+    assert sorted(both) == sorted(everything)
     for got in (early.got, part + resumed.got):
         for word in words:
             seqs = [one["seq"] for one in got if one["priority"] == word]
-            assert seqs == sorted(seqs), "in order inside a priority"
+            assert seqs == sorted(seqs)
 
 
 def test_subscriber_receives_messages_from_other_processes(apis: Deployment) -> None:
@@ -185,7 +185,7 @@ def test_idle_stream_sends_keepalives_until_mailbox_expires(shared_api: Deployme
     assert ": keep-alive" in seen
     at = seen.index("event: gone")
     assert json.loads(seen[at + 1].removeprefix("data: "))["address"] == box
-    assert seen[-2:] == [seen[at + 1], ""], "and then it is closed"
+    assert seen[-2:] == [seen[at + 1], ""]
     eventually(lambda: readers(shared_api) == 0)
     with pytest.raises(NotFound):
         next(client.subscribe(box, timeout=5))
@@ -215,7 +215,7 @@ def test_critical_message_overtakes_slow_reader_backlog(shared_api: Deployment, 
             if len(order) == 21:
                 break
     assert sorted(order) == sorted([*(f"{number:02}x" for number in range(20)), "now"])
-    assert order.index("now") < 20, "before what was not sent yet"
+    assert order.index("now") < 20
     eventually(lambda: readers(shared_api) == 0)
 
 
@@ -230,7 +230,7 @@ def test_readers_per_key_are_limited(
             assert (second.status_code, second.json()["code"]) == (429, "too_many_readers"), second.text
             waiting = http.post(f"/v1/mailboxes/{box}/receive", json={"wait_seconds": 5})
             assert (waiting.status_code, waiting.json()["code"]) == (429, "too_many_readers")
-            assert http.post(f"/v1/mailboxes/{box}/receive", json={}).status_code == 200, "this one does not wait"
+            assert http.post(f"/v1/mailboxes/{box}/receive", json={}).status_code == 200
         monkeypatch.setattr(mailbox_notifier, "MAX_READERS", 1)
         with shared_api.http("operator") as http:
             answer = http.get(f"/v1/mailboxes/{box}/subscribe")
@@ -326,7 +326,7 @@ def test_a_receive_waits_without_a_thread(shared_api: Deployment, client: Client
         for number in range(count):
             client.send_message(box, str(number))
         got = [one.result(30).json()["items"] for one in waiting]
-    assert sorted(int(item["payload"]) for items in got for item in items) == list(range(count)), "each to one"
+    assert sorted(int(item["payload"]) for items in got for item in items) == list(range(count))
     assert readers(shared_api) == 0
 
 
@@ -432,7 +432,7 @@ def test_stream_ends_when_key_is_revoked(shared_api: Deployment, monkeypatch: py
         lines = response.iter_lines()
         assert "event: message" in [next(lines) for _ in range(6)]
         client.revoke_key(made["id"])
-        assert list(lines).count(": keep-alive") < 3, "and then it has ended"
+        assert list(lines).count(": keep-alive") < 3
 
 
 def test_a_stream_of_an_agent_ends_with_its_attempt(shared_api: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -478,7 +478,7 @@ def test_streams_end_when_api_drains(api: Deployment) -> None:
     with stream(api, box) as lines:
         eventually(lambda: readers(api) == 1)
         api.state.drain()
-        assert "event: gone" not in list(lines), "the mailbox is not"
+        assert "event: gone" not in list(lines)
     with api.http("runner") as http:
         assert http.get(f"/v1/mailboxes/{box}/subscribe").status_code == 503
 

@@ -54,7 +54,7 @@ def test_only_named_mailboxes_are_publicly_listed(client: Client) -> None:
     assert public["new"] and public["public"] and public["description"] == "what waits"
     again = client.create_mailbox(public["address"], ttl=1, description="other")
     assert not again["new"]
-    assert {**again, "new": True} == public, "the first one stands"
+    assert {**again, "new": True} == public
     listed = [one["address"] for one in client.mailboxes()]
     assert public["address"] in listed and private["address"] not in listed
     assert client.mailbox(private["address"])["id"] == private["id"]
@@ -300,7 +300,7 @@ def test_exceeded_limits_raise_typed_errors(apis: Deployment) -> None:
         client.send_message(box, "3")
         full = http.post(f"/v1/mailboxes/{box}/messages", content=b"4")
         assert (full.status_code, full.json()["code"]) == (429, "mailbox_full"), full.text
-        assert full.json()["hint"], "what to do"
+        assert full.json()["hint"]
         assert full.headers["retry-after"]
     with pytest.raises(LimitReached) as caught:
         client.send_message(box, "4")

@@ -207,7 +207,7 @@ def test_pool_metric_is_unavailable_while_load_is_uncertain(apis: Deployment) ->
         "pool": "default", "value": 1, "ready": 1, "running": 0, "waiting": 0, "slots": 0,
     }  # fmt: skip
     started = take(apis, session)
-    assert client.pool_metric("default")["value"] == 1, "what runs is load"
+    assert client.pool_metric("default")["value"] == 1
     apis.settle(started)
     assert client.pool_metric("default")["value"] == 0
     assert client.pool_metric("nowhere")["value"] == 0
@@ -234,7 +234,7 @@ def test_gauges_clear_for_empty_pools_and_on_leadership_loss(apis: Deployment) -
     )
     submit(apis, "shell", 1)
     unsure()
-    assert context.telemetry.value("oah_pool_load", pool="default") is None, "it could be more"
+    assert context.telemetry.value("oah_pool_load", pool="default") is None
     assert context.telemetry.value("oah_pool_ready", pool="default") == 1
     unsure.clear()
     assert b"oah_pool_ready{" not in context.exposition()[0]
@@ -253,7 +253,7 @@ def test_the_queue_is_repaired_over_http(apis: Deployment, monkeypatch: pytest.M
     pages = list(client.queue_faults())
     assert [page["part"] for page in pages] == ["sessions", "owners", "ready"]
     assert pages[0]["faults"] == {"no_place": [lost]}
-    assert client.queue_session(lost)["broker"]["place"] == "idle", "only looked at"
+    assert client.queue_session(lost)["broker"]["place"] == "idle"
     done = cli(apis, "queue", "repair")
     assert (done["repaired"], done["left"], done["queued_sessions"]) == ([lost], 0, 2)
     assert client.queue_session(lost)["broker"]["place"] == client.queue_session(fine)["broker"]["place"] == "ready"

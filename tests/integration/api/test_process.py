@@ -112,7 +112,7 @@ def test_requests_are_counted_by_template_never_by_id(api):
         text = http.get("/metrics").text
     assert 'route="/v1/runs/{run_id}",status="404"' in text
     assert 'route="other",status="404"' in text
-    assert 'method="GET",route="other",status="401"' in text, "refused before a route was looked for"
+    assert 'method="GET",route="other",status="401"' in text
     assert "run_nothing" not in text
 
 
@@ -156,7 +156,7 @@ def test_the_first_start_makes_an_admin_key(store, tmp_path):
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
     secret = path.read_text().strip()
     assert api_keys.authenticate(store.access, clock, secret).workspace_id is None
-    assert ensure_admin_key(store.access, clock, ids, tmp_path) == path, "a second start keeps it"
+    assert ensure_admin_key(store.access, clock, ids, tmp_path) == path
     assert path.read_text().strip() == secret
     assert len(store.access.list_keys(None)) == 1
     assert sorted(os.listdir(tmp_path)) == sorted({"admin.key", *[n for n in os.listdir(tmp_path) if "oah.db" in n]})
@@ -218,8 +218,8 @@ def test_the_health_snapshot(apis):
     client.submit(shells[2], "behind the active one")
     # SQL counts can be cached for 20 times the query duration.
     found = eventually(lambda: now if (now := client.queue())["staleReadySessionCount"] == 1 else None)
-    assert found["uniqueReadySessionCount"] == 4, "the broker was not told of the start"
-    assert found["readySessionCount"] == 3, "nobody serves exec"
+    assert found["uniqueReadySessionCount"] == 4
+    assert found["readySessionCount"] == 3
     assert found["readyQueueDepth"] == 4
     assert found["subagentReadySessionCount"] == 1
     assert found["subagentReadyQueueDepth"] == 2
@@ -227,7 +227,7 @@ def test_the_health_snapshot(apis):
     assert found["oldestSchedulableReadyAgeMs"] >= 0
     assert (found["globalActiveWorkers"], found["globalBusyWorkers"]) == (2, 1)
     assert (found["remoteActiveWorkers"], found["remoteBusyWorkers"]) == (2, 1)
-    assert (found["slotCapacity"], found["busyWorkers"], found["idleWorkers"]) == (0, 0, 0), "none is of this process"
+    assert (found["slotCapacity"], found["busyWorkers"], found["idleWorkers"]) == (0, 0, 0)
     assert found["availableIdleCapacity"] == 6
     assert found["readySessionsPerActiveWorker"] == 1.5
     assert (found["subagentReserveTarget"], found["subagentReserveDeficit"]) == (1, 0)
@@ -288,7 +288,7 @@ def test_submit_does_not_wait_for_slow_broker(api):
     assert len(more) == 5, "all were answered while the broker hung"
     go.append(1)
     eventually(lambda: sum(entered) == 6)
-    assert len(entered) == 2, "those who waited went in one call"
+    assert len(entered) == 2, "waiting submits are enqueued in one call"
 
 
 def test_backpressure_leaves_the_rest_to_the_relay(api):

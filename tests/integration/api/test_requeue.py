@@ -137,7 +137,7 @@ def test_requeue_by_filter_creates_job_with_outcomes(system: Deployment) -> None
     assert [run["status"] for run in client.runs(status="failed")] == []
     audited = client.audit(action="run.requeued")
     assert {row["data"]["job_id"] for row in audited} == {job["id"]} and len(audited) == 12
-    assert sum(lane.sessions for lane in system.broker.queue_stats().ready) == 1, "the broker has heard"
+    assert sum(lane.sessions for lane in system.broker.queue_stats().ready) == 1
     assert client.jobs(kind="requeue", state="completed")[0]["id"] == job["id"]
 
 

@@ -133,7 +133,7 @@ def test_cancel_of_a_queued_an_active_and_an_ended_run(apis):
         assert answer.json()["result"] == "removed"
         eventually(lambda: place(apis, session["id"]) is Placement.READY)
         assert http.post(f"/v1/runs/{first}/cancel").json()["result"] == "removed"
-        assert place(apis, session["id"]) is Placement.IDLE, "nothing eligible is left"
+        assert place(apis, session["id"]) is Placement.IDLE
         assert http.post(f"/v1/runs/{first}/cancel").json()["result"] == "too_late"
 
         third = submit(http, session["id"]).json()["id"]
@@ -199,7 +199,7 @@ def test_closing_a_session(apis):
         session = new_session(http)
         assert http.delete(f"/v1/sessions/{session['id']}").json()["state"] == "closed"
         problem(submit(http, session["id"]), 409, "session_closed")
-        assert http.delete(f"/v1/sessions/{session['id']}").json()["state"] == "closed", "once more changes nothing"
+        assert http.delete(f"/v1/sessions/{session['id']}").json()["state"] == "closed"
 
         busy = new_session(http)["id"]
         first, second = (submit(http, busy).json()["id"] for _ in range(2))
@@ -355,7 +355,7 @@ def test_submit_succeeds_during_broker_outage(apis):
             apis.store.queues, SessionPlacement(apis.store, apis.broker), apis.context.telemetry, timedelta(0)
         )
         assert relay(EPOCH) == 1
-        assert place(apis, session) is Placement.READY, "the relay has repeated it"
+        assert place(apis, session) is Placement.READY
         apis.work(session)
         assert submit(http, session).status_code == 202
         eventually(lambda: place(apis, session) is Placement.READY)

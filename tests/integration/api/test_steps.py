@@ -104,7 +104,7 @@ def test_invalid_agent_report_is_rejected(agent: Agent, word: str, body: dict[st
 def test_progress_and_waiting(api: Deployment, agent: Agent) -> None:
     said = agent.say("progress", text="half way", percent=50)
     assert said.status_code == 202 and said.json()["event"] > 0
-    assert agent.say("progress").json()["event"] is None, "a moment later"
+    assert agent.say("progress").json()["event"] is None
     waiting = agent.say("wait", reason="may I?")
     assert (waiting.status_code, waiting.json()["status"]) == (202, "waiting_tool")
     with api.http("reader") as reader:
@@ -153,7 +153,7 @@ def test_run_key_expires_with_attempt(api: Deployment, agent: Agent, end: str) -
     else:
         if end == "cancelled":
             api.store.runs.cancel(agent.run.id, None, by="somebody")
-            assert agent.say("progress").status_code == 202, "only asked to stop"
+            assert agent.say("progress").status_code == 202
         api.store.attempts.release([agent.fence])
     for word, body in (("progress", {}), ("steps", {"name": "x"}), ("wait", {"reason": "x"}), ("resume", {})):
         answer = agent.http.post(f"/v1/runs/{agent.run.id}/{word}", json=body)
@@ -257,7 +257,7 @@ def test_concurrent_inputs_are_limited(api: Deployment, agent: Agent) -> None:
             others.enter_context(api.state.reserve_steer())
         answer = send_input(api, agent)
     assert (answer.status_code, answer.headers["retry-after"]) == (503, "2")
-    assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "nothing was said"
+    assert api.store.commands.take_commands(WorkerId(WORKER)) == []
 
 
 def test_input_for_a_run_that_does_not_wait_is_a_conflict(api: Deployment, agent: Agent) -> None:
@@ -282,7 +282,7 @@ def test_input_to_unresponsive_worker_returns_503(
     agent.say("wait", reason="may I?")
     answer = send_input(api, agent)
     assert (answer.status_code, answer.json()["code"]) == (503, "worker_silent")
-    assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "and will not be said later"
+    assert api.store.commands.take_commands(WorkerId(WORKER)) == []
     assert api.store.runs.get_run(agent.run.id, None).status is RunStatus.WAITING_TOOL
 
 
@@ -331,12 +331,10 @@ def test_answer_is_accepted_only_once(api: Deployment, asked: Agent) -> None:
         1,
         "waiting_tool",
     )
-    assert api.store.steps.get_open_waits([asked.run.id])[asked.run.id].data["answer"]["text"] == "2", (
-        "a choice, by its key"
-    )
+    assert api.store.steps.get_open_waits([asked.run.id])[asked.run.id].data["answer"]["text"] == "2"
     again = send_input(api, asked, "yes")
     assert (again.status_code, again.json()["code"]) == (409, "already_answered")
-    assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "it is no command: it waits for a slot"
+    assert api.store.commands.take_commands(WorkerId(WORKER)) == []
 
 
 def test_invalid_answer_is_rejected_with_choices(api: Deployment, asked: Agent) -> None:

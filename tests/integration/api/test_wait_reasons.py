@@ -50,7 +50,7 @@ def test_diagnosis_is_scoped_to_workspace(api):
         assert (waiting["run_id"], waiting["session_id"]) == (run_id, session)
         assert waiting["wait_reason"]["code"] == "no_worker"
         assert found["waiting_reasons"] == {"no_worker": 1}
-        assert http.get("/v1/diagnosis").json()["waiting"] == [], "not for long enough"
+        assert http.get("/v1/diagnosis").json()["waiting"] == []
         problem(http.get("/v1/diagnosis", params={"waiting_seconds": -1}), 422, "invalid_request")
     with api.http("foreigner") as http:
         found = http.get("/v1/diagnosis", params={"waiting_seconds": 0}).json()
@@ -64,6 +64,6 @@ def test_operator_can_clear_unkillable_hold(api):
         problem(runner.post(f"/v1/sessions/{session}/resume", params={"unkillable": "true"}), 403, "forbidden")
         found = http.get("/v1/diagnosis").json()
         assert [one["session_id"] for one in found["unkillable"]] == [session]
-        assert http.post(f"/v1/sessions/{session}/resume").json()["holds"], "a resume is no such word"
+        assert http.post(f"/v1/sessions/{session}/resume").json()["holds"]
         assert http.post(f"/v1/sessions/{session}/resume", params={"unkillable": "true"}).json()["holds"] == []
         assert http.get("/v1/diagnosis").json()["unkillable"] == []

@@ -91,7 +91,7 @@ def test_deliveries_of_a_workspace_through_the_client(api: Deployment) -> None:
     assert client.webhook_deliveries(webhook, state="failed") == []
     assert len(client.webhook_deliveries(webhook, limit=2)) == 2
     assert client.webhook_delivery(webhook, found[0]["id"]) == found[0]
-    assert foreign.webhook_deliveries(theirs) == [], "of the other workspace nothing is told"
+    assert foreign.webhook_deliveries(theirs) == []
     for call in (foreign.webhook, foreign.webhook_deliveries, foreign.test_webhook, foreign.delete_webhook):
         with pytest.raises(NotFound):
             call(webhook)

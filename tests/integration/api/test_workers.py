@@ -30,7 +30,7 @@ def test_fleet_capacity_uses_maximum_slots(shown: Deployment) -> None:
     assert (by_name["pressed"]["pressure"], by_name["pressed"]["disk_ratio"]) == (["memory", "disk"], 0.97)
     queue = shown.client().queue()
     assert (queue["globalSlotCapacity"], queue["globalBusySlots"]) == (24, 11)
-    assert queue["availableIdleCapacity"] == 6 + 1 + 0, "nobody gives anything to a machine under pressure"
+    assert queue["availableIdleCapacity"] == 6 + 1 + 0
 
 
 def test_cli_tables_show_slots_and_pressure(shown: Deployment) -> None:
@@ -47,10 +47,10 @@ def test_wait_reason_reports_pressure_or_full_workers(shown: Deployment) -> None
     assert shown.broker.acquire_leadership("controller", lease=timedelta(minutes=5))
     python = client.create_session("python")["id"]
     run = client.submit(python, "x")["id"]
-    assert client.run(run)["wait_reason"]["code"] == "dispatching", "the elastic one has room"
+    assert client.run(run)["wait_reason"]["code"] == "dispatching"
     shown.report_worker(name="elastic", slots=8, busy=8, profiles=("shell", "python"))
     reason = client.run(run)["wait_reason"]
-    assert (reason["code"], reason["workers"]) == ("no_free_slot", 3), "one slot is free, it takes three"
+    assert (reason["code"], reason["workers"]) == ("no_free_slot", 3)
     for name in ("elastic", "heavy"):
         shown.report_worker(name=name, pressure=("load",))
     reason = client.run(run)["wait_reason"]

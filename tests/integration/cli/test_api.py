@@ -111,7 +111,7 @@ def test_messages_for_an_agent(session: str) -> None:
     assert call("run", "wait", as_run["run_id"]).exit_code == 0
     assert document("run", "show", as_run["run_id"])["kind"] == "prompt"
     shown = call("session", "wake", session)
-    assert "not woken: nothing_waits" in shown.stdout, "a shell takes no messages: what waited is a dead letter"
+    assert "not woken: nothing_waits" in shown.stdout
     assert call("session", "send", "ses_nothing", "x").exit_code == 3
 
 
@@ -175,7 +175,7 @@ def test_busy_session_supports_steer_interrupt_and_force_cancel(session: str) ->
     assert (answers.exit_code, answers.stdout) == (3, f"{live} signalled\n{waiting} removed\n")
     assert "run_none" in answers.stderr
     assert call("run", "wait", urgent).exit_code == 0
-    assert time.monotonic() - begun < 14, "the ladder alone takes 15 s"
+    assert time.monotonic() - begun < 14, "kill escalation alone takes 15 s"
     assert document("run", "show", live)["stop_reason"] == "interrupt"
     items = json.loads(call("run", "cancel", live, waiting, "--json").stdout)["items"]
     assert [item["result"] for item in items] == ["too_late", "too_late"]
@@ -218,7 +218,7 @@ def test_fleet_and_operations() -> None:
     assert healthy.exit_code == 0, healthy.stdout
     shown = call("top", "--once").stdout
     assert worker["name"] in shown
-    assert all(name in shown.split() for name in ("running", "waiting", "slots", "desired", "p95")), "80 columns do"
+    assert all(name in shown.split() for name in ("running", "waiting", "slots", "desired", "p95"))
 
 
 def test_statistics_include_worker_reported_waits(session: str) -> None:

@@ -75,7 +75,7 @@ def test_repair_needs_the_stores() -> None:
 
 def test_agent_check_names_the_fault(short_tmp: Path) -> None:
     listed = call("agent", "check", "--json")
-    assert listed.exit_code == 0, "what only the package speaks of may be missing"
+    assert listed.exit_code == 0
     assert {item["name"] for item in json.loads(listed.stdout)["items"] if item["shipped"]} > {"shell", "codex"}
     directory = short_tmp / "d" / "agents.d"
     directory.mkdir(parents=True)

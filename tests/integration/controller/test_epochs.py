@@ -109,7 +109,7 @@ def test_dead_worker_runs_are_recovered_after_flush(make_world: MakeWorld) -> No
     world.lead(0)
     world.advance(L - 0.5)
     world.lead(0)
-    assert _status(world, run.id) is RunStatus.RUNNING, "the shard has not been open for a lease"
+    assert _status(world, run.id) is RunStatus.RUNNING
     world.advance(2.0)
     world.lead(0)
     assert _status(world, run.id) is RunStatus.QUEUED
@@ -242,7 +242,7 @@ def test_an_old_snapshot_under_the_same_epoch_is_healed_by_reconcile(make_world:
     assert [_place(world, 0), _place(world, 1)] == [Placement.READY, Placement.IDLE]
     world.lead(0, "epoch", "sweep", "audit", "reconcile")
     world.workers["w1"].renew()
-    assert _place(world, 0) is Placement.LEASED, "the owner's mark brings its lease back"
+    assert _place(world, 0) is Placement.LEASED
     world.advance(2.1)
     world.workers["w1"].renew()
     world.workers["w1"].mark()

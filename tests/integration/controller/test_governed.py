@@ -44,7 +44,7 @@ def test_pauses_and_caps_survive_flush(make_world: MakeWorld) -> None:
     world.redis.client.flushall()
     world.lead(0, "epoch")
     world.workers["w1"].claim(want=3)
-    assert len(world.workers["w1"].entries) == 1, "the shard did not open before it knew"
+    assert len(world.workers["w1"].entries) == 1
     world.store.pauses.drop_cap(group_for_profile(lane.profile), by="key:1")
     world.store.pauses.pause_group(group_for_pool(lane.pool), by="key:1")
     RecomputeCaps(world.store, world.broker, NullTelemetry())(world.leaders[0].epochs.refresh())
@@ -65,4 +65,4 @@ def test_start_of_paused_session_syncs_pause_and_releases_claim(make_world: Make
     assert not worker.entries
     assert world.broker.get_leases(epoch, [world.sessions[0]])[0].place is Placement.READY
     worker.claim(want=1)
-    assert not worker.entries, "it is not claimed again and again"
+    assert not worker.entries

@@ -217,14 +217,14 @@ def test_the_rules_come_from_the_settings() -> None:
     settings = Settings(lease_seconds=6, stale_run_recovery_max_attempts=7)
     rules = build_controller_config(settings)
     assert (rules.lease, rules.margin) == (timedelta(seconds=6), timedelta(seconds=1))
-    assert rules.recovery == Rules(Strategy.FAIL, 7), "in process: nothing is queued again by itself"
+    assert rules.recovery == Rules(Strategy.FAIL, 7)
     rules = build_controller_config(Settings(redis_url="redis://somewhere"))
     assert rules.recovery == Rules(Strategy.REQUEUE_RUNNING, 3)
     assert rules.leader_lease == timedelta(seconds=15)
 
 
 def test_profile_policies_load_despite_an_invalid_file(tmp_path: Path) -> None:
-    assert load_recovery_overrides(tmp_path) == {}, "none of the built-in ones says anything"
+    assert load_recovery_overrides(tmp_path) == {}
     head = 'name = "x"\nkind = "command"\nargv = ["x"]\n'
     (tmp_path / "x.toml").write_text(head + '[recovery]\nstrategy = "fail"\n')
     assert load_recovery_overrides(tmp_path) == {"x": Override(Strategy.FAIL)}

@@ -101,7 +101,7 @@ def test_new_head_run_restarts_mismatch_check(make_world: MakeWorld) -> None:
     leader.services.reconcile.scan(epoch, lambda: True)
     world.store.runs.cancel(first.id, None, by="test")
     world.advance(2.1)
-    assert leader.services.reconcile.recheck(epoch) == 0, "not the same run twice"
+    assert leader.services.reconcile.recheck(epoch) == 0
     world.advance(2.1)
     assert leader.services.reconcile.recheck(epoch) == 1
 
@@ -203,12 +203,12 @@ def test_relay_enqueues_run_missed_by_submit(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0], heard=False).run
     world.lead(0, "relay")
-    assert _place(world) is Placement.IDLE, "younger than two seconds: its submit's business"
+    assert _place(world) is Placement.IDLE, "the relay leaves entries younger than two seconds to the submitter"
     world.advance(2.1)
     world.lead(0, "relay")
     assert _place(world) is Placement.READY
     leader = world.leaders[0]
-    assert leader.services.relay(leader.epochs.current()) == 0, "heard once"
+    assert leader.services.relay(leader.epochs.current()) == 0
     assert _status(world, run.id) is RunStatus.QUEUED
 
 
@@ -239,7 +239,7 @@ def test_caps_count_claimed_sessions(make_world: MakeWorld) -> None:
     epoch = world.leaders[0].epochs.refresh()
     workspace = world.store.runs.get_run(next(iter(world.accepted)), None).workspace_id
     assert len(world.broker.list_active_sessions([group_for_workspace(workspace)])[0]) == 2
-    assert (caps(epoch), caps(epoch), caps(epoch)) == (0, 0, 0), "the broker leases them"
+    assert (caps(epoch), caps(epoch), caps(epoch)) == (0, 0, 0)
     assert len(world.broker.list_active_sessions([group_for_workspace(workspace)])[0]) == 2
 
 

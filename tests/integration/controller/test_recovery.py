@@ -83,7 +83,7 @@ def test_policies(make_world: MakeWorld, strategy: Strategy, status: RunStatus, 
     world.kill("w1", known_dead=True)
     after = _run(world, run.id)
     assert (after.status, after.recovery_state) == (status, state)
-    assert _place(world, run.session_id) is Placement.READY, "what waits behind it goes on"
+    assert _place(world, run.session_id) is Placement.READY
     assert _run(world, later.id).status is RunStatus.QUEUED
 
 

@@ -69,7 +69,7 @@ def test_strict_order_retries_before_later_runs(make_world: MakeWorld) -> None:
     session = world.sessions[0]
     a, b, c = submitted(world, session)
     fail(world, session)
-    assert work(world, session) == [] and work(world, session, "w2") == [], "nothing starts while it waits"
+    assert work(world, session) == [] and work(world, session, "w2") == []
     period(world)
     assert work(world, session) == []
     pass_backoff(world)
@@ -106,7 +106,7 @@ def test_warm_agent_is_kept_during_backoff(make_world: MakeWorld) -> None:
     period(world)
     assert world.broker.get_leases(world.leaders[0].epochs.current(), [session])[0].place is Placement.PARKED
     pass_backoff(world)
-    assert work(world, session, "w2") == [], "it is w1's"
+    assert work(world, session, "w2") == []
     entry = world.workers["w1"].entries[session]
     token = entry.claimed.token
     world.workers["w1"].claim()
@@ -188,11 +188,11 @@ def test_a_worker_dies_with_its_warm_agent_during_the_backoff(make_world: MakeWo
     world.kill("w1")
     for _ in range(int(LEASE / SECOND) + 3):
         period(world)
-    assert work(world, session, "w2") == [], "nobody's, and still held"
+    assert work(world, session, "w2") == []
     pass_backoff(world)
     assert work(world, session, "w2") == [(a, 2), (b, 1), (c, 1)]
     [(recoveries, failures)] = world.sql.rows(f"SELECT recovery_attempts, failed_attempts FROM runs WHERE id = '{a}'")
-    assert (recoveries, failures) == (0, 1), "an owner that is lost between two attempts costs the run nothing"
+    assert (recoveries, failures) == (0, 1), "losing the owner between attempts uses no recovery"
 
 
 def test_cancelling_retry_unblocks_later_runs(make_world: MakeWorld) -> None:

@@ -135,7 +135,7 @@ def test_a_workspace_at_its_cap(world: World) -> None:
             waiting.id
         ].code
         == "no_worker"
-    ), "first of all"
+    )
     facts = world.store.wait_reasons.get_wait_details([waiting.id])[waiting.id]
     assert [(cap.active, cap.most) for cap in facts.caps] == [(1, 1)]
 

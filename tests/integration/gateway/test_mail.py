@@ -184,7 +184,7 @@ def test_message_expiry_is_consistent(gateways: MakeGateway) -> None:
     def over() -> bool:
         asked_at = time.monotonic()
         listed = bool(line.ask(LIST + box)["messages"])
-        assert not listed or asked_at - taken_at < 2, "a second at most after its end"
+        assert not listed or asked_at - taken_at < 2
         return not listed
 
     eventually(over, every=0.1)

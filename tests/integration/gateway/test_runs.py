@@ -75,7 +75,7 @@ def test_run_key_can_send_to_but_not_read_other_session(gateway: Gateway, store_
         agent.say(b"SUB %b 7\r\n" % wanted.encode())
         assert agent.line() == refused_sub(wanted)
     assert agent.ask(subject("ses_1"), b"to myself") == {"msg_id": "1"}
-    assert [each["msg_id"] for each in agent.ask("$mq9.AI.MAILBOX.LIST.ses_1")["messages"]] == ["1"], "its own"
+    assert [each["msg_id"] for each in agent.ask("$mq9.AI.MAILBOX.LIST.ses_1")["messages"]] == ["1"]
 
 
 def test_reply_to_other_session_is_attributed_to_run(gateway: Gateway, store_driver: StoreDriver) -> None:

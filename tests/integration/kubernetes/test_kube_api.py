@@ -93,7 +93,7 @@ def test_sizes_are_written_to_scale_as_a_merge_patch(kube: KubeApi, call: Caller
         ({"spec": {"replicas": 0}}, MERGE, 200),
     ):
         assert call("PATCH", path, body, kind)[0] == code, body
-    assert call("GET", path)[1]["spec"] == {}, "a size of zero is left out"
+    assert call("GET", path)[1]["spec"] == {}
     assert call("PATCH", f"{APPS}/statefulsets/w", {"spec": {"replicas": 2}}, MERGE)[0] == 405
 
 

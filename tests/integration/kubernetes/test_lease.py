@@ -105,13 +105,13 @@ def test_timeout_bounds_trickled_response(kube: KubeApi, machine: Make, where: s
         slow.clock.seconds += 1
 
     kube.on("GET .*/leases/", times=2)(lambda: SlowResponse(where, 4, second))
-    assert slow.cluster.get_lease("x")["metadata"]["name"] == ("" if where == "head" else "xxxx"), "slow, and in time"
+    assert slow.cluster.get_lease("x")["metadata"]["name"] == ("" if where == "head" else "xxxx")
     kube.tricks.clear()
     kube.on("GET .*/leases/")(lambda: SlowResponse(where, 400, second))
     with pytest.raises(Unavailable) as caught:
         slow.lead("a")
     assert caught.value.code == "kubernetes_timeout"
-    assert slow.lead("a"), "the next request has its own time, and another connection"
+    assert slow.lead("a")
 
 
 @pytest.mark.parametrize("skew", [-7200, 0, 7200])
@@ -123,7 +123,7 @@ def test_standby_measures_lease_expiry_on_own_clock(machine: Make, skew: float) 
     assert not second.lead("b")
     assert first.lead("a")
     second.clock.seconds += 0.2
-    assert not second.lead("b"), "it was renewed"
+    assert not second.lead("b")
     second.clock.seconds += 15.1
     assert second.lead("b")
     assert not first.lead("a")
@@ -146,7 +146,7 @@ def test_resignation_allows_immediate_takeover(kube: KubeApi, machine: Make) -> 
     first.lead("a")
     assert not second.lead("b")
     second.election.resign("b")
-    assert first.election.leader() == "a", "only its holder gives it up"
+    assert first.election.leader() == "a"
     first.election.resign("a")
     assert kube.get("leases", "oah-controller")["spec"]["holderIdentity"] == ""
     assert first.election.leader() is None
@@ -225,7 +225,7 @@ def test_busy_server_raises_unavailable(
         first.clock.seconds += retry_after - 0.5
         with pytest.raises(Unavailable, match="request postponed"):
             first.lead("a")
-        assert len(kube.requests) == asked, "it asked to be left alone"
+        assert len(kube.requests) == asked
         first.clock.seconds += 1
     assert first.lead("a")
 
@@ -335,7 +335,7 @@ def test_long_retry_after_does_not_lose_lease(kube: KubeApi, machine: Make) -> N
         first.clock.seconds += 1
     assert leadership.is_leader()
     first.clock.seconds += 5
-    assert leadership.is_leader(), "it was renewed meanwhile"
+    assert leadership.is_leader()
 
 
 def test_unconfirmed_winner_resigns_on_stop(kube: KubeApi, machine: Make) -> None:

@@ -77,7 +77,7 @@ def test_scale_down_removes_idle_pods_then_drains_busy(kube: KubeApi, world_of: 
     two = world.going()
     assert len(two) == 2
     world.passes(leader, 10)
-    assert (world.size, world.going()) == (6, two), "they work, and are waited for"
+    assert (world.size, world.going()) == (6, two)
     for name in two:
         world.units[name].busy = 0
     world.passes(leader, 4)
@@ -98,7 +98,7 @@ def test_statefulset_drains_highest_ordinals(kube: KubeApi, world_of: Worlds) ->
     assert (world.size, world.going()) == (6, {"oah-worker-4", "oah-worker-5"})
     world.units["oah-worker-4"].busy = 0
     world.passes(leader, 4)
-    assert world.size == 6, "the one above it works"
+    assert world.size == 6
     world.units["oah-worker-5"].busy = 0
     world.passes(leader, 4)
     assert (world.size, world.interrupted) == (4, [])
@@ -181,7 +181,7 @@ def test_size_comes_from_spec(kube: KubeApi, cluster: KubernetesClient, kind: st
     del document["spec"]["replicas"]
     kube.put(resource, document)
     state = target.read()
-    assert (state.size, state.settled) == (1, False), "it says nothing: one, as the API server has it"
+    assert (state.size, state.settled) == (1, False)
     document["spec"]["replicas"] = 0
     kube.put(resource, document)
     assert target.read().size == 0
@@ -233,7 +233,7 @@ def test_foreign_and_terminating_pods_are_excluded(kube: KubeApi, cluster: Kuber
     kube.put("pods", {"metadata": {"name": "bare", "labels": {"owner": "w"}}, "spec": {}, "status": {}})
     state = target_of(cluster).read()
     assert (set(state.members), state.settled) == ({four}, False)
-    assert target_of(cluster).select_for_removal(state, [four], 2) == [], "a smaller size would take none of them"
+    assert target_of(cluster).select_for_removal(state, [four], 2) == []
 
 
 # Choosing pods to remove
@@ -251,7 +251,7 @@ def test_statefulset_selection_stops_at_missing_ordinal(kube: KubeApi, cluster: 
     target.resize(target.read(), 11, victims=["w-16"])
     assert kube.get("statefulsets", "w")["spec"]["replicas"] == 11
     left = target.read()
-    assert "w-16" not in left.members, "nothing keeps it, although it is still there"
+    assert "w-16" not in left.members
     assert not left.settled
 
 
@@ -270,9 +270,7 @@ def test_selection_follows_kubernetes_order_then_idle_order(kube: KubeApi, clust
     for pod in (a, b, e, f):
         kube.pod_is(pod, ready=False)
     kube.pod_is(d, ready=False)
-    assert list(target.select_for_removal(target.read(), [b, e], 2)) == [b, e], (
-        "when nobody is ready the cost is heard again"
-    )
+    assert list(target.select_for_removal(target.read(), [b, e], 2)) == [b, e]
 
 
 def test_uncertain_victims_prevent_writes(kube: KubeApi, cluster: KubernetesClient) -> None:
@@ -311,7 +309,7 @@ def test_surplus_victims_are_unmarked(kube: KubeApi, cluster: KubernetesClient) 
     kube.reconcile()
     assert target.read().size == 3
     target.resize(target.read(), 3)
-    assert not any(kube.cost(pod) for pod in kube.pods_of("w")), "those that stay are no longer first"
+    assert not any(kube.cost(pod) for pod in kube.pods_of("w"))
 
 
 def test_stale_deletion_costs_do_not_block_scale_down(kube: KubeApi, cluster: KubernetesClient) -> None:

@@ -70,11 +70,11 @@ def test_a_letter_is_listed_shown_redriven_once_and_purged(apis: Deployment) -> 
         ("refused", "not_found"),
     ]
     run_id = shown["subject"]
-    assert client.run(run_id)["status"] == "failed", "looked at only"
+    assert client.run(run_id)["status"] == "failed"
     done = client.redrive([name])
     assert (done["done"], done["failed"], done["items"][0]["run_id"], done["job"]) == (1, 0, run_id, None)
     assert client.run(run_id)["status"] == "queued"
-    assert apis.broker.get_leases(EPOCH, [SessionId(session)])[0].place == "ready", "the broker has heard of it"
+    assert apis.broker.get_leases(EPOCH, [SessionId(session)])[0].place == "ready"
     again = client.redrive([name])
     assert (again["failed"], again["items"][0]["error"]["code"]) == (1, "already_redriven")
     assert client.dead_letters(state="dead") == []

@@ -46,12 +46,12 @@ def test_only_pending_tasks_are_deduplicated(tasks: RqJobQueue) -> None:
         tasks.enqueue("job", "job_1")
         tasks.enqueue("job", "job_2")
     plain = Queue(QUEUE, connection=tasks.queue.connection)
-    assert plain.job_ids == ["job-job_1", "job-job_2"], "as `rq info` sees it"
+    assert plain.job_ids == ["job-job_1", "job-job_2"]
     perform(tasks, {"job": handler})
     tasks.enqueue("job", "job_1")
     perform(tasks, {"job": handler})
     assert seen == ["job_1", "job_2", "job_1"]
-    assert tasks.queue.connection.keys("rq:job:*") == [], "what is done leaves nothing"
+    assert tasks.queue.connection.keys("rq:job:*") == []
 
 
 def test_failed_task_is_retried_and_can_be_reenqueued(tasks: RqJobQueue) -> None:
@@ -62,7 +62,7 @@ def test_failed_task_is_retried_and_can_be_reenqueued(tasks: RqJobQueue) -> None
     perform(tasks, {"job": broken})
     assert tasks.queue.scheduled_job_registry.get_job_ids() == ["job-job_1"]
     tasks.enqueue("job", "job_1")
-    assert tasks.queue.job_ids == [], "it waits already, for its retry"
+    assert tasks.queue.job_ids == []
     for _ in range(3):
         tasks.queue.connection.zadd(tasks.queue.scheduled_job_registry.key, {"job-job_1": 1})
         due(tasks)
@@ -93,7 +93,7 @@ def test_handler_can_reschedule_task(tasks: RqJobQueue) -> None:
     assert seen == ["d1", "d1"]
     assert tasks.queue.scheduled_job_registry.get_job_ids() == [make_job_id("hook", "d1")]
     tasks.enqueue("hook", "d1", delay=timedelta(hours=2))
-    assert tasks.queue.job_ids == [], "later than what waits already"
+    assert tasks.queue.job_ids == []
     tasks.enqueue("hook", "d1")
     perform(tasks, {"hook": handler})
     assert len(seen) == 3 and tasks.queue.scheduled_job_registry.get_job_ids() == []

@@ -48,7 +48,7 @@ def test_sweep_repairs_and_stops_wakes_and_notifies(mail: AgentMail) -> None:
     redis = broker()
     tending, decisions = tend(mail, redis)
     assert tending(EPOCH).wakes == ()
-    assert redis.calls == [], "an idle pass says nothing"
+    assert redis.calls == []
     mail.resumable().eager()
     run = mail.store_driver.submit(mail.session)
     [sent] = mail.send("hello")
@@ -59,7 +59,7 @@ def test_sweep_repairs_and_stops_wakes_and_notifies(mail: AgentMail) -> None:
     mail.end(fence, RunStatus.FAILED)
     assert tending(EPOCH).stopped == (mail.session,)
     mail.older(sent.message_id)
-    assert tending.report_overdue() == 0, "too many wakes failed: that is no oversight"
+    assert tending.report_overdue() == 0
     woken = wake(mail.store, redis, EPOCH, mail.session, None, by="key:op")  # type: ignore[arg-type]
     assert woken.run_id is not None
     assert tending.report_overdue() == 1

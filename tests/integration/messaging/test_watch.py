@@ -76,7 +76,7 @@ def quietly(told: RecordingReader) -> list[MailboxHead]:
 def test_polling_detects_message_within_two_seconds(mail: MailDriver, alone: RecordingReader) -> None:
     box = mail.box()
     unwatch = alone.watch.watch(box, alone)
-    assert [head.last_seq for head in quietly(alone)] == [0], "the first look tells everybody"
+    assert [head.last_seq for head in quietly(alone)] == [0]
     assert quietly(alone) == []
     mail.send("x")
     assert [head.last_seq for head in quietly(alone)] == [1]
@@ -84,10 +84,10 @@ def test_polling_detects_message_within_two_seconds(mail: MailDriver, alone: Rec
     mail.pass_time(2 * SECOND)
     assert quietly(alone) == []
     mail.store.message_expiry.sweep_mailboxes()
-    assert [head.turn for head in quietly(alone)] == [1], "a lease that ended"
+    assert [head.turn for head in quietly(alone)] == [1]
     mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")
     assert [head.gone for head in quietly(alone)] == [True]
-    assert quietly(alone) == [], "gone once"
+    assert quietly(alone) == []
     unwatch()
     unwatch()
     assert quietly(alone) == []
@@ -175,7 +175,7 @@ def test_private_addresses_are_random_and_public_are_named(mail: MailDriver) -> 
     post = MailboxService(mail.store, UnavailableBroker(), SystemIds(), MailRules(), NullTelemetry())  # type: ignore[arg-type]
     private = {post.create(DEFAULT_WORKSPACE).mailbox.address for _ in range(20)}
     assert len(private) == 20
-    assert all(each.startswith("m-") and len(each) == 2 + 32 for each in private), "128 bits"
+    assert all(each.startswith("m-") and len(each) == 2 + 32 for each in private)
     public = post.create(DEFAULT_WORKSPACE, address="a.b", public=True)
     assert (public.new, public.mailbox.ttl) == (True, timedelta(days=1))
     for wrong in (

@@ -215,7 +215,7 @@ def test_recovery_matches_matrix(make_world: MakeWorld, *, redis_lost: bool) -> 
         world.lead(0, "audit")
         decided = [cell for cell in CELLS if cell.was in ("running", "waiting_tool")]
         after = {cell: _seen(world, cell, since[cell]) for cell in decided}
-        assert {seen.pop("place") for seen in after.values()} == {Placement.LEASED}, "nobody has told the broker"
+        assert {seen.pop("place") for seen in after.values()} == {Placement.LEASED}
         wanted = expected()
         assert after == {cell: {k: v for k, v in wanted[cell].items() if k != "place"} for cell in decided}
         world.lead(1, "sweep")
@@ -233,7 +233,7 @@ def test_recovery_matches_matrix(make_world: MakeWorld, *, redis_lost: bool) -> 
         if expected()[cell]["ends"] == "queued":
             assert ended.status is RunStatus.COMPLETED, cell
             assert ended.ended_at is not None and behind.started_at is not None
-            assert ended.ended_at <= behind.started_at, "it kept its place"
+            assert ended.ended_at <= behind.started_at
 
 
 def test_recovery_emits_detailed_events(make_world: MakeWorld) -> None:
@@ -269,11 +269,11 @@ def test_profile_policy_applies_only_when_known(make_world: MakeWorld) -> None:
     told = {session: world.store.runs.get_run(run.id, None) for session, run in runs.items()}
     assert told[known].status is RunStatus.FAILED
     assert told[known].recovery is not None and told[known].recovery["policy_from"]["strategy"] == "profile"
-    assert told[unknown].status is RunStatus.QUEUED, "not failed for want of knowledge"
+    assert told[unknown].status is RunStatus.QUEUED
     assert told[unknown].recovery is not None and told[unknown].recovery["policy_from"]["strategy"] == "deployment"
     world.workers["w2"].lanes = (Lane("pool-a", "shell"),)
     world.workers["w2"].claim()
-    assert world.workers["w2"].entries == {}, "a pool that does not know the profile leaves its run alone"
+    assert world.workers["w2"].entries == {}
     world.workers["w2"].lanes = (Lane("pool-b", "exotic"),)
     world.workers["w2"].claim()
     world.workers["w2"].start()

@@ -57,7 +57,7 @@ def test_drain_and_recovery_do_not_requeue_twice(make_world: MakeWorld) -> None:
         after = _run(world, run)
         assert (after.status, after.recovery_attempts, after.attempt) == (RunStatus.QUEUED, 0, round_ + 1)
         world.kill("w1", known_dead=True)
-        assert _run(world, run).recovery_attempts == 0, "what was released is nobody's loss"
+        assert _run(world, run).recovery_attempts == 0
         world.workers["w1"].claim()
         world.workers["w1"].start()
     world.check()

@@ -330,7 +330,7 @@ def test_stopped_server_times_out(own_server: RealServer) -> None:
         )
     with pytest.raises(Unavailable):
         asking.notify_workers([W1], quick=True)
-    assert time.monotonic() - began < 20, "not for the minute that other calls have"
+    assert time.monotonic() - began < 20
     own_server.signal(signal.SIGCONT)
     eventually(lambda: _caught(lambda: broker_driver.renew(W1, (S, token))) is None, what="it answers again")
     broker.close()

@@ -34,7 +34,7 @@ def test_scale_down_removes_idle_then_drains_busy(world: ScaleWorld) -> None:
     world.have(busy=6, idle=4)
     leader = world.leader(bounds(0, 4))
     world.passes(leader, 2)
-    assert world.target.writes == [], "nobody goes before he has been asked to take nothing more"
+    assert world.target.writes == [], "workers are drained before they are removed"
     assert len(world.going()) == 6 and {"w7", "w8", "w9", "w10"} < world.going()
     world.passes(leader, 2)
     [(size, victims)] = world.target.writes
@@ -42,12 +42,12 @@ def test_scale_down_removes_idle_then_drains_busy(world: ScaleWorld) -> None:
     two = world.going()
     assert len(two) == 2
     world.passes(leader, 20)
-    assert (world.target.size, world.going()) == (6, two), "they work"
+    assert (world.target.size, world.going()) == (6, two)
     for name in sorted(two):
         world.units[name].busy = 0
         world.passes(leader, 3)
     assert world.target.size == 4 == sum(unit.busy for unit in world.units.values())
-    assert not any(unit.heard for unit in world.units.values()), "those that stay were told nothing"
+    assert not any(unit.heard for unit in world.units.values())
     [only] = world.decisions()
     assert (only.current, only.desired, only.outcome, only.reason) == (10, 4, ScaleOutcome.SCALED, "bounds")
     assert set(only.detail["removed"]) == {"w7", "w8", "w9", "w10", *two}
@@ -64,7 +64,7 @@ def test_returning_load_cancels_drains(world: ScaleWorld) -> None:
     leader = world.leader(growing)
     world.passes(leader, 2)
     assert world.going() == set()
-    assert world.target.writes == [], "nobody new while there are some who need not go"
+    assert world.target.writes == []
     assert all(world.units[name].heard == ["drain", "uncordon"] for name in four)
     assert [each.outcome for each in world.decisions()] == [ScaleOutcome.OVERTAKEN, ScaleOutcome.SCALED]
     world.ready = 3
@@ -78,7 +78,7 @@ def test_partial_reversal_still_removes_idle_worker(world: ScaleWorld) -> None:
     world.units[sorted(world.going())[0]].busy = 0
     empty = sorted(world.going())[0]
     world.passes(world.leader(bounds(5, 5)), 1)
-    assert world.going() == {empty}, "the one that is empty is the one to go"
+    assert world.going() == {empty}
     world.passes(world.leader(bounds(5, 5)), 1)
     leader = world.leader(bounds(5, 5))
     world.passes(leader, 3)
@@ -97,7 +97,7 @@ def test_next_leader_resumes_drain(world: ScaleWorld) -> None:
         unit.busy = 0 if unit.name in before else unit.busy
     world.passes(two, 3)
     assert world.target.size == 1
-    assert [each.outcome for each in world.decisions()] == [ScaleOutcome.SCALED], "one decision, two leaders"
+    assert [each.outcome for each in world.decisions()] == [ScaleOutcome.SCALED]
     assert sorted(world.ended) == sorted(before)
 
 
@@ -324,7 +324,7 @@ def test_stuck_worker_does_not_block_other_removals(world: ScaleWorld) -> None:
     world.passes(leader, 4)
     assert world.ended == ["w6"]
     world.passes(leader, 20)
-    assert sorted(world.ended) == ["w5", "w6"], "what has been silent for long and owns nothing is gone"
+    assert sorted(world.ended) == ["w5", "w6"]
     assert "w4" in world.going()
 
 
@@ -336,7 +336,7 @@ def test_idle_worker_replaces_long_draining_victim(world: ScaleWorld) -> None:
     other = next(name for name in world.units if name != long)
     world.units[other].busy = 0
     world.passes(leader, 3)
-    assert world.going() == {long}, "not at once: it may end any moment"
+    assert world.going() == {long}
     world.passes(leader, 12)
     assert (world.ended, world.going()) == ([other], set())
     assert [row.reason for row in world.decisions()] == ["bounds", "instead"]
@@ -351,7 +351,7 @@ def test_victim_chosen_from_stale_report_is_replaced(world: ScaleWorld) -> None:
         world.units[name].shown, world.units[name].born = 0, world.clock.seconds
     leader = world.leader(bounds(1, 4))
     world.passes(leader)
-    assert set(late) < world.going(), "the youngest of those that look idle"
+    assert set(late) < world.going()
     for name in late:
         world.units[name].shown = None
     world.passes(leader, 12)
@@ -391,7 +391,7 @@ def test_ordinal_target_removes_only_idle_workers(world: ScaleWorld) -> None:
         world.units[name].busy = busy
     leader = world.leader(bounds(0, 4))
     world.passes(leader, 4)
-    assert (world.ended, world.target.size) == (["w8"], 7), "w7 works, so that nobody below it can go"
+    assert (world.ended, world.target.size) == (["w8"], 7)
     world.units["w5"].busy = 0
     world.passes(leader, 10)
     assert world.ended == ["w8"]
@@ -421,7 +421,7 @@ def test_missing_unit_cancels_drain(world: ScaleWorld) -> None:
     other = next(each for each in world.units if each != name)
     world.units.pop(other)  # Its machine is lost with no replacement.
     world.passes(leader, 10)
-    assert (world.going(), world.target.size) == ({name}, 4), "it may come back"
+    assert (world.going(), world.target.size) == ({name}, 4)
     world.passes(leader, 6)
     assert (world.going(), world.target.size, world.ended) == (set(), 3, [])
     assert not world.units[name].cordoned
@@ -483,7 +483,7 @@ def test_target_failure_is_recorded_once(world: ScaleWorld) -> None:
             leader()
         world.tick(5)
     world.target.fails = Broken("no such workload")
-    assert leader() is None, "nothing that ends a controller"
+    assert leader() is None
     leader()
     assert [(each.outcome, each.detail["error"]) for each in world.decisions()] == [
         (ScaleOutcome.FAILED, "away"),
@@ -558,9 +558,9 @@ def test_target_change_uncordons_previous_victims(world: ScaleWorld) -> None:
     assert world.going() == {"w2", "w3"}
     leader = world.leader(bounds(0, 1), "next", target=None)
     world.passes(leader, 3)
-    assert world.units["w2"].heard == ["drain"], "the one that began it may lead again in a moment"
+    assert world.units["w2"].heard == ["drain"]
     world.passes(leader, 15)
-    assert (world.units["w2"].heard, world.units["w3"].heard) == (["drain", "uncordon"], []), "w3 was never ours"
+    assert (world.units["w2"].heard, world.units["w3"].heard) == (["drain", "uncordon"], [])
     assert world.going() == set()
     assert world.decisions()[1].detail == {"why": "the scaling target changed from 'fake' to 'none'"}
     assert [each.outcome for each in world.decisions()] == [
@@ -595,7 +595,7 @@ def test_unit_that_never_starts_is_removed(world: ScaleWorld) -> None:
     world.units["w1"].busy = 0
     world.ready = 0
     world.passes(world.leader(bounds(1, 1)), 40)
-    assert "w2" in world.ended, "silent for long, and owning nothing: it goes before any that works"
+    assert "w2" in world.ended
 
 
 def test_a_new_leader_keeps_the_cooldown_of_the_last(world: ScaleWorld) -> None:
@@ -605,7 +605,7 @@ def test_a_new_leader_keeps_the_cooldown_of_the_last(world: ScaleWorld) -> None:
     world.passes(world.leader(bounds(5, 5)), 1)
     world.ready = 0
     world.passes(world.leader(rules, "two"), 6)
-    assert world.going() == set(), "it grew a moment ago"
+    assert world.going() == set()
     world.passes(world.leader(rules, "three"), 14)
     assert world.target.size < 5 or world.going()
 
@@ -645,7 +645,7 @@ def test_host_bound_sessions_count_for_matching_target(world: ScaleWorld, monkey
     world.bound = {"h": 3, "elsewhere": 9}
     leader = world.leader(QUICK)
     world.passes(leader, 3)
-    assert world.target.size == 1, "units of no certain host would not help them"
+    assert world.target.size == 1
     read = world.target.read
     monkeypatch.setattr(world.target, "read", lambda: replace(read(), host="h"))
     world.passes(leader, 2)

@@ -80,4 +80,4 @@ def test_redis_flush_does_not_shrink_pool(make_world: MakeWorld) -> None:
     world.advance(LEASE / SECOND)
     passes(3)
     [decision] = world.store.scaling.list_scale_decisions(DecisionFilter()).items
-    assert (decision.desired, set(decision.going)) == (1, {"w2", "w3", "w4"}), "once it is sure, the youngest"
+    assert (decision.desired, set(decision.going)) == (1, {"w2", "w3", "w4"})

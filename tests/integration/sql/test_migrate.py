@@ -142,9 +142,7 @@ def test_migration_preserves_existing_runs(empty_url: str) -> None:
     assert (stop.fence, stop.reason, stop.by) == (fence, StopReason.CANCEL, "me")
     assert [each.kind for each in store.commands.take_commands(WorkerId("w.1"))] == [CommandKind.CORDON]
     assert store_driver.settle(fence, RunStatus.CANCELLED).applied
-    assert (store_driver.run("waits").max_retries, store_driver.run("waits").order_mode) == (0, OrderMode.STRICT), (
-        "as it was said"
-    )
+    assert (store_driver.run("waits").max_retries, store_driver.run("waits").order_mode) == (0, OrderMode.STRICT)
     first = store_driver.submit(run_id="first", on_busy=OnBusy.INTERRUPT)
     store.requeues.requeue(RunId("over"), None, by="me")
     order = []

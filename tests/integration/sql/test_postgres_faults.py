@@ -82,7 +82,7 @@ def test_locked_read_waits_for_in_flight_commit(store_driver: StoreDriver, shaky
     proxy.at_commit = AtCommit.STALL
     with pytest.raises(InDoubt):
         shaky.attempts.start(W1, EPOCH, claims)
-    assert store_driver.run("a").status is RunStatus.QUEUED, "a plain read does not know yet"
+    assert store_driver.run("a").status is RunStatus.QUEUED
     with ThreadPoolExecutor(1) as pool:
         answer = pool.submit(store_driver.store.attempts.resolve_in_doubt_start, W1, claims)
         eventually(lambda: _waiting_for_a_lock(store_driver), what="the read waits for the lock")
@@ -191,8 +191,8 @@ def test_mark_lock_wait_is_bounded(store_driver: StoreDriver) -> None:
         begun = time.monotonic()
         reply = store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=8))
         assert time.monotonic() - begun < 8
-        assert reply.confirmed == {"a", "c"}, "what somebody keeps is not confirmed, the others are"
-        assert reply.unread == {"b"}, "nor is it lost: its agent lives until its deadline"
+        assert reply.confirmed == {"a", "c"}
+        assert reply.unread == {"b"}
         holder.rollback()
     assert store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"a", "b", "c"}
 
@@ -211,9 +211,7 @@ def test_mark_times_out_on_silent_server(store_driver: StoreDriver) -> None:
         with pytest.raises(Unavailable):
             store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=0.5))
         assert time.monotonic() - begun < 20
-        assert store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}, (
-            "on a new connection"
-        )
+        assert store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}
     finally:
         os.kill(pid, signal.SIGCONT)
 

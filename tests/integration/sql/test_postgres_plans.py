@@ -156,7 +156,7 @@ def test_stale_plans_touch_bounded_pages_after_burst(
 ) -> None:
     few, many = figures[name]
     assert not [node for node in nodes(many) if node["Node Type"] == "Seq Scan"]
-    assert walked(many) <= 8, "nothing is walked and thrown away"
+    assert walked(many) <= 8
     # An index of 10,000 runs is one or two levels deeper than an index of 40.
     assert pages(many) <= 2 * pages(few) + 60, (pages(few), pages(many))
 
@@ -260,7 +260,7 @@ def test_timeout_query_reads_only_expired_rows(postgres_fresh_url: str, what: st
         else store_driver.store.timeouts.stop_overdue(limit=10)
     )
     store_driver.store.close()
-    assert len(found) == (3 if what == "expired" else 0), "steps of queued runs stop nobody"
+    assert len(found) == (3 if what == "expired" else 0)
     assert walked(plan) == 0
     assert pages(plan) <= 40, pages(plan)
 

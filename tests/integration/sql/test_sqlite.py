@@ -122,7 +122,7 @@ def test_locked_database_raises_unavailable(store_driver: StoreDriver, monkeypat
         with pytest.raises(Unavailable, match="busy"):
             store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=0.2))
         assert time.monotonic() - begun < 12
-        assert store_driver.run("r0001").status is RunStatus.RUNNING, "readers go on"
+        assert store_driver.run("r0001").status is RunStatus.RUNNING
         holder.execute("ROLLBACK")
     store_driver.submit()
     assert store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}

@@ -112,8 +112,8 @@ def test_dns_rebinding_is_prevented(receiver: Receiver, monkeypatch: pytest.Monk
 
     monkeypatch.setattr("socket.create_connection", create_connection)
     assert failed(STRICT.send(HttpRequest(f"http://{NAME}:{receiver.port}/", b""))) is HttpFault.CONNECT
-    assert asked == [NAME], "one look-up"
-    assert tried == ["203.0.114.1"], "and the address that was judged"
+    assert asked == [NAME]
+    assert tried == ["203.0.114.1"], "the connection uses the validated address"
 
 
 def test_of_several_addresses_only_the_allowed_ones_are_tried(
@@ -137,7 +137,7 @@ def test_unresponsive_address_leaves_time_for_next(receiver: Receiver, monkeypat
     monkeypatch.setattr("socket.create_connection", create_connection)
     call = HttpRequest(f"http://{NAME}:{receiver.port}/", b"", timeout=timedelta(seconds=60))
     assert answered(OPEN.send(call)).status == 204
-    assert len(given) == 1 and given[0] <= 30, "half of the time is the other's"
+    assert len(given) == 1 and given[0] <= 30
 
 
 def test_tls_sends_sni_and_verifies_certificate(

@@ -97,7 +97,7 @@ def test_finished_run_sends_signed_webhook(store_driver: StoreDriver, receiver: 
         assert got.id == got.verified(harness.secret)["id"]
         assert b"secret input" not in got.body
     numbers = [bodies[run]["number"] for run in ("a", "b")]
-    assert numbers == sorted(numbers), "what receivers order by"
+    assert numbers == sorted(numbers)
     assert {each.state for each in harness.deliveries} == {DeliveryState.DELIVERED}
     assert harness.counted("delivered") == 2
 
@@ -107,7 +107,7 @@ def test_delivery_is_retried_until_accepted(store_driver: StoreDriver, receiver:
     harness = WebhookHarness(store_driver, receiver.url)
     harness.end_run("a")
     harness.until_done()
-    assert len({(got.id, got.body) for got in receiver.got}) == 1, "one message, four times"
+    assert len({(got.id, got.body) for got in receiver.got}) == 1
     [delivery] = harness.deliveries
     assert delivery.state is DeliveryState.DELIVERED
     outcomes = [(entry["try"], entry["outcome"], entry.get("status")) for entry in delivery.log]
@@ -144,7 +144,7 @@ def test_exhausted_delivery_is_dead_lettered(store_driver: StoreDriver, receiver
     store_driver.store.deliveries.redeliver(harness.id, delivery.id, None, by="someone")
     harness.until_done()
     assert harness.deliveries[0].state is DeliveryState.DELIVERED
-    assert len({(got.id, got.body) for got in receiver.got}) == 1, "a receiver knows it again"
+    assert len({(got.id, got.body) for got in receiver.got}) == 1
     store_driver.audit()
 
 
@@ -171,8 +171,8 @@ def test_persistent_failure_disables_webhook(store_driver: StoreDriver, receiver
     harness.until_done()
     found = store_driver.store.webhooks.get_webhook(harness.id, None)
     assert (found.active, found.off_reason, found.failures) == (False, "failing", 10)
-    assert len(receiver.got) == 2 + 9, "both once, then one at a time"
-    assert {each.state for each in harness.deliveries} == {DeliveryState.PENDING}, "nothing is lost"
+    assert len(receiver.got) == 2 + 9
+    assert {each.state for each in harness.deliveries} == {DeliveryState.PENDING}
     receiver.answers = [status(204)]
     store_driver.store.webhooks.update_webhook(harness.id, None, {"active": True}, by="someone")
     harness.until_done()

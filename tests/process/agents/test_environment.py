@@ -93,7 +93,7 @@ def test_all_drivers_provide_same_environment(shared: Bench, driver: str) -> Non
     assert {each: told.get(each) for each in RUN} == RUN
     assert (env["OAH_SESSION_ID"], env["OAH_WORKER_ID"], env["TOKEN"]) == ("ses_7", "w.9", SECRET)
     assert env["HOME"] == str(harness.directory / "home") and found["cwd"] == str(work)
-    assert not [each for each in env if each.startswith(("PYTEST", "VIRTUAL_ENV", "CI"))], "nothing of the worker's own"
+    assert not [each for each in env if each.startswith(("PYTEST", "VIRTUAL_ENV", "CI"))]
     assert (found["files"], found["bytes"], found["cpu"]) == ([123, 123], [1048576, 1048576], [77, 77])
     assert found["core"] == [0, 0]
     assert found["session"] != os.getsid(0) and found["tty"] != 0 and found["umask"] == 0o022

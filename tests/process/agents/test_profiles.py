@@ -180,7 +180,7 @@ def test_close_is_graceful_and_leaves_no_processes(harness: Bench) -> None:
     assert (harness.directory / "left").read_text() == "bye\n"
     assert sleeping_pids(7304) == []
     assert not agent.scratch.exists()
-    assert agent.close(timedelta(0)), "again"
+    assert agent.close(timedelta(0))
 
 
 # Python

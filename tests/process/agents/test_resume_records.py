@@ -81,7 +81,7 @@ def test_conversation_resumes_after_random_kills(tmp_path: Path) -> None:
         process.kill()
         process.communicate()
     assert kinds.count(AgentKind.FRESH) == 10
-    assert kinds.count(AgentKind.REPAIRED) >= 45, "the points were not in the middle of anything"
+    assert kinds.count(AgentKind.REPAIRED) >= 45
 
 
 def test_conversation_without_id_is_found_by_transcript(tmp_path: Path) -> None:
@@ -141,7 +141,7 @@ def test_fresh_conversation_reports_reason(tmp_path: Path) -> None:
     broken = Conversation(spec(tmp_path, ref), TABLES, source="diary")
     broken.begin()
     assert (broken.opening.kind, broken.opening.reason) == (AgentKind.FRESH, "transcript_broken")
-    assert broken.update_ref() == broken.opening.session_ref, "an old record is not taken for the new conversation's"
+    assert broken.update_ref() == broken.opening.session_ref
 
 
 def test_early_exit_counts_as_resume_refusal_by_default(tmp_path: Path) -> None:

@@ -97,5 +97,5 @@ def test_idle_timeout_waits_for_external_progress_check(harness: Bench) -> None:
             return None if len(asked) <= 2 else timedelta(0) if len(asked) == 3 else seen
 
     ended(harness.turn(harness.open("exec"), "sleep 60", idle=after(0.4), control=Heard()), TimeoutReason.IDLE)
-    assert len(asked) == 4, "two without an answer, one that heard of a step, one that heard of nothing"
-    assert asked[3] < asked[2] + after(0.4), "counted anew from what was heard"
+    assert len(asked) == 4
+    assert asked[3] < asked[2] + after(0.4)

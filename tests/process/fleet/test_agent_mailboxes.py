@@ -185,7 +185,7 @@ def test_guide_example_works_in_agent(system: Fleet, tmp_path: Path) -> None:
     page = (ROOT / "docs" / "how-to" / "mailboxes.md").read_text()
     [lines] = re.findall(r"```sh\n(.*?)```", page, flags=re.S)
     output = run_inside(system, lines, tmp_path)
-    assert output.count("etc/hostname") == 2, "read, and taken"
+    assert output.count("etc/hostname") == 2
     assert '"settled":"ack"' in output
     assert output.rstrip().endswith('"group":"default","lease_seconds":30.0}')
     client = system.client
@@ -251,6 +251,6 @@ def test_messages_outlive_the_process() -> None:
         client.ack_message(held["lease_id"])
         client.send_message(box, "20")
         reader.join(60)
-        assert got == [str(number).encode() for number in range(21)], "nothing lost, nothing twice"
+        assert got == [str(number).encode() for number in range(21)]
         assert [one["payload"] for one in client.receive_messages(box, limit=50)] == got[1:]
     shutil.rmtree(directory, ignore_errors=True)

@@ -91,7 +91,7 @@ def test_redis_returns_to_its_baseline(arena: FleetHarness) -> None:
 
     def forgotten() -> bool:
         left = {key.decode() for key in arena.redis.client().keys("*") if any(name in key.decode() for name in old)}
-        assert not left, "of the dead"
+        assert not left
         return True
 
     eventually(forgotten, within=30, every=0.2)
@@ -115,10 +115,10 @@ def test_expired_history_is_pruned_under_load(arena: FleetHarness) -> None:
 
     eventually(only_its_own, within=30, every=0.2)
     stored = [path for path in (arena.fleet.data_dir / "blobs").rglob("*") if path.is_file()]
-    assert not [path for path in stored if long not in str(path)], "files of what is over"
+    assert not [path for path in stored if long not in str(path)]
     [oldest] = arena.sql("SELECT min(number) AS number FROM run_events WHERE session_id = %s", session)
     first = next(iter(client.stream(session, after=1, timeout=20)))
-    assert (first.type, first.number) == ("reset", oldest["number"] - 1), "a reader is told that something is gone"
+    assert (first.type, first.number) == ("reset", oldest["number"] - 1)
     arena.wait_done(long, within=30)
     assert "new" in client.result(long)["output"]
 
@@ -140,4 +140,4 @@ def test_leader_evicts_and_reports_excess_dead_letters(arena: FleetHarness) -> N
     eventually(bounded, within=30, every=0.2)
     rows = arena.sql("SELECT subject FROM audit WHERE action = 'dead_letter.evicted' ORDER BY id")
     assert [row["subject"] for row in rows] == ["dl_0", "dl_1"]
-    assert arena.fleet.client.session(session)["event_seq"] == 2, "an event each"
+    assert arena.fleet.client.session(session)["event_seq"] == 2

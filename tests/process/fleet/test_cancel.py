@@ -115,7 +115,7 @@ def test_a_cancelled_run_was_never_executed_in_full(arena: FleetHarness) -> None
         " AND run_id = ANY(%s) GROUP BY run_id HAVING count(*) <> 1",
         list(answers),
     )
-    assert not ends, "terminal exactly once"
+    assert not ends
     assert {answer for answer, _ in seen} >= {"removed", "signalled"}, seen
     assert seen.get(("signalled", "at the end"), 0) <= RUNS / 50, seen
     print(f"{RUNS} cancels in {took:.1f} s: {seen}")
@@ -163,7 +163,7 @@ def test_rollback_discards_output_children_and_agent(arena: FleetHarness) -> Non
     stopped, ended, gone = arena.wait_done(live, again, child, within=30)
     assert (stopped["status"], stopped["voided"], stopped["result"]) == ("cancelled", True, None)
     assert (gone["status"], gone["stop_reason"]) == ("cancelled", "parent")
-    assert ended["result"].strip() == "again []", "a fresh agent"
+    assert ended["result"].strip() == "again []"
     assert [a["agent"] for a in arena.attempts(again)] == ["fresh"]
     assert len(arena.events(live, "run.voided")) == 1
 

@@ -63,7 +63,7 @@ def test_standby_takes_over_and_resumes_scaling(start_fleet: Callable[..., Fleet
         began = time.monotonic()
         kube.objects["statefulsets", "oah-worker"]["spec"]["replicas"] = 1  # An external resize.
         eventually(lambda: leader() == second, within=20, what="the other leads")
-        assert time.monotonic() - began < LEASE + 1 + 2, "its lease, a look, and what a busy machine needs"
+        assert time.monotonic() - began < LEASE + 1 + 2
         eventually(lambda: size() == 2, within=20, what="it goes on scaling")
 
         kube.callers.clear()
@@ -73,5 +73,5 @@ def test_standby_takes_over_and_resumes_scaling(start_fleet: Callable[..., Fleet
         assert fleet.wait_exit(second) == 0
         began = time.monotonic()
         eventually(lambda: leader() == first, within=20, what="the standby leads")
-        assert time.monotonic() - began < LEASE, "its next look, not the end of a lease"
+        assert time.monotonic() - began < LEASE
         assert kube.get("leases", "oah-controller")["spec"]["leaseTransitions"] == 2

@@ -78,7 +78,7 @@ def test_gateway_kill_loses_no_messages(start_fleet: Callable[..., Fleet]) -> No
     # Messages leased through the killed gateway are redelivered after lease expiry.
     eventually(lambda: got.extend(m for member in members for m in _until_quiet(member)) or _all(got, left), within=30)
     assert not deleted & {each.number for each in got}
-    assert sorted(each.number for each in got) == sorted(left), "a living member's message came twice"
+    assert sorted(each.number for each in got) == sorted(left), "a live member's message was delivered twice"
     assert len(missing) < TOTAL
 
 

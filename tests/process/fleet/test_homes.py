@@ -132,7 +132,7 @@ def test_resume_on_other_worker_depends_on_home_mode(arena: FleetHarness) -> Non
     )
     assert (last(arena, back["shared"])[0], conversation_summary(rows["shared"])) == ("resumed", (5, "remember shared"))
     archives = list((arena.fleet.data_dir.parent / "b" / "homes" / sessions["archived"]).glob("*.tar"))
-    assert len(archives) == 2, "the one that is named and the one before"
+    assert len(archives) == 2
     assert arena.unexplained() == []
 
 

@@ -48,7 +48,7 @@ def test_bulk_requeue_survives_worker_kill(
     done = some_done(behind, job["id"], 500)
     os.kill(first[0].pid, signal.SIGKILL)
     ended = wait(client, job["id"])
-    assert done < count and ended["attempt"] == 2, "it was killed in the middle and taken over"
+    assert done < count and ended["attempt"] == 2
     assert (ended["total"], ended["done"], ended["failed"]) == (count, count, 0)
     each_was_requeued_once(behind, count, job["id"])
     eventually(

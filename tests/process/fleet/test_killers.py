@@ -70,17 +70,17 @@ def test_only_worker_killing_run_is_quarantined(arena: FleetHarness, victim: str
     assert (ended["status"], ended["recovery_state"]) == ("failed", "quarantined"), arena.story(killer)
     assert ended["recovery"]["reason"] == "max_attempts_exhausted"
     hit = [attempt["worker_id"] for attempt in arena.attempts(killer)]
-    assert len(hit) == MOST + 1, "so often it was started, and no oftener"
+    assert len(hit) == MOST + 1
     assert died == (MOST + 1 if victim == "worker" else 0)
-    assert rows[behind]["status"] == "completed", "its session goes on without it"
+    assert rows[behind]["status"] == "completed"
 
     for run in innocents:
         row = rows[run]
         assert row["status"] == "completed", arena.story(run)
         assert row["recovery_attempts"] <= 1, f"lost with the killer once, never again\n{arena.story(run)}"
         lost = [each["worker_id"] for each in arena.attempts(run) if each["outcome"] == "worker_lost"]
-        assert set(lost) <= set(hit), "who never shared a worker with it was not touched"
-    assert any(rows[run]["recovery_attempts"] for run in innocents), "it had company"
+        assert set(lost) <= set(hit)
+    assert any(rows[run]["recovery_attempts"] for run in innocents), "the run must have shared a worker with other runs"
     _check_suspects(arena, killer, *innocents)
     arena.check(*sessions)
 

@@ -95,7 +95,7 @@ def test_when_the_leader_dies_another_leads(arena: FleetHarness) -> None:
     other = eventually(lambda: (now := leader(arena)) not in (None, dead, "a dead one") and now, within=20)
     took = time.monotonic() - began
     print(f"{dead} died, {other} leads after {took:.1f} s")
-    assert took < LEADER_LEASE + 1 + 2, "its lease, one contention, and what a busy machine needs"
+    assert took < LEADER_LEASE + 1 + 2
     assert arena.wait_done(due, within=20)[0]["status"] == "completed"
 
 

@@ -142,7 +142,7 @@ def test_checker_detects_overlap_without_deadman(arena: FleetHarness, cases: Cas
     assert arena.run(case.run)["status"] == "completed"
     found = arena.violations(case.session)
     assert {violation.kind for violation in found} == {"overlap"}
-    assert len(found) >= 2, "it lived beside its own second attempt, and beside the next run"
+    assert len(found) >= 2
     old = _pids(arena, case, 1)
     assert all(map(processes.alive, old))
     _continue(case)
@@ -155,7 +155,7 @@ def test_agents_overlap_when_worker_and_host_are_stopped(arena: FleetHarness, ca
     assert arena.run(case.run)["attempt"] == 2
     old = _pids(arena, case, 1)
     assert len(old) == 2
-    assert all(map(processes.alive, old)), "the risk is gone: say so in the docs, and here"
+    assert all(map(processes.alive, old)), "this limit no longer exists: update the docs and this test"
     assert {violation.kind for violation in arena.violations(case.session)} == {"overlap"}
     _continue(case)
     eventually(lambda: not any(map(processes.alive, old)), within=10, what="the old tree is dead")

@@ -164,7 +164,7 @@ def test_a_lazy_session_is_given_its_messages_before_the_next_prompt(fleet: Flee
     assert {agent.message(each)["run_id"] for each in (first, second)} == {run["id"]}
     after = agent.send("its agent is there and idle")
     agent.in_state(after, "acked")
-    assert len(agent.runs()) == 1, "a warm agent is spoken to at once"
+    assert len(agent.runs()) == 1
 
 
 def test_steered_into_the_live_turn(fleet: Fleet) -> None:

@@ -92,7 +92,7 @@ def test_killed_child_is_reported_then_reaped(nursery: Nursery, short_tmp: Path)
     pid = life.process.pid
     life.process.send_signal(signal.SIGKILL)
     eventually(lambda: not alive(pid), within=10, what="it is dead")
-    assert Path(f"/proc/{pid}").exists(), "its pid is free before anybody was told of its end"
+    assert Path(f"/proc/{pid}").exists()
     # The process exits only after its other threads do.
     assert life.process.wait(60) == -signal.SIGKILL == life.process.poll()
     assert not Path(f"/proc/{pid}").exists()

@@ -89,7 +89,7 @@ def test_slots_open_when_they_are_needed_and_close_again(start_fleet: Callable[.
     gate.touch()
     assert [client.wait(run, timeout=30)["status"] for run in [*runs, further]] == ["completed"] * 5
     eventually(lambda: worker("worker-1")["slots"] == 1, within=30, every=0.1, what="they are closed again")
-    assert client.queue()["globalSlotCapacity"] == 8, "what opens and closes is no capacity that comes and goes"
+    assert client.queue()["globalSlotCapacity"] == 8
 
     gate.unlink()
     first, second = submit("heavy"), submit("heavy")

@@ -66,7 +66,7 @@ def test_retries_keep_order_and_timeouts_cause_no_duplicates(arena: FleetHarness
     for session, runs, order in cases:
         check_order(arena, session, runs, order)
     warm = [arena.attempts(runs[0])[1]["agent"] for _, runs, order in cases if order == "strict"]
-    assert warm == ["warm", "fresh"], "an interpreter waited with its session, a command ended"
+    assert warm == ["warm", "fresh"]
     for row in arena.wait_done(*late, within=60):
         assert (row["status"], row["error_code"]) == ("timed_out", "run_timeout")
         assert (row["attempt"], row["failed_attempts"], row["recovery_attempts"]) == (2, 2, 0), arena.story(row["id"])

@@ -47,7 +47,7 @@ def test_rollout_under_load_preserves_runs_and_order(arena: FleetHarness) -> Non
         rows = arena.wait_done(*runs, within=60)
     print(f"{len(runs)} runs, {WORKERS} workers restarted in {time.monotonic() - began:.1f} s")
     assert (ended["state"], ended["done"]) == ("completed", WORKERS), ended
-    assert codes == [0] * WORKERS, "each was drained, once"
+    assert codes == [0] * WORKERS
     after = arena.fleet.pids
     assert all(after[name] != pid for name, pid in before.items() if name.startswith("worker-"))
     assert all(member["successor"] for member in ended["members"])
@@ -58,10 +58,10 @@ def test_rollout_under_load_preserves_runs_and_order(arena: FleetHarness) -> Non
     ]
     assert not counted, arena.story(*counted[:5])
     reasons = {row["reason"] for row in arena.sql("SELECT DISTINCT reason FROM run_attempts")}
-    assert reasons <= {"first", "released"}, "whoever started again was released"
+    assert reasons <= {"first", "released"}
     kept = client.worker("worker-6")
-    assert kept["cordoned"] and kept["cordon"]["until"], "in its next life, too"
-    assert not arena.sql("SELECT 1 FROM run_attempts WHERE worker_id = %s", kept["id"]), "it has claimed nothing"
+    assert kept["cordoned"] and kept["cordon"]["until"]
+    assert not arena.sql("SELECT 1 FROM run_attempts WHERE worker_id = %s", kept["id"])
     client.uncordon("worker-6")
     eventually(lambda: not client.worker("worker-6")["cordoned"], within=30, what="it takes runs again")
     gone = {row["worker_id"] for row in arena.owners()} - {worker["id"] for worker in client.workers()}

@@ -154,7 +154,7 @@ def test_only_worker_killing_run_is_quarantined(arena: FleetHarness) -> None:
     assert (bad["attempt"], bad["recovery_attempts"]) == (4, 4)
     assert bad["recovery"]["reason"] == "max_attempts_exhausted"
     assert {row["status"] for row in good} == {"completed"}, arena.story(*neighbours)
-    assert max(row["recovery_attempts"] for row in good) <= 1, "its neighbours die with it once"
+    assert max(row["recovery_attempts"] for row in good) <= 1
     assert arena.fleet.client.recovery()["counts"]["quarantined"] == 1
 
 

@@ -157,7 +157,7 @@ def test_each_timeout_has_its_error_code(client: Client, runs: dict[str, str], w
     last = list(client.stream(runs[which], timeout=5))[-1]
     assert (last.type, last.data["error"]["code"]) == ("run.timed_out", code)
     queued = which in ("start_timeout", "queued deadline_exceeded")
-    assert run["attempt"] == (0 if queued else 1), "and it is not tried again by itself"
+    assert run["attempt"] == (0 if queued else 1)
     assert [one["outcome"] for one in client.attempts(runs[which])] == ([] if queued else ["timed_out"])
 
 

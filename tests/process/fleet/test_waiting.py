@@ -208,7 +208,7 @@ def test_slash_command_requires_command_flag(arena: FleetHarness, client: Client
     text, command = arena.submit(session, "/status"), arena.submit(session, "/status", command=True)
     first, second = arena.wait_done(text, command, within=30)
     assert (first["status"], first["error_code"]) == ("failed", "command_refused")
-    assert b"command not found" in client.recording(command), "the program took it for one"
+    assert b"command not found" in client.recording(command)
     assert second["status"] == "completed"
 
 
@@ -312,7 +312,7 @@ def test_drain_accepts_answers_then_applies_recovery_policy(arena: FleetHarness,
     eventually(lambda: client.worker(worker)["state"] == "stopping", within=10, what="it drains")
     client.send_input(answered, "1")
     (row,) = arena.wait_done(answered, within=20)
-    assert row["status"] == "completed", "the slots of a worker that drains are for runs that waited"
+    assert row["status"] == "completed"
     arena.fleet.wait_exit("worker-3", within=30)
     row = arena.run(silent)
     assert (row["status"], row["recovery_state"]) == ("failed", "quarantined")

@@ -71,7 +71,7 @@ def test_webhook_delivery_survives_process_kills(start_fleet: Callable[..., Flee
     runs = {first, *(fleet.client.submit(session, f"further {number}")["id"] for number in range(5))}
     for run in runs:
         assert fleet.client.wait(run, timeout=30)["status"] == "completed"
-    assert len(receiver.got) == 3, "nobody is there who would deliver"
+    assert len(receiver.got) == 3
     fleet.restart(CONTROLLER)
     found = delivered(fleet, webhook, len(runs))
     assert {each["run_id"] for each in found} == runs

@@ -141,7 +141,7 @@ def test_kill_takes_the_whole_tree_however_it_forked(host: PtyHostClient) -> Non
     notice = process.wait(LONG)
     assert notice is not None
     assert (notice.cause, notice.tree_empty) == (ExitCause.KILLED, True)
-    assert host.kill(process.agent_id), "again, and of an agent that is gone"
+    assert host.kill(process.agent_id)
 
 
 def test_a_tree_that_ignores_every_signal_it_can_dies_too(host: PtyHostClient) -> None:
@@ -365,7 +365,7 @@ def test_with_the_deadman_off_an_agent_outlives_its_deadline_loudly(
         process = host.spawn(spec("sleep", sleep_argument(7113), life=0.2))
         assert process.wait(timedelta(seconds=1.0)) is None
         eventually(lambda: "THE DEADMAN IS OFF" in caplog.text, what="a loud log line")
-        assert host.kill(process.agent_id), "kill still works"
+        assert host.kill(process.agent_id)
 
 
 @pytest.mark.system  # Only root can read the PTY host's /proc entries.

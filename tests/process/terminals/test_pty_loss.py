@@ -87,7 +87,7 @@ def test_a_stopped_worker_loses_its_agents_at_the_deadline(workers: Any) -> None
     with stopped(worker.process.pid):
         assert len(sleeping_pids(7202)) == 3
         eventually(lambda: none_left(7202), within=10, what="the agents are dead")
-        assert boottime() - at < 2.0 + 4.0, "within a margin of the last deadline"
+        assert boottime() - at < 2.0 + 4.0
         assert processes.alive(worker.host)
 
 
@@ -117,7 +117,7 @@ def test_next_worker_sweeps_after_worker_and_host_are_killed(workers: Any) -> No
         os.kill(worker.process.pid, signal.SIGKILL)
         os.kill(worker.host, signal.SIGKILL)
         eventually(lambda: not processes.alive(root), within=5, what="the root died with its host")
-        assert sleeping_pids(7206), "what had a session of its own lives on"
+        assert sleeping_pids(7206)
     successor = workers()
     assert successor.greeting["clean"]
     assert successor.greeting["killed"] >= 1

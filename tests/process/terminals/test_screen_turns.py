@@ -151,7 +151,7 @@ def test_swallowed_enter_is_retried_without_retyping(harness: Bench, path: Path)
 def test_unsubmitted_input_fails_delivery(harness: Bench, path: Path) -> None:
     result = Inky(harness, path, stuck=True).turn("hello")
     assert (result.status, result.error_code, result.delivery) == (FAILED, "delivery_failed", InjectionOutcome.FAILED)
-    assert (result.keep_warm, result.tree_empty) == (False, True), "or it might be taken later"
+    assert (result.keep_warm, result.tree_empty) == (False, True)
 
 
 def test_user_draft_is_not_merged_with_input(harness: Bench, path: Path, monkeypatch: Any) -> None:
@@ -200,7 +200,7 @@ def test_write_to_non_reading_agent_times_out(harness: Bench, path: Path, monkey
     monkeypatch.setattr(ScreenTerminal, "write", told)
     with ThreadPoolExecutor(1) as one:
         turn = one.submit(inky.turn, "x" * 200_000, control=control)
-        assert typing.wait(30), "it types"
+        assert typing.wait(30)
         begun = time.monotonic()
         control.cancel()
         assert turn.result().status is CANCELLED
@@ -237,7 +237,7 @@ def test_terminal_answer_clears_question(harness: Bench, path: Path) -> None:
     eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has left the screen")
     result = inky.resume(None)
     assert (result.status, result.output.splitlines()) == (DONE, ["answered 1", "done"])
-    assert [each["text"] for each in inky.submits if each.get("dialog")] == ["1"], "nothing was typed besides"
+    assert [each["text"] for each in inky.submits if each.get("dialog")] == ["1"]
 
 
 def test_an_answer_that_comes_too_late_is_not_typed(harness: Bench, path: Path) -> None:
@@ -247,7 +247,7 @@ def test_an_answer_that_comes_too_late_is_not_typed(harness: Bench, path: Path) 
     inky.agent.live_view.send_keys(b"3", timedelta(seconds=2))
     eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has left the screen")
     assert "answered 3" in inky.resume("1").output
-    assert len(inky.texts) == 2, "and no text came of it"
+    assert len(inky.texts) == 2
 
 
 def test_a_long_reply_is_whole_and_is_shown_as_it_grows(harness: Bench, path: Path) -> None:
@@ -257,7 +257,7 @@ def test_a_long_reply_is_whole_and_is_shown_as_it_grows(harness: Bench, path: Pa
     lines = [line.strip() for line in result.output.splitlines()]
     assert lines == [f"line {n} of a long answer" for n in range(100)]
     assert control.text == result.output
-    assert 3 < len(control.shown) < 20, "a few times a second"
+    assert 3 < len(control.shown) < 20
 
 
 def test_alternate_screen_keeps_tail_of_long_reply(harness: Bench, path: Path) -> None:
@@ -319,7 +319,7 @@ def test_scrolled_off_reply_is_marked_truncated(harness: Bench, path: Path) -> N
     assert rest[-1].strip() == "line 59 of a long answer" and "line 0 " not in result.output
     assert result.recording is not None
     recording = (harness.blobs.get(result.recording) or b"").decode()
-    assert all(f"line {n} of a long answer" in recording for n in range(60)), "the recording has all that was drawn"
+    assert all(f"line {n} of a long answer" in recording for n in range(60))
     assert not inky.turn("[[say and on]]").output_cut
 
 
@@ -401,7 +401,7 @@ def test_a_dialog_that_answers_itself_is_left_and_no_answer_is_typed(harness: Be
     eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has answered itself")
     result = inky.resume("1")
     assert (result.status, result.output.splitlines()) == (DONE, ["answered by itself", "done"])
-    assert len(inky.texts) == 1, "nothing was typed besides"
+    assert len(inky.texts) == 1
 
 
 def test_unrecognized_countdown_raises_bounded_questions(harness: Bench, path: Path) -> None:
@@ -413,9 +413,9 @@ def test_unrecognized_countdown_raises_bounded_questions(harness: Bench, path: P
     assert all(each.status is WAITING for each in asked)
     before = inky.agent.snapshot().text
     eventually(lambda: inky.agent.snapshot().text != before, within=10, what="it counts on")
-    assert inky.agent.has_pending_question(), "the question stays"
+    assert inky.agent.has_pending_question()
     again = inky.resume("1")
-    assert again.status is WAITING and len(inky.texts) == 1, "but what does not fit is not typed"
+    assert again.status is WAITING and len(inky.texts) == 1
     assert inky.agent.live_view is not None
     inky.agent.live_view.send_keys(b"2", timedelta(seconds=2))
     eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has gone")
@@ -447,7 +447,7 @@ def test_terminal_answer_takes_precedence(harness: Bench, path: Path) -> None:
     eventually(lambda: "Do you want to proceed" not in inky.agent.snapshot().text, what="and its screen says so")
     result = inky.resume("1")
     assert (result.status, result.output) == (DONE, "answered 2")
-    assert [each["text"] for each in inky.submits if each.get("dialog")] == ["2"], "1 was not typed"
+    assert [each["text"] for each in inky.submits if each.get("dialog")] == ["2"]
 
 
 def test_a_waiting_turn_can_be_cancelled_timed_out_and_closed(harness: Bench, path: Path) -> None:

@@ -63,7 +63,7 @@ class Follower:
         while data := self.live.read(self.at, 65536):
             self.model.feed(data)
             self.at += len(data)
-        assert data == b"", "it fell behind"
+        assert data == b""
         return self.model.capture().lines == self.live.screen().lines
 
 

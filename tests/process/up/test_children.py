@@ -79,7 +79,7 @@ def test_backoff_is_capped_and_resets_after_long_uptime(tmp_path: Path, monkeypa
     monkeypatch.setattr(fleet["mortal"], "started_at", clock.now)
     clock.now += 31
     [death] = eventually(fleet.restart_dead, within=30)
-    assert (death.exit_code, death.in_a_row, death.restart_in) == (0, 1, 0.0), "drained: the next one starts at once"
+    assert (death.exit_code, death.in_a_row, death.restart_in) == (0, 1, 0.0)
     fleet.stop(grace=5)
 
 

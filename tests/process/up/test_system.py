@@ -287,7 +287,7 @@ def test_invalid_settings_fail_without_restart(start: Start, short_tmp: Path) ->
     up = start("--workers", "0", env={"OAH_DATABASE_URL": "mysql://nonsense"})
     assert up.process.wait(60) == 2
     assert up.said("cannot run with these settings") and up.said("unsupported database URL 'mysql://nonsense'")
-    assert not up.said("restarting in"), "it would be refused again"
+    assert not up.said("restarting in")
 
 
 def run_in_shell(up, command):

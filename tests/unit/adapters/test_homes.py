@@ -74,7 +74,7 @@ def test_a_local_home_is_found_on_its_host_alone(hosts: Hosts) -> None:
     write(first.home, "x")
     state = hosts.host("a").save(first, session(), LOCAL)
     assert state == first.state
-    assert hosts.host("a").prepare(session(state), LOCAL).lost is None, "another incarnation, the same disk"
+    assert hosts.host("a").prepare(session(state), LOCAL).lost is None
     elsewhere = hosts.host("b").prepare(session(state), LOCAL)
     assert (elsewhere.lost, elsewhere.state.host) == ("home_lost", "b")
     assert elsewhere.state.place != state.place
@@ -115,7 +115,7 @@ def test_latest_archive_is_restored_on_any_host(hosts: Hosts) -> None:
     second = b.save(there, session(first), ARCHIVED)
     assert second.generation == 2
     back = a.prepare(session(second), ARCHIVED)
-    assert (back.lost, read(back.home)) == (None, "two"), "its own copy is older"
+    assert (back.lost, read(back.home)) == (None, "two")
 
 
 def test_current_local_copy_is_not_overwritten_by_archive(hosts: Hosts) -> None:
@@ -136,7 +136,7 @@ def test_crash_before_settle_restores_previous_archive(hosts: Hosts) -> None:
     write(place.home, "never settled")
     a.save(a.prepare(session(named), ARCHIVED), session(named), ARCHIVED)
     assert read(hosts.host("b").prepare(session(named), ARCHIVED).home) == "one"
-    assert read(hosts.host("a").prepare(session(named), ARCHIVED).home) == "one", "here as well: it is what SQL names"
+    assert read(hosts.host("a").prepare(session(named), ARCHIVED).home) == "one"
 
 
 def test_superseded_archives_are_deleted(hosts: Hosts) -> None:
@@ -179,7 +179,7 @@ def test_deeply_nested_home_does_not_crash_worker(hosts: Hosts) -> None:
         there = other.prepare(session(), ARCHIVED)
         write(there.home, "another")
         newer = other.save(there, session(), ARCHIVED)
-        assert read(a.prepare(session(newer), ARCHIVED).home) == "another", "put in its place all the same"
+        assert read(a.prepare(session(newer), ARCHIVED).home) == "another"
     finally:
         leftovers = DirectoryCleanup(hosts.root / "a" / "homes", hosts.root / "a" / "work")
         for _ in range(50):  # each pass removes a limited number of levels

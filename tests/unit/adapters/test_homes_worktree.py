@@ -61,7 +61,7 @@ def trees(tmp_path: Path) -> GitWorktrees:
 def code(trees: GitWorktrees, at: Path, worktree: Worktree) -> str:
     with pytest.raises(AgentError) as error:
         trees.ensure(at, "ses_1", worktree)
-    assert not at.exists() or list(at.iterdir()), "nothing half-made"
+    assert not at.exists() or list(at.iterdir())
     return error.value.code
 
 
@@ -145,17 +145,17 @@ def test_removal_preserves_uncommitted_and_unmerged_work(trees: GitWorktrees, re
     (at / "draft").unlink()
     done = commit(at, "done")
     assert trees.remove(at) is None and not at.exists()
-    assert git(repo, "rev-parse", BRANCH) == done, "its branch is where the work is"
+    assert git(repo, "rev-parse", BRANCH) == done
 
     trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
-    assert (at / "done").exists(), "and is gone on with"
+    assert (at / "done").exists()
     git(at, "checkout", "-q", "--detach")
     commit(at, "lost?")
     assert trees.remove(at) == "there are commits that are not on any branch"
     git(at, "checkout", "-q", BRANCH)
     git(repo, "merge", "-q", BRANCH)
     assert trees.remove(at) is None
-    assert git(repo, "branch", "--list", "oah/*") == "", "its work is in another branch"
+    assert git(repo, "branch", "--list", "oah/*") == ""
     assert git(repo, "worktree", "list", "--porcelain").count("worktree ") == 1
 
 
@@ -188,7 +188,7 @@ def test_git_runs_as_agent_user(passable: Path) -> None:
     if os.getuid() != UID:
         for path in (repo, *repo.rglob("*")):
             os.chown(path, 0, 0)
-        assert code(trees, work / "ses_2", Worktree(repo=str(repo))) == "worktree_failed", "it may not write there"
+        assert code(trees, work / "ses_2", Worktree(repo=str(repo))) == "worktree_failed"
         assert os.listdir(work) == []
 
 
@@ -210,7 +210,7 @@ def test_worktree_becomes_session_cwd(trees: GitWorktrees, repo: Path, tmp_path:
     assert git(Path(place.cwd), "branch", "--show-current") == BRANCH
     assert homes.prepare(session(cwd="/w"), by_profile).cwd == "/w"
     moved = HomeRules(worktree=Worktree(repo="/nowhere"))
-    assert homes.prepare(session(cwd=None), moved).cwd == place.cwd, "it stays what it was"
+    assert homes.prepare(session(cwd=None), moved).cwd == place.cwd
 
 
 def test_only_plain_ref_names_are_valid() -> None:
@@ -267,7 +267,7 @@ def test_large_tree_is_removed_in_bounded_passes(tmp_path: Path, monkeypatch: py
     scan_session_ids(at)
     assert at.remove(SessionId("ses_1"))
     at.empty_trash()
-    assert os.listdir(tmp_path / "homes" / "ws"), "bounded"
+    assert os.listdir(tmp_path / "homes" / "ws")
     for _ in range(10):
         at.empty_trash()
     assert os.listdir(tmp_path / "homes" / "ws") == []

@@ -52,7 +52,7 @@ def test_resize_adds_free_names_and_removes_named_workers(ours: PoolStateFile, t
     target.resize(state, 2, victims=["w-2"])
     assert ours.read().members == ("w-1", "w-3")
     target.resize(target.read(), 4)
-    assert ours.read().members == ("w-1", "w-3", "w-4", "w-5"), "w-2 has not ended yet"
+    assert ours.read().members == ("w-1", "w-3", "w-4", "w-5")
     ours.write_running({"w-1": 11, "w-3": 13, "w-4": 14, "w-5": 15})
     target.resize(target.read(), 5)
     assert ours.read().members == ("w-1", "w-3", "w-4", "w-5", "w-2")

@@ -42,7 +42,7 @@ def test_unstorable_input_error_names_field() -> None:
     with pytest.raises(InvalidRequest, match="metadata"):
         encode_json("metadata", {"a": object()})
     assert encode_json("metadata", {}) == "{}"
-    assert encode_json("metadata", {"backslash": "\\u0000 spelled out"}), "the text of an escape is no NUL"
+    assert encode_json("metadata", {"backslash": "\\u0000 spelled out"})
 
 
 @given(st.datetimes(datetime(1900, 1, 1), datetime(9000, 1, 1), timezones=st.just(UTC)))

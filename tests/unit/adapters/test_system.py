@@ -91,4 +91,4 @@ def test_cpu_usage_is_measured_between_samples() -> None:
     while os.times().user - spent < 0.2:
         total += sum(range(1000))
     seconds = gauge.read().cpu_percent / 100 * (time.monotonic() - began)
-    assert seconds > 0.1, "0.2 s were spent, however long that took on a busy machine"
+    assert seconds > 0.1

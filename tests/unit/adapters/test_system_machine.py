@@ -71,10 +71,10 @@ def test_unreadable_cgroup_falls_back_to_host_memory(tmp_path: Path) -> None:
     measured = gauge(tmp_path, "0::/a\n")
     (own / "memory.current").write_text("nonsense\n")
     machine = gauge(tmp_path, "").read().memory
-    assert measured.read().memory == pytest.approx(machine, abs=0.02), "what the machine says still counts"
+    assert measured.read().memory == pytest.approx(machine, abs=0.02)
     (own / "memory.current").write_text(f"{GIB // 2}\n")
     (own / "memory.max").write_text(f"{GIB * 51 // 100}\n")
-    assert measured.read().memory == pytest.approx(0.98, abs=0.01), "the limit was changed meanwhile"
+    assert measured.read().memory == pytest.approx(0.98, abs=0.01)
     assert measured.read().disk is not None
 
 

@@ -34,11 +34,11 @@ def test_only_one_thread_probes_unavailable_broker() -> None:
 
     redis = broker(Unavailable("no answer"), silent)
     look = DispatchStateReader(redis)
-    assert look() == AWAY, "the first finds out"
+    assert look() == AWAY
     with ThreadPoolExecutor(1) as threads:
         tries = threads.submit(look)
         assert entered.acquire(timeout=20)
-        assert [look() for _ in range(50)] == [AWAY] * 50, "nobody else waits"
+        assert [look() for _ in range(50)] == [AWAY] * 50
         back.set()
         assert not tries.result(20).away
     assert redis.called("read_epoch") == 2

@@ -90,7 +90,7 @@ def test_events_between_replay_and_subscribe_are_delivered():
             return 5
 
         scene.at_subscribe = others_were_ahead
-        assert await scene.numbers(5) == [1, 2, 3, 4, 5], "without any further event"
+        assert await scene.numbers(5) == [1, 2, 3, 4, 5]
 
     run_scenario(scenario)
 
@@ -157,13 +157,13 @@ def test_run_stream_tracks_session_position_and_filters_by_run():
         following = asyncio.ensure_future(scene.numbers(1))
         while scene.feed is None:
             await asyncio.sleep(0)
-        assert asked == [3], "not its own last number, the session's"
+        assert asked == [3]
         scene.feed.push(event(4, "run.started", RunId("run_2")))
         scene.feed.push(event(5, "run.completed"))
         assert await following == [5]
         with pytest.raises(StopAsyncIteration):
             await asyncio.wait_for(anext(scene.frames), 10)
-        assert scene.feed is None, "the stream has left"
+        assert scene.feed is None
 
     run_scenario(scenario)
 

@@ -126,7 +126,7 @@ def test_readers_at_same_position_share_one_query() -> None:
         world.looks = 0
         world.put(2)
         assert await asyncio.gather(*following) == [[2]] * 20
-        assert world.looks <= 3, "not one for each"
+        assert world.looks <= 3
         assert world.watched == [BOX]
         for reader in readers:
             await reader.frames.aclose()  # type: ignore[attr-defined]
@@ -195,7 +195,7 @@ def test_polling_recovers_from_lost_notification() -> None:
     async def scenario(world: MailboxHarness) -> None:
         reader = Subscriber(world, keep_alive=timedelta(milliseconds=10))
         assert b"connected" in await anext(reader.frames)
-        assert b"keep-alive" in await anext(reader.frames), "it has looked, and breathes"
+        assert b"keep-alive" in await anext(reader.frames)
         world.put(1, ring=False)
         assert b"keep-alive" in await anext(reader.frames)
         world.time += subscriptions.SUBSCRIPTION_POLL_SECONDS
@@ -253,8 +253,8 @@ def test_group_receivers_avoid_thundering_herd() -> None:
             world.bells._notify(BOX)
             await until(lambda: not store)
         leases = [leased.lease_id for task in waiting for leased in await task]
-        assert sorted(leases) == sorted(f"lease {number}" for number in range(30)), "each to one"
-        assert takes <= 90, "not thirty for each message"
+        assert sorted(leases) == sorted(f"lease {number}" for number in range(30))
+        assert takes <= 90
         assert world.bells._readers == {}
 
     run_scenario(scenario)
@@ -279,7 +279,7 @@ def test_position_round_trips_and_rejects_invalid_text() -> None:
     text = encode_position(BOX, had)
     found = parse_position(text, BOX)
     assert found is not None and {p: n for p, n in found.had.items() if n} == dict(had.had)
-    assert parse_position(text, MailboxId("mbx_2")) == Watermarks(), "of another life: from the beginning"
+    assert parse_position(text, MailboxId("mbx_2")) == Watermarks()
     assert parse_position(None, BOX) == parse_position(" ", BOX) == Watermarks()
     for wrong in ("5", "a.b.c.d", "mbx_1.1.2", "mbx_1.1.2.3.4", "mbx_1.-1.2.3", "mbx_1.1.2.²", "mbx_1.1.2." + "9" * 19):
         assert parse_position(wrong, BOX) is None, wrong

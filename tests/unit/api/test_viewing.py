@@ -146,7 +146,7 @@ def test_lagging_writer_cannot_type_into_next_run(monkeypatch: pytest.MonkeyPatc
         before = harness.socket.pieces
         harness.room.wake()
         await harness.until(lambda: harness.socket.pieces > before)
-        assert harness.view._has_terminal, "there is more for it to see"
+        assert harness.view._has_terminal
         harness.socket.typed.put_nowait(b"rm -r .")
         await harness.until(harness.socket.typed.empty)
         for _ in range(10):

@@ -376,7 +376,7 @@ def test_workers(call: Oah, monkeypatch: pytest.MonkeyPatch) -> None:
         result, _ = call(
             "worker", "drain", "w.1", "--wait", routes={**routes, "GET /v1/workers": lambda _, p=pages: next(p)}
         )
-        assert result.exit_code == code and next(pages, None) is None, "until it was empty, or serves again"
+        assert result.exit_code == code and next(pages, None) is None
     wish = ("--deadline", "90", "--then", "wait", "--stay")
     result, api = call("worker", "drain", "--pool", "gpu", *wish, routes=routes)
     assert result.stdout == "w.1 drain requested\nw.2 drain requested\n"

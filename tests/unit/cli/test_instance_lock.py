@@ -32,7 +32,7 @@ def test_second_instance_is_rejected_with_holder_pid(tmp_path: Path) -> None:
         assert result.exit_code == 4
         assert f"oah up is already running on {at} (pid {os.getpid()})" in result.stderr
         assert "--data-dir" in result.stderr
-        assert sorted(os.listdir(at)) == ["up.lock"], "nothing was started"
+        assert sorted(os.listdir(at)) == ["up.lock"]
     with instance_lock(at), instance_lock(tmp_path / "other"):
         pass
 

@@ -8,7 +8,7 @@ from tests.support.commands_page import EVERYWHERE, PAGE, commands, page_with
 
 def test_the_page_is_up_to_date() -> None:
     text = PAGE.read_text(encoding="utf-8")
-    assert page_with(text) == text, "run python -m tests.support.commands_page"
+    assert page_with(text) == text, "run `make reference`"
 
 
 def test_every_list_and_show_has_json() -> None:

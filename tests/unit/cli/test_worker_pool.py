@@ -90,14 +90,14 @@ def test_fleet_follows_roster_and_reports_members(fleet: LocalStack, tmp_path: P
     target.resize(target.read(), 1, victims=["worker-1", "worker-3"])
     crew()
     assert fleet["worker-1"].signals and not fleet["worker-2"].signals
-    assert not target.read().settled, "they end at their own pace"
+    assert not target.read().settled
     assert fleet.restart_dead() == []
     for name in ("worker-1", "worker-3"):
         fleet[name].running = False  # type: ignore[misc]
     crew()
     assert fleet.worker_names == ("worker-2",)
     assert target.read().settled
-    assert fleet.restart_dead() == [], "who was to go is not started again"
+    assert fleet.restart_dead() == []
     assert said == [
         "1 more, 3 workers now: worker-3",
         "2 fewer, 1 workers now: worker-1, worker-3",

@@ -26,5 +26,5 @@ CHANGED = MailSettings(
 def test_every_rule_follows_its_setting() -> None:
     plain, changed = build_mailbox_rules(Settings()), build_mailbox_rules(Settings(mail=CHANGED))
     same = [each.name for each in fields(MailRules) if getattr(plain, each.name) == getattr(changed, each.name)]
-    assert same == ["max_header_bytes"], "the only one that nobody sets"
-    assert plain == MailRules(), "defaults are said once more in the rules: they are the same"
+    assert same == ["max_header_bytes"]
+    assert plain == MailRules(), "the policy's defaults must equal the settings' defaults"

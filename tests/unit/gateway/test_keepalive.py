@@ -63,7 +63,7 @@ def test_idle_clients_are_polled_rarely_before_ping() -> None:
     looks = 0
     while not clients[0].pings:
         pause = it.next_delay()
-        assert pause >= 9, "of 120 s, or of a third of a lease"
+        assert pause >= 9
         hub.clock.seconds += pause
         it.check_connections()
         looks += 1
@@ -90,7 +90,7 @@ def test_slow_consumer_is_polled_often_and_disconnected() -> None:
     hub.clock.seconds += 2 * keepalive.CHECK_INTERVAL_SECONDS
     it.check_connections()
     assert (slow.ended, quick.ended) == ("slow", "")
-    assert it.next_delay() > keepalive.CHECK_INTERVAL_SECONDS, "nobody needs it any more"
+    assert it.next_delay() > keepalive.CHECK_INTERVAL_SECONDS
 
 
 def test_unauthenticated_client_times_out() -> None:

@@ -61,9 +61,7 @@ def test_up_to_date_reader_is_notified_only_of_changes() -> None:
     assert it.look() == [("saw", MailboxHead(4, gone=False))]
     it.boxes.heads_[A] = MailboxHead(4, gone=False, turn=1)
     assert it.look() == [("saw", MailboxHead(4, gone=False, turn=1))]
-    assert it.boxes.asked[-1] == {A: MailboxHead(4, gone=False), B: MailboxHead(0, gone=False)}, (
-        "the store answers with what changed"
-    )
+    assert it.boxes.asked[-1] == {A: MailboxHead(4, gone=False), B: MailboxHead(0, gone=False)}
 
 
 def test_change_before_watch_starts_is_reported() -> None:
@@ -92,15 +90,15 @@ def test_poll_does_not_repeat_hint_notification() -> None:
     it.watch.apply_hints([(A, 5), (A, 4), (A, HINT_REDELIVERABLE)])
     assert [head.last_seq for _, head in it.boxes.told] == [5, 5]
     it.boxes.heads_[A] = MailboxHead(4, gone=False)
-    assert it.look() == [], "the look was slower than the hint"
+    assert it.look() == []
     it.watch.apply_hints([(A, HINT_GONE), (A, HINT_GONE), (A, 6)])
     assert [head.gone for _, head in it.boxes.told] == [False, False, True]
-    assert it.look() == [], "though the store did not know it yet"
+    assert it.look() == []
     del it.boxes.heads_[A]
-    assert it.look() == it.look() == [], "gone once"
+    assert it.look() == it.look() == []
     asked = len(it.boxes.asked)
     assert it.look() == []
-    assert len(it.boxes.asked) == asked, "nothing is left to be asked for"
+    assert len(it.boxes.asked) == asked
 
 
 def test_new_reader_of_deleted_mailbox_is_notified() -> None:
@@ -123,7 +121,7 @@ def test_delayed_expiry_is_rechecked_without_notification() -> None:
     assert it.look() == []
     assert it.boxes.asked[-1] == {A: None}
     it.watch.step(timedelta(seconds=10))
-    assert it.boxes.waited == timedelta(seconds=1), "it is looked at when it ends"
+    assert it.boxes.waited == timedelta(seconds=1)
     it.clock.seconds += 1
     it.boxes.heads_[A] = MailboxHead(3, gone=True)
     it.watch.step(timedelta(seconds=10))

@@ -99,4 +99,4 @@ def test_stuck_process_fails_liveness() -> None:
     stuck.append("the claimer loop has not moved for 61 s")
     status, body, _ = pages.handle("/healthz")
     assert (status, json.loads(body)) == (503, {"status": "stuck", "reasons": stuck})
-    assert pages.handle("/readyz")[0] == 200, "a probe each"
+    assert pages.handle("/readyz")[0] == 200

@@ -53,6 +53,6 @@ def test_pool_command_sends_one_best_effort_hint() -> None:
     ]
     assert broker.called("notify_workers") == 1
     commands.send_pool_command(store.commands, broker, "gpu", CommandKind.CORDON, by="op", drain=wish)
-    assert store.calls[-1][2]["data"] is None, "only a drain says how long"
+    assert store.calls[-1][2]["data"] is None
     with pytest.raises(NotFound):
         commands.send_pool_command(store.commands, broker, "none", CommandKind.CORDON, by="op")

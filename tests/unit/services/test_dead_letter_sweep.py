@@ -52,8 +52,8 @@ def make_evicted(number: int, session: str | None = "s1") -> EvictedDeadLetter:
 def test_eviction_scans_fully_once_per_leadership_term() -> None:
     store, broker, telemetry = Store([make_evicted(1), make_evicted(0, None)], [make_evicted(2)]), Broker(), Telemetry()
     evict = DeadLetterEvictor(store, broker, telemetry, 500)  # type: ignore[arg-type]
-    assert [evict(), evict(), evict()] == [2, 1, 0], "a batch a call"
-    assert store.asked == [(500, None)] * 3, "until nothing is left"
+    assert [evict(), evict(), evict()] == [2, 1, 0]
+    assert store.asked == [(500, None)] * 3
     assert broker.published == [("s1", 1), ("s1", 2)]
     assert evict() == 0
     assert store.asked[-1] == (500, SCAN_WINDOW)

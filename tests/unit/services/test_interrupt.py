@@ -25,4 +25,4 @@ def test_owner_notification_is_quick_and_best_effort(look: Any) -> None:
     broker: Any = Scripted(notify_workers=[look])
     interrupt_current_run(store, broker, None, new, accepted)
     assert broker.calls == [("notify_workers", ([OWNER],), {"quick": True})]
-    assert store.called("list_children_to_cancel") == 1, "SQL is there"
+    assert store.called("list_children_to_cancel") == 1

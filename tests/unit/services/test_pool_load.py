@@ -101,11 +101,11 @@ def test_unserved_lane_requests_at_most_one_worker() -> None:
     assert (view.unserved, view.signals.ready, view.signals.subagent_ready, view.signals.running) == (16, 0, 0, 3)
     assert view.signals.oldest_wait == timedelta(0)
     scene.runs = {}
-    assert scene.signals("p").ready == 1, "a pool that is empty does not know what its workers would serve"
+    assert scene.signals("p").ready == 1
     scene.workers = []
     scene.clock.seconds += 60
     view = scene.signals.view("p")
-    assert (view.unserved, view.signals.ready) == (0, 16), "nobody is there to say that they do not serve it"
+    assert (view.unserved, view.signals.ready) == (0, 16)
 
 
 def test_sessions_pinned_to_full_host_add_no_load() -> None:
@@ -114,11 +114,11 @@ def test_sessions_pinned_to_full_host_add_no_load() -> None:
     scene.ready.append(LaneDepth(Lane("p", "shell", "h"), INTERACTIVE, 9, oldest=old))
     scene.depth(2, oldest=timedelta(seconds=1))
     view = scene.signals.view("p")
-    assert (view.signals.ready, dict(view.bound)) == (2 + 6, {"h": 3}), "three and three are free there"
+    assert (view.signals.ready, dict(view.bound)) == (2 + 6, {"h": 3})
     assert view.signals.oldest_wait == timedelta(seconds=1)
     scene.ready = [LaneDepth(Lane("p", "shell", "gone"), INTERACTIVE, 9, oldest=old)]
     view = scene.signals.view("p")
-    assert (view.signals.ready, dict(view.bound)) == (9, {}), "it comes back, or they are free in a minute"
+    assert (view.signals.ready, dict(view.bound)) == (9, {})
     assert view.signals.oldest_wait == old
 
 
@@ -207,11 +207,11 @@ def test_mass_worker_loss_is_distrusted_until_timeout() -> None:
     scene.lose("a", "b")
     blip = scene.signals("p")
     assert not blip.sure
-    assert blip.running == before.running, "what runs is SQL's figure"
+    assert blip.running == before.running
     scene.clock.seconds += 29
     assert not scene.signals("p").sure
     scene.clock.seconds += 2
-    assert scene.signals("p").sure, "they are gone"
+    assert scene.signals("p").sure
     assert scene.signals("p").sure
 
 
@@ -234,7 +234,7 @@ def test_single_loss_or_restart_keeps_signals_reliable() -> None:
     scene.lose("w1", "w2")
     assert not scene.signals("p").sure
     scene.workers += [worker(f"w{n}", nonce="2") for n in range(2)]
-    assert scene.signals("p").sure, "two of the three have a successor"
+    assert scene.signals("p").sure
 
 
 def test_drained_workers_do_not_count_as_missing() -> None:

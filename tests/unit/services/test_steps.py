@@ -41,7 +41,7 @@ def test_delivered_input_is_reported() -> None:
 def test_outage_after_request_raises_in_doubt(answers: dict[str, Any]) -> None:
     with pytest.raises(InDoubt) as raised:
         answer(**answers)
-    assert raised.value.code == "in_doubt", "nobody repeats it without looking"
+    assert raised.value.code == "in_doubt"
 
 
 def test_unclaimed_input_raises_worker_silent() -> None:

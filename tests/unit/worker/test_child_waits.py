@@ -98,7 +98,7 @@ def test_a_lent_slot_takes_another_run_at_once(harness: LendingHarness) -> None:
     assert harness.slots.idle == 0
     harness.lend()
     assert (harness.slots.idle, harness.slots.busy, harness.freed) == (1, 0, 1)
-    assert harness.slots.working == [harness.assignment], "its turn goes on"
+    assert harness.slots.working == [harness.assignment]
     assert harness.entry.phase is LeasePhase.WAITING
     ((_, (_, [free]), _),) = harness.broker.calls
     assert (free.session_id, free.token, free.target) == (F.session_id, F.token, TargetPlacement.PARKED)
@@ -126,7 +126,7 @@ def test_broker_update_is_retried_until_success(harness: LendingHarness) -> None
     for raises in (harness.lend, harness.lending):
         with pytest.raises(Unavailable):
             raises()
-    assert harness.slots.idle == 1, "the slot is free all the same"
+    assert harness.slots.idle == 1
     harness.lending()
     harness.lending()
     assert harness.broker.called("free") == 3
@@ -224,7 +224,7 @@ def test_heavy_children_start_despite_waiting_limit() -> None:
         crowd.claimer.step()
     looked = {request.order[0][0]: ({each for _, each in request.order}, request.want) for request in crowd.requests}
     assert looked[HEAVY] == ({ReadyClass.SUBAGENT, ReadyClass.RESUME}, 1)
-    assert looked[LIGHT] == (set(ReadyClass), 2), "what is left is for everybody, and no more than that"
+    assert looked[LIGHT] == (set(ReadyClass), 2)
 
 
 @pytest.mark.parametrize(("lent", "lanes"), [(0, (LIGHT,)), (1, (HEAVY,))])

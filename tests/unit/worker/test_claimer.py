@@ -105,9 +105,7 @@ def test_session_with_closing_agent_is_not_started() -> None:
     harness.keeper.evict([S])
     assert harness.agent.closed == 1 and store.called("start") == 0
     harness.settler.step()
-    assert harness.frees() == [FreeRequest(S, T, TargetPlacement.READY, ReadyClass.INTERACTIVE)], (
-        "it comes back under a new token"
-    )
+    assert harness.frees() == [FreeRequest(S, T, TargetPlacement.READY, ReadyClass.INTERACTIVE)]
     assert len(harness.table) == 0
 
 
@@ -163,7 +161,7 @@ def test_failed_park_is_retried_before_next_claim() -> None:
         harness.claimer.step()
     assert harness.redis.called("free") == 3 and harness.phase is LeasePhase.PARKED
     order = [name for name, _, _ in harness.redis.calls if name in ("claim", "free")]
-    assert order == ["claim", "free", "free", "free", "claim"], "never a second claim before it"
+    assert order == ["claim", "free", "free", "free", "claim"]
     harness.keeper.evict([S])
     assert harness.agent.closed == 1
 
@@ -243,7 +241,7 @@ def test_cordoned_worker_hands_off_ready_warm_sessions(*, cordoned: bool) -> Non
     harness.keeper()
     harness.clock.seconds += 2
     harness.keeper()
-    assert harness.agent.closed == int(cordoned), "after the affinity window, though slots are idle"
+    assert harness.agent.closed == int(cordoned)
 
 
 def test_agent_stays_warm_during_backoff() -> None:
@@ -352,13 +350,13 @@ def test_full_elastic_worker_requests_slots_on_hint() -> None:
     claimer.on_full = lambda: told.append(1)
     pool.resize(0)
     claimer.notify_work()
-    assert (claimer.lanes(), told) == ((), []), "all slots that it has are taken"
+    assert (claimer.lanes(), told) == ((), [])
     claimer.may_open = lambda: True
     claimer.notify_work()
     assert (claimer.lanes(), told, claimer.pending()) == ((LIGHT, HEAVY), [1], None)
     claimer._waiting._waiting = {SessionId(f"w{n}"): None for n in range(65)}  # type: ignore[misc]
     claimer.notify_work()
-    assert (claimer.lanes(), told) == ((), [1]), "further slots would be of no use"
+    assert (claimer.lanes(), told) == ((), [1])
     claimer._waiting._waiting = {}
     claimer.under_pressure = True
     claimer.notify_work()
@@ -366,7 +364,7 @@ def test_full_elastic_worker_requests_slots_on_hint() -> None:
     claimer.under_pressure = False
     pool.resize(1)
     claimer.notify_work()
-    assert told == [1], "first what is idle"
+    assert told == [1]
 
 
 def test_memory_pressure_evicts_warm_agents_one_at_a_time() -> None:
@@ -386,4 +384,4 @@ def test_memory_pressure_evicts_warm_agents_one_at_a_time() -> None:
     for short.short_of_memory in (False, True, False, True, True):
         harness.keeper()
         closed.append((harness.agent.closed, second.closed))
-    assert closed == [(0, 0), (1, 0), (1, 0), (1, 1), (1, 1)], "the longest idle first"
+    assert closed == [(0, 0), (1, 0), (1, 0), (1, 1), (1, 1)]

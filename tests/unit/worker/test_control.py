@@ -46,9 +46,9 @@ def test_idle_time_requires_confirmation_by_later_mark() -> None:
     harness = ControlHarness()
     assert harness.control.idle_for(5 * SECOND) is None
     assert harness.control.idle_for(5 * SECOND) is None
-    assert harness.marks == 1, "asked once"
+    assert harness.marks == 1
     harness.marked(99.9)
-    assert harness.control.idle_for(5 * SECOND) is None, "that mark had begun before"
+    assert harness.control.idle_for(5 * SECOND) is None
     harness.marked(100.5)
     harness.now = 101.0
     assert harness.control.idle_for(6 * SECOND) == 6 * SECOND
@@ -76,7 +76,7 @@ def test_activity_recorded_in_sql_reduces_idle_time() -> None:
     assert harness.control.idle_for(SECOND) is None
     harness.marked(102.0, heard=30 * SECOND)
     harness.now = 102.0
-    assert harness.control.idle_for(SECOND) == SECOND, "older words change nothing"
+    assert harness.control.idle_for(SECOND) == SECOND
 
 
 @pytest.mark.parametrize(
@@ -93,8 +93,8 @@ def test_timeout_stop_is_distinct_from_cancel(reason: StopReason, cancel: bool, 
     harness = ControlHarness()
     assert (harness.control.cancel_requested(), harness.control.overdue()) == (False, None)
     stop = StopRequest(harness.fence, reason, "somebody")
-    assert harness.table.request_stop(stop), "news"
-    assert not harness.table.request_stop(stop), "and no news"
+    assert harness.table.request_stop(stop)
+    assert not harness.table.request_stop(stop)
     assert (harness.control.cancel_requested(), harness.control.overdue()) == (cancel, overdue)
 
 

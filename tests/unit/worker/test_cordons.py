@@ -49,8 +49,8 @@ class CordonHarness:
 
 def test_successor_is_cordoned_from_start_until_expiry() -> None:
     rig = CordonHarness(FOR, replace(FOR, left=timedelta(seconds=15)), None)
-    assert not rig.after(0), "before the first claim"
-    assert not rig.after(5), "once more, with the first heartbeat: now it is in the registry"
+    assert not rig.after(0)
+    assert not rig.after(5)
     assert not rig.after(14) and rig.store.called("get_cordon") == 2
     assert rig.after(1) and rig.cordons.stored is None
 
@@ -66,7 +66,7 @@ def test_cordon_is_polled_periodically() -> None:
     rig.after(0)
     rig.after(1)
     assert rig.after(POLL_INTERVAL_SECONDS - 1) and rig.store.called("get_cordon") == 2
-    assert rig.turns == 0, "nobody is told of what has not changed"
+    assert rig.turns == 0
     assert not rig.after(1)
 
 
@@ -123,7 +123,7 @@ def test_command_applies_during_store_outage(*, kept: bool) -> None:
         rig.cordons.begin(command(kept=False))
         with pytest.raises(Unavailable):
             rig.cordons.end()
-        assert rig.taking, "none was kept when it was last seen"
+        assert rig.taking
         with pytest.raises(Unavailable):
             rig.after(5)
     assert rig.after(5) is not kept

@@ -143,7 +143,7 @@ def test_drained_worker_exits_once_unless_stay_is_set(wish: DrainOptions, *, end
     )
     for _ in range(3):
         of._shutdown.drains()
-    assert not ended, "nobody drains it yet"
+    assert not ended
     of._commands()
     for _ in range(3):
         of._shutdown.drains()
@@ -182,7 +182,7 @@ def test_pressure_change_reaches_all_intake_components() -> None:
         True,
     )
     of._heartbeat_loop._wake_event.clear()
-    assert redis.called("notify_workers") == 1, "the ear does not listen for work any more"
+    assert redis.called("notify_workers") == 1
     of._listener._restart_requested.clear()
     of.slot_scaler.on_pressure(under=False)
     assert (of._claimer.new_run_capacity(), of._evictor.is_accepting(), of._heartbeat_loop._wake_event.is_set()) == (
@@ -190,11 +190,11 @@ def test_pressure_change_reaches_all_intake_components() -> None:
         True,
         True,
     )
-    assert redis.called("notify_workers") == 2, "and again"
+    assert redis.called("notify_workers") == 2
     of._claim_gate.cordon(cordoned=True)
     of.slot_scaler.on_pressure(under=True)
     of.slot_scaler.on_pressure(under=False)
-    assert (of._claimer.new_run_capacity(), of._claim_gate.cordoned) == (0, True), "each is its own"
+    assert (of._claimer.new_run_capacity(), of._claim_gate.cordoned) == (0, True)
 
 
 def test_failed_command_does_not_drop_rest_of_batch() -> None:

@@ -88,7 +88,7 @@ def test_later_drain_replaces_earlier_one() -> None:
     assert not place.after(1000).give_back
     place.running.clear()
     place.drains()
-    assert place.said == [], "it stays"
+    assert place.said == []
     place.drains.begin(DrainOptions(timedelta(0)))
     place.drains()
     assert place.said == ["over"]
@@ -115,9 +115,7 @@ def test_drained_run_is_released_recovered_or_failed(*, asked: bool, ending: typ
     run = assignment()
     assert isinstance(endings.handle_drain(run, 0.0, "warm", asked=asked), ending)
     run.drained = AtDeadline.REQUEUE
-    assert isinstance(endings.handle_drain(run, 0.0, "warm", asked=asked), ReleasedAttempt), (
-        "whoever drains has said it"
-    )
+    assert isinstance(endings.handle_drain(run, 0.0, "warm", asked=asked), ReleasedAttempt)
     run.drained = AtDeadline.FAIL
     failed = endings.handle_drain(run, 0.0, "warm", asked=asked)
     assert isinstance(failed, FinishedAttempt)

@@ -72,7 +72,7 @@ def test_locked_owner_row_is_not_treated_as_lost() -> None:
     loop()
     assert told == []
     loop()
-    assert len(told) == 1, "no row: it is lost"
+    assert len(told) == 1
 
 
 def test_witness_age_grows_while_renewals_fail() -> None:

@@ -55,7 +55,7 @@ def test_claim_requests_are_numbered_and_pending_until_answered() -> None:
     assert (held, counter, set(pending)) == ([], 2, {T, U})
     table.apply_claim(T, [ClaimedSession(S, T, False, ReadyClass.INTERACTIVE)], sent_at=1.0)
     table.abandon_claim(U)
-    assert table.renew_view() == ([HeldLease(S, T)], 3, []), "what U may have taken is older than the next renewal"
+    assert table.renew_view() == ([HeldLease(S, T)], 3, [])
 
 
 def test_drop_advances_renewal_counter_once() -> None:
@@ -64,7 +64,7 @@ def test_drop_advances_renewal_counter_once() -> None:
     table.drop(S, T)
     assert table.renew_view() == ([], 2, [])
     table.drop(S, T)
-    assert table.renew_view() == ([], 2, []), "once"
+    assert table.renew_view() == ([], 2, [])
 
 
 def test_a_claimed_session_has_no_owner_row_and_is_not_marked() -> None:

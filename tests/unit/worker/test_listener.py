@@ -28,7 +28,7 @@ def test_failed_promotion_does_not_stop_listener(error: OahError) -> None:
     ear = DispatchListener(context(None, waits, promote=promoted.promote), claimer, look=lambda: None)  # type: ignore[arg-type]
     ear.start()
     eventually(lambda: promoted.called("promote") >= 2 or ear.failure is not None, within=5)
-    assert ear.failure is None and len(hints) >= 2, "and the claim looks which epoch it is"
+    assert ear.failure is None and len(hints) >= 2
     ear.stop(ear.grace)
     assert ear.join(timedelta(seconds=5))
 
@@ -59,7 +59,7 @@ def test_repeated_nudges_interrupt_wait_once() -> None:
     broker = Scripted(wait=[None], notify_workers=[None])
     ear = listen_once(broker, accepting=True)
     ear.resume_lanes()
-    assert broker.called("notify_workers") == 0, "it listens for work"
+    assert broker.called("notify_workers") == 0
     ear.restart_wait()
     ear.restart_wait()
     assert broker.called("notify_workers") == 1

@@ -57,7 +57,7 @@ class LivenessHarness:
 @pytest.fixture
 def harness() -> Iterator[LivenessHarness]:
     made = LivenessHarness()
-    assert made.alive.stuck() == [], "not before it has started"
+    assert made.alive.stuck() == []
     for engine in (made.settler, made.claimer):
         engine.start()
     eventually(lambda: made.settler.progress_count and made.claimer.progress_count, within=5)
@@ -67,7 +67,7 @@ def harness() -> Iterator[LivenessHarness]:
         engine.stop(timedelta(0))
         assert engine.join(timedelta(seconds=5))
     made.clock.seconds += 1000
-    assert made.alive.stuck() == [], "nor after it was stopped"
+    assert made.alive.stuck() == []
 
 
 def test_idle_worker_is_live_while_hints_arrive(harness: LivenessHarness) -> None:

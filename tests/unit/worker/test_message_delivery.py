@@ -127,7 +127,7 @@ def test_turn_result_determines_outcome_and_next_action(
     assert post.finish_turn(given, LETTER, result) is after
     done = recorded_injection(store)
     assert (done.outcome, done.turn_over, done.refused) == (outcome, over, None)
-    assert not (done.untried and typed), "what was typed is not untried"
+    assert not (done.untried and typed)
     assert given.letter is None
     assert told == [(F.session_id, 7)]
 
@@ -148,7 +148,7 @@ def test_user_draft_does_not_consume_delivery_attempt() -> None:
     post, store = make_delivery()
     given = assignment()
     assert post.finish_turn(given, LETTER, result) is NextAction.NEXT
-    assert (given.letters, store.called("end_wake")) == (False, 0), "the run's own text is next"
+    assert (given.letters, store.called("end_wake")) == (False, 0)
 
 
 def test_store_outage_stops_fetching_messages(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -210,7 +210,7 @@ def test_unnecessary_wake_starts_no_agent(session: dict[str, Any], warm: bool, n
     post, store = make_delivery()
     assert post.skip_wake(assignment(RunKind.WAKE, **session), warm=warm) is nothing
     assert store.called("end_wake") == nothing
-    assert post.skip_wake(assignment(unsettled=0), warm=False) is False, "a prompt has its own text"
+    assert post.skip_wake(assignment(unsettled=0), warm=False) is False
 
 
 def test_an_interpreter_is_not_started_for_messages() -> None:

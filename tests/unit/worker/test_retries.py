@@ -47,7 +47,7 @@ def plan(run: Run, settlement: Settlement | None = None, **more: Any) -> RetryPl
     planner = RetryPlanner(lambda profile: (asked.append(profile), RULES)[1], lambda: more.pop("chance", 0.0))
     found = planner(settlement or failed(), run, "shell", left=more.get("left"))
     assert asked == ["shell"]
-    assert replace(found, retry=None) == (settlement or failed()), "the outcome stays what it is"
+    assert replace(found, retry=None) == (settlement or failed())
     return found.retry
 
 
@@ -137,7 +137,7 @@ def test_hold_is_rechecked_after_free() -> None:
     service.place([SettledSession(F.session_id, F.token, after(held=BACKOFF))])
     assert store.called("get_queued_sessions") == 1
     service.place([SettledSession(F.session_id, F.token, after())])
-    assert store.called("get_queued_sessions") == 1, "on the hot path nothing is looked up"
+    assert store.called("get_queued_sessions") == 1, "the hot path makes no query"
 
 
 def test_the_agent_stays_warm_across_a_retry() -> None:

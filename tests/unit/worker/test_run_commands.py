@@ -144,7 +144,7 @@ def test_kill_applies_only_to_named_attempt() -> None:
     harness.errands(harness.command(CommandKind.KILL, after_ms=1_500))
     assert (harness.entry.cancel_requested, harness.entry.kill_after) == (True, timedelta(seconds=1.5))
     again = harness.table.record_start(harness.run, F.token, begun_at=1.0)
-    assert again.kill_after is None, "the next run of the session has its own"
+    assert again.kill_after is None
 
 
 def test_closed_session_keeps_agent_for_queued_runs() -> None:

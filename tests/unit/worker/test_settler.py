@@ -108,7 +108,7 @@ def test_failed_output_write_does_not_lose_outcome() -> None:
     assert isinstance(of.outcomes, Log) and list(of.outcomes.rows) == [F]
     other = fence(2)
     duty.queue_results(finished(other))
-    assert list(of.outcomes.rows) == [F, other], "on the disk before its slot is free again"
+    assert list(of.outcomes.rows) == [F, other], "the outcome is spooled before the slot is freed"
     for _ in range(2):
         clock.seconds += 5
         duty.step()

@@ -37,10 +37,10 @@ def test_lanes_of_one_weight_are_claimed_at_once() -> None:
         (LIGHT,),
         (),
     )
-    assert of.next(3) == LaneShare((LIGHT,), 3), "also without a hint"
+    assert of.next(3) == LaneShare((LIGHT,), 3)
     heavy = shares(HEAVY)
     assert [heavy.next(idle).want for idle in (8, 12, 6)] == [1, 2, 1]
-    assert heavy.next(5) == LaneShare((), 5), "only what was parked here"
+    assert heavy.next(5) == LaneShare((), 5)
 
 
 def test_weight_is_capped_at_worker_slots() -> None:
@@ -70,7 +70,7 @@ def test_slots_are_reserved_for_waiting_heavy_lane() -> None:
     assert (of.reserved_lanes, of.claimable_lanes(2), sweep(of, 5)) == ((HEAVY,), (), [LaneShare((), 5)])
     assert of.claimable_lanes(6) == (HEAVY,)
     assert LaneShare((HEAVY,), 1) in sweep(of, 6)
-    assert (of.reserved_lanes, of.claimable_lanes(5)) == ((), (LIGHT,)), "its turn has come, the next one waits anew"
+    assert (of.reserved_lanes, of.claimable_lanes(5)) == ((), (LIGHT,))
 
 
 def test_reservation_ends_when_lane_empties() -> None:

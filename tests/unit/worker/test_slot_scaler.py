@@ -77,7 +77,7 @@ class ElasticHarness:
 def test_starts_at_minimum_and_grows_immediately() -> None:
     harness = ElasticHarness()
     assert (harness.slots.size, harness.sizes(3)) == (2, [2, 2, 2])
-    assert harness.broker.called("queue_stats") == 0, "while a slot is idle whatever is ready is claimed anyway"
+    assert harness.broker.called("queue_stats") == 0
     harness.use(2)
     harness.ready = {OWN: 3, OTHER: 50}
     assert (harness.sizes(1), harness.told) == ([5], ["opened"])
@@ -96,8 +96,8 @@ def test_slots_close_after_idle_timeout() -> None:
     harness.sizes(30)
     harness.use(3)
     sizes = harness.sizes(70)
-    assert sizes[:57] == [6] * 57 and sizes[-5:] == [3] * 5, "used sixty seconds ago, they may be used again"
-    assert sorted(set(sizes)) == [3, 6], "one step"
+    assert sizes[:57] == [6] * 57 and sizes[-5:] == [3] * 5
+    assert sorted(set(sizes)) == [3, 6]
     harness.use(0)
     assert harness.sizes(70)[-1] == 2
 
@@ -166,10 +166,10 @@ def test_slots_open_for_warm_sessions_and_resumes() -> None:
     asked: list[None] = []
     harness.elastic.ready_warm_profiles = lambda: asked.append(None) or []  # type: ignore[func-returns-value]
     harness.sizes(1)
-    assert not asked, "a slot is idle: it is claimed anyway"
+    assert not asked
     harness.use(2)
     harness.sizes(2, every=0.01)
-    assert 8 <= len(asked) <= 9, "however often it is woken"
+    assert 8 <= len(asked) <= 9
 
 
 def test_draining_worker_opens_slots_only_for_resumes() -> None:
@@ -181,7 +181,7 @@ def test_draining_worker_opens_slots_only_for_resumes() -> None:
     assert harness.sizes(3) == [3] * 3
     harness.usage = SHORT
     harness.elastic.resumable_profiles = lambda: ["noop"] * 2
-    assert harness.sizes(3) == [3] * 3, "under pressure those that run end first"
+    assert harness.sizes(3) == [3] * 3
 
 
 def test_failed_warm_session_query_adds_no_slots() -> None:
@@ -215,7 +215,7 @@ def test_size_is_stable_during_broker_outage() -> None:
     assert set(harness.sizes(100)) == {6}
     harness.usage = SHORT
     harness.sizes(1)
-    assert harness.elastic.pressure, "pressure is judged all the same"
+    assert harness.elastic.pressure
 
 
 @pytest.mark.parametrize("least", [None, 8, 20])
@@ -230,7 +230,7 @@ def test_fixed_pool_keeps_size_without_querying_broker(least: int | None) -> Non
 def test_heavy_agents_open_as_many_slots_as_they_take() -> None:
     harness = ElasticHarness(weight=3)
     harness.ready = {OWN: 2}
-    assert harness.sizes(1) == [6], "the two slots that are open fit none of them"
+    assert harness.sizes(1) == [6]
     harness.use(2)
     assert harness.slots.used == 6
 
@@ -295,8 +295,8 @@ def test_size_stays_in_bounds_and_converges(least: int, life: list[Any], constan
         harness.broker.answers["queue_stats"] = [Unavailable("away")] if away else [harness._figures]
         (size,) = harness.sizes(1)
         assert least <= size <= 8
-        assert size <= before or not harness.elastic.pressure, "nothing opens under pressure"
-        assert size >= min(used, before), "nothing in use closes"
+        assert size <= before or not harness.elastic.pressure
+        assert size >= min(used, before)
     harness.broker.answers["queue_stats"] = [harness._figures]
     harness.usage = CALM
     sizes = []
@@ -304,7 +304,7 @@ def test_size_stays_in_bounds_and_converges(least: int, life: list[Any], constan
         harness.use(min(constant, harness.slots.size))
         harness.ready = {OWN: constant - min(constant, harness.slots.size)}
         sizes += harness.sizes(1)
-    assert sizes[-100:] == [min(max(constant, least), 8)] * 100, "under constant load it is right, and stays"
+    assert sizes[-100:] == [min(max(constant, least), 8)] * 100
 
 
 def test_report_capacity_supports_fixed_and_elastic_workers() -> None:

@@ -88,7 +88,7 @@ def test_resize_adjusts_thread_count(harness: SlotsHarness) -> None:
 def test_a_slot_that_is_in_use_closes_when_it_is_free(harness: SlotsHarness) -> None:
     works = [harness.give() for _ in range(2)]
     harness.slots.resize(1)
-    assert (len(harness.slots.working), harness.slots.idle) == (2, 0), "nothing is interrupted"
+    assert (len(harness.slots.working), harness.slots.idle) == (2, 0)
     harness.end(works[0])
     eventually(lambda: harness.threads == 1, within=5)
     assert harness.slots.idle == 0
@@ -109,9 +109,7 @@ def test_an_agent_takes_as_many_slots_as_it_weighs(harness: SlotsHarness) -> Non
     heavy, light = harness.give(6), harness.give()
     assert (harness.slots.used, harness.slots.idle, len(harness.slots.working)) == (7, 1, 2)
     over = harness.give(6)
-    assert (harness.slots.used, harness.slots.idle) == (13, 0), (
-        "one that was parked here goes on, its memory is in use anyway"
-    )
+    assert (harness.slots.used, harness.slots.idle) == (13, 0)
     harness.end(heavy, over)
     assert (harness.slots.used, harness.slots.idle) == (1, 7)
     harness.end(light)

@@ -23,4 +23,4 @@ def test_waits_expire_from_one_and_five_minute_windows() -> None:
     assert waits.within(LONG_WINDOW) == {"background": {bucket_index(5.0): 1}}
     clock.seconds += 3600
     waits.add("subagent", 0.0)
-    assert waits.within(timedelta(days=1)) == {"subagent": {0: 1}}, "the rest is forgotten"
+    assert waits.within(timedelta(days=1)) == {"subagent": {0: 1}}

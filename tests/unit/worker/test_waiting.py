@@ -113,10 +113,10 @@ def test_resume_is_reenqueued_until_claimed() -> None:
     harness.answer()
     harness.broker.answers["ensure"] = [EpochMismatch("flushed"), []]
     harness.waiting()
-    assert harness.waiting.resumable_count == 0, "another epoch: nobody was called"
+    assert harness.waiting.resumable_count == 0
     harness.waiting()
     harness.waiting()
-    assert harness.broker.called("ensure") == 2, "not more often than once a second"
+    assert harness.broker.called("ensure") == 2
     harness.clock.seconds += 1.5
     harness.waiting()
     assert harness.broker.called("ensure") == 3
@@ -144,7 +144,7 @@ def test_dismissed_dialog_counts_as_terminal_answer() -> None:
     harness.park()
     harness.agent.shown = False
     harness.waiting()
-    assert harness.store.called("answer_question") == 0, "once may be the middle of a repaint"
+    assert harness.store.called("answer_question") == 0
     harness.agent.shown = True
     harness.waiting()
     harness.agent.shown = False
@@ -156,7 +156,7 @@ def test_dismissed_dialog_counts_as_terminal_answer() -> None:
     assert harness.broker.called("ensure") == 0
     harness.answer()
     harness.waiting()
-    assert harness.broker.called("ensure") == 1, "it takes a slot like any other"
+    assert harness.broker.called("ensure") == 1
 
 
 def test_first_answer_wins() -> None:
@@ -171,7 +171,7 @@ def test_first_answer_wins() -> None:
     calls = harness.store.called("answer_question")
     harness.waiting()
     harness.waiting()
-    assert harness.store.called("answer_question") == calls, "it is called already"
+    assert harness.store.called("answer_question") == calls
 
 
 def test_terminal_answer_resumes_without_input() -> None:
@@ -187,7 +187,7 @@ def test_waiting_run_is_not_evicted_and_keeps_fence() -> None:
     harness = WaitingHarness()
     harness.park()
     assert harness.entry.phase is LeasePhase.WAITING and harness.entry.phase.parked
-    assert not harness.table.unpark(F.session_id, F.token), "nobody ends it for want of room"
+    assert not harness.table.unpark(F.session_id, F.token)
     assert harness.table.get_by_fence(harness.fence) is harness.entry
 
 
@@ -199,7 +199,7 @@ def test_answered_run_resumes_with_same_agent() -> None:
     assert harness.assigned == [harness.assignment] and harness.assignment.answer == "1"
     assert harness.entry.phase is LeasePhase.RUNNING
     assert harness.store.calls[-1][1] == (WorkerId("w.1"), [(harness.fence, 1)])
-    assert harness.broker.called("free") == 0, "and no start was asked for"
+    assert harness.broker.called("free") == 0
 
 
 def test_unanswered_claimed_session_is_parked_again() -> None:

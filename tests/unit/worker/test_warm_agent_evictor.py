@@ -66,7 +66,7 @@ def harness() -> AffinityHarness:
 
 def test_full_worker_keeps_session_for_affinity_window(harness: AffinityHarness) -> None:
     assert harness.after(0) == harness.after(WINDOW - 0.1) == []
-    assert harness.after(0.2) == [CALLED.session_id], "and what nobody waits for stays warm"
+    assert harness.after(0.2) == [CALLED.session_id]
 
 
 def test_free_slot_resets_affinity_window(harness: AffinityHarness) -> None:

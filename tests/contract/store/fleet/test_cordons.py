@@ -47,9 +47,7 @@ def test_cordon_persists_until_uncordon(store_driver: StoreDriver) -> None:
     store.cordons.uncordon_workers([W1], [kept for kept in store.cordons.list_cordons() if kept.name == "v"], by="op")
     assert store.cordons.list_cordons() == []
     assert [each.kind for each in store.commands.take_commands(W1.id)] == [CommandKind.UNCORDON]
-    assert [each.kind for each in store.commands.take_commands(V1.id)] == [CommandKind.CORDON], (
-        "nobody is there to be told"
-    )
+    assert [each.kind for each in store.commands.take_commands(V1.id)] == [CommandKind.CORDON]
     assert audited(store_driver) == [
         "worker.cordon v.1",
         "worker.cordon w.1",
@@ -66,7 +64,7 @@ def test_expired_cordon_is_ignored_and_deleted(store_driver: StoreDriver) -> Non
     assert store_driver.store.cordons.get_cordon("ant", "v") is None
     assert [each.name for each in store_driver.store.cordons.list_cordons()] == ["w"]
     store_driver.store.cordons.cordon_workers([ELSEWHERE], lasting=None, by="op")
-    assert len(store_driver.behind.query("SELECT name FROM worker_cordons")) == 2, "its row is gone"
+    assert len(store_driver.behind.query("SELECT name FROM worker_cordons")) == 2
 
 
 def test_worker_commands_do_not_change_stored_cordons(store_driver: StoreDriver) -> None:

@@ -103,7 +103,7 @@ def test_sql_starts_nothing_that_is_paused(store_driver: StoreDriver, group: Gro
     started = store_driver.start("s1")
     store_driver.store.pauses.pause_group(group, by="key:1")
     assert isinstance(store_driver.try_start(store_driver.claim("s1"))[0], AlreadyActive)
-    assert store_driver.settle(started).applied, "what runs goes on"
+    assert store_driver.settle(started).applied
     assert store_driver.try_start(store_driver.claim("s1")) == [NothingEligible(SessionId("s1"))]
     store_driver.audit()
 

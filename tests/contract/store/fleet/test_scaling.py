@@ -98,7 +98,7 @@ def test_conflicting_decision_is_rejected(store_driver: StoreDriver) -> None:
     ):
         with pytest.raises(Conflict):
             late()
-    assert store.commands.take_commands(WorkerId("w-1.a")) == [], "nothing of what lost"
+    assert store.commands.take_commands(WorkerId("w-1.a")) == []
     current = store.scaling.get_open_decision("default")
     assert current is not None and current.outcome is ScaleOutcome.DRAINING
     after = store.scaling.add_decision(new(6, going=GOING), over=current)

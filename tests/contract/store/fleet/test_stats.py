@@ -14,7 +14,7 @@ def test_active_runs_by_lane(store_driver: StoreDriver) -> None:
         store_driver.session(name, lane=lane)
         for _ in range(3):
             store_driver.submit(name)
-    assert store_driver.store.stats.count_runs_by_lane() == {}, "what is queued is the broker's figure"
+    assert store_driver.store.stats.count_runs_by_lane() == {}
     for name in "abcd":
         store_driver.start(name)
     store_driver.behind.query("UPDATE runs SET status = 'waiting_tool' WHERE session_id = 'c' AND status = 'running'")

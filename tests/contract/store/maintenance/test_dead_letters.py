@@ -300,12 +300,10 @@ def test_eviction_removes_oldest_and_is_audited(store_driver: StoreDriver) -> No
     assert audited(store_driver) == [("system", "dead_letter.evicted", "dl_0")]
     with pytest.raises(NotFound):
         store_driver.store.dead_letters.get_dead_letter("dl_0", None)
-    assert store_driver.store.dead_letters.count_dead_letters()[DeadLetterKind.MESSAGE] == 501, (
-        "500 here and one elsewhere"
-    )
+    assert store_driver.store.dead_letters.count_dead_letters()[DeadLetterKind.MESSAGE] == 501
     assert store_driver.store.dead_letters.evict_dead_letters(keep=500, since=None) == []
     assert store_driver.store.dead_letters.get_dead_letter(run, None).state is DeadLetterState.DEAD, (
-        "kinds do not push each other out"
+        "each kind has its own limit"
     )
 
 
@@ -330,7 +328,7 @@ def test_eviction_scans_only_recently_written_groups(store_driver: StoreDriver) 
     assert store_driver.store.dead_letters.evict_dead_letters(keep=1, since=timedelta(minutes=1)) == []
     store_driver.store.dead_letters.add_dead_letter(letter(3))
     evicted = store_driver.store.dead_letters.evict_dead_letters(keep=1, since=timedelta(minutes=1), limit=2)
-    assert sorted(each.id for each in evicted) == ["dl_0", "dl_1"], "the rest is another pass's"
+    assert sorted(each.id for each in evicted) == ["dl_0", "dl_1"]
     assert [
         each.id for each in store_driver.store.dead_letters.evict_dead_letters(keep=1, since=timedelta(minutes=1))
     ] == ["dl_2"]
@@ -360,7 +358,7 @@ def test_concurrent_evictions_remove_each_letter_once(store_driver: StoreDriver,
         for e in store_driver.store.events.list_events(s, after=0, limit=100)
         if "evict" in e.type
     ]
-    assert sorted(events) == sorted(evicted), "each is told once"
+    assert sorted(events) == sorted(evicted)
     other.close()
     store_driver.audit()
 
@@ -370,7 +368,7 @@ def test_redrive_chunk_and_job_progress_are_atomic(store_driver: StoreDriver) ->
     store_driver.store.jobs.create_job("job1", "redrive", workspace_id=DEFAULT, arguments={}, total=4, by="ops")
     with pytest.raises(LeaseError):
         store_driver.store.dead_letters.redrive_chunk(names[:1], DEFAULT, by="ops", fence=JobFence("job1", "me"))
-    assert store_driver.run("a0").status is RunStatus.FAILED, "undone with the chunk"
+    assert store_driver.run("a0").status is RunStatus.FAILED
     store_driver.store.jobs.claim_job("job1", "me", stale_for=timedelta(seconds=30))
     fence = JobFence("job1", "me")
     store_driver.store.dead_letters.redrive_chunk(names[:2], DEFAULT, by="ops", fence=fence)

@@ -33,7 +33,7 @@ def test_job_is_taken_over_only_when_stale(store: Store) -> None:
     assert not store.jobs.finish_job(JobFence("job_1", "h1"), JobState.COMPLETED)
     store.jobs.release_job(JobFence("job_1", "h2"))
     third = store.jobs.claim_job("job_1", "h3", stale_for=LONG)
-    assert third is not None and third.attempt == 2, "who goes on where a turn ended is no further attempt"
+    assert third is not None and third.attempt == 2, "resuming a waiting run is not a new attempt"
     assert store.jobs.finish_job(JobFence("job_1", "h3"), JobState.COMPLETED, result={"n": 1})
     over = store.jobs.get_job("job_1", None)
     assert (over.state, over.result, over.holder) == (JobState.COMPLETED, {"n": 1}, None) and over.ended_at
@@ -101,7 +101,7 @@ def test_statistics_count_open_and_recently_ended_jobs(store_driver: StoreDriver
     store.jobs.claim_job("job_2", "h", stale_for=LONG)
     first = store.jobs.job_stats(since=None)
     assert (first.queued, first.running, dict(first.ended)) == (1, 1, {})
-    assert store.jobs.job_stats(since=first.until).ended == {}, "their ends are younger than a commit may be late"
+    assert store.jobs.job_stats(since=first.until).ended == {}, "recent results may still have uncommitted neighbours"
     earlier = "ended_at - 4000000" if store_driver.url.startswith("sqlite") else "ended_at - interval '4 seconds'"
     store_driver.behind.query(f"UPDATE jobs SET ended_at = {earlier} WHERE ended_at IS NOT NULL")
     again = store.jobs.job_stats(since=first.until - LONG)

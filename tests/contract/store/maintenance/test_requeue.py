@@ -48,9 +48,7 @@ def test_bulk_requeue_keeps_order_and_reports_each_run(store_driver: StoreDriver
     expected = ["requeued", "invalid_status", "requeued", "not_found", "session_closed", "requeued", "requeued"]
     assert [each.outcome for each in done] == [each.outcome for each in planned] == expected
     assert [each.run_id for each in done] == ids("b", "waits", "e", "nobody", "d", "a", "c")
-    assert [run.id for run in store.runs.list_session_queue(SessionId("s1"), limit=9)] == ["a", "b", "e"], (
-        "as they were before"
-    )
+    assert [run.id for run in store.runs.list_session_queue(SessionId("s1"), limit=9)] == ["a", "b", "e"]
     for each in done:
         if each.accepted is not None:
             run = store_driver.run(each.run_id)
@@ -107,7 +105,7 @@ def test_a_job_lists_pages_then_requeues_chunks_each_once(store_driver: StoreDri
     assert again is not None and (again.done, again.failed) == (3, 0)
     with pytest.raises(LeaseError):
         store.requeues.requeue_items(fence, None, by="me", reason=None, limit=3)
-    assert store_driver.run("r6").status is RunStatus.FAILED, "the chunk of who had lost the job was undone"
+    assert store_driver.run("r6").status is RunStatus.FAILED, "the former owner's chunk was rolled back"
     store_driver.settle(store_driver.start(), RunStatus.FAILED)  # r0 fails again but must not be requeued twice.
     second = JobFence("job_1", "h2")
     while store.requeues.requeue_items(second, None, by="me", reason=None, limit=3) is not None:

@@ -113,9 +113,9 @@ def test_event_pruning_stops_at_unfinished_run(store_driver: StoreDriver, blobs:
     assert prune(store_driver, blobs) == {RetentionKind.EVENTS: 3, RetentionKind.RUNS: 1}
     assert store_driver.events() == ["run.queued", "run.started", "run.queued"]
     store_driver.settle(started)
-    assert prune(store_driver, blobs) == {RetentionKind.EVENTS: 2}, "up to the first event of the one that waits"
+    assert prune(store_driver, blobs) == {RetentionKind.EVENTS: 2}
     numbers = [event.number for event in store_driver.store.events.list_events(S1, after=0, limit=10)]
-    assert numbers == [6, 7], "what is left has no gaps"
+    assert numbers == [6, 7]
     assert store_driver.run("later").status is RunStatus.QUEUED
     store_driver.store.runs.cancel(RunId("later"), None, by="someone")
     age_all(store_driver, 60 * DAY)
@@ -142,7 +142,7 @@ def test_stream_detects_pruned_events(store_driver: StoreDriver, blobs: Director
     assert [e.number for e in store_driver.store.events.list_events_since({S1: 0}, limit=10)] == [4, 5, 6]
     age_all(store_driver, 15 * DAY)
     prune(store_driver, blobs)
-    assert find_reset_position(store_driver.store.events, about, after=2) == 6, "all are gone: begin behind the last"
+    assert find_reset_position(store_driver.store.events, about, after=2) == 6
     assert find_reset_position(store_driver.store.events, about, after=6) is None
 
 
@@ -175,7 +175,7 @@ def test_parent_is_pruned_after_children(store_driver: StoreDriver, blobs: Direc
     assert RetentionKind.RUNS not in prune(store_driver, blobs)
     store_driver.settle(store_driver.start("child"))
     age_all(store_driver, 40 * DAY)
-    assert prune(store_driver, blobs)[RetentionKind.RUNS] == 1, "the child; the parent was looked at before"
+    assert prune(store_driver, blobs)[RetentionKind.RUNS] == 1
     assert prune(store_driver, blobs)[RetentionKind.RUNS] == 1
 
 
@@ -222,7 +222,7 @@ def test_unreferenced_blobs_are_pruned_with_run(
             blobs.put(key, b"x")
     assert prune(store_driver, blobs)[RetentionKind.RUNS] == 2
     assert sorted(blobs.keys()) == ["outputs/young/1.txt", "recordings/young/1.cast", "recordings/young/2.cast"]
-    assert sorted(path.name for path in (tmp_path / "blobs").glob("*/*")) == ["young", "young"], "no empty folder"
+    assert sorted(path.name for path in (tmp_path / "blobs").glob("*/*")) == ["young", "young"]
 
 
 def test_blob_store_outage_keeps_rows(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
@@ -331,7 +331,7 @@ def test_pruning_resumes_across_bounded_batches(store_driver: StoreDriver, blobs
     age(store_driver, 31 * DAY, "runs.ended_at", where="id = 'dead'")  # The oldest run, protected by its dead letter.
     keeper = RetentionPruner(store_driver.store.retention, blobs, None, NullTelemetry(), RULES, window=2, windows=1)
     went = [keeper()[RetentionKind.RUNS] for _ in range(5)]
-    assert went == [1, 2, 2, 2, 0], "what stays is walked past"
+    assert went == [1, 2, 2, 2, 0]
     assert store_driver.run("dead").status is RunStatus.FAILED
     stopped = RetentionPruner(store_driver.store.retention, blobs, None, NullTelemetry(), RULES)
     assert stopped(lambda: False) == {plan_pruning(RULES)[0].what: 0}
@@ -348,7 +348,7 @@ def test_concurrent_requeue_and_prune_have_one_winner(store_driver: StoreDriver,
         assert (pruned.result(), requeued.result()) in [(1, False), (0, True)]
         if requeued.result():
             assert store_driver.run(run).status is RunStatus.QUEUED
-            assert len(store_driver.store.runs.list_attempts(RunId(run))) == 1, "nothing of it has gone"
+            assert len(store_driver.store.runs.list_attempts(RunId(run))) == 1
             store_driver.settle(store_driver.start())
 
 
@@ -381,8 +381,6 @@ def test_plan_orders_dependents_first_and_clamps_ages() -> None:
     ):
         assert order.index(before) < order.index(after)
     ages = {due.what: due.age for due in plan_pruning(Rules(events=None, recordings=40 * DAY, runs=timedelta(hours=1)))}
-    assert ages[RetentionKind.RUNS] == ages[RetentionKind.EVENTS] == ages[RetentionKind.RECORDINGS] == DAY, (
-        "never before its keys"
-    )
+    assert ages[RetentionKind.RUNS] == ages[RetentionKind.EVENTS] == ages[RetentionKind.RECORDINGS] == DAY
     assert ages[RetentionKind.IDEMPOTENCY_KEYS] == DAY
     assert RetentionKind.RUNS not in {due.what for due in plan_pruning(Rules(runs=None))}

@@ -58,7 +58,7 @@ def test_batch_creates_one_wake_and_keeps_order(mail: AgentMail) -> None:
     run, fence = mail.start()
     assert (run.kind, run.input, run.max_retries) == (RunKind.WAKE, "", 0)
     one = mail.taken(fence)
-    assert mail.send("while it runs")[0].wake is None, "the wake that is under way looks again"
+    assert mail.send("while it runs")[0].wake is None
     mail.over(fence, one)
     assert mail.deliver_all(fence) == [*(f"text {number}" for number in range(1, 10)), "while it runs"]
     assert mail.send("after its last look")[0].wake is not None
@@ -81,7 +81,7 @@ def test_recovered_wake_coexists_with_next_wake(mail: AgentMail) -> None:
     first, fence = mail.start()
     assert mail.deliver_all(fence) == ["one"]
     [sent] = mail.send("two")
-    assert sent.wake is not None, "nobody looks again"
+    assert sent.wake is not None
     mail.store_driver.recover(mail.store_driver.owner(mail.session))
     again, fence = mail.start()
     assert (again.id, again.attempt) == (first.id, 2)
@@ -117,7 +117,7 @@ def test_unacked_message_is_redelivered_after_recovery(mail: AgentMail) -> None:
     mail.store_driver.recover(mail.store_driver.owner(mail.session))  # the worker is gone
     run, again = mail.start()
     assert (run.kind, run.attempt) == (RunKind.WAKE, 2)
-    assert mail.take(fence) is None, "the fence is shut"
+    assert mail.take(fence) is None, "a stale token is rejected"
     second = mail.taken(again)
     assert (second.payload, second.redelivered, second.attempts) == (b"two", True, 2)
     mail.over(again, second)
@@ -134,7 +134,7 @@ def test_stale_delivery_ack_is_ignored(mail: AgentMail) -> None:
     mail.done(fence, one)
     mail.store_driver.recover(mail.store_driver.owner(mail.session))
     _, again = mail.start()
-    assert mail.take(fence) is None, "the fence is shut"
+    assert mail.take(fence) is None, "a stale token is rejected"
     second = mail.taken(again)
     assert (second.payload, second.redelivered, second.attempts) == (b"one", True, 2)
     assert second.delivery_id != one.delivery_id
@@ -172,7 +172,7 @@ def test_exhausted_message_is_dead_lettered_and_sender_notified(mail: AgentMail)
     assert whole.payload["sender"]["session_id"] == "origin"
     [failed] = mail.store.events.list_events(SessionId("origin"), after=0, limit=9)
     assert (failed.type, failed.data["code"], failed.data["to"]) == ("message.failed", "attempts_spent", "ses_1")
-    assert mail.store.agent_messages.get_message_cursors(mail.session).acked == 1, "cursors pass what is dead"
+    assert mail.store.agent_messages.get_message_cursors(mail.session).acked == 1, "cursors skip dead letters"
     mail.audit()
 
 
@@ -184,7 +184,7 @@ def test_expired_message_is_dead_lettered_and_sender_notified(mail: AgentMail) -
     mail.store_driver.submit(mail.session)
     _, fence = mail.start()
     kept = mail.taken(fence)
-    assert kept.payload == b"kept", "what has expired is given to nobody, swept or not"
+    assert kept.payload == b"kept", "expired messages are never delivered, even before the sweep"
     assert mail.sweep().expired == 1
     assert mail.states() == ["expired", "queued"]
     assert mail.events()[-1] == "message.expired"
@@ -340,7 +340,7 @@ def test_steer_message_reaches_active_turn(mail: AgentMail) -> None:
     _, fence = mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
     assert sent.look == "w.1"
-    assert mail.take(fence) is None, "it is being said"
+    assert mail.take(fence) is None
     [command] = mail.store.commands.take_commands(sent.look)
     assert (command.data["text"], command.data["message_id"]) == ("listen", sent.message_id)
     assert mail.store.commands.complete_command(command.id, InputDelivery.UNVERIFIED)
@@ -380,7 +380,7 @@ def test_steer_message_that_misses_turn_stays_queued(mail: AgentMail) -> None:
     mail.store.commands.take_commands(lost.look)
     mail.end(fence)
     mail.sweep()
-    assert mail.one(lost.message_id).redelivered, "a worker had taken it"
+    assert mail.one(lost.message_id).redelivered
     mail.audit()
 
 
@@ -490,7 +490,7 @@ def test_agent_ack_covers_only_delivered_messages(mail: AgentMail) -> None:
     cursors, number = mail.store.agent_messages.ack_messages(mail.session, up_to=3, by="run:r1")
     assert (cursors.acked, cursors.received, cursors.last) == (2, 2, 3)
     assert number
-    assert mail.states() == ["acked", "acked", "queued"], "what was never delivered is not skipped"
+    assert mail.states() == ["acked", "acked", "queued"]
     assert mail.store.agent_messages.ack_messages(mail.session, up_to=3, by="run:r1")[1] == 0
     assert mail.over(fence, message) is MessageState.ACKED
 
@@ -514,7 +514,7 @@ def test_non_text_payload_is_rejected(mail: AgentMail) -> None:
         [answer] = mail.store.message_sends.send_messages([new])
         assert isinstance(answer, InvalidRequest)
         assert answer.code == "not_text"
-    assert mail.send("")[0].seq == 1, "an empty one is one"
+    assert mail.send("")[0].seq == 1
 
 
 def test_overdue_event_is_emitted_once(mail: AgentMail) -> None:
@@ -528,9 +528,7 @@ def test_overdue_event_is_emitted_once(mail: AgentMail) -> None:
         assert late.oldest > timedelta(hours=1)
     assert mail.events() == ["message.queued", "message.overdue"]
     _, fence = mail.start()
-    assert mail.store.message_recovery.flag_overdue_messages(longer_than=timedelta(minutes=1)) == [], (
-        "somebody works on it"
-    )
+    assert mail.store.message_recovery.flag_overdue_messages(longer_than=timedelta(minutes=1)) == []
     assert mail.deliver_all(fence) == ["hello"]
 
 

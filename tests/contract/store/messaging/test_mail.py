@@ -90,7 +90,7 @@ def test_a_mailbox_deleted_is_gone_at_once_and_its_name_is_free(mail: MailDriver
     assert mail.store.mailboxes.create_mailbox(mail.new_box("a.b")).new
     swept = mail.store.message_expiry.sweep_mailboxes()
     assert (swept.gone, swept.mailboxes, swept.messages) == ((box,), 1, 1)
-    assert mail.store.mailboxes.get_changed_heads({box: None})[box].gone, "it has no row any more"
+    assert mail.store.mailboxes.get_changed_heads({box: None})[box].gone
     assert mail.rows("group_leases") == mail.rows("group_cursors") == 0
 
 
@@ -138,7 +138,7 @@ def test_mailbox_count_is_limited_per_workspace(mail: MailDriver) -> None:
     with pytest.raises(LimitReached) as refused:
         mail.store.mailboxes.create_mailbox(mail.new_box("c"), most=2)
     assert refused.value.code == "mailboxes_full"
-    assert not mail.store.mailboxes.create_mailbox(mail.new_box("a"), most=2).new, "what is there is there"
+    assert not mail.store.mailboxes.create_mailbox(mail.new_box("a"), most=2).new
 
 
 # Expiry boundaries
@@ -227,7 +227,7 @@ def test_priorities_are_strict_and_fifo_inside_each(mail: MailDriver) -> None:
     box = mail.box()
     chance = random.Random(5)
     sent = [(mail.send(str(n), priority=chance.choice(list(Priority))).seq, n) for n in range(60)]
-    assert [seq for seq, _ in sent] == list(range(1, 61)), "dense"
+    assert [seq for seq, _ in sent] == list(range(1, 61)), "sequence numbers have no gaps"
     found = mail.ready(box)
     assert [(-each.priority, each.seq) for each in found] == sorted((-each.priority, each.seq) for each in found)
     assert sorted(int(each.payload) for each in found) == list(range(60))
@@ -329,7 +329,7 @@ def test_dedup_key_applies_within_window(mail: MailDriver) -> None:
     both = mail.store.message_sends.send_messages([mail.new("a", dedup_key="j"), mail.new("b", dedup_key="j")])
     assert [each.duplicate for each in both if isinstance(each, SendReceipt)] == [False, True]
     mail.store.messages.delete_message(box, first.seq or 0)
-    assert mail.send("three", dedup_key="k", dedup_window=MINUTE).duplicate, "longer than the message"
+    assert mail.send("three", dedup_key="k", dedup_window=MINUTE).duplicate
     mail.box("other")
     assert not mail.send("x", to="other", dedup_key="k").duplicate
     mail.pass_time(40 * SECOND)
@@ -337,7 +337,7 @@ def test_dedup_key_applies_within_window(mail: MailDriver) -> None:
     mail.pass_time(21 * SECOND)
     assert not mail.send("five", dedup_key="k", dedup_window=MINUTE).duplicate
     mail.store.message_expiry.sweep_mailboxes()
-    assert mail.rows("message_keys") == 3, "the one of the five minutes, of the other mailbox, the newest"
+    assert mail.rows("message_keys") == 3
 
 
 def test_keyed_message_replaces_previous(mail: MailDriver) -> None:
@@ -352,7 +352,7 @@ def test_keyed_message_replaces_previous(mail: MailDriver) -> None:
     assert mail.texts(other) == ["theirs"]
     mail.lease(box)
     mail.send("s3", key="status", delay=MINUTE)
-    assert "s2" in mail.texts(box), "a delayed one replaces when it is due"
+    assert "s2" in mail.texts(box)
     mail.pass_time(MINUTE)
     mail.store.message_expiry.sweep_mailboxes()
     assert mail.texts(box) == ["x", "b", "c", "s3"]
@@ -406,7 +406,7 @@ def test_delete_says_whether_something_was_deleted(mail: MailDriver) -> None:
     assert not mail.store.messages.delete_message(MailboxId("none"), seq)
     assert mail.store.messages.delete_message(box, seq)
     assert not mail.store.messages.delete_message(box, seq)
-    assert not mail.store.messages.delete_message(box, 2), "a number of another mailbox"
+    assert not mail.store.messages.delete_message(box, 2)
     assert mail.texts(other) == ["y", "z"]
 
 
@@ -441,7 +441,7 @@ def test_session_mailbox_rejects_lease_purge_and_delete(store_driver: StoreDrive
         with pytest.raises(Conflict) as refused:
             call()
         assert refused.value.code == "session_mailbox"
-    assert mail.store.messages.delete_message(box.id, 1), "withdrawn"
+    assert mail.store.messages.delete_message(box.id, 1)
     assert not mail.store.messages.delete_message(box.id, 1)
     assert mail.texts(box.id) == []
     answer = mail.store.message_sends.send_messages(
@@ -461,7 +461,7 @@ def test_heads_and_statistics_reflect_changes(mail: MailDriver) -> None:
     assert left is not None
     assert timedelta(0) < left <= MINUTE
     assert mail.store.mailboxes.get_changed_heads({}) == {}
-    assert mail.store.mailboxes.get_changed_heads(heads) == {}, "all is as it was"
+    assert mail.store.mailboxes.get_changed_heads(heads) == {}
     figures = mail.store.mailboxes.mailbox_stats()
     assert (figures.mailboxes, figures.messages) == (2, 1)
     mail.send("y", to="short")
@@ -483,5 +483,5 @@ def test_read_skips_concurrently_deleted_messages(mail: MailDriver, monkeypatch:
         return fetch(connection, ids)
 
     monkeypatch.setattr(read, "load_messages", late)
-    assert mail.ready(box, limit=2), "a snapshot that still has them, or the third"
+    assert mail.ready(box, limit=2)
     assert mail.texts(box) == ["3"]

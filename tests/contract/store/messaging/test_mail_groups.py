@@ -51,7 +51,7 @@ def test_ack_succeeds_once(mail: MailDriver) -> None:
     assert not mail.store.queue_groups.settle_lease(box, first.lease_id, ack=False)
     assert not mail.store.queue_groups.settle_lease(box, "no\0thing", ack=True)
     assert not mail.store.queue_groups.settle_lease(MailboxId("none"), second.lease_id, ack=True)
-    assert mail.texts(box) == ["2"], "the only group is done with it"
+    assert mail.texts(box) == ["2"]
     mail.pass_time(2 * MINUTE)
     assert not mail.store.queue_groups.settle_lease(box, second.lease_id, ack=True), "its lease has ended"
     assert seqs(mail.lease(box)) == [2]
@@ -76,12 +76,12 @@ def test_two_groups_are_independent(mail: MailDriver) -> None:
     assert (seqs(ours), seqs(theirs)) == ([1, 2, 3], [1])
     for each in ours:
         assert mail.store.queue_groups.settle_lease(box, each.lease_id, ack=True)
-    assert mail.texts(box) == ["1", "2", "3"], "the other group is not done with any"
+    assert mail.texts(box) == ["1", "2", "3"]
     assert mail.lease(box, "a") == []
     assert mail.store.queue_groups.settle_lease(box, theirs[0].lease_id, ack=True)
     assert mail.texts(box) == ["2", "3"]
     assert seqs(mail.lease(box, "b")) == [2, 3]
-    assert seqs(mail.lease(box, "c")) == [2, 3], "a new group gets what is stored"
+    assert seqs(mail.lease(box, "c")) == [2, 3]
 
 
 def test_expired_lease_is_redelivered(mail: MailDriver) -> None:
@@ -101,7 +101,7 @@ def test_expired_lease_is_redelivered(mail: MailDriver) -> None:
     turn = mail.store.mailboxes.get_changed_heads({box: None})[box].turn
     swept = mail.store.message_expiry.sweep_mailboxes()
     assert (swept.freed, swept.dead, swept.changed) == (2, 0, ((box, 0),))
-    assert mail.store.mailboxes.get_changed_heads({box: None})[box].turn == turn + 1, "who lost the hint sees it"
+    assert mail.store.mailboxes.get_changed_heads({box: None})[box].turn == turn + 1
     assert mail.store.message_expiry.sweep_mailboxes().freed == 0
     assert mail.store.message_expiry.find_mailboxes_with_expired_leases(boxes) == set()
     again = mail.lease(box, holder="h2")
@@ -139,7 +139,7 @@ def test_extending_leases_prevents_redelivery(mail: MailDriver) -> None:
     assert mail.store.queue_groups.extend_leases("h2", lease=MINUTE) == 0
     assert mail.lease(box, holder="h2") == []
     mail.pass_time(31 * SECOND)
-    assert mail.store.queue_groups.extend_leases("h1", lease=MINUTE) == 0, "too late"
+    assert mail.store.queue_groups.extend_leases("h1", lease=MINUTE) == 0
     assert seqs(mail.lease(box, holder="h2")) == [1, 2]
 
 
@@ -217,7 +217,7 @@ def test_final_lease_expiry_creates_dead_letter(mail: MailDriver, how: str) -> N
     if how == "sweep":
         assert mail.store.message_expiry.sweep_mailboxes().dead == 1
     else:
-        assert seqs(mail.lease(box, limit=1, most_attempts=1)) == [2], "it goes on with the next"
+        assert seqs(mail.lease(box, limit=1, most_attempts=1)) == [2]
     assert mail.texts(box) == ["2"]
     assert len(mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items) == 1
 
@@ -254,7 +254,7 @@ def test_redrive_delivers_only_to_original_group(mail: MailDriver) -> None:
     assert mail.lease(box, "b") == []
     [twice] = mail.store.dead_letters.redrive_chunk([letter.id], DEFAULT_WORKSPACE, by="ops")
     assert twice.code == "already_redriven"
-    assert not mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=True), "the old attempt is over"
+    assert not mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=True)
     assert mail.store.queue_groups.settle_lease(box, again[0].lease_id, ack=True)
     assert mail.texts(box) == ["2", "3"]
 
@@ -333,12 +333,12 @@ def test_idle_group_is_pruned(mail: MailDriver) -> None:
     mail.lease(box, "old")
     mail.store.queue_groups.release_holder("h1")
     mail.pass_time(timedelta(days=6))
-    assert mail.lease(box, "a", holder="h2"), "this one is asked for"
+    assert mail.lease(box, "a", holder="h2")
     mail.pass_time(timedelta(days=2))
     mail.store.message_expiry.sweep_mailboxes()
     [leased] = mail.lease(box, "a")
     assert mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=True)
-    assert mail.texts(box) == [], "and what it left behind does not keep a message"
+    assert mail.texts(box) == []
 
 
 def test_concurrent_members_lease_distinct_messages(mail: MailDriver) -> None:

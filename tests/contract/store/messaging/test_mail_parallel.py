@@ -49,7 +49,7 @@ def test_readers_see_backlog_and_new_messages_once(mail: MailDriver) -> None:
             last = not sending.is_set()
             found = store.messages.read_messages(boxes["a"], had, limit=5)
             for message in found:
-                assert message.seq > had.had.get(message.priority, 0), "in order, and none twice"
+                assert message.seq > had.had.get(message.priority, 0)
                 seen.append((message.priority, message.seq, message.payload))
                 had = had.advance(message)
             if last and not found:
@@ -64,12 +64,12 @@ def test_readers_see_backlog_and_new_messages_once(mail: MailDriver) -> None:
     for name, box in boxes.items():
         sent = sorted(each for one in told for each in one[name])
         stored = sorted((m.priority, m.seq, m.payload) for m in mail.ready(box, limit=1_000) if m.payload != b"old")
-        assert stored == sent, "what a sender was told is what is there"
+        assert stored == sent
         numbers = sorted(m.seq for m in mail.ready(box, limit=1_000))
-        assert numbers == list(range(1, len(numbers) + 1)), "dense"
+        assert numbers == list(range(1, len(numbers) + 1)), "sequence numbers have no gaps"
     everything = sorted((m.priority, m.seq, m.payload) for m in mail.ready(boxes["a"], limit=1_000))
     for one in seen:
-        assert sorted(one) == everything, "each exactly once"
+        assert sorted(one) == everything
     for each in told:  # Each sender's order is preserved.
         for messages in each.values():
             assert [seq for _, seq, _ in messages] == sorted(seq for _, seq, _ in messages)

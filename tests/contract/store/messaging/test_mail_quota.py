@@ -32,7 +32,7 @@ def test_expired_mailboxes_do_not_use_quota(mail: MailDriver) -> None:
     assert all(fits(mail, name, most=3, ttl=ttl) for name, ttl in (("a", MINUTE), ("b", MINUTE), ("c", None)))
     assert not fits(mail, "d", most=3)
     mail.pass_time(2 * MINUTE)
-    assert fits(mail, "d", most=3), "nobody has swept"
+    assert fits(mail, "d", most=3)
     mail.audit()
     mail.store.message_expiry.sweep_mailboxes()
     mail.audit()
@@ -48,7 +48,7 @@ def test_a_name_that_is_taken_again_counts_once(mail: MailDriver) -> None:
         assert fits(mail, "a", most=2, ttl=MINUTE)
         assert fits(mail, "b", most=2, ttl=MINUTE)
         assert not fits(mail, "c", most=2)
-    assert not mail.store.mailboxes.create_mailbox(mail.new_box("a"), most=2).new, "what is there is there"
+    assert not mail.store.mailboxes.create_mailbox(mail.new_box("a"), most=2).new
     assert counted(mail) == 2
 
 
@@ -68,7 +68,7 @@ def test_lowered_quota_blocks_creates_until_usage_drops(mail: MailDriver) -> Non
     assert all(fits(mail, f"m{n}", most=9, ttl=MINUTE if n < 6 else None) for n in range(9))
     assert not fits(mail, "x", most=4)
     mail.pass_time(2 * MINUTE)
-    assert fits(mail, "x", most=4), "three live"
+    assert fits(mail, "x", most=4)
     assert not fits(mail, "y", most=4)
 
 
@@ -119,7 +119,7 @@ def test_concurrent_operations_keep_counter_exact(mail: MailDriver) -> None:
         return made
 
     with ThreadPoolExecutor(len(stores)) as pool:
-        assert sum(pool.map(work, range(len(stores)))) > most, "room was made, and taken again"
+        assert sum(pool.map(work, range(len(stores)))) > most
     mail.audit()
     assert len(mail.store.mailboxes.list_mailboxes(DEFAULT_WORKSPACE).items) <= most
     mail.behind.query("UPDATE mailboxes SET expires_at = created_at")

@@ -114,7 +114,7 @@ def test_ended_attempt_cannot_create_children(store_driver: StoreDriver, fence: 
     refused, other = store_driver.send(
         store_driver.new("s-a", "b", parent_run_id=P, parent=by), store_driver.new("s-a", "c")
     )
-    assert codes([refused, other]) == ["attempt_over", "ok"], "nobody else's submit is refused with it"
+    assert codes([refused, other]) == ["attempt_over", "ok"], "other submits in the batch are accepted"
     if later is not None:
         store_driver.store.child_runs.open_child_session(session("s-a"), later)
         assert codes(store_driver.send(store_driver.new("s-a", "d", parent_run_id=P, parent=later))) == ["ok"]
@@ -155,7 +155,7 @@ def test_open_child_session_is_idempotent(store_driver: StoreDriver, fence: RunF
     with pytest.raises(Conflict) as caught:
         store_driver.store.child_runs.open_child_session(session("s-c"), by)
     assert caught.value.code == "too_many_children"
-    assert store_driver.store.child_runs.open_child_session(session("s-a"), by)[1], "what is there is no further one"
+    assert store_driver.store.child_runs.open_child_session(session("s-a"), by)[1]
     for other in (session("s-a", lane=Lane("default", "python")), session("s1")):
         with pytest.raises(Conflict) as caught:
             store_driver.store.child_runs.open_child_session(other, by)

@@ -79,16 +79,14 @@ def test_wait_ignores_children_in_parent_session(store_driver: StoreDriver, fami
         end(store_driver, name)
     assert store_driver.store.child_runs.filter_runs_with_live_children([PARENT]) == set()
     [resumed] = store_driver.store.questions.resume_answered(W, [(family, 1)])
-    assert resumed is not None and wait(store_driver, family).run.status is RunStatus.RUNNING, (
-        "and it does not wait again"
-    )
+    assert resumed is not None and wait(store_driver, family).run.status is RunStatus.RUNNING
     store_driver.audit()
 
 
 def test_early_resume_waits_for_slot(store_driver: StoreDriver, family: RunFence) -> None:
     wait(store_driver, family)
     told = store_driver.store.steps.resume_run(RunCaller(PARENT, fence=family, by="agent"))
-    assert told.run.status is RunStatus.WAITING_TOOL, "it has none yet"
+    assert told.run.status is RunStatus.WAITING_TOOL
     [resumed] = store_driver.store.questions.resume_answered(W, [(family, 1)])
     assert resumed is not None and resumed.by == "agent"
 

@@ -57,13 +57,13 @@ def test_home_expires_when_session_is_closed_old_and_unheld(store: Store, store_
     store_driver.session("s2")
     wanted = [S1, S2, GONE]
     age_all(store_driver, 2 * DAY)
-    assert store.retention.find_removable_sessions(wanted, DAY) == RemovableSessions(unknown=frozenset({GONE})), "open"
+    assert store.retention.find_removable_sessions(wanted, DAY) == RemovableSessions(unknown=frozenset({GONE}))
     store.sessions.close_session(S1, None)
-    assert store.retention.find_removable_sessions(wanted, DAY).closed == frozenset(), "young"
+    assert store.retention.find_removable_sessions(wanted, DAY).closed == frozenset()
     age_all(store_driver, 2 * DAY)
     assert store.retention.find_removable_sessions(wanted, DAY).closed == {S1}
     store.sessions.hold_session(S1, None, HoldReason.UNKILLABLE, until_in=None)
-    assert store.retention.find_removable_sessions(wanted, DAY).closed == frozenset(), "a process of it may live"
+    assert store.retention.find_removable_sessions(wanted, DAY).closed == frozenset()
     assert store.retention.find_removable_sessions([], DAY) == RemovableSessions()
 
 
@@ -106,7 +106,7 @@ def test_cleanup_removes_expired_and_old_unknown_homes(
     place = FakeHomes(old)
     assert HomeCleanup(store.retention, place, NullTelemetry(), DAY)() == len(gone)
     assert place.removed == gone
-    assert HomeCleanup(store.retention, place, NullTelemetry(), None)() == 0, "for ever"
+    assert HomeCleanup(store.retention, place, NullTelemetry(), None)() == 0
 
 
 def test_archives_are_pruned_before_session_rows(store: Store, store_driver: StoreDriver, tmp_path: Path) -> None:
@@ -116,13 +116,13 @@ def test_archives_are_pruned_before_session_rows(store: Store, store_driver: Sto
     store_driver.session("s2")
     complete_run(store, store_driver, PACKED)
     age_all(store_driver, 8 * DAY)
-    assert RetentionKind.HOMES not in prune(store_driver, blobs), "open"
+    assert RetentionKind.HOMES not in prune(store_driver, blobs)
     store.sessions.close_session(S1, None)
     age_all(store_driver, 8 * DAY)
     assert prune(store_driver, blobs)[RetentionKind.HOMES] == 1
     assert list(blobs.keys("homes/")) == [home_archive_prefix(S2) + "1.tar"]
     left = store.sessions.get_session(S1, None).home
-    assert left is not None and (left.archive, left.place) == (None, ""), "nobody has it"
+    assert left is not None and (left.archive, left.place) == (None, "")
     assert RetentionKind.HOMES not in prune(store_driver, blobs)
     blobs.put(KEY, b"x")
     assert prune(store_driver, blobs, Rules(homes=None, runs=None)) == {}
@@ -134,13 +134,11 @@ def try_start_at(store_driver: StoreDriver, place: str | None, session: str = "s
 
 def test_a_session_is_started_where_its_home_is(store: Store, store_driver: StoreDriver) -> None:
     complete_run(store, store_driver, LOCAL)
-    assert try_start_at(store_driver, "p2") == NothingEligible(S1), "there is no run"
+    assert try_start_at(store_driver, "p2") == NothingEligible(S1)
     store_driver.submit()
     lane = store.sessions.get_session(S1, None).lane
     assert try_start_at(store_driver, "p2") == SessionOnOtherHost(S1, lane.with_host("p1"))
-    assert store_driver.store.runs.list_attempts(store.runs.list_session_queue(S1, limit=1)[0].id) == [], (
-        "nothing was begun"
-    )
+    assert store_driver.store.runs.list_attempts(store.runs.list_session_queue(S1, limit=1)[0].id) == []
     store_driver.settle(started(try_start_at(store_driver, "p1")))
     store_driver.submit()
     started(try_start_at(store_driver, None))

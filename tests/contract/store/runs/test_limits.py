@@ -51,7 +51,7 @@ def test_queued_runs_expire_by_start_timeout_or_deadline(store_driver: StoreDriv
     event = store_driver.store.events.list_events(S1, after=0, limit=100, run_id=RunId("late"))[-1]
     assert (event.type, event.data["error"]["code"]) == ("run.timed_out", "start_timeout")
     assert expired(store_driver) == {}
-    assert store_driver.start().run.id == "waits", "the session goes on"
+    assert store_driver.start().run.id == "waits"
     store_driver.audit()
 
 
@@ -130,7 +130,7 @@ def test_a_step_begins_and_ends_once(store_driver: StoreDriver, inside: RunCalle
     ended = store_driver.store.steps.end_step(inside, 1, StepOutcome.FAILED, {"exit_code": 2})
     assert (ended.outcome, ended.data) == ("failed", {"command": "make", "exit_code": 2})
     assert store_driver.store.steps.end_step(inside, 1, StepOutcome.COMPLETED, {"exit_code": 0}) == ended, (
-        "the first end stays"
+        "the first outcome is kept"
     )
     assert store_driver.store.runs.list_steps(RunId("a")) == [ended]
     own = store_driver.store.steps.begin_step(inside, NewStep(StepKind.MODEL, "call", timeout=timedelta(seconds=5)))
@@ -209,7 +209,7 @@ def test_second_input_does_not_undo_first(store_driver: StoreDriver, inside: Run
         store_driver.store.steps.send_input_command(asked, request, request_id=RunId(request))
     first, second = store_driver.store.commands.take_commands(WorkerId("w.1"))
     assert store_driver.store.steps.resume_run(inside).event_number
-    assert store_driver.store.steps.resume_run(inside).event_number == 0, "the first one's answer is what it waited for"
+    assert store_driver.store.steps.resume_run(inside).event_number == 0
     store_driver.store.steps.complete_input_command(inside, first.id, InputDelivery.DELIVERED, resumed=True)
     told = store_driver.store.steps.complete_input_command(inside, second.id, InputDelivery.MISSED, resumed=False)
     assert (told.run.status, told.event_number) == (RunStatus.RUNNING, 0)
@@ -246,7 +246,7 @@ def test_progress_records_activity_and_throttles_events(store_driver: StoreDrive
     assert store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).heard == {}
     assert store_driver.store.steps.record_progress(inside, {"text": "half"}).event_number > 0
     said = [store_driver.store.steps.record_progress(inside, {"text": str(n)}).event_number for n in range(3)]
-    assert 0 in said, "too soon after the last"
+    assert 0 in said
     eventually(lambda: store_driver.store.steps.record_progress(inside, {"percent": 50}).event_number)
     heard = store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).heard
     assert timedelta(0) <= heard[S1] < timedelta(seconds=20)

@@ -18,7 +18,7 @@ def test_session_uses_priority_of_first_run(store_driver: StoreDriver) -> None:
     assert session.priority == 7, "the order within a session is that of acceptance"
     after = store_driver.settle(store_driver.start())
     assert after.priority == -100
-    assert store_driver.settle(store_driver.start()).priority == 0, "nothing waits"
+    assert store_driver.settle(store_driver.start()).priority == 0
 
 
 def test_a_run_keeps_its_priority_over_retries_and_recoveries(store_driver: StoreDriver) -> None:

@@ -52,7 +52,7 @@ def test_question_parks_run_and_emits_event(store_driver: StoreDriver) -> None:
     assert event.data["question"]["number"] == 1 and event.data["question"]["deadline"]
     assert question_from_dict(event.data["question"]) == QUESTION
     again = store_driver.store.questions.record_questions([asked(fence)])[0]
-    assert (again.number, again.after.event_number) == (1, 0), "a repetition is found by its key"
+    assert (again.number, again.after.event_number) == (1, 0)
     store_driver.audit()
 
 
@@ -110,14 +110,14 @@ def test_a_question_that_has_left_the_screen_is_withdrawn(store_driver: StoreDri
 
 def test_question_is_answered_once_and_owner_resumes_run(store_driver: StoreDriver) -> None:
     fence, _ = ask(store_driver)
-    assert store_driver.store.questions.resume_answered(W, [(fence, 1)]) == [None], "nobody has answered"
+    assert store_driver.store.questions.resume_answered(W, [(fence, 1)]) == [None]
     assert store_driver.store.questions.answer_question(inside(), 1, "2") == W
     with pytest.raises(Conflict) as caught:
         store_driver.store.questions.answer_question(inside(by="bob"), 1, "1")
     assert caught.value.code == "already_answered"
     assert store_driver.run("a").status is RunStatus.WAITING_TOOL, "it waits for a slot"
     step = store_driver.store.steps.get_open_waits([RunId("a")])[RunId("a")]
-    assert step.deadline_at is None, "an answered question stands no longer than to its answer"
+    assert step.deadline_at is None
     resumed = store_driver.store.questions.resume_answered(W, [(fence, 1)])[0]
     assert resumed is not None and (resumed.answer, resumed.by) == ("2", "ann") and resumed.event_number
     assert store_driver.run("a").status is RunStatus.RUNNING and not store_driver.owner().parked
@@ -211,7 +211,7 @@ def test_a_run_may_end_while_it_waits(store_driver: StoreDriver, end: RunStatus)
 def test_waiting_run_can_be_recovered(store_driver: StoreDriver, action: RecoveryAction) -> None:
     fence, _ = ask(store_driver)
     assert store_driver.recover(store_driver.owner(), action).applied
-    assert store_driver.store.questions.resume_answered(W, [(fence, 1)]) == [None], "its answer comes too late"
+    assert store_driver.store.questions.resume_answered(W, [(fence, 1)]) == [None]
     store_driver.audit()
 
 

@@ -133,7 +133,7 @@ def test_promotion_moves_run_to_end_of_queue(store_driver: StoreDriver) -> None:
     (found,) = store_driver.store.queues.promote([RunId("late")], [], EPOCH)
     assert (found.session_id, found.ready_class, found.first_run_id) == (S1, ReadyClass.INTERACTIVE, "b")
     again = store_driver.store.queues.promote([RunId("late")], [], EPOCH)
-    assert [q.session_id for q in again] == ["s1"], "repeated, it still says where the session belongs"
+    assert [q.session_id for q in again] == ["s1"]
     assert store_driver.run("late").position == 4
     order = []
     for _ in range(3):

@@ -93,9 +93,7 @@ def test_skip_failed_lets_later_runs_proceed(store_driver: StoreDriver) -> None:
     for _ in range(2):
         order.append(store_driver.start())
         store_driver.settle(order[-1])
-    assert [start.run.id for start in order] == ["b", "c", "a"], (
-        "a new place, behind whatever was there when it was due"
-    )
+    assert [start.run.id for start in order] == ["b", "c", "a"]
     store_driver.audit()
 
 
@@ -198,7 +196,7 @@ def test_settle_outcome_detects_committed_retry(store_driver: StoreDriver, order
     assert (found.due is None) is (order is OrderMode.STRICT)
     store_driver.store.runs.cancel(RunId("a"), None, by="somebody")
     later = store_driver.store.attempts.resolve_in_doubt_settle([settlement])[0]
-    assert (later.applied, later.due, later.held) == (True, None, ()), "ours was written before the cancel"
+    assert (later.applied, later.due, later.held) == (True, None, ())
 
 
 def test_cancel_request_prevents_retry(store_driver: StoreDriver) -> None:
@@ -253,7 +251,7 @@ def test_cancelling_retry_clears_backoff_hold(store_driver: StoreDriver) -> None
     store_driver.submit(run_id="b")
     fail(store_driver, store_driver.start())
     other = store_driver.store.runs.cancel(RunId("b"), None, by="somebody")
-    assert not other.unheld and store_driver.store.sessions.get_session(S1, None).holds, "that was not waited for"
+    assert not other.unheld and store_driver.store.sessions.get_session(S1, None).holds
     store_driver.submit(run_id="c")
     assert store_driver.store.runs.cancel(RunId("a"), None, by="somebody").unheld
     assert store_driver.store.sessions.get_session(S1, None).holds == {}
@@ -278,7 +276,7 @@ def test_manual_requeue_clears_backoff(store_driver: StoreDriver) -> None:
     fail(store_driver, store_driver.start())
     store_driver.store.requeues.requeue(RunId("old"), None, by="operator")
     assert store_driver.store.sessions.get_session(S1, None).holds == {}
-    assert store_driver.start().run.id == "a", "the order stays"
+    assert store_driver.start().run.id == "a"
     store_driver.audit()
 
 

@@ -76,7 +76,7 @@ def test_fence_rejects_writes_between_attempts(store_driver: StoreDriver) -> Non
     store_driver.submit(run_id="a")
     late = fence_of(store_driver.start())
     store_driver.recover(store_driver.owner())
-    assert store_driver.run("a").attempt == late.attempt, "the attempt alone would let it pass"
+    assert store_driver.run("a").attempt == late.attempt, "the token must be checked as well as the attempt"
     for _ in range(2):
         assert not store_driver.settle(late).applied
         assert not store_driver.store.attempts.release([late])[0].applied

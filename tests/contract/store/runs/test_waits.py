@@ -34,7 +34,7 @@ def test_wait_details_name_preceding_run(store_driver: StoreDriver) -> None:
     assert {each.lane for each in waits.values()} == {Lane("default", "shell")}
     store_driver.start()
     waits = store_driver.store.wait_reasons.get_wait_details([first, second, third])
-    assert first not in waits, "it does not wait any more"
+    assert first not in waits
     assert waits[second].before == BlockingRun(first, RunStatus.RUNNING)
     assert waits[third].before == BlockingRun(second, RunStatus.QUEUED)
 
@@ -55,7 +55,7 @@ def test_holds_caps_and_recoveries(store_driver: StoreDriver) -> None:
     store_driver.behind.query("UPDATE runs SET status = 'waiting_tool' WHERE id = 's2-run'")
     assert store_driver.store.wait_reasons.get_wait_details([RunId("s3-run")])[RunId("s3-run")].caps == (
         CapUsage(0, 2),
-    ), "one that waits holds no slot"
+    ), "a waiting run holds no slot"
     store_driver.behind.query("UPDATE runs SET status = 'running' WHERE id = 's2-run'")
     store_driver.recover(store_driver.owner("s2"))
     assert store_driver.store.wait_reasons.get_wait_details([RunId("s2-run")])[RunId("s2-run")].recovery_attempts == 1

@@ -36,9 +36,9 @@ def test_stall_detection_excludes_sleep_and_cpu_time() -> None:
     deadman = make()
     assert deadman.measure_stall(100.5, 0.0) == 0.0
     assert deadman.measure_stall(101.1, 0.0) > 0.5
-    assert deadman.measure_stall(102.1, 0.6) == 0.0, "half of it was our own work"
+    assert deadman.measure_stall(102.1, 0.6) == 0.0
     deadman.plan_sleep(102.1)
-    assert deadman.measure_stall(102.8, 0.6) == 0.0, "we meant to sleep a tick"
+    assert deadman.measure_stall(102.8, 0.6) == 0.0
 
 
 def test_stall_within_one_iteration_is_detected() -> None:
@@ -51,7 +51,7 @@ def test_stall_within_one_iteration_is_detected() -> None:
 def test_only_mark_started_after_freeze_resumes_agents() -> None:
     deadman = make()
     deadman.freeze(105.0)
-    assert not deadman.try_thaw(104.9, 105.1), "it lay in the socket while we were stopped"
+    assert not deadman.try_thaw(104.9, 105.1)
     assert not deadman.try_thaw(105.0, 105.1)
     assert deadman.try_thaw(105.2, 105.4)
     assert deadman.overdue(106.5) == []
@@ -62,7 +62,7 @@ def test_frozen_agents_are_killed_after_margin_without_mark() -> None:
     deadman.freeze(105.0)
     assert deadman.overdue(105.9) == []
     assert deadman.plan_sleep(105.9) <= 0.1 + 1e-6
-    assert not deadman.try_thaw(105.5, 106.1), "too late"
+    assert not deadman.try_thaw(105.5, 106.1)
     assert sorted(deadman.overdue(106.0)) == [("a", "late"), ("b", "late")]
 
 

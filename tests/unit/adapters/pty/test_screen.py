@@ -60,7 +60,7 @@ def test_combining_character_flood_is_not_quadratic(marks: str) -> None:
     begun = time.monotonic()
     screen = render_screen(("e" + marks * 100_000).encode() + b"x", piece=100)
     assert screen.lines[0].endswith("x") and len(screen.lines[0]) < 20
-    assert time.monotonic() - begun < 20, "quadratic, it would be hours"
+    assert time.monotonic() - begun < 20, "a quadratic scan would take hours"
 
 
 def test_cursor_report_accounts_for_wide_characters() -> None:

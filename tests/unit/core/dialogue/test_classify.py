@@ -143,14 +143,12 @@ def turn_verdict(
 
 def test_turn_ends_after_activity_and_quiet_period() -> None:
     turn = TurnState(changed_at=0.0)
-    assert isinstance(turn_verdict(turn, READY, 5.0), TurnInProgress), "nothing has moved yet"
+    assert isinstance(turn_verdict(turn, READY, 5.0), TurnInProgress)
     assert isinstance(turn_verdict(turn, READY, 5.0, answered=True), TurnFinished)
-    assert isinstance(turn_verdict(turn, READY, 0.5, answered=True), TurnInProgress), "not quiet yet"
+    assert isinstance(turn_verdict(turn, READY, 0.5, answered=True), TurnInProgress)
     turn, _ = evaluate_turn(turn, WORKING, answered=False, now=1.0, rules=RULES_OF_TURN)
     assert isinstance(turn_verdict(record_output(turn, 2.0), READY, 2.9), TurnFinished)
-    assert isinstance(turn_verdict(record_keystroke(record_output(turn, 2.0), 2.5), READY, 2.9), TurnInProgress), (
-        "a key counts as much as output"
-    )
+    assert isinstance(turn_verdict(record_keystroke(record_output(turn, 2.0), 2.5), READY, 2.9), TurnInProgress)
 
 
 def test_silence_alone_never_ends_a_turn() -> None:
@@ -176,9 +174,9 @@ def test_stable_dialog_or_unknown_screen_requests_input() -> None:
 def test_answered_dialog_is_not_immediately_reported_again() -> None:
     turn = record_answer(TurnState(changed_at=0.0), ASKING.dialog, 1.0)
     assert isinstance(turn_verdict(turn, ASKING, 2.0), TurnInProgress)
-    assert turn_verdict(turn, ASKING, 6.5) == NeedsAnswer(ASKING.dialog), "the answer was not taken"
+    assert turn_verdict(turn, ASKING, 6.5) == NeedsAnswer(ASKING.dialog)
     turn, _ = evaluate_turn(turn, WORKING, answered=False, now=2.0, rules=RULES_OF_TURN)
-    assert turn_verdict(turn, ASKING, 3.0) == NeedsAnswer(ASKING.dialog), "the same question, after work, is another"
+    assert turn_verdict(turn, ASKING, 3.0) == NeedsAnswer(ASKING.dialog)
 
 
 # --- questions ---
@@ -251,8 +249,8 @@ def test_framed_dialog_excludes_text_outside_frame() -> None:
     assert dialog is not None and dialog.whole
     assert dialog.text.splitlines()[0] == "rm -rf /"
     assert dialog.text.count("Do you want to proceed") == 1
-    assert dialog_of(ASKS) is None, "without its frame it is none"
-    assert dialog_of(f"{BOX}\n" + "\n".join(f"line {n}" for n in range(6))) is None, "far above it is an old one"
+    assert dialog_of(ASKS) is None
+    assert dialog_of(f"{BOX}\n" + "\n".join(f"line {n}" for n in range(6))) is None
 
 
 def test_dialog_without_top_border_is_incomplete() -> None:
@@ -286,19 +284,15 @@ def test_question_stays_open_while_on_screen() -> None:
     assert asked is not None
     assert is_dialog_still_shown(asked, ASKING)
     moved = ASKS.replace("❯ 1", "  1").replace("  2", "❯ 2")
-    assert is_dialog_still_shown(asked, classify_screen(screen(moved), RULES)), (
-        "another choice is marked, none is taken"
-    )
+    assert is_dialog_still_shown(asked, classify_screen(screen(moved), RULES))
     assert (
         not is_dialog_still_shown(asked, READY)
         and not is_dialog_still_shown(asked, WORKING)
         and not is_dialog_still_shown(asked, NOTHING)
     )
-    assert not is_dialog_still_shown(asked, classify_screen(screen(ASKS.replace("say why", "why not")), RULES)), (
-        "it asks something else"
-    )
+    assert not is_dialog_still_shown(asked, classify_screen(screen(ASKS.replace("say why", "why not")), RULES))
     free = dataclasses.replace(asked, free=True, kind=DialogKind.QUESTION)
-    assert is_dialog_still_shown(free, classify_screen(screen(ASKS + "\nblue"), RULES)), "a text is typed"
+    assert is_dialog_still_shown(free, classify_screen(screen(ASKS + "\nblue"), RULES))
     assert is_dialog_still_shown(None, NOTHING)
     assert not any(is_dialog_still_shown(None, each) for each in (READY, WORKING, ASKING))
 
@@ -311,9 +305,7 @@ def test_busy_indicator_counts_only_near_composer() -> None:
     assert classify_screen(composed(above="esc to interrupt\n"), rules).condition is ScreenState.WORKING
     assert classify_screen(composed(below="esc to interrupt"), rules).condition is ScreenState.WORKING
     assert classify_screen(composed(above="esc to interrupt\nsaid\nmore\n"), rules).condition is ScreenState.READY
-    assert classify_screen(screen("said\nesc to interrupt\n"), rules).condition is ScreenState.WORKING, (
-        "no composer is there"
-    )
+    assert classify_screen(screen("said\nesc to interrupt\n"), rules).condition is ScreenState.WORKING
     told = "esc to interrupt\n" + "\n".join("said" for _ in range(7))
     assert classify_screen(screen(told), rules).condition is ScreenState.UNRECOGNISED
 
@@ -325,4 +317,4 @@ def test_frozen_busy_indicator_requests_input_if_configured() -> None:
     assert isinstance(turn_verdict(turn, WORKING, 900.0), TurnInProgress)
     assert isinstance(
         turn_verdict(turn, classify_screen(screen("esc to interrupt"), RULES), 900.0, rules=rules), TurnInProgress
-    ), "no composer"
+    )

@@ -87,10 +87,10 @@ def test_decreasing_countdown_is_same_dialog(clock: str, more: int, less: int) -
     assume(less < more)
     before, after = dialog(COMMAND, clock.format(more)), dialog(COMMAND, clock.format(less))
     assert is_same_dialog(before, after)
-    assert not is_same_dialog(after, before), "it began anew: somebody is asked again"
+    assert not is_same_dialog(after, before)
     assert not is_same_dialog(before, dialog("  rm -r other", clock.format(less)))
     assert not is_same_dialog(before, dialog(COMMAND, clock.format(less), choices=CHOICES[:2]))
-    assert not is_same_dialog(before, dialog(COMMAND)), "and without its clock it is another one"
+    assert not is_same_dialog(before, dialog(COMMAND))
 
 
 @FEW
@@ -132,11 +132,11 @@ def test_countdown_faster_than_real_time_is_new_dialog(clock: str) -> None:
     """With consecutive approvals for the same command, the first answer must not apply to the second."""
     nine, five = (dialog(COMMAND, clock.format(left)) for left in (9, 5))
     assert is_same_dialog(nine, five, passed=seconds(4))
-    assert is_same_dialog(nine, five, passed=seconds(2)), "a machine that stalls shows it late"
+    assert is_same_dialog(nine, five, passed=seconds(2))
     assert not is_same_dialog(nine, five, passed=seconds(0.5))
-    assert is_same_dialog(nine, five, passed=seconds(11)), "nor did the program get the processor"
-    assert not is_same_dialog(nine, five, passed=seconds(13)), "that one was over long ago"
-    assert is_same_dialog(nine, nine, passed=seconds(99)), "one that rests is no clock"
+    assert is_same_dialog(nine, five, passed=seconds(11))
+    assert not is_same_dialog(nine, five, passed=seconds(13))
+    assert is_same_dialog(nine, nine, passed=seconds(99))
 
 
 @pytest.mark.parametrize("spot", ["title", "choice", "below", "row", "waits"])
@@ -156,7 +156,7 @@ def test_timer_change_is_bounded_by_elapsed_time(spot: str) -> None:
 
     for one, other in ((2, 10), (10, 2)):
         assert is_same_dialog(shown(one), shown(other), passed=seconds(8))
-        assert not is_same_dialog(shown(one), shown(other), passed=seconds(1)), "it began anew"
+        assert not is_same_dialog(shown(one), shown(other), passed=seconds(1))
 
 
 def test_minute_timer_may_advance_by_one_minute() -> None:
@@ -175,7 +175,7 @@ def test_free_text_dialog_checks_countdown() -> None:
     assert not is_same_dialog(one, soon, passed=seconds(1))
     assert not is_same_dialog(one, anew)
     clock = dialog("Continuing in 8 s…", "answer: Elapsed: 5 s", choices=(), rule=rule)
-    assert is_same_dialog(one, clock, passed=seconds(1)), "whatever is typed"
+    assert is_same_dialog(one, clock, passed=seconds(1))
 
 
 class FakeDialogTerminal:
@@ -206,7 +206,7 @@ def test_question_closes_when_identical_dialog_replaces_it(monkeypatch: pytest.M
     asked.track(counted[59])
     asked.question = counted[59].question
     clock.seconds += 30
-    assert asked.matches_screen(), "it has not moved"
+    assert asked.matches_screen()
     for left in range(58, 30, -1):
         clock.seconds += 1
         shown.shows(counted[left])
@@ -283,7 +283,7 @@ def test_profile_can_define_custom_timer_lines() -> None:
     one, other = (f"patience {n} of 9" for n in (1, 7))
     assert not is_same_dialog(dialog(COMMAND, one), dialog(COMMAND, other))
     first, second = dialog(COMMAND, one, rule=rule), dialog(COMMAND, other, rule=rule)
-    assert is_same_dialog(first, second) and "patience 1" in first.text, "it is shown all the same"
+    assert is_same_dialog(first, second) and "patience 1" in first.text
     assert not is_same_dialog(first, dialog("  rm -r other", other, rule=rule))
 
 
@@ -298,7 +298,7 @@ def test_typed_text_is_ignored_only_in_free_text_questions() -> None:
     )
     allowed = dataclasses.replace(rule, kind=DialogKind.PERMISSION)
     one, longer = (dialog(f"  kill {number}", choices=(), rule=allowed) for number in (12, 123))
-    assert not is_same_dialog(one, longer), "nothing is typed into what is to be allowed"
+    assert not is_same_dialog(one, longer), "no text is typed into a permission dialog"
 
 
 def test_renamed_or_missing_dialog_does_not_match() -> None:
@@ -323,7 +323,7 @@ def test_animated_dialog_is_reported_after_settle_time() -> None:
             asked_at = at
     assert asked_at == 0.5
     pressed = track_dialog(held, looks[-1][1], output_at=0.7, key_at=0.7)
-    assert pressed.since == 0.7, "after a key it is another"
+    assert pressed.since == 0.7
     assert track_dialog(held, dialog("  rm -r other"), output_at=0.8, key_at=0.0).since == 0.8
 
 

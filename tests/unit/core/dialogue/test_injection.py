@@ -89,7 +89,7 @@ def test_command_prefix_requires_command_flag(text: str) -> None:
 @pytest.mark.parametrize("text", ["exit", " Exit\n", "\tEXIT ", "say  bye"])
 def test_command_word_requires_command_flag(text: str) -> None:
     rules = dataclasses.replace(PASTED, words=("exit", "say bye"), guard=" ")
-    assert refused(text, rules) == "command_refused", "no guard helps"
+    assert refused(text, rules) == "command_refused"
     assert planned(text, rules, command=True).text
     assert planned(f"{text} now", rules).text
 
@@ -176,7 +176,7 @@ DIALOG, NOTHING = classify_screen(screen(ASKS), RULES), ScreenClassification(Scr
 def test_delivery_is_staged_submitted_then_confirmed() -> None:
     course = DeliveryDriver()
     assert course.at(0.01, EMPTY) == Wait()
-    assert course.at(0.02, STAGED) == Wait(), "the pause is not over"
+    assert course.at(0.02, STAGED) == Wait()
     assert course.at(0.1, STAGED) == Submit()
     assert course.at(0.2, STAGED) == Wait()
     assert course.at(0.3, EMPTY) == InjectionEnded(InjectionOutcome.CONFIRMED)

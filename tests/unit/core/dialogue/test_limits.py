@@ -89,8 +89,8 @@ def test_text_between_spinner_frames_is_progress() -> None:
     assert seen.feed("\r\x1b[KReading file a.py\r\n")
     seen.feed("\r⠋ Working 21s")
     assert not seen.feed("\r⠙ Working 22s")
-    assert seen.feed("\r\x1b[KReading file b-other.py\r\n"), "another line"
-    assert seen.feed("plain\r\n"), "after a drawn line has ended text is appended again"
+    assert seen.feed("\r\x1b[KReading file b-other.py\r\n")
+    assert seen.feed("plain\r\n")
     assert seen.feed("plain\r\n")
 
 
@@ -112,7 +112,7 @@ def test_clearing_screen_resets_redraw_detection() -> None:
     assert seen.feed("same\r\n")
     assert seen.feed("\x1b[?1049h") is False
     seen.feed("same\r\n")
-    assert not seen.feed("same\r\n"), "a full screen is drawn"
+    assert not seen.feed("same\r\n")
     seen.feed("\x1b[?1049l")
     assert seen.feed("same\r\n")
 

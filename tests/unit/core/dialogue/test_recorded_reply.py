@@ -40,9 +40,7 @@ SHOWN = "\n".join(f"│ row {row} of a long answer │" for row in range(170, 20
 
 def test_full_reply_is_recovered_when_screen_tail_matches() -> None:
     assert extract_transcript_reply(OURS, "say more", SHOWN, RULES) == f"I look.\n\n{LONG}"
-    assert extract_transcript_reply(OURS + b'{"who": "me", "sa', "say more", SHOWN, RULES) == f"I look.\n\n{LONG}", (
-        "it is being written"
-    )
+    assert extract_transcript_reply(OURS + b'{"who": "me", "sa', "say more", SHOWN, RULES) == f"I look.\n\n{LONG}"
     assert extract_transcript_reply(b'rest"}\n' + OURS, "say more", SHOWN, RULES, partial=True) is not None
 
 
@@ -137,8 +135,8 @@ def test_conversation_without_ref_is_found_by_content(tmp_path: Path) -> None:
     write_log(tmp_path)
     assert asking.find_reply("say more", SHOWN, IN_FILES) == f"I look.\n\n{LONG}"
     write_log(tmp_path, ref=REF.replace("1", "8"))
-    assert asking.find_reply("say more", SHOWN, IN_FILES) is None, "two say so: which is ours?"
-    assert conversation(tmp_path, ref=REF).find_reply("say more", SHOWN, IN_FILES) is not None, "the one that is named"
+    assert asking.find_reply("say more", SHOWN, IN_FILES) is None
+    assert conversation(tmp_path, ref=REF).find_reply("say more", SHOWN, IN_FILES) is not None
 
 
 def test_reply_logged_before_turn_is_ignored(tmp_path: Path) -> None:

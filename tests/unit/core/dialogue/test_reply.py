@@ -41,7 +41,7 @@ def test_reply_longer_than_scrollback_returns_tail() -> None:
     shown = Screen(lines=lines, columns=80, above=("  row 7", "  row 8"), scrolled=90)
     assert read_reply_text(shown, mark=10) == "row 7\nrow 8\nrow 9"
     assert is_reply_truncated(shown, "hello", SAYS, COMPOSER, mark=10)
-    assert read_reply_text(shown, mark=88) == "", "nothing is missing there, and nothing was said"
+    assert read_reply_text(shown, mark=88) == ""
 
 
 def test_reply_includes_scrollback() -> None:

@@ -77,7 +77,7 @@ def test_link_local_requires_explicit_allowlist() -> None:
     assert get_denial_reason("127.0.0.1", private) is None
     assert get_denial_reason("10.1.1.1", private) is None
     assert get_denial_reason("100.64.0.1", private) is None
-    assert get_denial_reason("169.254.169.254", private), "credentials of clouds are served there"
+    assert get_denial_reason("169.254.169.254", private), "cloud metadata addresses stay blocked"
     named = Rules(allowed=parse_networks(["10.1.0.0/16", "fe80::/10"]))
     assert get_denial_reason("10.1.2.3", named) is None
     assert get_denial_reason("::ffff:10.1.2.3", named) is None

@@ -42,7 +42,7 @@ def test_a_second_step_prolongs_the_hold() -> None:
 def test_small_steps_add_up_within_a_lease() -> None:
     assert _run([0, 0.6, 1.2]).on_hold(103)
     slow = _run([0, 0.6, 1.2, 1.8], every=10)
-    assert not slow.on_hold(131), "each lease on its own is within the margin"
+    assert not slow.on_hold(131)
 
 
 def test_baseline_resets_after_jump() -> None:

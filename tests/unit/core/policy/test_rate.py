@@ -53,7 +53,7 @@ def test_honouring_retry_after_achieves_full_rate(rate: Rate, runs: int) -> None
                 full, let_in = then, let_in + 1
             case Refused(retry_after=wait):
                 now += wait // timedelta(microseconds=1)
-                assert isinstance(admit(full, rate, now_us=now), Admitted), "told to come, and let in"
+                assert isinstance(admit(full, rate, now_us=now), Admitted)
     assert now - START <= max(runs - rate.burst, 0) * rate.interval_us
 
 

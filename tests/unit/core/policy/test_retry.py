@@ -68,7 +68,7 @@ def test_retry_respects_limits_and_stop_requests(view: View, of: Rules, chance: 
             assert view.status in (RunStatus.FAILED, RunStatus.TIMED_OUT)
             assert not view.stopped
             assert view.failed_attempts < of.max_retries
-            assert view.left is None or delay < view.left, "no attempt beyond the deadline"
+            assert view.left is None or delay < view.left
             assert view.error_code is not None and view.error_code not in NON_RETRYABLE_CODES
             assert of.on is None or view.error_code in of.on
         case GiveUp():
@@ -169,7 +169,7 @@ def test_reasons_for_giving_up() -> None:
     assert decide(replace(failed, failed_attempts=3), WILLING, chance=0) == GiveUp(Reason.SPENT)
     assert decide(replace(failed, left=2 * SECOND), WILLING, chance=0) == GiveUp(Reason.DEADLINE)
     assert decide(replace(failed, left=2.1 * SECOND), WILLING, chance=0) == Retry(2 * SECOND)
-    assert decide(failed, Rules(), chance=0) == GiveUp(Reason.SPENT), "without a wish nothing is retried"
+    assert decide(failed, Rules(), chance=0) == GiveUp(Reason.SPENT), "retries are off by default"
 
 
 def test_option_precedence_is_run_profile_deployment() -> None:

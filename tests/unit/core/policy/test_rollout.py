@@ -216,7 +216,7 @@ def test_briefly_missing_successor_is_tolerated(begun: float) -> None:
     gone.after()
     gone.gone("a", 2)
     gone.after()
-    assert gone.after(60) == [Stage.FAILED], "but not for ever"
+    assert gone.after(60) == [Stage.FAILED]
 
 
 def test_separate_registry_gaps_do_not_skip_pending_worker() -> None:
@@ -299,7 +299,7 @@ def test_embedded_draining_and_missing_workers_are_skipped() -> None:
     w.born("d")
     w.after()
     assert w.after(5) == [Stage.SKIPPED, Stage.SKIPPED, Stage.PENDING, Stage.DONE]
-    assert w.after(59)[2] is Stage.SKIPPED, "missing for a minute"
+    assert w.after(59)[2] is Stage.SKIPPED
     assert w.rollout.state is RolloutState.COMPLETED
     assert w.told == [("drain", "d.1")]
     assert {m.name: m.reason for m in w.rollout.members if m.reason} == {

@@ -56,7 +56,7 @@ def test_plan_fires_at_most_once_and_reports_misses(
     given_view = view(late, behind, overlap, previous)
     decided = plan_firing(given_view, RULES)
     assert not (decided.fire and decided.skip)
-    assert decided.fire or decided.skip or decided.missed, "nothing passes in silence"
+    assert decided.fire or decided.skip or decided.missed
     for moment in (decided.fire, decided.skip):
         assert moment in (None, given_view.latest)
     assert not decided.cancel or decided.fire
@@ -89,9 +89,9 @@ def test_dst_change_neither_skips_nor_repeats_daily_run() -> None:
         return found
 
     spring = times("30 2 * * *", datetime(2026, 3, 28, 12, tzinfo=UTC), 2)
-    assert spring == ["2026-03-29T01:00:00+00:00", "2026-03-30T00:30:00+00:00"], "not left out: it comes after the gap"
+    assert spring == ["2026-03-29T01:00:00+00:00", "2026-03-30T00:30:00+00:00"]
     autumn = times("30 2 * * *", datetime(2026, 10, 24, 12, tzinfo=UTC), 2)
-    assert autumn == ["2026-10-25T00:30:00+00:00", "2026-10-26T01:30:00+00:00"], "once, although there are two 02:30"
+    assert autumn == ["2026-10-25T00:30:00+00:00", "2026-10-26T01:30:00+00:00"], "a repeated 02:30 fires once"
     assert len(set(times("*/30 * * * *", datetime(2026, 10, 24, 23, 55, tzinfo=UTC), 6))) == 6
 
 

@@ -81,7 +81,7 @@ def test_healthy_run_is_lost_at_most_once_per_poison_run(moves: list[Step], kill
     fleet = _simulate(moves, killers=killers, most=most)
     for run in fleet.runs:
         if run.kills:
-            assert run.hits <= most + 1, "so many workers a killer takes, and no more"
+            assert run.hits <= most + 1
         else:
             assert run.recovered + run.quarantined <= killers
             assert not run.quarantined or killers > most

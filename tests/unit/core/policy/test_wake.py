@@ -77,8 +77,8 @@ def test_wake_requires_messages_and_no_pending_run(view: View) -> None:
         assert not view.run_next
         assert view.alive or (view.mode is EAGER and not view.stopped)
         assert decision.after >= timedelta(0)
-        assert view.alive is False or decision.after == timedelta(0), "no start, no pause"
-        assert view.alive or view.resumable or not view.had_turns, "nobody is told things meant for somebody else"
+        assert view.alive is False or decision.after == timedelta(0)
+        assert view.alive or view.resumable or not view.had_turns
 
 
 @given(views)

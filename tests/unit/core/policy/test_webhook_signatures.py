@@ -38,7 +38,7 @@ def test_signature_matches_only_signed_content(key: bytes, body: bytes, at: int)
     header = sign(secret, message_id="whd_1", timestamp=at, body=body)
     asked = {"message_id": "whd_1", "timestamp": at, "body": body}
     assert verify_signature(header, [secret], **asked)
-    assert verify_signature(f"v1a,xyz {header}", [OTHER, secret], **asked), "several signatures, several secrets"
+    assert verify_signature(f"v1a,xyz {header}", [OTHER, secret], **asked)
     assert not verify_signature(header, [OTHER], **asked) or key == b"0" * 32
     for changed in ({"message_id": "whd_2"}, {"timestamp": at + 1}, {"body": body + b" "}):
         assert not verify_signature(header, [secret], **{**asked, **changed})
