@@ -85,6 +85,7 @@ format: $(DEV_OK) ## Apply ruff's fixes and formatting
 reference: $(DEV_OK) ## Regenerate the reference pages from the code
 	@$(VENV)/bin/python -m tests.support.commands_page
 	@$(VENV)/bin/python -m tests.support.reference_pages
+	@$(VENV)/bin/python -m tests.support.release_version
 	@cp -r deploy/prometheus/rules.yml grafana/dashboards deploy/helm/oah/files/
 	@$(VENV)/bin/python -m tests.support.conformance
 

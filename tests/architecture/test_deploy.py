@@ -4,7 +4,9 @@ import re
 
 from pydantic import BaseModel
 
+from oah import __version__
 from oah.settings import Settings, WorkerSettings
+from tests.support import release_version
 from tests.support.source import ROOT, files, name, pyproject
 
 DEPLOY = ROOT / "deploy"
@@ -71,10 +73,5 @@ def test_containers_leave_time_to_drain() -> None:
 
 
 def test_versions_agree() -> None:
-    version = pyproject()["project"]["version"]
-    images = {
-        tag for path in files(".yaml", ".yml", under=DEPLOY) for tag in re.findall(r"\boah:([\d.]+)", path.read_text())
-    }
-    assert images == {version}
-    assert f'__version__ = "{version}"' in (ROOT / "oah" / "__init__.py").read_text()
-    assert f"## [{version}]" in (ROOT / "CHANGELOG.md").read_text()
+    assert not [path for path, _ in release_version.outdated()], "run `make reference`"
+    assert re.findall(r"^## \[(.*?)\]", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0] == __version__

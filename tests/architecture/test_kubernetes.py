@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 import helm_python
 import pytest
 
+from oah import __version__
 from oah.adapters.kubernetes.diagnostics import election_permissions, scaling_permissions
 from oah.adapters.kubernetes.workload import WorkloadSelector
 from oah.cli.doctor.findings import Level
@@ -30,7 +31,7 @@ from tests.support.manifests import (
     validate,
     values,
 )
-from tests.support.source import ROOT, pyproject
+from tests.support.source import ROOT
 
 GIVEN = {"secret": {"existing": "oah"}}
 ENVIRONMENTS = ("development", "staging", "production")
@@ -120,7 +121,7 @@ class TestValid:
 
     def test_chart_version_matches_package(self) -> None:
         (chart,) = load((CHART / "Chart.yaml").read_text())
-        assert chart["appVersion"] == pyproject()["project"]["version"]
+        assert chart["appVersion"] == __version__
         images = {container["image"] for _, _, container in containers(render(GIVEN))}
         assert images == {f"oah:{chart['appVersion']}"}
 

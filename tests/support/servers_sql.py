@@ -72,7 +72,7 @@ class PostgresServer:
             )
             rows = connection.execute("SELECT tablename FROM pg_tables WHERE schemaname = 'public'").fetchall()
             last = ["runs", "sessions"]  # Referenced by foreign keys.
-            others = sorted({row[0] for row in rows} - {"oah_schema_version", "workspaces", *last})
+            others = sorted({row[0] for row in rows if not row[0].startswith("oah_schema_")} - {"workspaces", *last})
             with connection.transaction():
                 for table in [*others, *last]:
                     connection.execute(sql.SQL("DELETE FROM {}").format(sql.Identifier(table)))

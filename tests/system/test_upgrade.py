@@ -74,7 +74,7 @@ def test_rolling_upgrade_loses_and_doubles_no_run(postgres_server, redis7_server
             cwd=tmp_path,
             check=True,
         )
-        assert query("SELECT version_num FROM oah_schema_version") == [(list_revisions()[-1],)]
+        assert query("SELECT version_num FROM oah_schema_revision") == [(list_revisions()[-1],)]
         replace("worker-1")
         both_workers_complete_runs()
         replace("controller")

@@ -2,17 +2,22 @@
 
 Every process checks the schema at startup, so Alembic is imported only when an upgrade is needed.
 
-The revision is kept in OAH's own table, because `alembic_version` may belong to another application. Release 0.1.0 kept
-it there. That row is adopted and never changed, so processes of 0.1.0 can still start on an upgraded database.
+A release also runs on a newer schema, unless `oah_schema_compatibility` names a later release as the oldest that can
+use it. A migration that breaks older releases must raise that value.
+
+Releases 0.1.0 and 0.2.0 refuse any revision that they do not know. They read it from `alembic_version` and
+`oah_schema_version`, so those rows stay unchanged and the real revision is in `oah_schema_revision`.
 """
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from sqlalchemy import Connection, inspect, text
 
+from oah import __version__
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.errors import is_lock_conflict
 from oah.errors import Broken, Unavailable
@@ -21,13 +26,13 @@ if TYPE_CHECKING:
     from alembic.config import Config
 
 MIGRATIONS = Path(__file__).with_name("migrations")
-VERSION_TABLE = "oah_schema_version"
-_LEGACY_VERSION_TABLE = "alembic_version"
+VERSION_TABLE = "oah_schema_revision"
+_RELEASED_VERSION_TABLES = ("oah_schema_version", "alembic_version")
 _LOCK_RETRIES = 5
 
 
 def migrate(database: Database) -> None:
-    """Upgrade the schema to the latest revision if needed. Raises `Broken` if it is from a newer release."""
+    """Upgrade the schema to the latest revision if needed. Raises `Broken` if it needs a newer release."""
     for _ in range(_LOCK_RETRIES):
         try:
             return _migrate_once(database)
@@ -39,29 +44,49 @@ def migrate(database: Database) -> None:
 
 def _migrate_once(database: Database) -> None:
     with database.migration_transaction() as connection:
-        if not check_schema_current(connection) or not inspect(connection).has_table(VERSION_TABLE):
+        if not check_schema_current(connection):
             _upgrade(connection)
 
 
 def check_schema_current(connection: Connection) -> bool:
-    """Return whether the schema is at the latest revision.
+    """Return whether this release can use the schema without an upgrade.
 
-    Raises `Broken` if this release does not know its revision.
+    Raises `Broken` if the schema needs a newer release.
     """
     current, known = _read_current_revision(connection), list_revisions()
-    if current is not None and current not in known:
+    if current is None or current in known:
+        return current == known[-1]
+    if required := _read_required_release(connection):
         raise Broken(
-            f"the database has schema {current}, which this release does not know",
+            f"the database has schema {current}, which needs OAH {required} or newer; this is {__version__}",
             code="schema_too_new",
-            hint="run the release that wrote it, or a newer one",
+            hint="upgrade OAH, or restore a backup from before the migration",
         )
-    return current == known[-1]
+    return True
 
 
 def read_schema_versions(connection: Connection) -> dict[str, str]:
-    """Return this release's revision as `schema_wanted` and the database's, if any, as `schema`."""
-    current = _read_current_revision(connection)
-    return {"schema_wanted": list_revisions()[-1]} | ({} if current is None else {"schema": current})
+    """Return this release's revision as `schema_wanted` and the database's, if any, as `schema`.
+
+    If the schema is too new for this release, `schema_needs_release` names the oldest release that can use it.
+    """
+    current, known = _read_current_revision(connection), list_revisions()
+    versions = {"schema_wanted": known[-1]}
+    if current is not None:
+        versions["schema"] = current
+        if current not in known and (required := _read_required_release(connection)):
+            versions["schema_needs_release"] = required
+    return versions
+
+
+def _read_required_release(connection: Connection) -> str | None:
+    """Return the oldest release that can use the schema, if it is newer than this one."""
+    oldest = str(connection.execute(text("SELECT oldest_release FROM oah_schema_compatibility")).scalar_one())
+    return oldest if _release_numbers(oldest) > _release_numbers(__version__) else None
+
+
+def _release_numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)[:3]]
 
 
 def list_revisions() -> tuple[str, ...]:
@@ -71,11 +96,10 @@ def list_revisions() -> tuple[str, ...]:
 
 def _read_current_revision(connection: Connection) -> str | None:
     has_table = inspect(connection).has_table
-    if has_table(VERSION_TABLE):
-        table = VERSION_TABLE
-    elif has_table("dispatch_epochs") and has_table(_LEGACY_VERSION_TABLE):
-        table = _LEGACY_VERSION_TABLE
-    else:
+    # Without OAH's own tables, `alembic_version` belongs to another application.
+    candidates = (VERSION_TABLE, *_RELEASED_VERSION_TABLES) if has_table("dispatch_epochs") else ()
+    table = next(filter(has_table, candidates), None)
+    if table is None:
         return None
     found = connection.execute(text(f"SELECT version_num FROM {table}")).scalar()
     return None if found is None else str(found)

@@ -244,6 +244,10 @@ def _check_schema(store: Store) -> Iterator[Finding]:
     has, wants = facts.get("schema"), facts.get("schema_wanted")
     if has == wants:
         yield ok("schema", str(has))
+    elif required := facts.get("schema_needs_release"):
+        yield fail("schema", f"schema {has} needs OAH {required} or newer", "upgrade OAH")
+    elif has and wants and has > wants:
+        yield ok("schema", f"{has}, from a newer release that is compatible with this one")
     else:
         yield fail(
             "schema", f"the schema version is {has or 'missing'}, but this release requires {wants}", "oah db upgrade"

@@ -14,6 +14,7 @@ from alembic.migration import MigrationContext
 from alembic.script import ScriptDirectory
 from sqlalchemy import text
 
+from oah import __version__
 from oah.adapters.sql.migrate import alembic_configuration, list_revisions
 from oah.adapters.sql.schema.runs import metadata
 from oah.adapters.sql.store import open_store
@@ -69,22 +70,32 @@ def test_migrations_match_table_metadata(store_url: str) -> None:
         warnings.simplefilter("error")
         context = MigrationContext.configure(
             connection,
-            opts={"version_table": "oah_schema_version", "compare_type": True, "compare_server_default": True},
+            opts={
+                "include_name": lambda name, *_: not (name or "").startswith("oah_schema_"),
+                "compare_type": True,
+                "compare_server_default": True,
+            },
         )
         assert compare_metadata(context, metadata) == []
     store.close()
 
 
-def test_a_newer_schema_is_refused(store_url: str) -> None:
-    store_driver = StoreDriver(open_store(store_url), store_url)
-    store_driver.behind.query("UPDATE oah_schema_version SET version_num = '9999'")
-    try:
-        with pytest.raises(Broken) as error:
-            store_driver.store.migrate()
-        assert error.value.code == "schema_too_new"
-    finally:
-        store_driver.behind.query(f"UPDATE oah_schema_version SET version_num = '{list_revisions()[-1]}'")
-        store_driver.store.close()
+def test_newer_schema_is_refused_only_if_it_needs_a_newer_release(empty_url: str) -> None:
+    store = open_store(empty_url)
+    store.migrate()
+    query = StoreDriver(store, empty_url).behind.query
+    query("UPDATE oah_schema_revision SET version_num = '9999'")
+    query(f"UPDATE oah_schema_compatibility SET oldest_release = '{__version__}'")
+    store.migrate()
+    assert store.server_info()["schema"] == "9999"
+    assert "schema_needs_release" not in store.server_info()
+
+    query("UPDATE oah_schema_compatibility SET oldest_release = '0.100.0'")
+    with pytest.raises(Broken, match=r"needs OAH 0\.100\.0") as error:
+        store.migrate()
+    assert error.value.code == "schema_too_new"
+    assert store.server_info()["schema_needs_release"] == "0.100.0"
+    store.close()
 
 
 def test_unique_index_rejects_second_active_run(store_url: str) -> None:
@@ -196,16 +207,18 @@ def test_another_applications_alembic_table_is_ignored(empty_url: str, revision:
     store.close()
 
 
-def test_released_version_table_is_adopted_and_left_unchanged(empty_url: str) -> None:
+@pytest.mark.parametrize(("table", "revision"), [("alembic_version", "0005"), ("oah_schema_version", "0010")])
+def test_released_version_table_is_adopted_and_left_unchanged(empty_url: str, table: str, revision: str) -> None:
     store = open_store(empty_url)
     with store._database.migration_transaction() as connection:
         configuration = alembic_configuration()
         configuration.attributes["connection"] = connection
-        command.upgrade(configuration, "0005")
-        connection.execute(text("CREATE TABLE alembic_version AS SELECT * FROM oah_schema_version"))
-        connection.execute(text("DROP TABLE oah_schema_version"))
-    assert store.server_info()["schema"] == "0005"
+        command.upgrade(configuration, revision)
+        connection.execute(text(f"CREATE TABLE {table} AS SELECT * FROM oah_schema_revision"))
+        connection.execute(text("DROP TABLE oah_schema_revision"))
+    assert store.server_info()["schema"] == revision
     store.migrate()
     query = StoreDriver(store, empty_url).behind.query
-    assert query("SELECT * FROM alembic_version, oah_schema_version") == [("0005", list_revisions()[-1])]
+    assert query(f"SELECT * FROM {table}, oah_schema_revision") == [(revision, list_revisions()[-1])]
+    assert query("SELECT * FROM oah_schema_version") == [("0010",)]
     store.close()

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from oah import __version__
 from oah.cli.supervisor.process import ChildSpec, ProcessHandle, SupervisedProcess, spawn_child
 from oah.errors import Unavailable
 from oah.testing.nursery import Nursery
@@ -120,7 +121,7 @@ def test_supervised_child_restarts_from_nursery(nursery: Nursery, tmp_path: Path
         child.start()
         pids.add(child.pid)
         assert child.wait(20) == 0
-        assert list(child.last_lines) == ["0.1.0"]
+        assert list(child.last_lines) == [__version__]
     child.close()
     assert len(pids) == 2
 

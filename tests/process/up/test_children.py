@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from oah import __version__
 from oah.cli.supervisor.process import ChildSpec, SupervisedProcess
 from oah.cli.supervisor.stack import (
     LocalStack,
@@ -51,7 +52,7 @@ def test_restart_backoff_grows(tmp_path: Path) -> None:
     pauses = []
     for _ in range(4):
         [death] = eventually(fleet.restart_dead, within=30, what="the child's death")
-        assert death.last_lines == ("0.1.0",)
+        assert death.last_lines == (__version__,)
         assert death.exit_code == 0
         pauses.append(death.restart_in)
         assert fleet.restart_dead() == []
@@ -60,7 +61,7 @@ def test_restart_backoff_grows(tmp_path: Path) -> None:
         assert fleet.restart_dead() == []
     assert pauses == [0.5 * 2**n for n in range(4)]
     assert fleet["mortal"].starts == 5
-    eventually(lambda: lines == [("mortal", "0.1.0")] * 5, within=30, what="five lines")
+    eventually(lambda: lines == [("mortal", __version__)] * 5, within=30, what="five lines")
     fleet.stop(grace=5)
     clock.now += 100
     assert fleet.restart_dead() == []

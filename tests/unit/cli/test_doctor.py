@@ -7,6 +7,7 @@ import httpx
 import pytest
 from click.testing import CliRunner
 
+from oah import __version__
 from oah.cli.connection import Connection
 from oah.cli.doctor.command import check_cordons, check_leader, check_queue, check_workers
 from oah.cli.doctor.findings import (
@@ -125,7 +126,7 @@ def test_clock_skew_and_jumps_are_reported() -> None:
 
 
 def test_worker_leader_and_queue_problems_are_reported() -> None:
-    worker = {"slots": 4, "version": "0.1.0"}
+    worker = {"slots": 4, "version": __version__}
     assert not _bad(check_workers([worker]))
     without_agents = {**worker, "profiles": [], "withdrawn": {"codex": "not installed"}}
     assert [level for level, _ in _bad(check_workers([without_agents]))] == ["error"]
@@ -136,7 +137,7 @@ def test_worker_leader_and_queue_problems_are_reported() -> None:
     assert [level for level, _ in _bad(check_workers([worker, short]))] == ["warning"]
     assert [level for level, _ in _bad(check_workers([short, {**short, "pressure": ["disk"]}]))] == ["error"]
     [(level, words)] = _bad(check_workers([worker, {**worker, "version": "0.0.9"}, worker]))
-    assert level == "warning" and "1 of 0.0.9, 2 of 0.1.0" in words
+    assert level == "warning" and f"1 of 0.0.9, 2 of {__version__}" in words
     assert not _bad(check_leader({"leader": "c.1"}))
     assert _bad(check_leader({"leader": None}))
     assert not _bad(check_queue({"uniqueReadySessionCount": 2, "readySessionCount": 2}))
@@ -167,7 +168,7 @@ def _doctor(routes: dict, *args: str):
 HEALTHY = {
     "/healthz": {"status": "ok"},
     "/readyz": {"status": "ready"},
-    "/v1/workers": {"items": [{"slots": 4, "version": "0.1.0"}], "next_cursor": None},
+    "/v1/workers": {"items": [{"slots": 4, "version": __version__}], "next_cursor": None},
     "/v1/cordons": {"items": [], "next_cursor": None},
     "/v1/controller": {"leader": "c.1", "epoch": "e"},
     "/v1/queue": {"uniqueReadySessionCount": 0, "readySessionCount": 0},

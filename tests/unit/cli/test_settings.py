@@ -8,6 +8,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 
+from oah import __version__
 from oah.cli.arguments import ADDRESS, DURATION
 from oah.cli.connection import Connection, load_settings, resolve_api_key
 from oah.cli.main import oah
@@ -173,7 +174,7 @@ def test_broken_stdout_pipe_exits_0() -> None:
 
 
 def test_version() -> None:
-    assert CliRunner().invoke(oah, ["version"]).stdout.strip() == "0.1.0"
+    assert CliRunner().invoke(oah, ["version"]).stdout.strip() == __version__
 
 
 def test_missing_command_prints_help_and_exits_2() -> None:

@@ -1,0 +1,21 @@
+"""Copy `oah.__version__` into the chart, the manifests and the image tags in the guides. `make reference` runs this."""
+
+import re
+
+from oah import __version__
+from tests.support.source import ROOT, files
+
+COPY = re.compile(r"(\boah(?:-agents)?:|newTag: |^version: |^appVersion: )\d+\.\d+\.\d+", re.MULTILINE)
+
+
+def outdated():
+    """Yield each file that names another version, with its corrected text."""
+    for path in (*files(".yaml", ".yml", under=ROOT / "deploy"), *files(".md", under=ROOT / "docs")):
+        text = path.read_text()
+        if (current := COPY.sub(rf"\g<1>{__version__}", text)) != text:
+            yield path, current
+
+
+if __name__ == "__main__":
+    for path, text in outdated():
+        path.write_text(text)
