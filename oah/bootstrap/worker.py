@@ -122,7 +122,7 @@ def build_worker(
             drain_then=section.drain_then,
             heartbeat=timedelta(seconds=section.heartbeat_seconds),
             home_wait=timedelta(seconds=settings.home_wait_seconds),
-            tidy=timedelta(seconds=settings.retention.every_seconds),
+            cleanup=timedelta(seconds=settings.retention.every_seconds),
             agent_uid=section.agent_uid,
             agent_gid=section.agent_gid,
         ),
@@ -142,7 +142,7 @@ def build_worker(
             **section.class_weights.model_dump(), subagent_reserve=min(section.subagent_reserve, slots - 1)
         ),
         retry_rules=build_retry_rules(settings, catalogue),
-        figures=gauge.read,
+        process_usage=gauge.read,
         machine=HostStatsSampler(settings.data_dir).read,
         pressure=build_pressure_rules(section.pressure),
         slot_weight=resources.slot_weights(),
@@ -151,10 +151,10 @@ def build_worker(
         directories=build_host_directories(settings),
         changes=build_change_tracker(settings, blobs),
         place=homes.mark(),
-        tidy=build_local_home_cleanup(resources),
+        cleanup=build_local_home_cleanup(resources),
         home_rules=_build_home_rules(settings, catalogue),
         secrets=resources.secrets,
-        one_engine=settings.database.startswith("sqlite"),
+        single_dispatch_loop=settings.database.startswith("sqlite"),
         hooks=_build_hooks(settings, catalogue),
         hook_caller=HookExecutor(create_http_sender(settings)),
         address=(lambda: None) if endpoint is None else endpoint.address,
@@ -279,7 +279,7 @@ def _build_agent_factory(
     identity: Identity,
     host: PtyHostClient,
     catalogue: Mapping[str, Profile],
-    lives: LiveViewRegistry,
+    live_views: LiveViewRegistry,
 ) -> AgentsByProfile:
     writer = RecordingWriter()
     writer.start()
@@ -292,7 +292,7 @@ def _build_agent_factory(
         path=agent_path(resources.settings),
         head_bytes=limits.recording_head_bytes,
         tail_bytes=limits.recording_tail_bytes,
-        lives=lives,
+        live_views=live_views,
         sandbox=build_sandbox(resources.settings),
     )
     pty = PtyAgentFactory(catalogue, driver_context)

@@ -60,7 +60,7 @@ class WorkerRules:
     """Maximum bytes of `run.output` event text per attempt. It covers the head, notices and tail of one turn."""
     home_wait: timedelta = timedelta(minutes=1)
     """How long a session waits for the absent host that has its local home."""
-    tidy: timedelta = timedelta(minutes=1)
+    cleanup: timedelta = timedelta(minutes=1)
     """Interval between cleanups of closed sessions' directories."""
     agent_uid: int | None = None
     agent_gid: int | None = None
@@ -121,7 +121,7 @@ class WorkerContext:
     claim_rules: claim_order.Rules
     retry_rules: Callable[[str], retry.Rules] = lambda profile: retry.Rules()
     """Returns a profile's retry rules, merged over the deployment defaults."""
-    figures: Callable[[], ProcessUsage]
+    process_usage: Callable[[], ProcessUsage]
     """Returns the CPU percentage and resident bytes of the worker and its PTY host."""
     machine: Callable[[], Usage] = Usage
     """Returns the machine's memory, CPU and disk usage."""
@@ -133,12 +133,12 @@ class WorkerContext:
     homes: Homes
     directories: LocalDirectories
     changes: ChangeTracker
-    tidy: Callable[[], object] = lambda: None
+    cleanup: Callable[[], object] = lambda: None
     """Deletes one batch of closed sessions' directories on this host."""
     home_rules: Callable[[str], HomeRules | None]
     """Returns a profile's home settings, or None if its agents have no files."""
     secrets: Secrets = field(default_factory=NullSecrets)
-    one_engine: bool
+    single_dispatch_loop: bool
     """Whether the claimer and settler share a thread. Used for SQLite, which allows one writer."""
     address: Callable[[], str | None] = lambda: None
     """Returns the attach server's `host:port` once it is listening."""

@@ -63,14 +63,14 @@ class DispatchLoop(ThreadComponent):
             if soonest is None or soonest > 0:
                 self._wakeup.wait(soonest)
 
-    def _run_if_due(self, duty: DispatchTask) -> float | None:
-        wait = duty.pending()
+    def _run_if_due(self, task: DispatchTask) -> float | None:
+        wait = task.pending()
         if wait is None or wait > 0:
             return wait
         self.stepping = True
         try:
-            duty.step()
+            task.step()
         finally:
             self.stepping = False
             self.progress_count += 1
-        return duty.pending()
+        return task.pending()

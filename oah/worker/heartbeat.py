@@ -26,7 +26,7 @@ def send_heartbeat(
     """Update the worker gauges and send one heartbeat. Raises `Unavailable`."""
     slots, usage = scaler.slots, scaler.usage
     working = slots.working
-    process_stats, telemetry = context.figures(), context.telemetry
+    process_stats, telemetry = context.process_usage(), context.telemetry
     for each in WorkerState:
         telemetry.gauge("oah_worker_state", 1 if each is state else 0, state=str(each))
     telemetry.gauge("oah_worker_slots", slots.size)

@@ -25,7 +25,7 @@ def prepare_worker(
     stopping: threading.Event,
     *,
     host_lost: Callable[[HostLost], None],
-    mark_now: Callable[[], None],
+    refresh_deadlines: Callable[[], None],
     cordons: Callable[[], None],
 ) -> None:
     """Kill leftover processes, deliver spooled outcomes, recover runs, pass the preflight and load cordons.
@@ -37,7 +37,7 @@ def prepare_worker(
         raise Broken(f"cannot kill processes left by a previous worker process: {swept.left}", code="agent_unkillable")
     if swept.killed:
         context.telemetry.count("oah_agents_killed_total", swept.killed, reason="swept")
-    context.agent_host.start(host_lost, on_frozen=mark_now)
+    context.agent_host.start(host_lost, on_frozen=refresh_deadlines)
     worker_id = context.worker_id
     previous_ids = [WorkerId(each) for each in context.outcomes.worker_ids()]
     _retry(lambda: context.store.recovery.record_worker(worker_id, context.name, context.host), stopping)

@@ -64,7 +64,9 @@ class Worker(ThreadComponent):
         self._pressure_lock = threading.Lock()
         self.table = LeaseTable(lease=rules.lease, margin=rules.margin)
         self._dispatch_loops = (
-            [DispatchLoop("engine")] if context.one_engine else [DispatchLoop("settler"), DispatchLoop("claimer")]
+            [DispatchLoop("engine")]
+            if context.single_dispatch_loop
+            else [DispatchLoop("settler"), DispatchLoop("claimer")]
         )
         self._notifier = Notifier(context)
         self._hooks = HookRunner(context, on_events=self._notifier.notify_events)
@@ -139,7 +141,7 @@ class Worker(ThreadComponent):
             report_progress=claim_loop.report_progress,
             on_started=self._notifier.notify_started,
         )
-        self._listener = DispatchListener(context, self._claimer, look=self._on_control)
+        self._listener = DispatchListener(context, self._claimer, on_control=self._on_control)
         self._claim_gate: ClaimGate = ClaimGate(self._claimer, self._listener, changed=self._request_heartbeat)
         self._evictor = WarmAgentEvictor(
             context,
@@ -161,7 +163,7 @@ class Worker(ThreadComponent):
             self._settler,
             cordon=self._cordon_self,
             draining=lambda: self._draining,
-            mark_now=self._mark_now,
+            refresh_deadlines=self._refresh_deadlines,
             hooks=self._hooks,
             messages=MessageDeliverer(context, on_events=self._notifier.notify_events),
         )
@@ -179,9 +181,15 @@ class Worker(ThreadComponent):
 
     def _build_lease_renewal(self) -> None:
         context = self._context
-        self._renewer = LeaseRenewer(context, self.table, self._health, mark_now=self._mark_now)
+        self._renewer = LeaseRenewer(context, self.table, self._health, refresh_deadlines=self._refresh_deadlines)
         losses = LeaseLossHandler(
-            context, self.table, self._slots, self._waiting, self._evictor, self._hooks, look=self._waiting_loop.wake
+            context,
+            self.table,
+            self._slots,
+            self._waiting,
+            self._evictor,
+            self._hooks,
+            poll_waiting=self._waiting_loop.wake,
         )
         self._marker = LivenessMarker(context, self.table, self._health, self._renewer, losses)
 
@@ -199,7 +207,7 @@ class Worker(ThreadComponent):
             crashed=lambda: self._crash is not None,
             grace=lambda: self.grace,
         )
-        self._cordons = CordonState(self._context, turned=self._claim_gate.cordon)
+        self._cordons = CordonState(self._context, on_change=self._claim_gate.cordon)
         self._commands = CommandHandler(
             self._context,
             self._claimer,
@@ -220,7 +228,7 @@ class Worker(ThreadComponent):
             self._waiting_loop,
             self._scaler_loop,
             self._build_loop("keeper", self._evictor, second),
-            self._build_loop("tidy", self._clean_homes, rules.tidy),
+            self._build_loop("tidy", self._clean_homes, rules.cleanup),
             *self._build_check_loops(),
         ]
 
@@ -235,7 +243,7 @@ class Worker(ThreadComponent):
 
     def _configure_dispatch_loops(self) -> None:
         self.liveness = LivenessCheck(self._context.clock, self._dispatch_loops, limit=self._context.rules.stuck)
-        if self._context.one_engine:
+        if self._context.single_dispatch_loop:
             self._dispatch_loops[0].set_tasks(self._settler, self._claimer)
         else:
             self._dispatch_loops[0].set_tasks(self._settler)
@@ -328,7 +336,7 @@ class Worker(ThreadComponent):
             self._settler,
             self.stopping,
             host_lost=self._on_host_lost,
-            mark_now=self._mark_now,
+            refresh_deadlines=self._refresh_deadlines,
             cordons=self._cordons,
         )
         with contextlib.suppress(Unavailable):
@@ -357,7 +365,7 @@ class Worker(ThreadComponent):
             self._commands()
 
     def _clean_homes(self) -> None:
-        self._context.tidy()
+        self._context.cleanup()
 
     def _heartbeat(self) -> None:
         """Send a heartbeat, then poll commands and cordons in case a notification was lost.
@@ -422,7 +430,7 @@ class Worker(ThreadComponent):
     def _request_heartbeat(self) -> None:
         self._heartbeat_loop.wake()
 
-    def _mark_now(self) -> None:
+    def _refresh_deadlines(self) -> None:
         self._mark_loop.wake()
 
     def _on_slot_crash(self, error: BaseException) -> None:

@@ -126,13 +126,13 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         "recover": Scripted(__call__=[[]]),
         "promote": lambda: None,
         "claim_rules": claim_order.Rules(),
-        "figures": lambda: SimpleNamespace(cpu_percent=0.0, rss_bytes=0),
+        "process_usage": lambda: SimpleNamespace(cpu_percent=0.0, rss_bytes=0),
         "data_dir": Path("/nowhere"),
         "homes": None,
         "directories": None,
         "changes": Scripted(begin=[None]),
         "home_rules": lambda profile: None,
-        "one_engine": False,
+        "single_dispatch_loop": False,
     }
     return WorkerContext(**{**parts, **rest})
 

@@ -31,12 +31,12 @@ class Elapsed:
 def find_expired_timeout(limits: TurnTimeouts, elapsed: Elapsed) -> TimeoutReason | None:
     """Return the timeout that expired first, or None if none has expired."""
     overdue = [
-        (over, reason)
+        (overrun, reason)
         for limit, spent, reason in (
             (limits.deadline, elapsed.turn, TimeoutReason.DEADLINE),
             (limits.run, elapsed.turn, TimeoutReason.RUN),
             (limits.idle, elapsed.idle, TimeoutReason.IDLE),
         )
-        if limit is not None and (over := spent - limit) >= timedelta(0)
+        if limit is not None and (overrun := spent - limit) >= timedelta(0)
     ]
     return max(overdue, key=lambda each: each[0])[1] if overdue else None

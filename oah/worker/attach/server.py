@@ -104,32 +104,32 @@ class AttachServer(ThreadComponent):
 
     # --- HTTP ---
 
-    def _handle_request(self, asked: EndpointRequest) -> EndpointResponse | None:
+    def _handle_request(self, request: EndpointRequest) -> EndpointResponse | None:
         """Return an HTTP response, or None to accept a WebSocket upgrade."""
-        parts = asked.path.strip("/").split("/")
+        parts = request.path.strip("/").split("/")
         if parts[0] != _SESSIONS or len(parts) != 3:
-            return EndpointResponse(*self._pages.handle(asked.path))
-        if not hmac.compare_digest(asked.token.encode("utf-8", "replace"), self._token):
+            return EndpointResponse(*self._pages.handle(request.path))
+        if not hmac.compare_digest(request.token.encode("utf-8", "replace"), self._token):
             return _problem(401, "unauthorized", "this worker's attach token is required")
         session_id, resource = SessionId(parts[1]), parts[2]
-        if resource == "screen" and not asked.upgrades:
+        if resource == "screen" and not request.upgrades:
             live = self._terminals.find(session_id)
             return (
                 _no_terminal_response()
                 if live is None
                 else EndpointResponse(200, _json(_serialize_screen(live)), "application/json")
             )
-        if resource not in ("screen", "terminal", "keyboard", "files") or not asked.upgrades:
-            return _problem(404, "not_found", f"page {asked.path} not found")
-        return None if resource == "files" else self._check_upgrade(session_id, resource, asked)
+        if resource not in ("screen", "terminal", "keyboard", "files") or not request.upgrades:
+            return _problem(404, "not_found", f"page {request.path} not found")
+        return None if resource == "files" else self._check_upgrade(session_id, resource, request)
 
-    def _check_upgrade(self, session_id: SessionId, what: str, asked: EndpointRequest) -> EndpointResponse | None:
+    def _check_upgrade(self, session_id: SessionId, resource: str, request: EndpointRequest) -> EndpointResponse | None:
         if self._viewers >= MAX_VIEWERS:
             return _problem(503, "too_many_viewers", "this worker has too many viewers")
-        if what != "keyboard":
+        if resource != "keyboard":
             return _no_terminal_response() if self._terminals.find(session_id) is None else None
         by = self._writers.get_holder(session_id)
-        if by is not None and "takeover" not in asked.query:
+        if by is not None and "takeover" not in request.query:
             return _problem(409, "writer_present", f"{by} has control of the keyboard")
         return None
 

@@ -136,8 +136,8 @@ class KeyboardStream:
     def _type(self, keys: bytes) -> None:
         self._on_terminal(lambda live: live.send_keys(keys, INPUT_TIMEOUT))
 
-    def _resize(self, said: str) -> None:
-        frame = decoded(said)
+    def _resize(self, payload: str) -> None:
+        frame = decoded(payload)
         if not isinstance(frame, Note) or frame.type != "resize":
             return
         size = size_of(frame.data)

@@ -71,18 +71,18 @@ class ChildWaitHandler:
 
     def _flush_parks(self) -> None:
         with self._lock:
-            frees = [
+            park_requests = [
                 free for session_id, free in self._pending_parks.items() if self._waiting.has_child_wait(session_id)
             ]
-            self._pending_parks = {free.session_id: free for free in frees}
-        if not frees:
+            self._pending_parks = {free.session_id: free for free in park_requests}
+        if not park_requests:
             return
         epochs = self._context.epochs
         try:
-            self._context.broker.free(epochs.current(), frees)
+            self._context.broker.free(epochs.current(), park_requests)
         except LeaseError as error:
             epochs.refresh()
             raise Unavailable(f"cannot park the session; will retry: {error.message}") from error
         with self._lock:
-            for free in frees:
+            for free in park_requests:
                 self._pending_parks.pop(free.session_id, None)

@@ -21,11 +21,11 @@ POLL_INTERVAL_SECONDS = 60.0
 
 
 class CordonState:
-    """Thread-safe cordon state, called on every heartbeat. `turned` receives each new state."""
+    """Thread-safe cordon state, called on every heartbeat. `on_change` receives each new state."""
 
-    def __init__(self, context: WorkerContext, *, turned: Callable[..., None]) -> None:
+    def __init__(self, context: WorkerContext, *, on_change: Callable[..., None]) -> None:
         self._context = context
-        self._on_change = turned
+        self._on_change = on_change
         self._lock = threading.Lock()
         self._transient = False
         self._stored: Cordon | None = None
@@ -81,9 +81,9 @@ class CordonState:
                     self._context.store.cordons.get_cordon(self._context.host, self._context.name), now, version
                 )
 
-    def _update_stored(self, kept: Cordon | None, now: float, said: int) -> None:
+    def _update_stored(self, kept: Cordon | None, now: float, version: int) -> None:
         with self._lock:
-            if said != self._version:
+            if version != self._version:
                 return  # the newer command triggers its own read
             changed = (kept is None) is not (self._stored is None)
             if changed:

@@ -116,13 +116,13 @@ class DrainController:
             log.warning("the drain deadline has passed; %d runs are still active", len(self._working()))
 
 
-def interrupt_assignments(working: Sequence[Assignment], said: AtDeadline | None) -> None:
+def interrupt_assignments(working: Sequence[Assignment], at_deadline: AtDeadline | None) -> None:
     """Close each active agent once. Its slot thread then determines the run's result."""
     for assignment in working:
-        if assignment.give_back:
+        if assignment.requeue:
             continue
-        assignment.drained = said
-        assignment.give_back = True
+        assignment.drained = at_deadline
+        assignment.requeue = True
         close_in_background(assignment.agent)
 
 

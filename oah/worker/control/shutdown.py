@@ -140,11 +140,11 @@ class WorkerShutdown:
         """Stop claiming, and do not start sessions that are already claimed."""
         self._claimer.stopped = True
 
-    def _end_waiting(self, said: AtDeadline | None) -> None:
+    def _end_waiting(self, at_deadline: AtDeadline | None) -> None:
         """End waiting runs, which cannot move mid-turn. Without an explicit action, the recovery policy decides."""
         for assignment in self._waiting.all():
-            assignment.drained = said
-            assignment.give_back = True
+            assignment.drained = at_deadline
+            assignment.requeue = True
             self._waiting.end(assignment)
 
     def _close_warm_agents(self) -> None:

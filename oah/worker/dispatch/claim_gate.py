@@ -42,7 +42,7 @@ class ClaimGate:
 
     def on_slot_freed(self) -> None:
         """Check for work after a slot becomes idle."""
-        self._claimer.slot_freed(deaf=self._listener.skipping_lanes)
+        self._claimer.slot_freed(skipping_lanes=self._listener.skipping_lanes)
         if not self._claimer.has_backlog:
             self._listener.resume_lanes()
 

@@ -129,11 +129,11 @@ class Claimer:
             self.on_full()
         self._wake()
 
-    def slot_freed(self, *, deaf: bool) -> None:
-        """Handle a freed slot. `deaf` means that the listener was not watching every lane."""
+    def slot_freed(self, *, skipping_lanes: bool) -> None:
+        """Handle a freed slot. `skipping_lanes` means that the listener was not watching every lane."""
         if self.has_backlog and self._work_available.is_set():
             self._wake()
-        elif self._more or deaf or self._shares.mixed:
+        elif self._more or skipping_lanes or self._shares.mixed:
             self.notify_work()
 
     def claim_capacity(self) -> int:
@@ -246,9 +246,9 @@ class Claimer:
                 resumes_only=resumes_only,
             )
             self._in_flight = _InFlight(request, self._context.clock.boottime())
-        flight = self._in_flight
-        reply = self._claim(flight.request)
-        return reply, self._table.apply_claim(flight.request.request, reply.sessions, sent_at=flight.first_sent)
+        in_flight = self._in_flight
+        reply = self._claim(in_flight.request)
+        return reply, self._table.apply_claim(in_flight.request.request, reply.sessions, sent_at=in_flight.first_sent)
 
     def _plan_claim(self, share: LaneShare, idle: int) -> tuple[int, int, Rules]:
         """Return the session count, idle slot count and ordering rules for a claim.
@@ -266,17 +266,17 @@ class Claimer:
         rest = idle - rules.subagent_reserve
         return (idle // weight if rest <= 0 else max(rest // weight, 1)), idle, rules
 
-    def _handle_reply(self, reply: ClaimReply, ours: Sequence[ClaimedSession]) -> None:
+    def _handle_reply(self, reply: ClaimReply, owned: Sequence[ClaimedSession]) -> None:
         assert self._in_flight is not None
-        flight, self._in_flight = self._in_flight, None
-        if flight.request.order:
+        in_flight, self._in_flight = self._in_flight, None
+        if in_flight.request.order:
             self._more = reply.more_left
         due_in = reply.next_due_in
         self._due_at = None if due_in is None else self._context.clock.monotonic() + due_in.total_seconds()
         stale_after = DUE_PROMOTION_STALE_AFTER if due_in == timedelta(0) else PROMOTION_STALE_AFTER
         self.tick_stale = reply.ticked_ago is None or reply.ticked_ago > stale_after
-        if ours:
-            self.starter(ours, flight.first_sent)
+        if owned:
+            self.starter(owned, in_flight.first_sent)
         if due_in is not None:
             self._on_due(due_in)
         self._schedule_next_claim(reply, self.claim_capacity())

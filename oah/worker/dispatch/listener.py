@@ -31,11 +31,11 @@ MIN_WAIT = timedelta(milliseconds=50)
 class DispatchListener(ThreadComponent):
     """Listens for notifications on a dedicated thread and Redis connection."""
 
-    def __init__(self, context: WorkerContext, claimer: Claimer, *, look: Callable[[], None]) -> None:
+    def __init__(self, context: WorkerContext, claimer: Claimer, *, on_control: Callable[[], None]) -> None:
         super().__init__("ear")
         self._context = context
         self._claimer = claimer
-        self._on_control = look
+        self._on_control = on_control
         self._restart_requested = threading.Event()
         self._polled_at = 0.0
         self._wait_ends_at = 0.0

@@ -144,13 +144,13 @@ class RunStarter:
         """
         if not self._pending_parks:
             return
-        frees = list(self._pending_parks.values())
+        park_requests = list(self._pending_parks.values())
         try:
-            self._context.broker.free(self._context.epochs.current(), frees)
+            self._context.broker.free(self._context.epochs.current(), park_requests)
         except EpochMismatch:
             self._context.epochs.refresh()
             raise
-        for free in frees:
+        for free in park_requests:
             self._table.revert_claim(free.session_id, free.token)
         self._pending_parks.clear()
 
@@ -177,8 +177,8 @@ class RunStarter:
 
     def _resume(self, claimed: Sequence[ClaimedSession]) -> None:
         """Resume the runs whose wait is over, and queue the others to be parked again."""
-        frees, store_responded = self._resumer(claimed, self.on_started)
-        self._pending_parks.update({free.session_id: free for free in frees})
+        park_requests, store_responded = self._resumer(claimed, self.on_started)
+        self._pending_parks.update({free.session_id: free for free in park_requests})
         self._store_down = self._store_down or not store_responded
 
     def _start_runs(self, claimed: Sequence[ClaimedSession], begun_at: float) -> None:
@@ -198,7 +198,8 @@ class RunStarter:
             return
         broker_updated = self._start.place(claimed, replies, in_doubt=in_doubt)
         self._drop_claims(
-            [c for c, r in zip(claimed, replies, strict=True) if not isinstance(r, StartedRun)], told=broker_updated
+            [c for c, r in zip(claimed, replies, strict=True) if not isinstance(r, StartedRun)],
+            broker_updated=broker_updated,
         )
 
     def _assign(self, claimed: Sequence[ClaimedSession], replies: Sequence[StartReply], begun_at: float) -> None:
@@ -220,10 +221,10 @@ class RunStarter:
         """
         can_take_suspect = self._table.suspects == 0
         chosen = next((c for c in claimed if c.ready_class is ReadyClass.SUSPECT), claimed[0])
-        here = self._context.place
+        place = self._context.place
         return [
             StartClaim(
-                c.session_id, c.token, suspect_place=can_take_suspect and c is chosen, place=None if c.parked else here
+                c.session_id, c.token, suspect_place=can_take_suspect and c is chosen, place=None if c.parked else place
             )
             for c in claimed
         ]
@@ -241,9 +242,9 @@ class RunStarter:
                 wait = STORE_BACKOFF.next_seconds(wait)
 
     def _release_claims(self, claimed: Sequence[ClaimedSession]) -> None:
-        self._drop_claims(claimed, told=self._start.release_claims(claimed))
+        self._drop_claims(claimed, broker_updated=self._start.release_claims(claimed))
 
-    def _drop_claims(self, claimed: Sequence[ClaimedSession], *, told: bool) -> None:
+    def _drop_claims(self, claimed: Sequence[ClaimedSession], *, broker_updated: bool) -> None:
         """Update the lease table for claims that did not start.
 
         If Redis missed the release of a new session, the next renewal or lease expiry frees it.
@@ -251,7 +252,7 @@ class RunStarter:
         for claim in claimed:
             if not claim.parked:
                 self._table.drop(claim.session_id, claim.token)
-            elif told:
+            elif broker_updated:
                 self._table.revert_claim(claim.session_id, claim.token)
             else:
                 self._pending_parks[claim.session_id] = FreeRequest(

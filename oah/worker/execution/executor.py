@@ -57,7 +57,7 @@ class AttemptExecutor:
         *,
         cordon: Callable[[str], None],
         draining: Callable[[], bool],
-        mark_now: Callable[[], None],
+        refresh_deadlines: Callable[[], None],
         hooks: HookRunner,
         messages: MessageDeliverer,
     ) -> None:
@@ -75,7 +75,7 @@ class AttemptExecutor:
         self._failures = FailureHandler(context, parked, cordon)
         self._draining = draining
         self._retries = RetryPlanner(context.retry_rules, context.ids.random_fraction)
-        self._mark_now = mark_now
+        self._refresh_deadlines = refresh_deadlines
         self._hooks = hooks
         self.messages = messages
 
@@ -110,22 +110,22 @@ class AttemptExecutor:
 
     # --- the attempt ---
 
-    def _start_attempt(self, assignment: Assignment, begun: float) -> ExecutionResult | None:
+    def _start_attempt(self, assignment: Assignment, started_at: float) -> ExecutionResult | None:
         fence = assignment.fence
         entry = self._table.get_by_fence(fence)
         if entry is None:
             return None
-        refused = self._preflight(assignment, entry, begun) or self._complete_empty_wake(assignment, begun)
+        refused = self._preflight(assignment, entry, started_at) or self._complete_empty_wake(assignment, started_at)
         if refused is not None:
             return refused
-        opened = self._acquire_agent(assignment, entry, begun)
+        opened = self._acquire_agent(assignment, entry, started_at)
         if not isinstance(opened, tuple):
             return opened
         agent, kind = opened
-        return self._begin_turns(assignment, entry, agent, kind, begun)
+        return self._begin_turns(assignment, entry, agent, kind, started_at)
 
     def _acquire_agent(
-        self, assignment: Assignment, entry: LeaseEntry, begun: float
+        self, assignment: Assignment, entry: LeaseEntry, started_at: float
     ) -> tuple[Agent, str] | ExecutionResult:
         """Return an agent and its kind, or the attempt's result if the launch fails."""
         try:
@@ -134,25 +134,27 @@ class AttemptExecutor:
             self._failures.count_kill("deadman")
             return OrphanedAttempt(assignment.fence, "deadline_passed")
         except OahError as error:
-            return self._failures.handle_launch_error(assignment, begun, error)
+            return self._failures.handle_launch_error(assignment, started_at, error)
         except Exception as error:
             log.exception("failed to start the agent of %s", assignment.fence.session_id)
-            return self._failures.handle_launch_error(assignment, begun, AgentError(repr(error), code="agent_error"))
+            return self._failures.handle_launch_error(
+                assignment, started_at, AgentError(repr(error), code="agent_error")
+            )
 
-    def _preflight(self, assignment: Assignment, entry: LeaseEntry, begun: float) -> ExecutionResult | None:
+    def _preflight(self, assignment: Assignment, entry: LeaseEntry, started_at: float) -> ExecutionResult | None:
         """Run the pre-launch checks and hooks. Return a result if the attempt must end here."""
         expired = self._check_start_limits(assignment.started.run)
         if expired is not None:
-            return self._failures.handle_late_start(assignment, begun, expired)
+            return self._failures.handle_late_start(assignment, started_at, expired)
         if not self._is_lease_expired(entry):
             self._hooks.before_run(assignment, stop=lambda: entry.cancel_requested or assignment.is_withdrawn())
-        if self._is_lease_expired(entry) or assignment.give_back or self._draining():
+        if self._is_lease_expired(entry) or assignment.requeue or self._draining():
             if not self._failures.close_warm_agent(assignment.fence.session_id):
-                return self._failures.handle_unkillable(assignment, begun, "")
+                return self._failures.handle_unkillable(assignment, started_at, "")
             return ReleasedAttempt(assignment.fence, assignment.ready_class)
         return None
 
-    def _complete_empty_wake(self, assignment: Assignment, begun: float) -> ExecutionResult | None:
+    def _complete_empty_wake(self, assignment: Assignment, started_at: float) -> ExecutionResult | None:
         """Complete a wake that needs no agent, keeping any warm agent."""
         session_id = assignment.fence.session_id
         if not self.messages.skip_wake(assignment, warm=session_id in self._warm_agents):
@@ -160,87 +162,89 @@ class AttemptExecutor:
         try:
             agent = self._warm_agents.take(session_id)
         except AgentError:
-            return self._failures.handle_unkillable(assignment, begun, "")
+            return self._failures.handle_unkillable(assignment, started_at, "")
         settlement = Settlement(assignment.fence, Outcome(RunStatus.COMPLETED, agent=""), keep_owner=agent is not None)
-        return FinishedAttempt(settlement, assignment.ready_class, self._failures.elapsed_since(begun), agent)
+        return FinishedAttempt(settlement, assignment.ready_class, self._failures.elapsed_since(started_at), agent)
 
     def _begin_turns(
-        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, begun: float
+        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, started_at: float
     ) -> ExecutionResult | None:
         if assignment.is_withdrawn():
-            return self._abandon_attempt(assignment, agent, kind, begun)
+            return self._abandon_attempt(assignment, agent, kind, started_at)
         try:
             self.messages.begin(assignment, agent, kind)
         except AgentError as error:
-            return self._failures.handle_agent_error(assignment, agent, kind, begun, error)
+            return self._failures.handle_agent_error(assignment, agent, kind, started_at, error)
         except Unavailable as error:
             log.warning("session %s: message delivery postponed: %s", assignment.fence.session_id, error)
-            assignment.letters = False
-        return self._run_turns(assignment, entry, agent, kind, begun)
+            assignment.may_have_messages = False
+        return self._run_turns(assignment, entry, agent, kind, started_at)
 
-    def _abandon_attempt(self, assignment: Assignment, agent: Agent, kind: str, begun: float) -> ExecutionResult | None:
+    def _abandon_attempt(
+        self, assignment: Assignment, agent: Agent, kind: str, started_at: float
+    ) -> ExecutionResult | None:
         if not agent.close(CLOSE_GRACE):
-            return self._failures.handle_unkillable(assignment, begun, kind)
+            return self._failures.handle_unkillable(assignment, started_at, kind)
         return None if assignment.is_lost() else ReleasedAttempt(assignment.fence, assignment.ready_class)
 
-    def _resume_attempt(self, assignment: Assignment, begun: float) -> ExecutionResult | None:
+    def _resume_attempt(self, assignment: Assignment, started_at: float) -> ExecutionResult | None:
         """Resume a turn that asked a question. Without an answer, it is resumed only to end it."""
         suspended = assignment.waited
         assert suspended is not None  # only suspended turns are resumed
         entry, agent = self._table.get_by_fence(assignment.fence), suspended.agent
         if entry is None or assignment.is_withdrawn():
             if not agent.close(CLOSE_GRACE):
-                return self._failures.handle_unkillable(assignment, begun, suspended.kind)
+                return self._failures.handle_unkillable(assignment, started_at, suspended.kind)
             if entry is None or assignment.is_lost():
                 return None
-            return self._failures.handle_drain(assignment, begun, suspended.kind, asked=True)
+            return self._failures.handle_drain(assignment, started_at, suspended.kind, question_open=True)
         assignment.agent = agent
-        return self._run_turns(assignment, entry, agent, suspended.kind, begun)
+        return self._run_turns(assignment, entry, agent, suspended.kind, started_at)
 
     def _run_turns(
-        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, begun: float
+        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, started_at: float
     ) -> ExecutionResult | None:
         """Deliver pending messages one turn at a time, then the run's input unless it is a wake."""
         if assignment.waited is None:
             self.messages.take_next(assignment)
         while True:
-            result = self._next_turn(assignment, entry, agent, kind, begun)
+            result = self._next_turn(assignment, entry, agent, kind, started_at)
             if not isinstance(result, TurnResult):
                 return result
-            if assignment.letter is None or result.status is TurnStatus.WAITING:
-                return self._finish_attempt(assignment, result, agent, kind, begun)
-            after = self.messages.finish_turn(assignment, assignment.letter, result)
+            if assignment.current_message is None or result.status is TurnStatus.WAITING:
+                return self._finish_attempt(assignment, result, agent, kind, started_at)
+            after = self.messages.finish_turn(assignment, assignment.current_message, result)
             if after is NextAction.END:
-                return self._finish_attempt(assignment, result, agent, kind, begun)
+                return self._finish_attempt(assignment, result, agent, kind, started_at)
             if after is NextAction.BACK or assignment.is_withdrawn():
-                return self._abandon_attempt(assignment, agent, kind, begun)
-            opened = (agent, kind) if agent.warm else self._relaunch_agent(assignment, entry, agent, result, begun)
+                return self._abandon_attempt(assignment, agent, kind, started_at)
+            opened = (agent, kind) if agent.warm else self._relaunch_agent(assignment, entry, agent, result, started_at)
             if not isinstance(opened, tuple):
                 return opened
             agent, kind = opened
             self.messages.take_next(assignment)
 
     def _next_turn(
-        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, begun: float
+        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, started_at: float
     ) -> TurnResult | ExecutionResult | None:
         """Run the next turn, or summarize a wake that has delivered all its messages."""
-        if assignment.waited is None and assignment.letter is None and assignment.is_wake:
+        if assignment.waited is None and assignment.current_message is None and assignment.is_wake:
             return self.messages.summarize_wake(assignment, agent)
-        return self._run_turn(assignment, entry, agent, kind, begun)
+        return self._run_turn(assignment, entry, agent, kind, started_at)
 
     def _relaunch_agent(
-        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, result: TurnResult, begun: float
+        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, result: TurnResult, started_at: float
     ) -> tuple[Agent, str] | ExecutionResult:
         """Relaunch a single-turn agent, resuming the conversation of the previous turn."""
         started = assignment.started
         ref = result.session_ref or agent.resume_info.session_ref or started.session.session_ref
         assignment.started = replace(started, session=replace(started.session, session_ref=ref))
         if not (result.tree_empty or agent.close(CLOSE_GRACE)):
-            return self._failures.handle_unkillable(assignment, begun, "")
-        return self._acquire_agent(assignment, entry, begun)
+            return self._failures.handle_unkillable(assignment, started_at, "")
+        return self._acquire_agent(assignment, entry, started_at)
 
     def _run_turn(
-        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, begun: float
+        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, started_at: float
     ) -> TurnResult | ExecutionResult | None:
         """Run one turn, converting exceptions to results."""
         fence, turn_started_at = assignment.fence, self._context.clock.monotonic()
@@ -248,7 +252,7 @@ class AttemptExecutor:
             result = self._call_agent(assignment, entry, agent)
         except LeaseError:
             if not agent.close(CLOSE_GRACE):
-                return self._failures.handle_unkillable(assignment, begun, kind)
+                return self._failures.handle_unkillable(assignment, started_at, kind)
             self._failures.count_kill("deadman")
             return None if assignment.is_lost() else OrphanedAttempt(fence, "deadline_passed")
         except Exception as error:
@@ -262,7 +266,7 @@ class AttemptExecutor:
         return result
 
     def _finish_attempt(
-        self, assignment: Assignment, result: TurnResult, agent: Agent, kind: str, begun: float
+        self, assignment: Assignment, result: TurnResult, agent: Agent, kind: str, started_at: float
     ) -> ExecutionResult | None:
         """Finish the attempt, or suspend it if the agent asked a question."""
         fence = assignment.fence
@@ -274,8 +278,8 @@ class AttemptExecutor:
             return self._suspend_for_question(assignment, agent, kind, result.question)
         keep = result.keep_warm and not self._draining() and not assignment.is_lost() and self._context.rules.parked > 0
         if not keep and not (result.tree_empty or agent.close(CLOSE_GRACE)):
-            return self._failures.handle_unkillable(assignment, begun, kind)
-        return self._build_result(assignment, result, agent if keep else None, kind, begun)
+            return self._failures.handle_unkillable(assignment, started_at, kind)
+        return self._build_result(assignment, result, agent if keep else None, kind, started_at)
 
     def _call_agent(self, assignment: Assignment, entry: LeaseEntry, agent: Agent) -> TurnResult:
         request, control = self._build_request(assignment), self._build_control(entry, assignment)
@@ -299,7 +303,7 @@ class AttemptExecutor:
 
     def _build_request(self, assignment: Assignment) -> TurnRequest:
         """Build a turn request with the remaining time. Waiting for an answer counts only towards the deadline."""
-        run, message = assignment.started.run, assignment.letter
+        run, message = assignment.started.run, assignment.current_message
         more = {} if message is None else self.messages.build_turn_options(assignment, message)
         return TurnRequest(
             run_id=run.id,
@@ -332,7 +336,7 @@ class AttemptExecutor:
             self._context.telemetry.count("oah_output_truncated_total", what="screen")
 
     def _build_result(
-        self, assignment: Assignment, result: TurnResult, agent: Agent | None, kind: str, begun: float
+        self, assignment: Assignment, result: TurnResult, agent: Agent | None, kind: str, started_at: float
     ) -> ExecutionResult | None:
         if assignment.is_lost():
             self._failures.count_kill("lost")
@@ -342,8 +346,8 @@ class AttemptExecutor:
             return OrphanedAttempt(assignment.fence, "host_lost")
         if self._failures.should_release(result.error_code):
             return ReleasedAttempt(assignment.fence, assignment.ready_class)
-        if assignment.give_back and result.status in (TurnStatus.FAILED, TurnStatus.WAITING):
-            return self._failures.handle_drain(assignment, begun, kind, asked=False)
+        if assignment.requeue and result.status in (TurnStatus.FAILED, TurnStatus.WAITING):
+            return self._failures.handle_drain(assignment, started_at, kind, question_open=False)
         error = None
         if result.error_code is not None:
             error = RunError(result.error_code, result.error_message or result.error_code)
@@ -358,7 +362,7 @@ class AttemptExecutor:
             **self._launcher.collect_outcome_fields(assignment, result, kind),
         )
         settlement = Settlement(assignment.fence, outcome, keep_owner=agent is not None)
-        return FinishedAttempt(settlement, assignment.ready_class, self._failures.elapsed_since(begun), agent)
+        return FinishedAttempt(settlement, assignment.ready_class, self._failures.elapsed_since(started_at), agent)
 
     # --- the agent ---
 
@@ -368,7 +372,7 @@ class AttemptExecutor:
         policy = auto_answer.Rules(
             self._context.workspace_answers(session.workspace_id), self._context.answers(session.lane.profile)
         )
-        return WorkerTurnControl(entry, assignment, self._settler, limit, boottime, self._mark_now, policy)
+        return WorkerTurnControl(entry, assignment, self._settler, limit, boottime, self._refresh_deadlines, policy)
 
     def _run_env(self, assignment: Assignment) -> dict[str, str]:
         """Build the environment variables that let the agent call OAH as this run."""

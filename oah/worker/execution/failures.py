@@ -42,16 +42,18 @@ class FailureHandler:
             return False
         return warm is None or warm.close(CLOSE_GRACE)
 
-    def handle_launch_error(self, assignment: Assignment, begun: float, error: OahError) -> ExecutionResult:
+    def handle_launch_error(self, assignment: Assignment, started_at: float, error: OahError) -> ExecutionResult:
         """Build the result for an agent that could not be launched."""
         if error.code in NOT_STARTED or (error.code in _POSSIBLE_WORKER_FAULTS and self._fails_checks()):
             return ReleasedAttempt(assignment.fence, assignment.ready_class)
         if isinstance(error, Unavailable):
             return OrphanedAttempt(assignment.fence, "host_lost")
         if error.code == "agent_unkillable":
-            return self.handle_unkillable(assignment, begun, "fresh")
+            return self.handle_unkillable(assignment, started_at, "fresh")
         outcome = Outcome(RunStatus.FAILED, error=_to_run_error(error), agent="fresh")
-        return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
+        return FinishedAttempt(
+            Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(started_at)
+        )
 
     def should_release(self, error_code: str | None) -> bool:
         """Return whether a turn's program did not start, through no fault of the run."""
@@ -62,26 +64,32 @@ class FailureHandler:
         preflight = self._context.preflight
         return preflight is not None and bool(preflight.check())
 
-    def handle_late_start(self, assignment: Assignment, begun: float, reason: TimeoutReason) -> ExecutionResult:
+    def handle_late_start(self, assignment: Assignment, started_at: float, reason: TimeoutReason) -> ExecutionResult:
         """Time out a run before launch. Any warm agent is closed, because parking it again requires a turn."""
         if not self.close_warm_agent(assignment.fence.session_id):
-            return self.handle_unkillable(assignment, begun, "")
+            return self.handle_unkillable(assignment, started_at, "")
         outcome = Outcome(RunStatus.TIMED_OUT, error=reason.error, agent="")
-        return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
+        return FinishedAttempt(
+            Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(started_at)
+        )
 
     def handle_agent_error(
-        self, assignment: Assignment, agent: Agent, kind: str, begun: float, error: AgentError
+        self, assignment: Assignment, agent: Agent, kind: str, started_at: float, error: AgentError
     ) -> ExecutionResult:
         """Close the agent and fail the attempt before its first turn."""
         if not agent.close(CLOSE_GRACE):
-            return self.handle_unkillable(assignment, begun, kind)
+            return self.handle_unkillable(assignment, started_at, kind)
         outcome = Outcome(RunStatus.FAILED, error=_to_run_error(error), agent=kind)
-        return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
+        return FinishedAttempt(
+            Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(started_at)
+        )
 
-    def handle_drain(self, assignment: Assignment, begun: float, kind: str, *, asked: bool) -> ExecutionResult:
+    def handle_drain(
+        self, assignment: Assignment, started_at: float, kind: str, *, question_open: bool
+    ) -> ExecutionResult:
         """Build the result for a turn interrupted by a drain.
 
-        `asked` means that a question is open, which cannot move to another worker. The recovery policy then decides,
+        An open question cannot move to another worker. The recovery policy then decides,
         unless the drain specifies an action.
         """
         self.count_kill("drain")
@@ -89,28 +97,28 @@ class FailureHandler:
             error = RunError("worker_drained", "the run did not finish before its worker's drain deadline")
             outcome = Outcome(RunStatus.FAILED, error=error, agent=kind or "fresh")
             return FinishedAttempt(
-                Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun)
+                Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(started_at)
             )
-        if asked and assignment.drained is None:
+        if question_open and assignment.drained is None:
             return OrphanedAttempt(assignment.fence, "worker_drained")
         return ReleasedAttempt(assignment.fence, assignment.ready_class)
 
-    def handle_unkillable(self, assignment: Assignment, begun: float, kind: str) -> ExecutionResult:
+    def handle_unkillable(self, assignment: Assignment, started_at: float, kind: str) -> ExecutionResult:
         """Fail the run, hold the session and cordon the worker because the agent's processes cannot be killed."""
         self.count_kill("unkillable")
         self._cordon(f"the agent of session {assignment.fence.session_id} cannot be killed")
         error = RunError("agent_unkillable", "the agent's process tree could not be killed; the session is held")
         outcome = Outcome(RunStatus.FAILED, error=error, agent=kind or "fresh")
         settlement = Settlement(assignment.fence, outcome, keep_owner=False, hold=HoldReason.UNKILLABLE)
-        return FinishedAttempt(settlement, assignment.ready_class, self.elapsed_since(begun))
+        return FinishedAttempt(settlement, assignment.ready_class, self.elapsed_since(started_at))
 
     def count_kill(self, reason: str) -> None:
         """Increment the counter of killed agents."""
         self._context.telemetry.count("oah_agents_killed_total", reason=reason)
 
-    def elapsed_since(self, begun: float) -> float:
+    def elapsed_since(self, started_at: float) -> float:
         """Return the seconds elapsed since a monotonic timestamp."""
-        return max(self._context.clock.monotonic() - begun, 0.0)
+        return max(self._context.clock.monotonic() - started_at, 0.0)
 
 
 def _to_run_error(error: OahError) -> RunError:

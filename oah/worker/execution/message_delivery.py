@@ -91,8 +91,8 @@ class MessageDeliverer:
         Raises `AgentError` if that leaves a wake with nothing to deliver.
         """
         session, run = assignment.started.session, assignment.started.run
-        assignment.letters = run.kind is RunKind.WAKE or session.unsettled > 0
-        if not assignment.letters:
+        assignment.may_have_messages = run.kind is RunKind.WAKE or session.unsettled > 0
+        if not assignment.may_have_messages:
             return
         accepts_messages = self._context.takes_messages(session.lane.profile)
         if accepts_messages and (kind != AgentKind.FRESH or agent.resume_info.reason == "first"):
@@ -104,12 +104,12 @@ class MessageDeliverer:
         self._notify_event(assignment, number)
         if number and run.kind is RunKind.WAKE:
             raise AgentError(f"the session's messages cannot be delivered: {code}", code=code)
-        assignment.letters = accepts_messages and not number
+        assignment.may_have_messages = accepts_messages and not number
 
     def take_next(self, assignment: Assignment) -> bool:
         """Load the next message into `assignment.letter`. Return False if none is available."""
-        assignment.letter, assignment.typed = None, False
-        if not assignment.letters:
+        assignment.current_message, assignment.typed = None, False
+        if not assignment.may_have_messages:
             return False
         try:
             taken = self._context.store.agent_messages.take_messages(
@@ -117,19 +117,22 @@ class MessageDeliverer:
             )
         except Unavailable as error:
             log.warning("session %s: message delivery postponed: %s", assignment.fence.session_id, error)
-            assignment.letters = False
+            assignment.may_have_messages = False
             return False
         self._notify_event(assignment, taken.number)
         if not taken.messages:
-            assignment.letters = False
+            assignment.may_have_messages = False
             return False
-        assignment.letter = taken.messages[0]
+        assignment.current_message = taken.messages[0]
         return True
 
     def format_input(self, message: AgentMessage) -> str:
         """Format a message as agent input."""
         return format_agent_message(
-            message.message_id, message.sender, message.payload.decode("utf-8", "replace"), again=message.redelivered
+            message.message_id,
+            message.sender,
+            message.payload.decode("utf-8", "replace"),
+            redelivered=message.redelivered,
         )
 
     def build_turn_options(self, assignment: Assignment, message: AgentMessage) -> dict[str, Any]:
@@ -173,7 +176,7 @@ class MessageDeliverer:
         self._context.telemetry.count("oah_messages_delivered_total", outcome=outcome.value)
         if ended and result.output:
             assignment.replies.append(result.output)
-        assignment.letter = None
+        assignment.current_message = None
         if untried and assignment.is_wake:
             self._abandon_wake(assignment)
         return self._choose_next_action(
@@ -191,7 +194,7 @@ class MessageDeliverer:
         if assignment.is_wake or ends:
             return NextAction.END
         if untried or result.keep_warm:  # the run's own turn detects a blocked input itself
-            assignment.letters = False
+            assignment.may_have_messages = False
             return NextAction.NEXT
         return NextAction.BACK
 

@@ -26,7 +26,7 @@ class WorkerTurnControl:
     settler: Settler
     limit: int
     boottime: Callable[[], float]
-    mark_now: Callable[[], None]
+    refresh_deadlines: Callable[[], None]
     policy: auto_answer.Rules = auto_answer.ASK_ALWAYS
     asked_at: float | None = None
 
@@ -52,11 +52,11 @@ class WorkerTurnControl:
         now = self.boottime()
         if self.asked_at is None:
             self.asked_at = now
-            self.mark_now()
+            self.refresh_deadlines()
         if self.entry.sql_at < self.asked_at:
             return None
         self.asked_at = None
-        activity = (self.entry.heard_at, self.assignment.steps.last_report_at)
+        activity = (self.entry.last_activity_at, self.assignment.steps.last_report_at)
         return min([seen, *(timedelta(seconds=max(now - at, 0.0)) for at in activity if at is not None)])
 
     def answer(self, question: Question) -> str | None:
@@ -75,9 +75,9 @@ class WorkerTurnControl:
     def on_output(self, text: str) -> None:
         """Queue output for recording, up to the per-attempt byte limit, where a notice ends it."""
         size = len(text.encode("utf-8", "replace"))
-        if not text or self.assignment.said > self.limit:
+        if not text or self.assignment.output_bytes > self.limit:
             return
-        self.assignment.said += size
-        if self.assignment.said > self.limit:
+        self.assignment.output_bytes += size
+        if self.assignment.output_bytes > self.limit:
             text = LIMIT_NOTICE
         self.settler.queue_output(OutputChunk(self.assignment.fence, text))

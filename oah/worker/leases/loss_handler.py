@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 class LeaseLossHandler:
-    """Runs in the liveness mark thread. `look` triggers a check of the waiting runs."""
+    """Runs in the liveness mark thread. `poll_waiting` triggers a check of the waiting runs."""
 
     def __init__(
         self,
@@ -30,7 +30,7 @@ class LeaseLossHandler:
         evictor: WarmAgentEvictor,
         hooks: HookRunner,
         *,
-        look: Callable[[], None],
+        poll_waiting: Callable[[], None],
     ) -> None:
         self._context = context
         self._table = table
@@ -38,7 +38,7 @@ class LeaseLossHandler:
         self._waiting = waiting
         self._evictor = evictor
         self._hooks = hooks
-        self._poll_waiting = look
+        self._poll_waiting = poll_waiting
 
     def lost(self, entries: list[LeaseEntry]) -> None:
         """Close the agents of sessions that this worker no longer owns, without recording outcomes."""

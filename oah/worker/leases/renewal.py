@@ -73,12 +73,12 @@ class LeaseRenewer:
     """Renews the worker's Redis leases and handles those reported as lost."""
 
     def __init__(
-        self, context: WorkerContext, table: LeaseTable, health: HealthMonitor, *, mark_now: Callable[[], None]
+        self, context: WorkerContext, table: LeaseTable, health: HealthMonitor, *, refresh_deadlines: Callable[[], None]
     ) -> None:
         self._context = context
         self._table = table
         self._health = health
-        self._mark_now = mark_now
+        self._refresh_deadlines = refresh_deadlines
         self._passes = 0
         self._synced_drop_count = 0
         """The lease table's drop count at the last successful renewal."""
@@ -144,7 +144,7 @@ class LeaseRenewer:
         self._unknown_sessions = reply.strangers
         if by_state[RenewalStatus.LOST]:
             self._table.flag_unconfirmed(by_state[RenewalStatus.LOST])
-            self._mark_now()
+            self._refresh_deadlines()
         self._context.agent_host.extend(self._table.deadlines())
         self._health.report_confirmed("renew")
 

@@ -37,7 +37,7 @@ class SuspendedTurn:
 class Assignment:
     """A started run and its execution state.
 
-    `give_back` means that a drain is releasing the run. `lost` means that the lease is lost and nothing may be written.
+    `requeue` means that a drain is releasing the run. `lost` means that the lease is lost and nothing may be written.
     Another thread sets either flag and then closes `agent`.
     """
 
@@ -47,11 +47,11 @@ class Assignment:
     agent: Agent | None = None
     begun_at: float | None = None
     """CLOCK_BOOTTIME just before the start was sent to SQL."""
-    give_back: bool = False
+    requeue: bool = False
     drained: AtDeadline | None = None
     """The drain's explicit action. None releases the run, or applies the recovery policy if a question is open."""
     lost: bool = False
-    said: int = field(default=0)
+    output_bytes: int = field(default=0)
     """Bytes of `run.output` text queued so far."""
     waited: SuspendedTurn | None = None
     """The suspended turn to resume, if the agent asked a question."""
@@ -61,9 +61,9 @@ class Assignment:
     """The step number of the child wait, while the run has lent its slot."""
     spent: timedelta = timedelta(0)
     """Time spent in turns, excluding time suspended on questions."""
-    letter: AgentMessage | None = None
+    current_message: AgentMessage | None = None
     """The message being delivered, or None for the run's own input."""
-    letters: bool = True
+    may_have_messages: bool = True
     """Whether to check for more messages before sending the run's input."""
     typed: bool = False
     """Whether the current message was typed, with or without confirmation."""
@@ -87,7 +87,7 @@ class Assignment:
 
     def is_withdrawn(self) -> bool:
         """Return whether a lost lease or a drain prevents further turns."""
-        return self.lost or self.give_back
+        return self.lost or self.requeue
 
 
 @record

@@ -60,13 +60,13 @@ class LeaseEntry:
     agent_id: str | None = None
     fence: RunFence | None = None
     suspect: bool = False
-    doubted: bool = False
+    unconfirmed: bool = False
     """Whether Redis reported the lease as lost. The next SQL mark decides."""
     cancel_requested: bool = False
     kill_after: timedelta | None = None
     """Delay between cancellation and a forced kill, overriding signal escalation."""
     stop_reason: StopReason | None = None
-    heard_at: float | None = None
+    last_activity_at: float | None = None
     """Time of the run's last activity in SQL: a step, a progress call or a wait."""
 
     @property
@@ -105,8 +105,8 @@ class LeaseTable:
         """
         with self._lock:
             self._pending.discard(request)
-            ours = [self._add_claimed(claim, sent_at) for claim in claimed]
-            return [claim for claim in ours if claim is not None]
+            owned = [self._add_claimed(claim, sent_at) for claim in claimed]
+            return [claim for claim in owned if claim is not None]
 
     def abandon_claim(self, request: ClaimToken) -> None:
         """Abandon a claim, advancing the counter so that the next renewal releases any sessions it took."""
@@ -132,7 +132,7 @@ class LeaseTable:
             entry.suspect = run.recovery_attempts > 0
             entry.fence = RunFence(run.session_id, run.id, run.attempt, token)
             entry.cancel_requested = run.cancel_requested_at is not None
-            entry.stop_reason, entry.heard_at, entry.kill_after = run.stop_reason, None, None
+            entry.stop_reason, entry.last_activity_at, entry.kill_after = run.stop_reason, None, None
             return entry
 
     def set_agent(self, session_id: SessionId, token: ClaimToken, agent_id: str | None) -> None:
@@ -276,7 +276,7 @@ class LeaseTable:
             for held in sessions:
                 entry = self._get_owned(held.session_id, held.token)
                 if entry is not None:
-                    entry.redis_at, entry.doubted = max(entry.redis_at, sent_at), False
+                    entry.redis_at, entry.unconfirmed = max(entry.redis_at, sent_at), False
 
     def flag_unconfirmed(self, sessions: Iterable[HeldLease]) -> None:
         """Flag leases that Redis reports as lost for a SQL check. Drop those that have no owner row."""
@@ -289,7 +289,7 @@ class LeaseTable:
                     del self._entries[held.session_id]
                     self._drop_count += 1
                 else:
-                    entry.doubted = True
+                    entry.unconfirmed = True
 
     def record_activity(self, ages: Mapping[SessionId, timedelta], *, begun_at: float) -> None:
         """Record the runs' last activity. Call this before `apply_mark`, which lets idle checks proceed."""
@@ -298,7 +298,7 @@ class LeaseTable:
                 entry = self._entries.get(session_id)
                 if entry is not None:
                     at = begun_at - age.total_seconds()
-                    entry.heard_at = at if entry.heard_at is None else max(entry.heard_at, at)
+                    entry.last_activity_at = at if entry.last_activity_at is None else max(entry.last_activity_at, at)
 
     def apply_mark(
         self, view: Iterable[tuple[SessionId, ClaimToken]], confirmed: frozenset[SessionId], *, begun_at: float
@@ -313,7 +313,7 @@ class LeaseTable:
                     continue
                 if session_id in confirmed:
                     entry.sql_at = max(entry.sql_at, begun_at)
-                    if entry.doubted:
+                    if entry.unconfirmed:
                         to_restore.append(entry)
                 elif entry.sql_at < begun_at and entry.phase is not LeasePhase.ENDING:
                     lost.append(entry)
@@ -343,7 +343,7 @@ class LeaseTable:
     def has_unconfirmed(self) -> bool:
         """Return whether any lease that Redis reported as lost awaits a SQL check."""
         with self._lock:
-            return any(e.doubted for e in self._entries.values())
+            return any(e.unconfirmed for e in self._entries.values())
 
     def __len__(self) -> int:
         with self._lock:

@@ -156,7 +156,7 @@ def test_unsubmitted_input_fails_delivery(harness: Bench, path: Path) -> None:
 
 def test_user_draft_is_not_merged_with_input(harness: Bench, path: Path, monkeypatch: Any) -> None:
     inky = Inky(harness, path, draft="half a li")
-    _shorten(inky, patience=timedelta(seconds=0.5))
+    _shorten(inky, draft_timeout=timedelta(seconds=0.5))
     result = inky.turn("hello")
     assert (result.error_code, result.keep_warm, inky.texts) == ("composer_not_empty", True, [])
     assert "half a li" in inky.agent.snapshot().text

@@ -44,7 +44,7 @@ def pool() -> Iterator[ThreadPoolExecutor]:
 
 
 def live_of(harness: Bench) -> LiveView:
-    found = harness.agents._context.lives.find(SESSION)
+    found = harness.agents._context.live_views.find(SESSION)
     assert found is not None
     return found
 
@@ -115,7 +115,7 @@ def test_terminal_state_reports_current_run(harness: Bench, pool: ThreadPoolExec
     assert agent.close(timedelta(0))
     waiting.result(timeout=60)
     assert live.state().ended
-    assert harness.agents._context.lives.find(SESSION) is None
+    assert harness.agents._context.live_views.find(SESSION) is None
     with pytest.raises(AgentError) as refused:
         live.send_keys(b"x", SOON)
     assert refused.value.code == "agent_gone"

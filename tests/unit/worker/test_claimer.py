@@ -226,7 +226,7 @@ def test_warm_agent_is_closed_when_bind_fails() -> None:
         harness.settler,
         cordon=lambda reason: None,
         draining=lambda: False,
-        mark_now=lambda: None,
+        refresh_deadlines=lambda: None,
         hooks=build(HookRunner, harness.context),
     )
     attempts(assignment)
@@ -314,7 +314,7 @@ def test_freed_slot_triggers_claim_with_mixed_weights() -> None:
     pool.resize(5)
     rounds(claimer, redis)
     pool.resize(8)
-    claimer.slot_freed(deaf=False)
+    claimer.slot_freed(skipping_lanes=False)
     assert claimer.pending() == 0
     assert any(HEAVY in lanes for lanes, _ in rounds(claimer, redis))
 

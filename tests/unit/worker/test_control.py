@@ -31,9 +31,11 @@ class ControlHarness:
         assert self.entry.fence is not None
         self.fence = self.entry.fence
         assignment = Assignment(made, self.fence, ReadyClass.INTERACTIVE)
-        self.control = WorkerTurnControl(self.entry, assignment, Scripted(), 100, lambda: self.now, self.mark_now)
+        self.control = WorkerTurnControl(
+            self.entry, assignment, Scripted(), 100, lambda: self.now, self.refresh_deadlines
+        )
 
-    def mark_now(self) -> None:
+    def refresh_deadlines(self) -> None:
         self.marks += 1
 
     def marked(self, at: float, heard: timedelta | None = None) -> None:

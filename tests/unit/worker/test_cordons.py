@@ -35,9 +35,9 @@ class CordonHarness:
         self.clock = ManualClock()
         self.store = ScriptedStore(get_cordon=list(rows))
         self.taking, self.turns = True, 0
-        self.cordons = CordonState(context(self.store, Scripted(), clock=self.clock), turned=self.turned)
+        self.cordons = CordonState(context(self.store, Scripted(), clock=self.clock), on_change=self.on_change)
 
-    def turned(self, *, cordoned: bool) -> None:
+    def on_change(self, *, cordoned: bool) -> None:
         self.taking = not cordoned
         self.turns += 1
 

@@ -55,9 +55,9 @@ class DrainHarness:
 def test_runs_are_released_at_deadline() -> None:
     place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=5)))
-    assert not place.after(4.9).give_back and place.said == []
+    assert not place.after(4.9).requeue and place.said == []
     run = place.after(0.2)
-    assert run.give_back and run.drained is None
+    assert run.requeue and run.drained is None
     assert place.said == ["no claims", "waiting: None"]
     place.running.clear()
     place.drains()
@@ -68,16 +68,16 @@ def test_runs_are_released_at_deadline() -> None:
 def test_missed_deadline_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=5), AtDeadline.WAIT))
-    assert not any(place.after(2).give_back for _ in range(4)) and place.said == []
+    assert not any(place.after(2).requeue for _ in range(4)) and place.said == []
     assert [each.getMessage() for each in caplog.records] == ["the drain deadline has passed; 1 runs are still active"]
 
 
 def test_omitted_drain_options_use_settings() -> None:
     place = DrainHarness(settings=AtDeadline.FAIL)
     place.drains.begin(DrainOptions())
-    assert not place.after(0.9).give_back
+    assert not place.after(0.9).requeue
     run = place.after(0.2)
-    assert run.give_back and run.drained is AtDeadline.FAIL
+    assert run.requeue and run.drained is AtDeadline.FAIL
 
 
 def test_later_drain_replaces_earlier_one() -> None:
@@ -85,7 +85,7 @@ def test_later_drain_replaces_earlier_one() -> None:
     place.drains.begin(DrainOptions(timedelta(seconds=1), AtDeadline.FAIL))
     place.clock.seconds += 0.9
     place.drains.begin(DrainOptions(timedelta(seconds=1), AtDeadline.WAIT, stay=True))
-    assert not place.after(1000).give_back
+    assert not place.after(1000).requeue
     place.running.clear()
     place.drains()
     assert place.said == []
@@ -98,7 +98,7 @@ def test_cancelled_drain_releases_no_runs() -> None:
     place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=1)))
     place.drains.end()
-    assert not place.after(1000).give_back and not place.drains.active
+    assert not place.after(1000).requeue and not place.drains.active
 
 
 def test_first_deadline_action_is_kept() -> None:
@@ -113,11 +113,11 @@ def test_drained_run_is_released_recovered_or_failed(*, asked: bool, ending: typ
     parts = context(ScriptedStore(), Scripted())
     endings = FailureHandler(parts, parked=None, cordon=lambda reason: None)  # type: ignore[arg-type]
     run = assignment()
-    assert isinstance(endings.handle_drain(run, 0.0, "warm", asked=asked), ending)
+    assert isinstance(endings.handle_drain(run, 0.0, "warm", question_open=asked), ending)
     run.drained = AtDeadline.REQUEUE
-    assert isinstance(endings.handle_drain(run, 0.0, "warm", asked=asked), ReleasedAttempt)
+    assert isinstance(endings.handle_drain(run, 0.0, "warm", question_open=asked), ReleasedAttempt)
     run.drained = AtDeadline.FAIL
-    failed = endings.handle_drain(run, 0.0, "warm", asked=asked)
+    failed = endings.handle_drain(run, 0.0, "warm", question_open=asked)
     assert isinstance(failed, FinishedAttempt)
     outcome = failed.settlement.outcome
     assert outcome.status is RunStatus.FAILED

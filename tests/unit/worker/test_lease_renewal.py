@@ -26,7 +26,7 @@ def renew(*answers: Any) -> tuple[LeaseRenewer, LeaseTable, Scripted]:
     redis = Scripted(renew=[*answers, RenewReply((), ())])
     of = context(None, redis, clock=ManualClock())
     table = LeaseTable(lease=of.rules.lease, margin=of.rules.margin)
-    return LeaseRenewer(of, table, HealthMonitor(of), mark_now=lambda: None), table, redis
+    return LeaseRenewer(of, table, HealthMonitor(of), refresh_deadlines=lambda: None), table, redis
 
 
 def test_idle_worker_renews_rarely() -> None:
@@ -68,7 +68,7 @@ def test_locked_owner_row_is_not_treated_as_lost() -> None:
     table.record_start(started(S, T), T, begun_at=1.0)
     watch = HealthMonitor(of)
     losses = SimpleNamespace(lost=told.append, cancel=told.append)
-    loop = LivenessMarker(of, table, watch, LeaseRenewer(of, table, watch, mark_now=lambda: None), losses)
+    loop = LivenessMarker(of, table, watch, LeaseRenewer(of, table, watch, refresh_deadlines=lambda: None), losses)
     loop()
     assert told == []
     loop()
@@ -81,7 +81,7 @@ def test_witness_age_grows_while_renewals_fail() -> None:
     worker = context(None, redis, clock=clock, telemetry=telemetry)
     table, health = LeaseTable(lease=worker.rules.lease, margin=worker.rules.margin), HealthMonitor(worker)
     table.register_claim(T)
-    loop = LeaseRenewer(worker, table, health, mark_now=lambda: None)
+    loop = LeaseRenewer(worker, table, health, refresh_deadlines=lambda: None)
     for age in (0, 40):
         with pytest.raises(Unavailable):
             loop()

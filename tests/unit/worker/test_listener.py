@@ -25,7 +25,7 @@ def test_failed_promotion_does_not_stop_listener(error: OahError) -> None:
     claimer = SimpleNamespace(
         lanes=lambda: (), accepting=True, tick_stale=True, next_due=None, notify_work=lambda: hints.append(1)
     )
-    ear = DispatchListener(context(None, waits, promote=promoted.promote), claimer, look=lambda: None)  # type: ignore[arg-type]
+    ear = DispatchListener(context(None, waits, promote=promoted.promote), claimer, on_control=lambda: None)  # type: ignore[arg-type]
     ear.start()
     eventually(lambda: promoted.called("promote") >= 2 or ear.failure is not None, within=5)
     assert ear.failure is None and len(hints) >= 2
@@ -41,7 +41,7 @@ def listen_once(broker: Scripted, *, accepting: bool) -> DispatchListener:
     claimer = SimpleNamespace(
         lanes=lambda: (LANE,), accepting=accepting, tick_stale=False, next_due=None, notify_work=lambda: None
     )
-    ear = DispatchListener(context(None, broker), claimer, look=lambda: None)  # type: ignore[arg-type]
+    ear = DispatchListener(context(None, broker), claimer, on_control=lambda: None)  # type: ignore[arg-type]
     ear._listen()
     return ear
 
@@ -80,5 +80,5 @@ def test_due_run_is_promoted_although_wake_tokens_keep_arriving() -> None:
     claimer = SimpleNamespace(
         lanes=lambda: (LANE,), accepting=True, tick_stale=True, next_due=timedelta(0), notify_work=lambda: None
     )
-    DispatchListener(context(None, broker, promote=broker.promote), claimer, look=lambda: None)._listen()
+    DispatchListener(context(None, broker, promote=broker.promote), claimer, on_control=lambda: None)._listen()
     assert broker.called("promote") == 1

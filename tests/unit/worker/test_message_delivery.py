@@ -121,14 +121,14 @@ def test_turn_result_determines_outcome_and_next_action(
 ) -> None:
     post, store = make_delivery()
     given = assignment(kind)
-    given.letter, given.typed = LETTER, typed
+    given.current_message, given.typed = LETTER, typed
     told: list[Any] = []
     post.on_events = told.extend
     assert post.finish_turn(given, LETTER, result) is after
     done = recorded_injection(store)
     assert (done.outcome, done.turn_over, done.refused) == (outcome, over, None)
     assert not (done.untried and typed)
-    assert given.letter is None
+    assert given.current_message is None
     assert told == [(F.session_id, 7)]
 
 
@@ -148,7 +148,7 @@ def test_user_draft_does_not_consume_delivery_attempt() -> None:
     post, store = make_delivery()
     given = assignment()
     assert post.finish_turn(given, LETTER, result) is NextAction.NEXT
-    assert (given.letters, store.called("end_wake")) == (False, 0)
+    assert (given.may_have_messages, store.called("end_wake")) == (False, 0)
 
 
 def test_store_outage_stops_fetching_messages(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -158,7 +158,7 @@ def test_store_outage_stops_fetching_messages(monkeypatch: pytest.MonkeyPatch) -
     given = assignment(RunKind.WAKE)
     assert post.finish_turn(given, LETTER, TurnResult(status=COMPLETED, keep_warm=True)) is NextAction.NEXT
     assert post.take_next(given) is False
-    assert given.letters is False
+    assert given.may_have_messages is False
     assert post.take_next(given) is False
     assert store.called("take_messages") == 1
 
@@ -168,9 +168,9 @@ def test_messages_are_fetched_one_at_a_time() -> None:
     given = assignment(unsettled=1)
     post.begin(given, Warm(), "warm")  # type: ignore[arg-type]
     assert post.take_next(given)
-    assert given.letter == LETTER
+    assert given.current_message == LETTER
     assert not post.take_next(given)
-    assert given.letter is None
+    assert given.current_message is None
     assert store.called("take_messages") == 2
 
 
@@ -190,10 +190,10 @@ def test_messages_for_lost_conversation_are_not_delivered() -> None:
     assert error.value.code == "session_unrecoverable"
     given = assignment(unsettled=1)
     post.begin(given, lost, "fresh")  # type: ignore[arg-type]
-    assert given.letters is False
+    assert given.may_have_messages is False
     first = assignment(unsettled=1)
     post.begin(first, Warm(reason="first", resumable=True), "fresh")  # type: ignore[arg-type]
-    assert first.letters is True
+    assert first.may_have_messages is True
     assert store.called("dead_letter_pending_messages") == 2
 
 

@@ -63,8 +63,8 @@ class DriverContext:
     path: str = DEFAULT_PATH
     head_bytes: int = HEAD_BYTES
     tail_bytes: int = TAIL_BYTES
-    attendant: IdlePump = field(default_factory=IdlePump)
-    lives: LiveViewRegistry = field(default_factory=LiveViewRegistry)
+    idle_pump: IdlePump = field(default_factory=IdlePump)
+    live_views: LiveViewRegistry = field(default_factory=LiveViewRegistry)
     sandbox: Sandbox | None = None
 
 
@@ -177,7 +177,7 @@ class PtyAgent:
         if self.recording is not None:
             process.terminal.set_output_sink(self.recording)
             self.live_view.bind_run(self._run, self._attempt)
-        self.context.lives.add(self.live_view)
+        self.context.live_views.add(self.live_view)
         return process
 
     def _confinement(self) -> Confinement | None:
@@ -277,7 +277,7 @@ class PtyAgent:
             watch.observe_output(text)
             self.steering.observe_output(text)
 
-        return OutputCollector(control.on_output, self.context.blobs, key, heard=on_text)
+        return OutputCollector(control.on_output, self.context.blobs, key, on_text=on_text)
 
     def watch_input(self, request: TurnRequest, control: TurnControl, collector: OutputCollector) -> BlockedInput:
         """Watch for a script that blocks on terminal input. A run with a time limit may wait until that limit."""
@@ -411,7 +411,7 @@ class PtyAgent:
         if self.process is not None:
             self.process.terminal.close()
         if self.live_view is not None:
-            self.context.lives.remove(self.live_view)
+            self.context.live_views.remove(self.live_view)
         self.remove_scratch()
 
     def request_quit(self, process: PtyProcess, grace: timedelta) -> None:

@@ -169,9 +169,9 @@ class HeadlessAgent(PtyAgent):
         return any(pattern.search(line) for line in output.splitlines() for pattern in resume.refused)
 
     def _build_result(
-        self, watch: TurnMonitor, collector: OutputCollector, facts: TurnFacts, log: TurnLog, output: tuple[str, str]
+        self, monitor: TurnMonitor, collector: OutputCollector, facts: TurnFacts, log: TurnLog, output: tuple[str, str]
     ) -> TurnResult:
-        rules, (written, beside) = self._headless, output
+        rules, (written, diagnostics) = self._headless, output
         parsed = parse_documents(written) if rules.reply is not None else ()
         reply = self._extract_plain_reply(written) if rules.reply is None else rules.reply.extract(parsed)
         error = rules.error.extract(parsed) if rules.error is not None else None
@@ -180,17 +180,17 @@ class HeadlessAgent(PtyAgent):
         if facts.cancelled and facts.exit_code == 0 and self.signal_rules is not None and not (log.ended and log.reply):
             reply, facts = None, replace(facts, exit_code=_INTERRUPTED)  # Some programs exit with 0 on an interrupt.
         logged = bool(log.reply or log.error)
-        fault = log.error or _detect_failure(facts, log.reply or reply, error, beside)
+        fault = log.error or _detect_failure(facts, log.reply or reply, error, diagnostics)
         if fault is not None and log.error is None and self.signal_rules is not None:
             fault = _explain_failure(fault, log)
         if logged:
             collector.append_result(log.reply)
         elif reply and (fault is None or error is None):
             collector.write(reply)
-        self._ref = self._extract_reference(parsed, worked=fault is None and facts.exit_code == 0)
-        result = self.finish_turn(watch, collector, facts if fault is None else replace(facts, fault=fault))
+        self._ref = self._extract_reference(parsed, succeeded=fault is None and facts.exit_code == 0)
+        result = self.finish_turn(monitor, collector, facts if fault is None else replace(facts, fault=fault))
         result = replace(result, usage=log.usage, source=ResultSource.TRANSCRIPT if logged else ResultSource.STDOUT)
-        return replace(result, session_ref=self.conversation.update_ref(told=self._ref), exit_code=facts.exit_code)
+        return replace(result, session_ref=self.conversation.update_ref(reported=self._ref), exit_code=facts.exit_code)
 
     def _extract_plain_reply(self, written: str) -> str:
         """Return the output without escape sequences and lines that match the profile's noise patterns."""
@@ -198,19 +198,19 @@ class HeadlessAgent(PtyAgent):
         lines = strip_escapes(written).splitlines()
         return "\n".join(line for line in lines if not any(pattern.search(line) for pattern in noise)).strip()
 
-    def _extract_reference(self, said: tuple[object, ...], *, worked: bool) -> str | None:
+    def _extract_reference(self, output: tuple[object, ...], *, succeeded: bool) -> str | None:
         """Return the conversation reference from the program's output, falling back to the previous one."""
         rules = self._headless
         if rules.ref is not None:
-            return rules.ref.extract(said) or self._ref
-        return LAST_CONVERSATION_REF if rules.resume and worked else self._ref
+            return rules.ref.extract(output) or self._ref
+        return LAST_CONVERSATION_REF if rules.resume and succeeded else self._ref
 
 
 class _StderrListener:
     """Collect the program's stderr from the terminal and report it as progress."""
 
-    def __init__(self, said: BoundedOutput, watch: TurnMonitor) -> None:
-        self._buffer, self._monitor = said, watch
+    def __init__(self, output: BoundedOutput, monitor: TurnMonitor) -> None:
+        self._buffer, self._monitor = output, monitor
 
     def write(self, text: str) -> None:
         self._buffer.feed(text)
@@ -250,7 +250,7 @@ def _explain_failure(fault: tuple[str, str], log: TurnLog) -> tuple[str, str]:
     return find_provider_error(message) or fault
 
 
-def _detect_failure(facts: TurnFacts, reply: str | None, error: str | None, beside: str) -> tuple[str, str] | None:
+def _detect_failure(facts: TurnFacts, reply: str | None, error: str | None, diagnostics: str) -> tuple[str, str] | None:
     """Return the error code and message if the program exited by itself and its output shows a failure."""
     if not facts.exited or facts.killed:
         return None
@@ -259,22 +259,24 @@ def _detect_failure(facts: TurnFacts, reply: str | None, error: str | None, besi
     if facts.exit_code != 0:
         return (
             None
-            if not beside.strip()
-            else ("exit_nonzero", f"exit status {facts.exit_code}: {beside.strip()[-2_000:]}")
+            if not diagnostics.strip()
+            else ("exit_nonzero", f"exit status {facts.exit_code}: {diagnostics.strip()[-2_000:]}")
         )
     return (
-        None if reply is not None else ("no_reply", f"no reply found in the agent's output: {beside.strip()[-2000:]}")
+        None
+        if reply is not None
+        else ("no_reply", f"no reply found in the agent's output: {diagnostics.strip()[-2000:]}")
     )
 
 
-def _report_progress(answer: Path, seen: int, watch: TurnMonitor) -> int:
+def _report_progress(answer: Path, seen: int, monitor: TurnMonitor) -> int:
     """Report growth of the stdout file as progress and return its size."""
     try:
         size = answer.stat().st_size
     except OSError:
         return seen
     if size > seen:
-        watch.observe_output(f"{size} bytes\n")
+        monitor.observe_output(f"{size} bytes\n")
     return size
 
 

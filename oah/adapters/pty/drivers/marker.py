@@ -209,8 +209,8 @@ class MarkerAgent(PtyAgent):
                     yield
                     return
             if time.monotonic() >= end or watch.cancelled or watch.poll_finished():
-                what = "partly typed line is pending" if terminal.draft else "command is still running"
-                raise AgentError(f"an attached user's {what} at the prompt", code=_PROMPT_BUSY_CODE)
+                obstacle = "partly typed line is pending" if terminal.draft else "command is still running"
+                raise AgentError(f"an attached user's {obstacle} at the prompt", code=_PROMPT_BUSY_CODE)
             time.sleep(0.05)
 
     def _read_until_marker(

@@ -18,10 +18,10 @@ class OutputCollector:
     """Collect the output of one turn. Used only by the slot thread."""
 
     def __init__(
-        self, on_output: Callable[[str], None], blobs: Blobs, key: str, *, heard: Callable[[str], None]
+        self, on_output: Callable[[str], None], blobs: Blobs, key: str, *, on_text: Callable[[str], None]
     ) -> None:
         self._on_output = on_output
-        self._on_text = heard
+        self._on_text = on_text
         self._result = ResultBuffer(blobs, key)
         self._lines = LineCleaner()
         self._live = StreamCleaner()

@@ -136,16 +136,18 @@ class Conversation:
         """Clear the generated reference when the program will choose its own."""
         self.opening = replace(self.opening, session_ref=None)
 
-    def update_ref(self, shown: Callable[[], str] = str, *, told: str | None = None) -> str | None:
+    def update_ref(self, shown: Callable[[], str] = str, *, reported: str | None = None) -> str | None:
         """Update and return the conversation reference at the end of a turn.
 
-        `told` is a reference that the program returned. `shown` returns screen text that may contain one.
+        `reported` is a reference that the program returned. `shown` returns screen text that may contain one.
         """
         rules, known = self.rules, self.opening.session_ref
         if rules is None:
-            return told
-        told = told or self._logged_ref
-        found = told or (rules.capture_ref(shown()) if rules.capture is not None else None) or self._latest_ref(known)
+            return reported
+        reported = reported or self._logged_ref
+        found = (
+            reported or (rules.capture_ref(shown()) if rules.capture is not None else None) or self._latest_ref(known)
+        )
         if found is None and known is None and not any(REF_PLACEHOLDER in part for part in rules.argv):
             found = UNNAMED_REF
         reason = None if self.opening.reason == "forked" else self.opening.reason

@@ -103,7 +103,7 @@ class ScreenAgent(PtyAgent):
                 raise AgentError("processes survived a failed agent start", code="agent_unkillable") from None
             raise
         self._idle = True
-        self.context.attendant.register(self)
+        self.context.idle_pump.register(self)
 
     def _await_ready(self, screen: ScreenTerminal) -> None:
         begun = time.monotonic()
@@ -210,7 +210,7 @@ class ScreenAgent(PtyAgent):
     def _drive(
         self, screen_turn: ScreenTurn, watch: TurnMonitor, control: TurnControl, answer: str | None
     ) -> TurnResult:
-        self.context.attendant.unregister(self)
+        self.context.idle_pump.unregister(self)
         screen_turn.begin(watch, control)
         try:
             if answer is not None:
@@ -221,7 +221,7 @@ class ScreenAgent(PtyAgent):
         except InputRefused as refusal:
             watch.raise_if_fenced()
             self._current_turn, self._idle = None, True
-            self.context.attendant.register(self)
+            self.context.idle_pump.register(self)
             return self._reject_turn(refusal.code, refusal.message)
         except AgentError as error:
             return self._end_turn(screen_turn, error)
@@ -229,7 +229,7 @@ class ScreenAgent(PtyAgent):
             self.steering.end()
         if question is None:
             return self._end_turn(screen_turn, None)
-        self.context.attendant.register(self)
+        self.context.idle_pump.register(self)
         return TurnResult(status=TurnStatus.WAITING, question=question)
 
     def _end_turn(self, screen_turn: ScreenTurn, error: AgentError | None) -> TurnResult:
@@ -267,7 +267,7 @@ class ScreenAgent(PtyAgent):
             result = replace(result, keep_warm=False)
         self._idle = result.keep_warm
         if self._idle:
-            self.context.attendant.register(self)
+            self.context.idle_pump.register(self)
         return result
 
     def _read_recorded_reply(self, text: str, shown: str) -> str | None:
@@ -298,7 +298,7 @@ class ScreenAgent(PtyAgent):
 
     def close(self, grace: timedelta) -> bool:
         """See ports.agent.Agent."""
-        self.context.attendant.unregister(self)
+        self.context.idle_pump.unregister(self)
         return super().close(grace)
 
     def request_quit(self, process: PtyProcess, grace: timedelta) -> None:

@@ -231,7 +231,7 @@ class ScreenTurn:
         )
 
     def _check_draft_timeout(self, waited: float) -> None:
-        if waited >= self.screen.rules.injection.patience.total_seconds():
+        if waited >= self.screen.rules.injection.draft_timeout.total_seconds():
             raise InputRefused("the agent's input box holds unsubmitted text", code="composer_not_empty")
 
     def _should_stop(self) -> bool:
@@ -265,7 +265,7 @@ class ScreenTurn:
         reading = classify_screen(screen, self.screen.rules.screen)
         self._state = turn.record_output(self._state, max(self.screen.output_at, self.screen.key_at))
         answered = self.signals is None and self._publish_progress(screen, reading)
-        if self._screen_progress.update(screen.lines, scrolled=screen.scrolled, said=self._latest_reply):
+        if self._screen_progress.update(screen.lines, scrolled=screen.scrolled, reply=self._latest_reply):
             self.monitor.record_progress()
         self._process_steering(screen, reading)
         stable_seconds = self.screen.stable_seconds(reading) if reading.dialog is not None else 0.0
@@ -275,7 +275,7 @@ class ScreenTurn:
             answered=answered,
             now=self.screen.polled_at,
             rules=self.screen.rules.turn,
-            stood=stable_seconds,
+            stable_seconds=stable_seconds,
         )
         if self.signals is None:
             return verdict
@@ -442,7 +442,7 @@ class ScreenTurn:
         self._send_steering(message, planned, screen, reading)
 
     def _send_steering(
-        self, said: SteeringMessage, planned: injection.InjectionPlan, screen: Screen, reading: ScreenClassification
+        self, message: SteeringMessage, planned: injection.InjectionPlan, screen: Screen, reading: ScreenClassification
     ) -> None:
         live = reading.condition is ScreenState.WORKING
         mark = _input_line_number(screen, reading)
@@ -457,15 +457,15 @@ class ScreenTurn:
                     live=live,
                 )
         except AgentError:
-            self._steering.settle(said, InputDelivery.UNVERIFIED)
+            self._steering.settle(message, InputDelivery.UNVERIFIED)
             raise
         if result is not None:
             self.throttle = update_backoff(self.throttle, result.outcome)
         if result is not None and result.outcome is InjectionOutcome.FAILED and clear_composer(self.screen):
-            self._steering.settle(said, InputDelivery.MISSED)
+            self._steering.settle(message, InputDelivery.MISSED)
             return
         confirmed = result is not None and result.outcome is InjectionOutcome.CONFIRMED
-        self._steering.settle(said, InputDelivery.DELIVERED if confirmed else InputDelivery.UNVERIFIED)
+        self._steering.settle(message, InputDelivery.DELIVERED if confirmed else InputDelivery.UNVERIFIED)
         self._state = turn.record_keystroke(self._state, time.monotonic())
 
     # Completion

@@ -135,12 +135,12 @@ class SteeringQueue:
             self._typed.clear()
             self._changed.notify_all()
 
-    def settle(self, said: SteeringMessage, delivery: InputDelivery) -> None:
+    def settle(self, message: SteeringMessage, delivery: InputDelivery) -> None:
         """Set the delivery status and wake the sender. A missed message is treated as never typed."""
         with self._changed:
-            said.delivery = said.delivery or delivery
+            message.delivery = message.delivery or delivery
             if delivery is InputDelivery.MISSED:
-                self._typed.remove(said)
+                self._typed.remove(message)
             self._changed.notify_all()
 
 

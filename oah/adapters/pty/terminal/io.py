@@ -133,7 +133,7 @@ class PtyTerminal:
         return self._submit_offset is not None
 
     def write(
-        self, data: bytes, timeout: timedelta, *, stop: Callable[[], bool] = lambda: False, gives: bool = False
+        self, data: bytes, timeout: timedelta, *, stop: Callable[[], bool] = lambda: False, submits: bool = False
     ) -> None:
         """Write input as specified by `Terminal.write`.
 
@@ -141,11 +141,11 @@ class PtyTerminal:
         `awaiting_prompt`.
         """
         with self.input_lock:
-            self._write(data, timeout, stop, gives=gives)
+            self._write(data, timeout, stop, submits=submits)
 
-    def _write(self, data: bytes, timeout: timedelta, stop: Callable[[], bool], *, gives: bool) -> None:
+    def _write(self, data: bytes, timeout: timedelta, stop: Callable[[], bool], *, submits: bool) -> None:
         self._check_lines(data)
-        if gives:
+        if submits:
             with self._lock:
                 self._submit_offset = self._replay_buffer.end
         end = time.monotonic() + timeout.total_seconds()

@@ -165,7 +165,7 @@ class LiveView:
         try:
             terminal.pressed_at = time.monotonic()
             left = timedelta(seconds=max(min(end - time.monotonic(), 0.5), 0.05))
-            terminal.write(data, left, gives=submits_line(data))
+            terminal.write(data, left, submits=submits_line(data))
             terminal.draft = estimate_draft_length(terminal.draft, data)
         finally:
             terminal.input_lock.release()

@@ -88,11 +88,11 @@ class ScreenTerminal:
 
         Raises AgentError if the program does not read the replies.
         """
-        begun = time.monotonic()
-        cost = begun - self._returned_at
+        started_at = time.monotonic()
+        cost = started_at - self._returned_at
         alive, got_data = self._read_chunk(timeout, KEY_TIMEOUT)
         if alive and got_data and cost > _SLOW_INSPECTION_SECONDS:
-            end = begun + min(cost * _READ_TIME_RATIO, _MAX_READ_SECONDS)
+            end = started_at + min(cost * _READ_TIME_RATIO, _MAX_READ_SECONDS)
             while alive and (left := end - time.monotonic()) > 0:
                 alive, _ = self._read_chunk(timedelta(seconds=left), KEY_TIMEOUT)
         self._returned_at = time.monotonic()
@@ -115,11 +115,11 @@ class ScreenTerminal:
             while self.pump(timedelta(seconds=0.05)) and time.monotonic() < end:
                 pass
 
-    def _read_chunk(self, timeout: timedelta, patience: timedelta) -> tuple[bool, bool]:
+    def _read_chunk(self, timeout: timedelta, write_timeout: timedelta) -> tuple[bool, bool]:
         """Process one chunk of output. Return whether the terminal is still open and whether data was read."""
-        begun = time.monotonic()
+        started_at = time.monotonic()
         data = self.terminal.read(_READ_SIZE, timeout)
-        if data is None and time.monotonic() - begun > timeout.total_seconds() + _STALL_SECONDS:
+        if data is None and time.monotonic() - started_at > timeout.total_seconds() + _STALL_SECONDS:
             data = self.terminal.read(_READ_SIZE, PUMP_INTERVAL)  # the reader thread may have been starved of CPU too
         self.polled_at = time.monotonic()
         if data is None:
@@ -134,7 +134,7 @@ class ScreenTerminal:
             self.output_at = self.polled_at
         answers = self.model.feed(data, upto=self.terminal.position)
         if answers:
-            self.terminal.write(answers, patience)
+            self.terminal.write(answers, write_timeout)
         return True, True
 
     def press(self, key: bytes) -> None:

@@ -91,7 +91,7 @@ def parse_screen_profile(table: Mapping[str, Any], compile_: Compile, *, source:
         composer=_parse_composer(screen.pop_table("composer"), patterns),
         busy=patterns.compile_all(screen.pop_strings("busy")),
         menus=screen.pop_bool("menus"),
-        near=screen.pop("near", int, 24),
+        search_rows=screen.pop("near", int, 24),
         busy_above=screen.pop("busy_above", int),
         dialogs=tuple(_parse_dialog(each, patterns, keys) for each in dialogs),
     )
@@ -145,7 +145,7 @@ def _parse_composer(table: TableReader, patterns: _PatternCompiler) -> ComposerR
         above=patterns.compile_optional(table.pop("above", str, "")),
         end=patterns.compile_optional(table.pop("end", str, "")),
         until=patterns.compile_optional(table.pop("until", str, "")),
-        never=patterns.compile_optional(table.pop("never", str, "")),
+        exclude=patterns.compile_optional(table.pop("never", str, "")),
         hints=patterns.compile_all(table.pop_strings("hints")),
         footer=table.pop("footer", int, 4),
         at_cursor=table.pop_bool("at_cursor"),
@@ -202,7 +202,7 @@ def _parse_injection(table: TableReader, patterns: _PatternCompiler) -> Injectio
         placeholders=patterns.compile_all(table.pop_strings("placeholders")),
         blind=table.pop_bool("blind"),
         window=timedelta(seconds=table.pop("window_seconds", (int, float), 5)),
-        patience=timedelta(seconds=table.pop("patience_seconds", (int, float), 10)),
+        draft_timeout=timedelta(seconds=table.pop("patience_seconds", (int, float), 10)),
     )
     table.reject_unknown_keys()
     return rules

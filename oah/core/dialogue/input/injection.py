@@ -61,10 +61,10 @@ class InjectionRules:
         multiline: Whether newlines are allowed outside a bracketed paste.
         placeholders: Patterns shown in place of a large paste. Optional group 1 is its line or character count.
         blind: Submit without seeing the text in a composer, for plain prompts.
-        glance: Maximum wait before a blind submit.
+        blind_wait: Maximum wait before a blind submit.
         window: Timeout for each of the two phases.
-        patience: How long another user's draft may occupy the composer before the text is rejected.
-        again: Delay before repeating a submit key that had no effect.
+        draft_timeout: How long another user's draft may occupy the composer before the text is rejected.
+        resubmit_after: Delay before repeating a submit key that had no effect.
         submits: Maximum number of submit key presses.
     """
 
@@ -76,13 +76,13 @@ class InjectionRules:
     multiline: bool = False
     placeholders: tuple[Pattern, ...] = ()
     blind: bool = False
-    glance: timedelta = timedelta(seconds=1)
+    blind_wait: timedelta = timedelta(seconds=1)
     pause: timedelta = timedelta(milliseconds=50)
     pause_per_kib: timedelta = timedelta(milliseconds=10)
     longest_pause: timedelta = timedelta(seconds=1)
     window: timedelta = timedelta(seconds=5)
-    patience: timedelta = timedelta(seconds=10)
-    again: timedelta = timedelta(seconds=1)
+    draft_timeout: timedelta = timedelta(seconds=10)
+    resubmit_after: timedelta = timedelta(seconds=1)
     submits: int = 3
 
 
@@ -152,8 +152,10 @@ def _prepare_unbracketed(clean: str, rules: InjectionRules, *, canonical: bool, 
     return text.replace("\n", " ") if one_line and not rules.multiline else text
 
 
-def _reject_command(what: str) -> InputRejection:
-    return InputRejection("command_refused", f"{what} is a command of this agent; set command: true to run it as one")
+def _reject_command(subject: str) -> InputRejection:
+    return InputRejection(
+        "command_refused", f"{subject} is a command of this agent; set command: true to run it as one"
+    )
 
 
 def _is_command(clean: str, rules: InjectionRules) -> bool:
@@ -287,7 +289,7 @@ def _advance_staging(
     waited = now - delivery.at
     if staged and waited >= delivery.plan.pause.total_seconds():
         return _record_submit(delivery, now), Submit()
-    if rules.blind and waited >= min(rules.glance, rules.window).total_seconds():
+    if rules.blind and waited >= min(rules.blind_wait, rules.window).total_seconds():
         return _record_submit(delivery, now), Submit()
     if waited < rules.window.total_seconds():
         return delivery, Wait()
@@ -310,7 +312,11 @@ def _advance_submitting(
         return delivery, InjectionEnded(
             InjectionOutcome.UNVERIFIED, "the input was sent, but the agent did not confirm it"
         )
-    if staged and delivery.pressed < rules.submits and now - delivery.pressed_at >= rules.again.total_seconds():
+    if (
+        staged
+        and delivery.pressed < rules.submits
+        and now - delivery.pressed_at >= rules.resubmit_after.total_seconds()
+    ):
         return replace(delivery, pressed=delivery.pressed + 1, pressed_at=now), Submit()
     return delivery, Wait()
 

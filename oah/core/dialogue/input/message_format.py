@@ -12,12 +12,12 @@ from oah.core.model.message import Sender
 REDELIVERY_NOTICE = "it may have reached you before"
 
 
-def format_agent_message(message_id: str, sender: Sender, text: str, *, again: bool = False) -> str:
-    """Return the header and sanitized text. Set `again` if an earlier attempt may have delivered the message."""
+def format_agent_message(message_id: str, sender: Sender, text: str, *, redelivered: bool = False) -> str:
+    """Return the header and sanitized text. Set `redelivered` if an earlier attempt may have delivered the message."""
     body = sanitize_input(text).rstrip("\n")
     lines = body.count("\n") + 1 if body else 0
     summary = f"Message {message_id} from {_format_sender(sender)}, {lines} {'line' if lines == 1 else 'lines'}"
-    head = f"{summary}; {REDELIVERY_NOTICE}:" if again else f"{summary}:"
+    head = f"{summary}; {REDELIVERY_NOTICE}:" if redelivered else f"{summary}:"
     return f"{head}\n{body}" if body else head
 
 

@@ -39,9 +39,9 @@ def check_input_readiness(
                 InputReadiness.TAKEN if reading.composer is not None and reading.composer.draft else InputReadiness.FREE
             )
         case ScreenState.ASKING:
-            return InputReadiness.ASKS if quiet >= rules.asked.total_seconds() else InputReadiness.WAIT
+            return InputReadiness.ASKS if quiet >= rules.dialog_delay.total_seconds() else InputReadiness.WAIT
         case ScreenState.BLOCKED:
-            return InputReadiness.BLOCKED if quiet >= rules.asked.total_seconds() else InputReadiness.WAIT
+            return InputReadiness.BLOCKED if quiet >= rules.dialog_delay.total_seconds() else InputReadiness.WAIT
         case ScreenState.WORKING:
             return InputReadiness.WAIT
         case ScreenState.UNRECOGNISED:

@@ -85,7 +85,7 @@ class ComposerRule:
         above: Matches the line above it.
         end: Matches the line below it.
         until: Without `end`, matches a line that ends it as a blank line does.
-        never: Excludes false matches of `start`.
+        exclude: Excludes false matches of `start`.
         hints: Placeholder text shown when it is empty.
         footer: Maximum number of non-blank lines below it.
         at_cursor: Whether it must be on the cursor's line, as with plain prompts.
@@ -96,7 +96,7 @@ class ComposerRule:
     above: Pattern | None = None
     end: Pattern | None = None
     until: Pattern | None = None
-    never: Pattern | None = None
+    exclude: Pattern | None = None
     hints: tuple[Pattern, ...] = ()
     footer: int = 4
     at_cursor: bool = False
@@ -107,15 +107,15 @@ class ComposerRule:
 class ScreenRules:
     """A profile's rules for classifying screens.
 
-    `near` is the number of non-blank lines searched from the bottom. A busy indicator must be below the composer or at
-    most `busy_above` rows above it. If `busy_above` is None, it may be anywhere near the bottom. `menus`
+    `search_rows` is the number of non-blank lines searched from the bottom. A busy indicator must be below the composer
+    or at most `busy_above` rows above it. If `busy_above` is None, it may be anywhere near the bottom. `menus`
     enables the detection of selection menus that no rule describes.
     """
 
     composer: ComposerRule
     busy: tuple[Pattern, ...] = ()
     dialogs: tuple[DialogRule, ...] = ()
-    near: int = 24
+    search_rows: int = 24
     busy_above: int | None = None
     menus: bool = False
 
@@ -178,7 +178,8 @@ def classify_screen(screen: Screen, rules: ScreenRules) -> ScreenClassification:
     composer = find_composer(screen, rules.composer)
     if composer is None:
         dialog = next(
-            (seen for rule in rules.dialogs if (seen := _match_dialog(rule, screen, rules.near)) is not None), None
+            (seen for rule in rules.dialogs if (seen := _match_dialog(rule, screen, rules.search_rows)) is not None),
+            None,
         )
         if dialog is not None:
             return ScreenClassification(
@@ -194,26 +195,26 @@ def classify_screen(screen: Screen, rules: ScreenRules) -> ScreenClassification:
 
 
 def is_dialog_still_shown(
-    asked: Dialog | None, reading: ScreenClassification, *, passed: timedelta | None = None
+    original: Dialog | None, reading: ScreenClassification, *, passed: timedelta | None = None
 ) -> bool:
     """Return whether the screen still shows a dialog first seen `elapsed` ago.
 
     Pass None for a question about an unrecognised screen. Moving the selection, typing an answer and running timers do
     not count as changes.
     """
-    if asked is None:
+    if original is None:
         return reading.condition is ScreenState.UNRECOGNISED
-    return reading.dialog is not None and is_same_dialog(asked, reading.dialog, passed=passed)
+    return reading.dialog is not None and is_same_dialog(original, reading.dialog, passed=passed)
 
 
-def is_same_dialog(asked: Dialog, now: Dialog, *, passed: timedelta | None = None) -> bool:
+def is_same_dialog(original: Dialog, current: Dialog, *, passed: timedelta | None = None) -> bool:
     """Return whether an answer to the original dialog also applies to the one seen `elapsed` later."""
-    if now.name != asked.name:
+    if current.name != original.name:
         return False
-    is_open = asked.free and asked.kind is DialogKind.QUESTION
-    if is_open and dialog_identity.matches_with_typing(asked.fingerprint, now.fingerprint, passed=passed):
+    is_open = original.free and original.kind is DialogKind.QUESTION
+    if is_open and dialog_identity.matches_with_typing(original.fingerprint, current.fingerprint, passed=passed):
         return True
-    return dialog_identity.fingerprints_match(asked.fingerprint, now.fingerprint, passed=passed)
+    return dialog_identity.fingerprints_match(original.fingerprint, current.fingerprint, passed=passed)
 
 
 def find_composer(screen: Screen, rule: ComposerRule) -> Composer | None:
@@ -238,7 +239,7 @@ def _match_composer_start(screen: Screen, rule: ComposerRule, row: int) -> Patte
     line = screen.lines[row]
     if rule.at_cursor and row != screen.row:
         return None
-    if rule.never is not None and rule.never.search(line):
+    if rule.exclude is not None and rule.exclude.search(line):
         return None
     if rule.above is not None and not (row and rule.above.search(screen.lines[row - 1])):
         return None
@@ -285,13 +286,15 @@ def _is_busy(screen: Screen, rules: ScreenRules, composer: Composer | None) -> b
     rows = [row for row, line in enumerate(screen.lines) if line.strip()]
     if composer is not None:
         rows = [row for row in rows if not composer.first <= row <= composer.last]
-    near = rules.near
+    search_rows = rules.search_rows
     if rules.busy_above is not None:
-        near = rules.busy_above + _STATUS_LINES
+        search_rows = rules.busy_above + _STATUS_LINES
         if composer is not None:
             rows = [row for row in rows if row >= composer.first - rules.busy_above]
-            near = len(rows)
-    return any(pattern.search(screen.lines[row]) for row in rows[max(len(rows) - near, 0) :] for pattern in rules.busy)
+            search_rows = len(rows)
+    return any(
+        pattern.search(screen.lines[row]) for row in rows[max(len(rows) - search_rows, 0) :] for pattern in rules.busy
+    )
 
 
 _STATUS_LINES = 3
@@ -313,8 +316,8 @@ class _Region:
     whole: bool = True
 
 
-def _match_dialog(rule: DialogRule, screen: Screen, near: int) -> Dialog | None:
-    region = _find_region(rule, screen, near)
+def _match_dialog(rule: DialogRule, screen: Screen, search_rows: int) -> Dialog | None:
+    region = _find_region(rule, screen, search_rows)
     if region is None:
         return None
     lines = [line for line in screen.lines[region.first : region.end] if line.strip()]
@@ -322,10 +325,10 @@ def _match_dialog(rule: DialogRule, screen: Screen, near: int) -> Dialog | None:
         return None
     text = "\n".join(line.strip(_FRAME) for line in lines).strip()
     static_lines = [line for line in lines if not any(tick.search(line) for tick in rule.ticks)]
-    asking = [any(pattern.search(line) for pattern in rule.lines) for line in static_lines]
+    title_flags = [any(pattern.search(line) for pattern in rule.lines) for line in static_lines]
     rows = tuple(
-        dialog_identity.mark_title_timer(line.rstrip(_FRAME)) if asks else line.rstrip(_FRAME)
-        for line, asks in zip(static_lines, asking, strict=True)
+        dialog_identity.mark_title_timer(line.rstrip(_FRAME)) if is_title else line.rstrip(_FRAME)
+        for line, is_title in zip(static_lines, title_flags, strict=True)
     )
     choices = _parse_choices(rule, lines)
     menu = None if choices or rule.free else find_menu(screen.lines[region.first : region.end])
@@ -349,24 +352,24 @@ def _match_unknown_dialog(screen: Screen) -> Dialog | None:
     return Dialog("unknown", DialogKind.QUESTION, text, choices, free=not choices, whole=False, menu=menu)
 
 
-def _find_region(rule: DialogRule, screen: Screen, near: int) -> _Region | None:
+def _find_region(rule: DialogRule, screen: Screen, search_rows: int) -> _Region | None:
     if rule.at_cursor:
         return (
             _Region(screen.row, screen.row + 1) if screen.last_nonblank_row <= screen.row < len(screen.lines) else None
         )
     if rule.inside is None:
-        return _find_frameless_region(rule, screen, near)
+        return _find_frameless_region(rule, screen, search_rows)
     bottom = (
         screen.last_nonblank_row
         if rule.end is None
-        else _find_lowest_match(rule.end, screen, near=_MAX_DIALOG_FOOTER + 1)
+        else _find_lowest_match(rule.end, screen, search_rows=_MAX_DIALOG_FOOTER + 1)
     )
     return None if bottom is None else _find_framed_region(rule, rule.inside, screen.lines, bottom)
 
 
-def _find_frameless_region(rule: DialogRule, screen: Screen, near: int) -> _Region | None:
+def _find_frameless_region(rule: DialogRule, screen: Screen, search_rows: int) -> _Region | None:
     """Locate a frameless dialog. Rows above its first matching line may be unrelated and are excluded."""
-    found = [_find_lowest_match(pattern, screen, near=near) for pattern in rule.lines]
+    found = [_find_lowest_match(pattern, screen, search_rows=search_rows) for pattern in rule.lines]
     rows = [row for row in found if row is not None]
     return _Region(min(rows), screen.last_nonblank_row + 1) if rows and len(rows) == len(found) else None
 
@@ -386,10 +389,10 @@ def _find_framed_region(rule: DialogRule, inside: Pattern, lines: Sequence[str],
     return _Region(0, bottom + 1, whole=False) if first == 0 else None
 
 
-def _find_lowest_match(pattern: Pattern, screen: Screen, *, near: int) -> int | None:
-    """Return the lowest matching row among the last `near` non-blank rows."""
+def _find_lowest_match(pattern: Pattern, screen: Screen, *, search_rows: int) -> int | None:
+    """Return the lowest matching row among the last `search_rows` non-blank rows."""
     rows = [row for row, line in enumerate(screen.lines) if line.strip()]
-    return next((row for row in reversed(rows[-near:]) if pattern.search(screen.lines[row])), None)
+    return next((row for row in reversed(rows[-search_rows:]) if pattern.search(screen.lines[row])), None)
 
 
 _FRAME = " │╭╮╰╯─┌┐└┘"

@@ -73,15 +73,15 @@ class DialogTimer:
     tick: int
     down: bool
 
-    def is_consistent_with(self, now: DialogTimer, passed: timedelta | None) -> bool:
+    def is_consistent_with(self, current: DialogTimer, passed: timedelta | None) -> bool:
         """Return whether this timer could show `current` after `elapsed`, which is None if unknown."""
-        if self.down and now.seconds > self.seconds:
+        if self.down and current.seconds > self.seconds:
             return False
-        if passed is None or now == self:
+        if passed is None or current == self:
             return True
-        max_change = (passed + _TIMER_TOLERANCE).total_seconds() + max(self.tick, now.tick) - 1
+        max_change = (passed + _TIMER_TOLERANCE).total_seconds() + max(self.tick, current.tick) - 1
         is_over = self.down and (passed - _TIMER_TOLERANCE).total_seconds() > self.seconds
-        return abs(now.seconds - self.seconds) <= max_change and not is_over
+        return abs(current.seconds - self.seconds) <= max_change and not is_over
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,31 +117,38 @@ def mark_title_timer(row: str) -> str:
     return f"{row[: found.start()]}({found['before'] or ''}{_MASK}{found['time']}{_MASK}{found['after']})"
 
 
-def fingerprints_match(asked: DialogFingerprint, now: DialogFingerprint, *, passed: timedelta | None = None) -> bool:
+def fingerprints_match(
+    original: DialogFingerprint, current: DialogFingerprint, *, passed: timedelta | None = None
+) -> bool:
     """Return whether two fingerprints taken `elapsed` apart belong to the same dialog."""
-    return asked.rows == now.rows and _timers_match(asked, now, passed)
+    return original.rows == current.rows and _timers_match(original, current, passed)
 
 
-def matches_with_typing(asked: DialogFingerprint, now: DialogFingerprint, *, passed: timedelta | None = None) -> bool:
+def matches_with_typing(
+    original: DialogFingerprint, current: DialogFingerprint, *, passed: timedelta | None = None
+) -> bool:
     """Compare fingerprints, allowing for a partially typed answer.
 
     One row may grow or shrink at its end, and rows may be added. The first row holds the question and may change only
     if it is the only row.
     """
-    if not _timers_match(asked, now, passed):
+    if not _timers_match(original, current, passed):
         return False
-    pairs = list(zip(asked.rows, now.rows, strict=False))
+    pairs = list(zip(original.rows, current.rows, strict=False))
     changed = [at for at, (one, other) in enumerate(pairs) if one != other]
-    if not changed or len(now.rows) < len(asked.rows):
-        return len(now.rows) >= len(asked.rows) > 0
+    if not changed or len(current.rows) < len(original.rows):
+        return len(current.rows) >= len(original.rows) > 0
     one, other = pairs[changed[0]]
-    is_first = changed[0] == 0 and len(now.rows) > 1
+    is_first = changed[0] == 0 and len(current.rows) > 1
     return len(changed) == 1 and not is_first and (one.startswith(other) or other.startswith(one))
 
 
-def _timers_match(asked: DialogFingerprint, now: DialogFingerprint, passed: timedelta | None) -> bool:
+def _timers_match(original: DialogFingerprint, current: DialogFingerprint, passed: timedelta | None) -> bool:
     """Compare timers pairwise from the top. Extra timers are ignored because they may be typed text."""
-    return all(was.is_consistent_with(is_, passed) for was, is_ in zip(asked.clocks, now.clocks, strict=False))
+    return all(
+        earlier.is_consistent_with(later, passed)
+        for earlier, later in zip(original.clocks, current.clocks, strict=False)
+    )
 
 
 def _find_last_choice(rows: Sequence[str], choices: Sequence[Choice]) -> int:

@@ -108,12 +108,12 @@ def _trim_lines(lines: Sequence[str], rules: ReplyRules) -> list[str]:
     return [line if match is None else match.group(1) or "" for line, match in found]
 
 
-def _dedent_reply(said: Sequence[str], rules: ReplyRules) -> str:
+def _dedent_reply(reply_lines: Sequence[str], rules: ReplyRules) -> str:
     """Remove common indentation. A first line matched by `begin` has lost its prefix and is left alone."""
-    if rules.begin is None or not said:
-        return textwrap.dedent("\n".join(said))
-    rest = textwrap.dedent("\n".join(said[1:]))
-    return "\n".join((said[0], rest)) if len(said) > 1 else said[0]
+    if rules.begin is None or not reply_lines:
+        return textwrap.dedent("\n".join(reply_lines))
+    rest = textwrap.dedent("\n".join(reply_lines[1:]))
+    return "\n".join((reply_lines[0], rest)) if len(reply_lines) > 1 else reply_lines[0]
 
 
 def _find_echo_end(lines: Sequence[str], text: str, rules: ReplyRules, *, first: bool) -> int:
@@ -159,14 +159,14 @@ def _is_scrolled(lines: Sequence[str], rules: ReplyRules) -> bool:
 
 def _collect_reply_lines(lines: Sequence[str], rules: ReplyRules) -> list[str]:
     reply_lines: list[str] = []
-    begun = rules.begin is None
+    in_reply = rules.begin is None
     for line in lines:
         found = rules.begin.search(line) if rules.begin is not None else None
         if found is not None and rules.begin is not None:
-            begun = True
+            in_reply = True
             reply_lines.append((found.group(1) or "") if rules.begin.groups else line)
         elif any(pattern.search(line) for pattern in rules.stop):
             break
-        elif begun and not any(pattern.search(line) for pattern in rules.noise):
+        elif in_reply and not any(pattern.search(line) for pattern in rules.noise):
             reply_lines.append(line)
     return reply_lines

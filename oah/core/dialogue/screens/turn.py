@@ -19,7 +19,7 @@ class TurnRules:
 
     Attributes:
         settle: Quiet time before a ready screen ends the turn. Working programs were measured pausing up to 0.4 s.
-        asked: How long a dialog must be visible before it is reported.
+        dialog_delay: How long a dialog must be visible before it is reported.
         repeat: How long an answered dialog must remain before it is reported again.
         unseen: Quiet time before ending a turn that showed neither work nor a reply.
         unknown: Quiet time before asking the user about an unrecognised screen. None suits silent programs.
@@ -27,7 +27,7 @@ class TurnRules:
     """
 
     settle: timedelta = timedelta(milliseconds=800)
-    asked: timedelta = timedelta(milliseconds=500)
+    dialog_delay: timedelta = timedelta(milliseconds=500)
     repeat: timedelta = timedelta(seconds=5)
     unseen: timedelta = timedelta(seconds=10)
     unknown: timedelta | None = timedelta(seconds=20)
@@ -119,11 +119,17 @@ def record_answer(turn: TurnState, dialog: Dialog | None, now: float) -> TurnSta
 
 
 def evaluate_turn(
-    turn: TurnState, reading: ScreenClassification, *, answered: bool, now: float, rules: TurnRules, stood: float = 0.0
+    turn: TurnState,
+    reading: ScreenClassification,
+    *,
+    answered: bool,
+    now: float,
+    rules: TurnRules,
+    stable_seconds: float = 0.0,
 ) -> tuple[TurnState, TurnStatus]:
     """Return the turn's new state and status for the current screen.
 
-    `answered` means that a new reply has appeared since the submit. `stood` is the number of seconds that the
+    `answered` means that a new reply has appeared since the submit. `stable_seconds` is the number of seconds that the
     dialog has been unchanged apart from animation.
     """
     quiet = now - turn.changed_at
@@ -132,8 +138,8 @@ def evaluate_turn(
             return replace(turn, worked=True, answered=None), _evaluate_working(reading, quiet=quiet, rules=rules)
         case ScreenState.ASKING | ScreenState.BLOCKED:
             assert reading.dialog is not None  # these states imply a dialog
-            again = turn.answered is not None and is_same_dialog(turn.answered, reading.dialog)
-            remaining = (rules.repeat if again else rules.asked).total_seconds() - max(quiet, stood)
+            repeated = turn.answered is not None and is_same_dialog(turn.answered, reading.dialog)
+            remaining = (rules.repeat if repeated else rules.dialog_delay).total_seconds() - max(quiet, stable_seconds)
             return turn, TurnInProgress(remaining) if remaining > 0 else NeedsAnswer(reading.dialog)
         case ScreenState.READY:
             return turn, _evaluate_ready(turn, reading, answered=answered, quiet=quiet, rules=rules)

@@ -47,7 +47,7 @@ class QueryKind(StrEnum):
 class Query:
     """A terminal query. `argument` is the mode number, colour number or capability name, if any."""
 
-    ask: QueryKind
+    kind: QueryKind
     argument: str = ""
 
 

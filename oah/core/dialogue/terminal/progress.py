@@ -40,10 +40,10 @@ class ScreenProgress:
         self._reply = ""
         self._seen = _RecentFingerprints()
 
-    def update(self, lines: Sequence[str], *, scrolled: int, said: str) -> bool:
+    def update(self, lines: Sequence[str], *, scrolled: int, reply: str) -> bool:
         """Return whether the screen or the reply shows progress since the previous update."""
-        new = scrolled > self._scrolled or said != self._reply
-        self._scrolled, self._reply = scrolled, said
+        new = scrolled > self._scrolled or reply != self._reply
+        self._scrolled, self._reply = scrolled, reply
         for line in lines:
             new = self._seen.add(fingerprint_line(line)) or new
         return new

@@ -34,7 +34,7 @@ class TerminalState:
 
 def reply_to_query(query: Query, terminal: TerminalState) -> bytes:
     """Return the reply to a query, or empty bytes if a plain terminal would not reply."""
-    return _REPLY_BUILDERS[query.ask](query.argument, terminal).encode("ascii")
+    return _REPLY_BUILDERS[query.kind](query.argument, terminal).encode("ascii")
 
 
 def _report_mode(argument: str, terminal: TerminalState) -> str:

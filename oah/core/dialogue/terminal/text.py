@@ -141,10 +141,10 @@ def truncate_middle(head: str, tail: str = "", *, dropped: int = 0, limit: int =
     if not dropped and len(first) + len(last) <= limit:
         return (first + last).decode()
     room = max(0, (limit - 80) // 2)
-    both = first + last
-    front = first[:room] if dropped else both[:room]
-    back = (both[max(len(both) - room, len(front)) :]) if room else b""
-    missing = len(both) - len(front) - len(back) + dropped
+    combined = first + last
+    front = first[:room] if dropped else combined[:room]
+    back = (combined[max(len(combined) - room, len(front)) :]) if room else b""
+    missing = len(combined) - len(front) - len(back) + dropped
     return front.decode(errors="ignore") + format_gap(missing) + back.decode(errors="ignore")
 
 

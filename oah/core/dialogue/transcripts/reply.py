@@ -29,8 +29,8 @@ _MAX_LINES = 20_000
 class TranscriptReplyRules:
     """The transcript's location and the selectors for agent text (`said`) and user text (`told`)."""
 
-    said: JsonSelector
-    told: JsonSelector
+    agent_text: JsonSelector
+    user_text: JsonSelector
     file: str = ""
 
 
@@ -50,25 +50,25 @@ def extract_transcript_reply(
             if number == 0:
                 continue  # the last line may still be being written
             return None
-        user_text = rules.told.extract([document])
+        user_text = rules.user_text.extract([document])
         if user_text is not None and expected and fold_text(user_text) == expected:
             return _join_if_matching(parts[::-1], shown)
-        agent_text = rules.said.extract([document])
+        agent_text = rules.agent_text.extract([document])
         if agent_text is not None and agent_text.strip():
             parts.append(agent_text.strip("\n"))
     return None
 
 
-def _join_if_matching(said: list[str], shown: str) -> str | None:
-    if not said:
+def _join_if_matching(replies: list[str], shown: str) -> str | None:
+    if not replies:
         return None
-    last, seen = fold_text(said[-1]), fold_text(shown)
+    last, seen = fold_text(replies[-1]), fold_text(shown)
     matched = 0
     for one, other in zip(reversed(last), reversed(seen), strict=False):
         if one != other:
             break
         matched += 1
-    return "\n\n".join(said) if 0 < min(len(last), len(seen), SUFFIX_MATCH_LENGTH) <= matched else None
+    return "\n\n".join(replies) if 0 < min(len(last), len(seen), SUFFIX_MATCH_LENGTH) <= matched else None
 
 
 def parse_transcript_reply_rules(table: Mapping[str, Any], *, record: str, source: str) -> TranscriptReplyRules:

@@ -55,7 +55,7 @@ class TranscriptValidation:
 
     state: TranscriptState
     keep: int
-    why: str = ""
+    reason: str = ""
     newline: bool = False
 
 
@@ -84,7 +84,7 @@ def validate_transcript(data: bytes, rules: TranscriptRules, *, partial: bool = 
             documents.append((offset, document))
         elif index == len(lines) - 1:
             return _trim_dangling_calls(
-                documents, rules, end=offset, length=len(data), why="the transcript's last line is incomplete"
+                documents, rules, end=offset, length=len(data), reason="the transcript's last line is incomplete"
             )
         else:
             return TranscriptValidation(
@@ -101,7 +101,7 @@ def _trim_dangling_calls(
     *,
     end: int,
     length: int,
-    why: str = "",
+    reason: str = "",
     newline: bool = False,
 ) -> TranscriptValidation:
     """Find the longest prefix in which every tool call has a result.
@@ -118,14 +118,16 @@ def _trim_dangling_calls(
         dangling = [offset for offset, calls, _ in found if offset < keep and calls - answered]
         if not dangling:
             break
-        keep, why = dangling[0], "the transcript has a tool call without a result"
+        keep, reason = dangling[0], "the transcript has a tool call without a result"
         if not rules.cut:
-            return TranscriptValidation(TranscriptState.BROKEN, keep, why)
+            return TranscriptValidation(TranscriptState.BROKEN, keep, reason)
     if keep == 0 or not any(offset < keep for offset, _, _ in found):
-        return TranscriptValidation(TranscriptState.BROKEN, 0, why or "the transcript is empty")
+        return TranscriptValidation(TranscriptState.BROKEN, 0, reason or "the transcript is empty")
     missing = newline and keep == length
     if keep < length or missing:
-        return TranscriptValidation(TranscriptState.CUT, keep, why or "the transcript lacks a final newline", missing)
+        return TranscriptValidation(
+            TranscriptState.CUT, keep, reason or "the transcript lacks a final newline", missing
+        )
     return TranscriptValidation(TranscriptState.SOUND, keep)
 
 

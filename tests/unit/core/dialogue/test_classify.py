@@ -54,7 +54,9 @@ def test_busy_text_inside_composer_is_ignored() -> None:
 
 def test_busy_text_far_above_composer_is_ignored() -> None:
     old = "esc to interrupt\n" + "\n".join(f"line {n}" for n in range(30))
-    assert classify_screen(composed(above=old), dataclasses.replace(RULES, near=8)).condition is ScreenState.READY
+    assert (
+        classify_screen(composed(above=old), dataclasses.replace(RULES, search_rows=8)).condition is ScreenState.READY
+    )
 
 
 def test_dialog_is_detected_with_choices() -> None:

@@ -317,7 +317,7 @@ def test_animated_dialog_is_reported_after_settle_time() -> None:
         reading = ScreenClassification(ScreenState.ASKING, None, now)
         state = dataclasses.replace(state, changed_at=at)
         stood = held.stable_seconds(at, rules)
-        state, verdict = evaluate_turn(state, reading, answered=False, now=at, rules=rules, stood=stood)
+        state, verdict = evaluate_turn(state, reading, answered=False, now=at, rules=rules, stable_seconds=stood)
         assert isinstance(verdict, NeedsAnswer | TurnInProgress)
         if isinstance(verdict, NeedsAnswer) and asked_at is None:
             asked_at = at
@@ -331,7 +331,7 @@ def test_constantly_changing_dialog_is_eventually_reported() -> None:
     rules, held, stood = TurnRules(), None, []
     for tenth in range(60):
         held = track_dialog(held, dialog(COMMAND, f"patience {tenth}"), output_at=tenth / 10, key_at=0.0)
-        stood.append(held.stable_seconds(tenth / 10, rules) >= rules.asked.total_seconds())
+        stood.append(held.stable_seconds(tenth / 10, rules) >= rules.dialog_delay.total_seconds())
     assert stood.index(True) == 50
     assert track_dialog(held, dialog(COMMAND), output_at=6.0, key_at=6.0).stable_seconds(6.1, rules) < 0.5
 

@@ -19,7 +19,7 @@ def test_header_names_message_sender_and_line_count() -> None:
         format_agent_message("msg_1", RUN, "a\nb\n") == "Message msg_1 from session ses_1 (run run_2), 2 lines:\na\nb"
     )
     assert (
-        format_agent_message("msg_1", KEY, "x", again=True)
+        format_agent_message("msg_1", KEY, "x", redelivered=True)
         == f"Message msg_1 from key:k1, 1 line; {REDELIVERY_NOTICE}:\nx"
     )
     assert format_agent_message("msg_1", KEY, "") == "Message msg_1 from key:k1, 0 lines:"

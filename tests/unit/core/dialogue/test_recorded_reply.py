@@ -125,7 +125,7 @@ def write_log(home: Path, data: bytes = OURS, ref: str = REF) -> Path:
     return path
 
 
-IN_FILES = TranscriptReplyRules(RULES.said, RULES.told, "talks/{ref}.jsonl")
+IN_FILES = TranscriptReplyRules(RULES.agent_text, RULES.user_text, "talks/{ref}.jsonl")
 
 
 def test_conversation_without_ref_is_found_by_content(tmp_path: Path) -> None:

@@ -73,7 +73,7 @@ def test_optional_settings_are_parsed() -> None:
             "reply": {"begin": "^● ", "noise": ["x"], "stop": ["y"], "echo": "^> "},
         }
     )
-    assert (profile.screen.near, profile.release, profile.turn.settle) == (
+    assert (profile.screen.search_rows, profile.release, profile.turn.settle) == (
         9,
         timedelta(seconds=7),
         timedelta(seconds=1.5),
