@@ -45,7 +45,7 @@ def mail(*, quick: bool) -> dict[str, Any]:
 
 def _post(w: BenchmarkEnv) -> MailboxService:
     rules = MailRules(max_messages=1_000_000)
-    return MailboxService(w.store, w.broker, w.ids, rules, NullTelemetry(), together=GroupCommit)
+    return MailboxService(w.store, w.broker, w.ids, rules, NullTelemetry(), batch_commits=GroupCommit)
 
 
 def _make_message(number: int) -> OutgoingMessage:

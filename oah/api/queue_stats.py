@@ -27,14 +27,14 @@ class DispatchStateReader:
         """Return the dispatch state, or a result that marks the broker as unavailable."""
         with self._lock:
             if self._unavailable and self._probing:
-                return DispatchState(away=True)
+                return DispatchState(unavailable=True)
             self._probing = True
-        found = DispatchState(away=True)
+        found = DispatchState(unavailable=True)
         try:
             found = read_dispatch_state(self._broker)
         finally:
             with self._lock:
-                self._unavailable, self._probing = found.away, False
+                self._unavailable, self._probing = found.unavailable, False
         return found
 
 

@@ -81,14 +81,14 @@ class AgentCheckOptions:
         env: Additional environment variables, as for a session.
         home: The agent's home directory, or None for a temporary one.
         converse: Run two turns, which requires access to a model.
-        patience: Timeout for startup and for each turn.
+        timeout: Timeout for startup and for each turn.
     """
 
     path: str
     env: Mapping[str, str] = field(default_factory=dict)
     home: Path | None = None
     converse: bool = False
-    patience: timedelta = timedelta(seconds=90)
+    timeout: timedelta = timedelta(seconds=90)
 
 
 _Turn = tuple[str, Callable[[TurnResult, AgentCheckReport], None]]
@@ -133,7 +133,7 @@ def _open_checker(profile: Profile, options: AgentCheckOptions, path: str) -> It
             driver_context = DriverContext(
                 host, DirectoryBlobs(directory / "blobs"), writer, directory / "scratch", path=path
             )
-            check_profile = replace(profile, ready=min(profile.ready, options.patience))
+            check_profile = replace(profile, ready=min(profile.ready, options.timeout))
             agents = PtyAgentFactory({profile.name: check_profile}, driver_context)
             agents.prepare()
             yield _AgentChecker(agents, check_profile, options, directory)
@@ -188,7 +188,7 @@ class _AgentChecker:
     def _open_agent(self) -> PtyDriver:
         work = self._directory / "work"
         work.mkdir(exist_ok=True)
-        deadline = SystemClock().boottime() + (_BASE_LIFETIME + 3 * self._options.patience).total_seconds()
+        deadline = SystemClock().boottime() + (_BASE_LIFETIME + 3 * self._options.timeout).total_seconds()
         return self._agents.open(
             AgentSpec(
                 agent_id=f"canary-{time.monotonic_ns()}",
@@ -221,7 +221,7 @@ class _AgentChecker:
     def _run_turn(self, agent: PtyDriver, number: int, turn: _Turn, report: AgentCheckReport) -> None:
         text, verify = turn
         agent.bind(run_id=f"canary-{number}", attempt=1)
-        request = TurnRequest(run_id=f"canary-{number}", attempt=1, input=text, timeout=self._options.patience)
+        request = TurnRequest(run_id=f"canary-{number}", attempt=1, input=text, timeout=self._options.timeout)
         started_at = time.monotonic()
         result = agent.run_turn(request, _NullTurnControl())
         self._session_ref = result.session_ref or self._session_ref

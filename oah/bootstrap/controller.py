@@ -38,12 +38,12 @@ def build_controller(
         decisions=resources.decisions,
         endpoint=endpoint,
         election=open_election(
-            resources.settings, resources.clock, broker=resources.broker, hasty=resources.witness_broker
+            resources.settings, resources.clock, broker=resources.broker, mirror=resources.renewal_broker
         ),
-        tell_jobs=build_job_reenqueuer(resources, jobs),
+        enqueue_jobs=build_job_reenqueuer(resources, jobs),
         blobs=resources.blobs,
         weigh=resources.slot_weights(),
-        tidy=build_shared_home_cleanup(resources),
+        clean_homes=build_shared_home_cleanup(resources),
         scaling=build_autoscalers(resources, trust=rules.lease),
         traces=build_trace_exporter(resources.settings.tracing, resources.store),
         schedules=build_scheduler(resources),

@@ -91,7 +91,7 @@ def build_gateway_config(settings: Settings) -> GatewayConfig:
         host=section.host,
         port=settings.gateway_listens_at,
         workspace=WorkspaceId(section.workspace),
-        strangers=section.token is None and section.user is None and local,
+        allow_anonymous=section.token is None and section.user is None and local,
         max_payload=settings.mail.max_payload_bytes,
         max_connections=section.max_connections,
         max_subscriptions=section.max_subscriptions,

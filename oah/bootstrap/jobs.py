@@ -51,7 +51,7 @@ def build_job_kinds(resources: ProcessResources) -> ChunkHandlers:
     return {requeue.KIND: requeue.RequeueJobHandler(resources.store, resources.broker, epoch), **dead_letter_jobs}
 
 
-def build_task_handlers(resources: ProcessResources, *, going_on: Callable[[], bool]) -> TaskHandlers:
+def build_task_handlers(resources: ProcessResources, *, should_continue: Callable[[], bool]) -> TaskHandlers:
     """Map each task name to the handler that processes one row."""
     run_job = RunJob(
         resources.store.jobs,
@@ -60,9 +60,9 @@ def build_task_handlers(resources: ProcessResources, *, going_on: Callable[[], b
         resources.ids,
         resources.holder,
         job_stale_timeout(resources.settings),
-        going_on,
+        should_continue,
     )
-    return {TASK: run_job, webhooks.TASK: build_webhook_handler(resources, going_on=going_on)}
+    return {TASK: run_job, webhooks.TASK: build_webhook_handler(resources, should_continue=should_continue)}
 
 
 def build_pending_queries(resources: ProcessResources) -> Mapping[str, StalledQuery]:
@@ -120,7 +120,7 @@ def _build_inline_runner(resources: ProcessResources, queue: InlineJobQueue) -> 
     def should_continue() -> bool:
         return not loop.stopping.is_set()
 
-    tasks = build_task_handlers(resources, going_on=should_continue)
+    tasks = build_task_handlers(resources, should_continue=should_continue)
     loop = Loop(
         "jobs", lambda: queue.perform(tasks, should_continue), interval=timedelta(minutes=1), clock=resources.clock
     )
@@ -155,7 +155,7 @@ def run_job_worker(settings: Settings) -> int:
     try:
         perform_tasks(
             _create_rq_queue(settings),
-            lambda going_on: build_task_handlers(resources, going_on=going_on),
+            lambda should_continue: build_task_handlers(resources, should_continue=should_continue),
             name=resources.holder,
         )
     except OahError as error:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from oah.adapters.kubernetes.workload import WorkloadSelector
 
 
-def open_election(settings: Settings, clock: Clock, *, broker: Election, hasty: Election) -> Election:
+def open_election(settings: Settings, clock: Clock, *, broker: Election, mirror: Election) -> Election:
     """Return the configured election backend. Raises InvalidRequest.
 
     `mirror` is a broker client with short timeouts, used to publish the winner of a Kubernetes election.
@@ -29,7 +29,7 @@ def open_election(settings: Settings, clock: Clock, *, broker: Election, hasty: 
     cluster = open_cluster(settings)
     from oah.adapters.kubernetes.lease import LeaseElection
 
-    return MirroredElection(LeaseElection(cluster, name=settings.kubernetes.lease, clock=clock), hasty)
+    return MirroredElection(LeaseElection(cluster, name=settings.kubernetes.lease, clock=clock), mirror)
 
 
 def build_kubernetes_target(settings: Settings, stopping: threading.Event | None = None) -> ScaleTarget:

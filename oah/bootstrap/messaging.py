@@ -43,7 +43,7 @@ def build_messaging(resources: ProcessResources) -> tuple[MailboxService, Mailbo
         resources.telemetry,
         watch=watcher,
         for_agents=build_agent_notifier(resources),
-        together=GroupCommit,
+        batch_commits=GroupCommit,
     )
     return mailbox_service, watcher
 

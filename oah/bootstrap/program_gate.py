@@ -57,7 +57,7 @@ class ProgramGate:
                 return None
             _log.info("agent %s: checking version %s against a mock model", profile.name, program.version)
             with self._check_slots:
-                report = run_agent_check(profile, AgentCheckOptions(path=self._path, patience=_CHECK_TIMEOUT), program)
+                report = run_agent_check(profile, AgentCheckOptions(path=self._path, timeout=_CHECK_TIMEOUT), program)
             if report.fault is None:
                 marker.touch()
                 return None

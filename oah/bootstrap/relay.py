@@ -82,7 +82,7 @@ def build_relay(resources: ProcessResources) -> list[Loop]:
 def _build_relay_service(resources: ProcessResources, signer: Callable[[], Signer]) -> Relay:
     store, clock = resources.store, resources.clock
     require_keys = resources.settings.auth is not AuthMode.OFF
-    retention = {step.what: step.age for step in plan_pruning(build_retention_rules(resources.settings))}
+    retention = {step.kind: step.age for step in plan_pruning(build_retention_rules(resources.settings))}
     return Relay(
         store=store.bus,
         inbox=store.bus.inbox(RELAY),
@@ -106,7 +106,7 @@ def _build_runtime(resources: ProcessResources, signer: Callable[[], Signer]) ->
         epoch=resources.epoch_or_none,
         rules=admission.Rules(input_bytes=limits.input_bytes),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
-        pool=admission.validate_name(resources.settings.bus.pool or resources.settings.worker.pool, what="pool"),
+        pool=admission.validate_name(resources.settings.bus.pool or resources.settings.worker.pool, field_name="pool"),
     )
 
 

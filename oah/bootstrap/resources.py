@@ -68,7 +68,7 @@ class ProcessResources:
     store: Store
     blobs: Blobs
     broker: Broker
-    witness_broker: Broker
+    renewal_broker: Broker
     epochs: EpochTracker
     reservation: PrefixReservation
     decisions: DecisionLog
@@ -125,7 +125,7 @@ class ProcessResources:
 
     def close(self) -> None:
         """Close the broker and database connections."""
-        for adapter in (self.witness_broker, self.broker, self.store):
+        for adapter in (self.renewal_broker, self.broker, self.store):
             adapter.close()
 
 
@@ -193,7 +193,7 @@ def open_adapters(settings: Settings, env_secrets: dict[str, str], *, process: s
         store=store,
         blobs=open_blobs(settings, store),
         broker=broker,
-        witness_broker=renewal_broker,
+        renewal_broker=renewal_broker,
         epochs=EpochTracker(store.recovery, broker, ids, telemetry),
         reservation=PrefixReservation(store.recovery, broker, clock, ttl=settings.lease / 2),
         decisions=DecisionLog(clock),

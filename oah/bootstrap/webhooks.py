@@ -49,7 +49,7 @@ def build_webhook_limits(settings: Settings) -> Limits:
     return Limits(build_egress_rules(settings), timedelta(seconds=settings.webhooks.timeout_seconds))
 
 
-def build_webhook_handler(resources: ProcessResources, *, going_on: Callable[[], bool]) -> DeliverWebhook:
+def build_webhook_handler(resources: ProcessResources, *, should_continue: Callable[[], bool]) -> DeliverWebhook:
     """Build the handler for webhook delivery tasks."""
     section = resources.settings.webhooks
     rules = webhooks.Rules(
@@ -66,5 +66,5 @@ def build_webhook_handler(resources: ProcessResources, *, going_on: Callable[[],
         resources.telemetry,
         rules,
         version=oah_version(),
-        going_on=going_on,
+        should_continue=should_continue,
     )

@@ -128,7 +128,7 @@ def build_worker(
         ),
         store=resources.store,
         broker=resources.broker,
-        witness_broker=resources.witness_broker,
+        witness_broker=resources.renewal_broker,
         epochs=resources.epochs,
         clock=resources.clock,
         ids=resources.ids,

@@ -25,7 +25,7 @@ class ControllerConfig:
     sweep_every: timedelta = timedelta(seconds=1)
     audit_every: timedelta = timedelta(seconds=15)
     reconcile_every: timedelta = timedelta(seconds=10)
-    look_again_every: timedelta = timedelta(seconds=2)
+    recheck_every: timedelta = timedelta(seconds=2)
     tick_every: timedelta = timedelta(seconds=1)
     relay_every: timedelta = timedelta(seconds=1)
     relay_older_than: timedelta = timedelta(seconds=2)

@@ -29,7 +29,7 @@ class PeriodicTask:
 
     name: str
     every: timedelta
-    do: Callable[[], object]
+    action: Callable[[], object]
     prerequisite: bool = False
 
 
@@ -37,12 +37,12 @@ class PeriodicRunner:
     """Runs the periodic tasks that are due, in order."""
 
     def __init__(
-        self, tasks: Sequence[PeriodicTask], clock: Clock, epochs: EpochTracker, *, going_on: Callable[[], bool]
+        self, tasks: Sequence[PeriodicTask], clock: Clock, epochs: EpochTracker, *, should_continue: Callable[[], bool]
     ) -> None:
         self._tasks = tuple(tasks)
         self._clock = clock
         self._epochs = epochs
-        self._should_continue = going_on
+        self._should_continue = should_continue
         self._next_run_at = [0.0] * len(self._tasks)
 
     def restart(self) -> None:
@@ -60,7 +60,7 @@ class PeriodicRunner:
                 return None
             self._next_run_at[index] = now + task.every.total_seconds()
             try:
-                task.do()
+                task.action()
             except EpochMismatch:
                 self._epochs.refresh()
                 raise
@@ -116,13 +116,13 @@ class EpochMonitor:
         telemetry: Telemetry,
         decisions: DecisionLog,
         *,
-        going_on: Callable[[], bool],
+        should_continue: Callable[[], bool],
     ) -> None:
         self._epochs = epochs
         self._rehydrate = rehydrate
         self._telemetry = telemetry
         self._decisions = decisions
-        self._should_continue = going_on
+        self._should_continue = should_continue
         self.is_open = False
         """Whether the shard is open and fully rebuilt. Running the relay earlier would break the ordering by age."""
 

@@ -82,7 +82,7 @@ class ControllerContext:
     endpoint: ProbeConfig | None = None
     election: Election | None = None
     """Election backend, or None to use the broker."""
-    tell_jobs: Callable[[], object] = field(default=lambda: None)
+    enqueue_jobs: Callable[[], object] = field(default=lambda: None)
     """Re-enqueues background tasks that the job queue may have lost."""
     blobs: Blobs | None = None
     """Storage for recordings and large results. None disables pruning."""
@@ -92,7 +92,7 @@ class ControllerContext:
     """Returns the number of slots that a run of the given profile uses."""
     scaling: Sequence[Autoscaler] = ()
     """One autoscaler per scaled pool."""
-    tidy: Callable[[], object] | None = None
+    clean_homes: Callable[[], object] | None = None
     """Removes the directories of closed sessions from shared storage."""
     traces: TraceExporter | None = None
     """The trace exporter. None disables tracing."""
@@ -108,7 +108,7 @@ class LeaderServices:
     audit: StaleOwnerSweep
     reconcile: Reconciler
     caps: RecomputeCaps
-    governed: LimitSync
+    sync_limits: LimitSync
     forget: WorkerCleanup
     children: CancelChildren
     measure: QueueGauges
@@ -125,7 +125,7 @@ class LeaderServices:
     mail: MailboxExpiry
     prune: RetentionPruner | None
     rollouts: RolloutRunner
-    going_on: Callable[[], bool] = field(default=lambda: True)
+    should_continue: Callable[[], bool] = field(default=lambda: True)
 
     def create_periodic_runner(self, context: ControllerContext) -> PeriodicRunner:
         """Build the periodic task runner, with the most important tasks first."""
@@ -137,14 +137,16 @@ class LeaderServices:
             PeriodicTask("epoch", timedelta(0), self.keep_epoch, prerequisite=True),
             PeriodicTask("sweep", timedelta(0), lambda: self.sweep(epoch())),
             PeriodicTask("expire", timedelta(0), lambda: self.expire(epoch())),
-            PeriodicTask("look_again", rules.look_again_every, lambda: self.reconcile.recheck(epoch())),
-            PeriodicTask("audit", rules.audit_every, lambda: self.audit(epoch(), self.going_on)),
-            PeriodicTask("reconcile", rules.reconcile_every, lambda: self.reconcile.scan(epoch(), self.going_on)),
-            PeriodicTask("ready_again", rules.look_again_every, self.ready.recheck),
+            PeriodicTask("look_again", rules.recheck_every, lambda: self.reconcile.recheck(epoch())),
+            PeriodicTask("audit", rules.audit_every, lambda: self.audit(epoch(), self.should_continue)),
+            PeriodicTask(
+                "reconcile", rules.reconcile_every, lambda: self.reconcile.scan(epoch(), self.should_continue)
+            ),
+            PeriodicTask("ready_again", rules.recheck_every, self.ready.recheck),
             PeriodicTask("ready", rules.reconcile_every, self.ready.scan),
-            PeriodicTask("governed", rules.look_again_every, lambda: self.governed(epoch())),
+            PeriodicTask("governed", rules.recheck_every, lambda: self.sync_limits(epoch())),
             PeriodicTask("caps", rules.reconcile_every, lambda: self.caps(epoch())),
-            PeriodicTask("children", rules.look_again_every, lambda: self.children(epoch(), self.going_on)),
+            PeriodicTask("children", rules.recheck_every, lambda: self.children(epoch(), self.should_continue)),
             PeriodicTask("messages", rules.mail_every, lambda: self.messages(epoch())),
             PeriodicTask("rollouts", rules.tick_every, self.rollouts),
             PeriodicTask("measure", rules.measure_every, self.measure),
@@ -156,10 +158,12 @@ class LeaderServices:
             PeriodicTask("letters", rules.measure_every, self.letters),
             PeriodicTask("measure_jobs", rules.measure_every, self.jobs),
         )
-        return PeriodicRunner(tasks, context.clock, context.epochs, going_on=self.going_on)
+        return PeriodicRunner(tasks, context.clock, context.epochs, should_continue=self.should_continue)
 
 
-def create_services(context: ControllerContext, *, going_on: Callable[[], bool] = lambda: True) -> LeaderServices:
+def create_services(
+    context: ControllerContext, *, should_continue: Callable[[], bool] = lambda: True
+) -> LeaderServices:
     """Build the leader's services. Long passes call `should_continue` between pages."""
     store, broker, telemetry, rules = context.store, context.broker, context.telemetry, context.rules
     decisions = context.decisions
@@ -171,7 +175,7 @@ def create_services(context: ControllerContext, *, going_on: Callable[[], bool] 
     orphan_handler = OwnerChecker(broker, places, recover, clocks, rules.orphan, decisions, context.holder)
     rehydrate = Rehydrator(store, places, rules.lease, decisions)
     return LeaderServices(
-        keep_epoch=EpochMonitor(context.epochs, rehydrate, telemetry, decisions, going_on=going_on),
+        keep_epoch=EpochMonitor(context.epochs, rehydrate, telemetry, decisions, should_continue=should_continue),
         clocks=clocks,
         sweep=ExpiredLeaseSweep(store.owners, broker, places, orphan_handler, decisions),
         audit=StaleOwnerSweep(store.owners, orphan_handler, rules.lease),
@@ -179,7 +183,7 @@ def create_services(context: ControllerContext, *, going_on: Callable[[], bool] 
             store.queues, store.stats, broker, places, context.clock, telemetry, decisions, rules.placement
         ),
         caps=RecomputeCaps(store, broker, telemetry),
-        governed=LimitSync(store.pauses, store.access, broker),
+        sync_limits=LimitSync(store.pauses, store.access, broker),
         forget=WorkerCleanup(store.owners, broker, telemetry),
         children=CancelChildren(store, broker),
         measure=QueueGauges(store, broker, telemetry, rules.lease, context.clock),
@@ -207,7 +211,7 @@ def create_services(context: ControllerContext, *, going_on: Callable[[], bool] 
         if context.blobs is None
         else RetentionPruner(store.retention, context.blobs, broker, telemetry, *rules.pruning),
         rollouts=RolloutRunner(store, broker, telemetry, decisions),
-        going_on=going_on,
+        should_continue=should_continue,
     )
 
 
@@ -227,7 +231,7 @@ class _LeaderLoops:
             on_loss=self.on_leadership_lost,
         )
         self._step_tracker = LeaderStepTracker(self.leadership)
-        self.services = create_services(context, going_on=self._step_tracker.checkpoint)
+        self.services = create_services(context, should_continue=self._step_tracker.checkpoint)
         self._context = context
         self._periodic_runner = self.services.create_periodic_runner(context)
         self._leader_loop = self._create_loop(
@@ -258,7 +262,7 @@ class _LeaderLoops:
         # One loop per pool: scale targets are external systems and may be slow.
         autoscalers = self._context.scaling
         loops += [self._create_loop(f"scale-{each.pool}", only(each), each.every) for each in autoscalers]
-        clean_homes = self._context.tidy
+        clean_homes = self._context.clean_homes
         if clean_homes is not None:  # separate from pruning: the volume may be unavailable
             loops.append(self._create_loop("tidy", only(lambda: _discard_result(clean_homes())), rules.prune_every))
         if self._context.traces is not None:
@@ -332,7 +336,7 @@ def _discard_result(_: object) -> timedelta | None:
 
 
 def _reenqueue_jobs(context: ControllerContext) -> timedelta | None:
-    context.tell_jobs()
+    context.enqueue_jobs()
     return None
 
 

@@ -75,7 +75,7 @@ class GatewayAuthenticator:
 
     def anonymous_identity(self) -> Identity | None:
         """Return the anonymous identity, or None if anonymous access is disabled."""
-        if not self._rules.strangers:
+        if not self._rules.allow_anonymous:
             return None
         return Identity(self._rules.workspace, "stranger", sessions=False)
 

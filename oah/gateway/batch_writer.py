@@ -37,9 +37,9 @@ class BatchWriter:
         self._queue: deque[tuple[OutgoingMessage, Callable[[SendResult], None], float]] = deque()
         self._task: asyncio.Task[None] | None = None
 
-    def submit(self, message: OutgoingMessage, then: Callable[[SendResult], None]) -> None:
+    def submit(self, message: OutgoingMessage, on_result: Callable[[SendResult], None]) -> None:
         """Queue a message. The callback receives its receipt or error."""
-        self._queue.append((message, then, self._now()))
+        self._queue.append((message, on_result, self._now()))
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._run())
 

@@ -10,14 +10,14 @@ from oah.core.model.ids import WorkspaceId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewayConfig:
-    """Values resolved from `GatewaySettings`. `strangers` allows anonymous clients, without access to sessions."""
+    """Values resolved from `GatewaySettings`. `allow_anonymous` admits any client, without access to sessions."""
 
     name: str
     version: str
     host: str
     port: int
     workspace: WorkspaceId
-    strangers: bool
+    allow_anonymous: bool
     max_payload: int
     max_connections: int
     max_subscriptions: int

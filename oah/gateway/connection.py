@@ -212,20 +212,20 @@ class Connection(asyncio.Protocol):
         """Run a request concurrently with later commands. Returns False if too many are running."""
         if len(self._tasks) >= MAX_CONCURRENT_REQUESTS:
             return False
-        self._start_task(waiting, beside=True)
+        self._start_task(waiting, concurrent=True)
         return True
 
-    def _start_task(self, waiting: Awaitable[None], *, beside: bool = False) -> None:
+    def _start_task(self, waiting: Awaitable[None], *, concurrent: bool = False) -> None:
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
             if asyncio.iscoroutine(waiting):
                 waiting.close()  # the task may have been cancelled before it started
 
-        task = self.server.loop.create_task(self._await_command(waiting, beside=beside))
+        task = self.server.loop.create_task(self._await_command(waiting, concurrent=concurrent))
         self._tasks.add(task)
         task.add_done_callback(ended)
 
-    async def _await_command(self, waiting: Awaitable[None], *, beside: bool) -> None:
+    async def _await_command(self, waiting: Awaitable[None], *, concurrent: bool) -> None:
         try:
             await waiting
         except ProtocolViolation as violation:
@@ -236,7 +236,7 @@ class Connection(asyncio.Protocol):
         except Exception:  # isolate the failure to this client
             log.exception("disconnecting a client after an internal error", extra={"client": self.name})
             self.close("fault")
-        if not beside:
+        if not concurrent:
             self._busy = False
             self._process_commands()
 
@@ -254,8 +254,8 @@ class Connection(asyncio.Protocol):
                 return self._publish(command)
             case Subscribe():
                 return self._subscribe(command)
-            case Unsubscribe(sid, most):
-                self._unsubscribe(sid, most)
+            case Unsubscribe(sid, max_messages):
+                self._unsubscribe(sid, max_messages)
         return None
 
     def send_ok(self) -> None:
@@ -348,13 +348,13 @@ class Connection(asyncio.Protocol):
         self.subscriptions[subscription.sid] = subscription
         self.server.adjust_subscription_count(1)
 
-    def _unsubscribe(self, sid: str, most: int | None) -> None:
+    def _unsubscribe(self, sid: str, max_messages: int | None) -> None:
         subscription = self.subscriptions.get(sid)
         if subscription is not None:
-            if not most or subscription.delivered >= most:
+            if not max_messages or subscription.delivered >= max_messages:
                 self.remove_subscription(subscription)
             else:
-                subscription.most = most
+                subscription.max_messages = max_messages
         self.send_ok()
 
     def remove_subscription(self, subscription: Subscription) -> None:
@@ -393,9 +393,9 @@ class Connection(asyncio.Protocol):
             if not waiter.done():
                 waiter.set_result(None)
 
-    async def wait_for_sends(self, most: int = 0) -> None:
-        """Wait until no more than `most` messages await storage and their size is below the limit."""
-        while self.pending_sends > most or self._pending_send_bytes >= MAX_PENDING_SEND_BYTES:
+    async def wait_for_sends(self, max_messages: int = 0) -> None:
+        """Wait until no more than `max_messages` messages await storage and their size is below the limit."""
+        while self.pending_sends > max_messages or self._pending_send_bytes >= MAX_PENDING_SEND_BYTES:
             waiter = self.server.loop.create_future()
             self._send_waiters.append(waiter)
             await waiter

@@ -37,7 +37,7 @@ class ServerState:
         self.writer = BatchWriter(mail.send, mail.now, mail.telemetry)
         self.router = SubjectRouter(self.writer, ids.random_fraction)
         self.handler = MailboxHandler(
-            mail, self.writer, self.router, self.groups, MailboxRequests(mail, most_bytes=rules.max_payload)
+            mail, self.writer, self.router, self.groups, MailboxRequests(mail, max_bytes=rules.max_payload)
         )
         self.info: Mapping[str, Any] = {}
         self._subscriptions = 0

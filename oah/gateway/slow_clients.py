@@ -29,10 +29,10 @@ class ClientWatchlist(Generic[ConnectionT]):
         """Whether any connection is slow or unauthenticated."""
         return bool(self.unsent or self.unauthenticated)
 
-    def add(self, among: set[ConnectionT], connection: ConnectionT) -> None:
+    def add(self, connections: set[ConnectionT], connection: ConnectionT) -> None:
         """Add a connection to one of the sets, and wake the keepalive task if it is new there."""
-        if connection not in among:
-            among.add(connection)
+        if connection not in connections:
+            connections.add(connection)
             self._added.set()
 
     def remove(self, connection: ConnectionT) -> None:

@@ -54,8 +54,8 @@ class ClientConnection(Protocol):
     def finish_send(self, size: int) -> None:
         """Record that a message was stored or rejected."""
 
-    async def wait_for_sends(self, most: int = 0) -> None:
-        """Wait until no more than `most` messages await storage."""
+    async def wait_for_sends(self, limit: int = 0) -> None:
+        """Wait until no more than `limit` messages await storage."""
 
 
 class MessageSource(Protocol):
@@ -68,14 +68,14 @@ class MessageSource(Protocol):
 class Subscription:
     """A client's subscription. It delivers in call order and ends when its message limit is reached."""
 
-    __slots__ = ("connection", "delivered", "gone", "most", "queue", "sid", "source", "subject")
+    __slots__ = ("connection", "delivered", "gone", "max_messages", "queue", "sid", "source", "subject")
 
     def __init__(self, connection: ClientConnection, sid: str, subject: str, queue: str | None) -> None:
         self.connection = connection
         self.sid = sid
         self.subject = subject
         self.queue = queue
-        self.most: int | None = None
+        self.max_messages: int | None = None
         self.delivered = 0
         self.gone = False
         self.source: MessageSource | None = None
@@ -89,7 +89,7 @@ class Subscription:
     @property
     def remaining(self) -> int | None:
         """Messages left before the automatic unsubscribe, or None if unlimited."""
-        return None if self.most is None else max(0, self.most - self.delivered)
+        return None if self.max_messages is None else max(0, self.max_messages - self.delivered)
 
     def deliver(self, subject: str, payload: bytes, *, reply: str | None = None, block: bytes = b"") -> bool:
         """Write one message. Returns False if the subscription has already ended."""
@@ -97,6 +97,6 @@ class Subscription:
             return False
         self.delivered += 1
         self.connection.push(self, subject, payload, reply, block)
-        if self.most is not None and self.delivered >= self.most:
+        if self.max_messages is not None and self.delivered >= self.max_messages:
             self.connection.remove_subscription(self)
         return True

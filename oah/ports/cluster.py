@@ -11,7 +11,7 @@ from typing import Any
 class WorkloadDiagnostics:
     """State of a workload scaled by the controller.
 
-    `template` is its pod template. `trouble` explains why the workload cannot be used, if so.
+    `template` is its pod template. `problem` explains why the workload cannot be used, if so.
     """
 
     pool: str
@@ -20,7 +20,7 @@ class WorkloadDiagnostics:
     size: int = 0
     ready: int = 0
     template: Mapping[str, Any] | None = None
-    trouble: str | None = None
+    problem: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

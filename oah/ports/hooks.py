@@ -23,7 +23,7 @@ class HookResult:
 
     reason: str | None
     message: str
-    took: timedelta
+    duration: timedelta
     output: str = ""
 
 

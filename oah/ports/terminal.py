@@ -85,9 +85,6 @@ class OutputSink(Protocol):
     def feed(self, data: bytes) -> None:
         """Receive the next chunk of output. Chunk boundaries are arbitrary."""
 
-    def record_lost_bytes(self, count: int) -> None:
-        """Record that `count` bytes were lost because the terminal closed before they were read."""
-
 
 class Terminal(Protocol):
     """An agent's terminal. Safe for one reader, the slot thread, and any number of observers."""
@@ -149,12 +146,6 @@ class AgentProcess(Protocol):
 
     def wait(self, timeout: timedelta | None) -> ExitNotice | None:
         """Wait for the root process to exit. Return None on timeout."""
-
-    def on_exit(self, call: Callable[[ExitNotice], None]) -> None:
-        """Register a callback for the root process's exit, calling it immediately if that has happened.
-
-        The callback runs once, in the reader thread, and must not block.
-        """
 
 
 @dataclass(frozen=True, slots=True)

@@ -65,7 +65,8 @@ class EndpointServer(Protocol):
 class EndpointServerFactory(Protocol):
     """Creates a server bound to an address, or raises Unavailable `address_taken`.
 
-    `page` handles every request first. If it returns None, the request is upgraded to a WebSocket and passed to `talk`.
+    `page` handles every request first. If it returns None, the request is upgraded to a WebSocket and passed to
+    `websocket_handler`.
     """
 
     def __call__(
@@ -74,5 +75,5 @@ class EndpointServerFactory(Protocol):
         host: str,
         port: int,
         page: Callable[[EndpointRequest], EndpointResponse | None],
-        talk: Callable[[EndpointConnection], None],
+        websocket_handler: Callable[[EndpointConnection], None],
     ) -> EndpointServer: ...

@@ -40,9 +40,9 @@ class GroupCommit(Generic[ItemT, ResultT]):
     split and may exceed the limit.
     """
 
-    def __init__(self, commit: Callable[[Sequence[ItemT]], list[ResultT]], *, most: int = 256) -> None:
+    def __init__(self, commit: Callable[[Sequence[ItemT]], list[ResultT]], *, max_batch: int = 256) -> None:
         self._commit = commit
-        self._max_batch_size = most
+        self._max_batch_size = max_batch
         self._lock = threading.Lock()
         self._waiting: deque[_PendingCall[ItemT, ResultT]] = deque()
         self._has_leader = False

@@ -32,7 +32,7 @@ class _Reader:
     """A reader's callback and last known head. If the head is None, the next poll notifies the reader."""
 
     call: MailboxCallback
-    knows: MailboxHead | None
+    known_head: MailboxHead | None
 
 
 @dataclass(slots=True)
@@ -49,12 +49,17 @@ class MailboxWatcher:
     """Thread-safe mailbox watcher, one per process. Callbacks may run in any thread and must be quick."""
 
     def __init__(
-        self, store: MailboxStore, signals: BrokerNotifications, clock: Clock, *, look_every: timedelta = POLL_INTERVAL
+        self,
+        store: MailboxStore,
+        signals: BrokerNotifications,
+        clock: Clock,
+        *,
+        poll_interval: timedelta = POLL_INTERVAL,
     ) -> None:
         self._store = store
         self._notifications = signals
         self._clock = clock
-        self._poll_interval = look_every
+        self._poll_interval = poll_interval
         self._lock = threading.Lock()
         self._watched: dict[MailboxId, _WatchedMailbox] = {}
         self._next_reader_id = 0
@@ -108,9 +113,9 @@ class MailboxWatcher:
             with self._lock:
                 watched = self._watched.get(mailbox_id)
                 for reader in watched.readers.values() if watched is not None else ():
-                    head = _apply_hint(reader.knows, number)
+                    head = _apply_hint(reader.known_head, number)
                     if head is not None:
-                        reader.knows = head if reader.knows is not None or head.gone else None
+                        reader.known_head = head if reader.known_head is not None or head.gone else None
                         calls.append((reader.call, head))
             for call, head in calls:
                 call(mailbox_id, head)
@@ -144,9 +149,9 @@ class MailboxWatcher:
             if head.expires_in is not None and not head.gone:
                 watched.ends_at = self._clock.monotonic() + head.expires_in.total_seconds()
             for reader in watched.readers.values():
-                if _has_changed(reader.knows, head):
+                if _has_changed(reader.known_head, head):
                     calls.append(reader.call)
-                reader.knows = _merge_heads(reader.knows, head)
+                reader.known_head = _merge_heads(reader.known_head, head)
         for call in calls:
             call(mailbox_id, head)
 

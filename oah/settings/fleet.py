@@ -85,10 +85,10 @@ class ScaleSettings(Section):
     @model_validator(mode="after")
     def _validate_bounds(self) -> ScaleSettings:
         for pool, overrides in {self.pool: PoolScaleSettings(), **self.pools}.items():
-            least = self.minimum if overrides.minimum is None else overrides.minimum
-            most = self.maximum if overrides.maximum is None else overrides.maximum
-            if least > most:
-                raise ValueError(f"pool {pool}: the minimum ({least}) is greater than the maximum ({most})")
+            minimum = self.minimum if overrides.minimum is None else overrides.minimum
+            maximum = self.maximum if overrides.maximum is None else overrides.maximum
+            if minimum > maximum:
+                raise ValueError(f"pool {pool}: the minimum ({minimum}) is greater than the maximum ({maximum})")
         return self
 
 

@@ -202,7 +202,7 @@ class BrokerMachine(RuleBasedStateMachine):
             agentless=[SessionId(name) for name in agentless],
         )
         assert [state.value for state in reply.states] == states
-        assert (set(reply.returned), set(reply.strangers)) == (returned, strangers)
+        assert (set(reply.returned), set(reply.unknown_sessions)) == (returned, strangers)
 
     @rule(name=names, goal=targets, cls=maybe_classes, backoff=st.booleans(), stale=st.integers(0, 3), data=st.data())
     def free(self, name: str, goal: str, cls: str | None, backoff: bool, stale: int, data: st.DataObject) -> None:

@@ -549,9 +549,9 @@ class World:
             case "sweep":
                 services.sweep(epoch)
             case "audit":
-                services.audit(epoch, services.going_on)
+                services.audit(epoch, services.should_continue)
             case "reconcile":
-                services.reconcile.scan(epoch, services.going_on)
+                services.reconcile.scan(epoch, services.should_continue)
             case "look_again":
                 services.reconcile.recheck(epoch)
             case "relay":

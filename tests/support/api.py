@@ -203,7 +203,7 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
         "epoch": lambda: EPOCH,
         "profiles": lambda: ("exec", "noop", "python", "shell"),
         "exposition": telemetry.exposition,
-        "post": MailboxService(store, switched, ids, MailRules(), telemetry, watch=watch, together=GroupCommit),
+        "post": MailboxService(store, switched, ids, MailRules(), telemetry, watch=watch, batch_commits=GroupCommit),
         "watch": watch,
         "lease": timedelta(seconds=6),
         "rules": Rules(),

@@ -119,7 +119,7 @@ class BrokerDriver:
         over: ClaimToken | None = None,
     ) -> bool:
         restore = RestoreRequest(
-            SessionId(session), worker, ClaimToken(token), parked, LANE, WS, INTERACTIVE, life=life, over=over
+            SessionId(session), worker, ClaimToken(token), parked, LANE, WS, INTERACTIVE, life=life, replaces=over
         )
         return self.broker.restore(self.epoch, [restore])[0]
 

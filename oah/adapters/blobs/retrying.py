@@ -44,7 +44,7 @@ class RetryingBlobs:
         self._sleep = sleep
         self._lock = threading.Lock()
         self._sizes: dict[str, int] = {}
-        self._outage_began = self._last_failure = -math.inf
+        self._outage_started = self._last_failure = -math.inf
 
     def put(self, key: str, data: bytes) -> None:
         """See ports.blobs.Blobs."""
@@ -60,7 +60,7 @@ class RetryingBlobs:
             stored = (self._blobs.size(key) or 0) - start
             return self._blobs.append(key, data[max(stored, 0) :])
 
-        size = self._retry(lambda: self._blobs.append(key, data), then=append_rest)
+        size = self._retry(lambda: self._blobs.append(key, data), retry_operation=append_rest)
         self._record_write(key, size)
         return size
 
@@ -85,7 +85,7 @@ class RetryingBlobs:
         self._take_size(key)
         return self._blobs.delete(key)
 
-    def _retry(self, operation: Callable[[], T], *, then: Callable[[], T] | None = None) -> T:
+    def _retry(self, operation: Callable[[], T], *, retry_operation: Callable[[], T] | None = None) -> T:
         deadline = math.inf
         while True:
             try:
@@ -95,7 +95,7 @@ class RetryingBlobs:
                 if self._clock.monotonic() >= deadline or self._stopping():
                     raise
             self._sleep(_RETRY_SECONDS)
-            operation = then or operation
+            operation = retry_operation or operation
 
     def _record_failure(self, error: Unavailable) -> float:
         """Return the time at which retries end for the current outage."""
@@ -103,9 +103,9 @@ class RetryingBlobs:
         with self._lock:
             if now - self._last_failure > self._wait:
                 log.warning("retrying uploads for up to %g s: %s", self._wait, error.message)
-                self._outage_began = now
+                self._outage_started = now
             self._last_failure = now
-            return self._outage_began + self._wait
+            return self._outage_started + self._wait
 
     def _record_write(self, key: str, size: int) -> None:
         """End any outage, and cache the size so that the next append needs no extra request."""

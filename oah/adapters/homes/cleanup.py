@@ -32,7 +32,7 @@ class DirectoryCleanup:
     homes: Path
     work: Path
     worktrees: GitWorktrees = field(default_factory=GitWorktrees)
-    _lap: list[SessionId] = field(default_factory=list)
+    _pending: list[SessionId] = field(default_factory=list)
     _homes: dict[SessionId, Path] = field(default_factory=dict)
     _kept: dict[SessionId, str] = field(default_factory=dict)
 
@@ -48,17 +48,17 @@ class DirectoryCleanup:
 
     def next_batch(self, limit: int) -> Sequence[SessionDirectory]:
         """Return the next `limit` sessions that have directories, rescanning after each full cycle."""
-        if not self._lap:
+        if not self._pending:
             homes = {
                 SessionId(p.name): p
                 for root in _list_workspace_dirs(self.homes)
                 for p in _iter_subdirectories(root, _is_session)
             }
             self._homes = homes
-            self._lap = sorted(
+            self._pending = sorted(
                 {*homes, *(SessionId(p.name) for p in _iter_subdirectories(self.work, _is_session))}, reverse=True
             )
-        chosen, self._lap = self._lap[-limit:], self._lap[:-limit]
+        chosen, self._pending = self._pending[-limit:], self._pending[:-limit]
         return [SessionDirectory(each, self._age(each)) for each in reversed(chosen)]
 
     def remove(self, session_id: SessionId) -> bool:

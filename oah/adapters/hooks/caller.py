@@ -50,7 +50,7 @@ class HookExecutor:
 
 
 def _run_command(hook: Hook, facts: Mapping[str, str], stop: Callable[[], bool]) -> HookResult:
-    begun = time.monotonic()
+    started = time.monotonic()
     try:
         child = subprocess.Popen(
             hook.command,
@@ -62,12 +62,12 @@ def _run_command(hook: Hook, facts: Mapping[str, str], stop: Callable[[], bool])
             start_new_session=True,
         )
     except (OSError, ValueError) as error:
-        return HookResult("not_started", str(error), timedelta(seconds=time.monotonic() - begun))
+        return HookResult("not_started", str(error), timedelta(seconds=time.monotonic() - started))
     try:
-        excerpt, reason = _collect_output(child, begun + hook.timeout.total_seconds(), stop)
+        excerpt, reason = _collect_output(child, started + hook.timeout.total_seconds(), stop)
     finally:
         _kill_process_group(child)
-    duration = timedelta(seconds=time.monotonic() - begun)
+    duration = timedelta(seconds=time.monotonic() - started)
     output = excerpt.decode("utf-8", "replace")
     if reason is not None:
         message = "timed out" if reason == "timeout" else "was interrupted"
@@ -105,7 +105,7 @@ def _collect_output(child: subprocess.Popen[bytes], end: float, stop: Callable[[
                 child.wait(_POLL_SECONDS)
 
 
-def _read(fd: int, said: bytearray, seconds: float) -> bool:
+def _read(fd: int, output: bytearray, seconds: float) -> bool:
     """Read available output, keeping at most the excerpt size. Return False at EOF."""
     poller = select.poll()
     poller.register(fd, select.POLLIN | select.POLLHUP)
@@ -115,8 +115,8 @@ def _read(fd: int, said: bytearray, seconds: float) -> bool:
         data = os.read(fd, 65536)
     except BlockingIOError:
         return True
-    room = EXCERPT_BYTES - len(said)
-    said.extend(data[: max(room, 0)])
+    remaining = EXCERPT_BYTES - len(output)
+    output.extend(data[: max(remaining, 0)])
     return bool(data)
 
 

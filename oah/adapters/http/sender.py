@@ -49,14 +49,14 @@ class HttpCoreSender:
 
     def send(self, call: HttpRequest) -> HttpResponse | HttpFailure:
         """Send one request. Connections are not reused, so the address is checked for every request."""
-        begun = time.monotonic()
+        started = time.monotonic()
         try:
             status, text, retry_after = self._request(call)
         except tuple(kind for kind, _ in _FAULTS) as error:
             fault = next(fault for kind, fault in _FAULTS if isinstance(error, kind))
             message = str(error) or type(error).__name__
-            return HttpFailure(fault, message[:MAX_ERROR_LENGTH], timedelta(seconds=time.monotonic() - begun))
-        return HttpResponse(status, text, timedelta(seconds=time.monotonic() - begun), retry_after)
+            return HttpFailure(fault, message[:MAX_ERROR_LENGTH], timedelta(seconds=time.monotonic() - started))
+        return HttpResponse(status, text, timedelta(seconds=time.monotonic() - started), retry_after)
 
     def send_all(self, calls: Sequence[HttpRequest]) -> list[HttpResponse | HttpFailure]:
         """Send the requests concurrently, one thread each. The caller must limit the batch size."""

@@ -33,10 +33,10 @@ class InlineJobQueue:
             self._due[task, subject] = min(due, self._due.get((task, subject), due))
         self.on_work()
 
-    def perform(self, handlers: TaskHandlers, going_on: Callable[[], bool]) -> timedelta:
+    def perform(self, handlers: TaskHandlers, should_continue: Callable[[], bool]) -> timedelta:
         """Run each due task once, earliest first, and return the delay until the next is due."""
         for task, subject in self._pop_due():
-            if not going_on():
+            if not should_continue():
                 break
             try:
                 pause = handlers[task](subject)

@@ -93,8 +93,10 @@ class RbacPermission:
     """The object's name, or empty for all objects."""
 
     def __str__(self) -> str:
-        whole = f"{self.resource}/{self.subresource}" if self.subresource else self.resource
-        return f"{self.verb} {whole}{'.' + self.group if self.group else ''}{' ' + self.name if self.name else ''}"
+        resource_path = f"{self.resource}/{self.subresource}" if self.subresource else self.resource
+        return (
+            f"{self.verb} {resource_path}{'.' + self.group if self.group else ''}{' ' + self.name if self.name else ''}"
+        )
 
 
 class KubernetesClient:
@@ -186,28 +188,28 @@ class KubernetesClient:
         response = self._call("SelfSubjectAccessReview", lambda: _to_document(self._client.create(review)))
         return bool((response.get("status") or {}).get("allowed"))
 
-    def _call(self, what: str, call: Callable[[], T]) -> T:
+    def _call(self, action: str, call: Callable[[], T]) -> T:
         """Make a request and translate its errors. Fail immediately while a `Retry-After` period is in effect."""
         held = self._backoff_until - self._monotonic()
         if held > 0:
             wait = timedelta(seconds=held)
             raise Unavailable(
-                f"{what}: request postponed, the API server is busy", code="kubernetes_busy", retry_after=wait
+                f"{action}: request postponed, the API server is busy", code="kubernetes_busy", retry_after=wait
             )
         try:
             with self._deadline.start():
                 return call()
         except httpx2.HTTPStatusError as error:
             self._start_backoff(error.response)
-            raise _translate_error(what, error.response, self._retry_after(error.response)) from error
+            raise _translate_error(action, error.response, self._retry_after(error.response)) from error
         except httpx2.TimeoutException as error:
-            raise Unavailable(f"{what}: the API server did not respond in time", code="kubernetes_timeout") from error
+            raise Unavailable(f"{action}: the API server did not respond in time", code="kubernetes_timeout") from error
         except (httpx2.HTTPError, httpx2.InvalidURL, ConfigError, OSError) as error:
             text = str(error) or type(error).__name__
-            raise Unavailable(f"{what}: {text}", code="kubernetes_unreachable") from error
+            raise Unavailable(f"{action}: {text}", code="kubernetes_unreachable") from error
         except (msgspec.MsgspecError, KeyError, TypeError, ValueError, AttributeError) as error:
             # The client raises these for responses that are not Kubernetes objects, such as a proxy's error page.
-            raise Unavailable(f"{what}: unreadable response ({error!r})", code="kubernetes_unreadable") from error
+            raise Unavailable(f"{action}: unreadable response ({error!r})", code="kubernetes_unreadable") from error
 
     def _start_backoff(self, response: httpx2.Response) -> None:
         if response.status_code == 429 or response.status_code >= 500:
@@ -287,9 +289,9 @@ def _operator(name: str, values: Sequence[str]) -> Any:
             return operators.not_exists()
 
 
-def _translate_error(what: str, response: httpx2.Response, retry_after: timedelta | None) -> OahError:
+def _translate_error(action: str, response: httpx2.Response, retry_after: timedelta | None) -> OahError:
     status = response.status_code
-    message = f"{what}: {status} {_message(response)}"
+    message = f"{action}: {status} {_message(response)}"
     match status:
         case 404:
             return KubernetesNotFound(message)

@@ -68,7 +68,7 @@ def _describe_workload(cluster: KubernetesClient, pool: str, wanted: WorkloadSel
     try:
         found = find_workload(cluster, wanted)
     except (Broken, KubernetesRejected) as error:
-        return WorkloadDiagnostics(pool, trouble=error.message)
+        return WorkloadDiagnostics(pool, problem=error.message)
     return WorkloadDiagnostics(
         pool,
         kind=found.kind,

@@ -96,7 +96,7 @@ class KubernetesTarget:
                 )
             else:
                 self._clear_deletion_costs(kind, name)
-            self._write_replicas(kind, name, was=state.size, size=size)
+            self._write_replicas(kind, name, previous_size=state.size, size=size)
         except KubernetesRejected as error:
             raise Broken(error.message, code=error.code, hint=error.hint) from error
         except KubernetesNotFound as error:
@@ -185,18 +185,19 @@ class KubernetesTarget:
             raise Unavailable(error.message, code="kubernetes_conflict") from error
         return True
 
-    def _write_replicas(self, kind: str, name: str, *, was: int, size: int) -> None:
+    def _write_replicas(self, kind: str, name: str, *, previous_size: int, size: int) -> None:
         for _ in range(_MAX_WRITE_ATTEMPTS):
             current, version = self._cluster.get_scale(kind, name)
-            if current != was:
+            if current != previous_size:
                 raise Unavailable(
-                    f"{kind} {name}: another client set replicas to {current} (expected {was})", code="size_changed"
+                    f"{kind} {name}: another client set replicas to {current} (expected {previous_size})",
+                    code="size_changed",
                 )
             try:
                 self._cluster.resize(kind, name, size=size, version=version)
             except KubernetesConflict:
                 continue
-            log.info("scaled", extra={"workload": f"{kind}/{name}", "was": was, "size": size})
+            log.info("scaled", extra={"workload": f"{kind}/{name}", "was": previous_size, "size": size})
             return
         raise Unavailable(f"cannot scale {kind} {name}: too many conflicting updates", code="kubernetes_conflict")
 
@@ -212,8 +213,8 @@ def _highest_ordinals(members: Sequence[str], end: int, count: int) -> list[str]
     return found
 
 
-def _require_only_victims(victims: frozenset[str], going: Sequence[Pod]) -> None:
-    others = [pod.name for pod in going if pod.name not in victims]
+def _require_only_victims(victims: frozenset[str], departing: Sequence[Pod]) -> None:
+    others = [pod.name for pod in departing if pod.name not in victims]
     if others:
         raise Unavailable(
             f"scaling down would remove pods that may be busy: {', '.join(others)}", code="victims_uncertain"

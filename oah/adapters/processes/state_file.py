@@ -147,22 +147,22 @@ class PoolStateFile:
             yield
 
     @contextlib.contextmanager
-    def _try_lock(self, name: str, how: int, *, tries: int = 1) -> Iterator[bool]:
+    def _try_lock(self, name: str, lock_mode: int, *, tries: int = 1) -> Iterator[bool]:
         try:
             descriptor = os.open(self.directory / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError:
             yield True  # the pool's directory has not been created yet
             return
         try:
-            yield _try_flock(descriptor, how, tries=tries)
+            yield _try_flock(descriptor, lock_mode, tries=tries)
         finally:
             os.close(descriptor)
 
 
-def _try_flock(descriptor: int, how: int, *, tries: int) -> bool:
+def _try_flock(descriptor: int, lock_mode: int, *, tries: int) -> bool:
     for number in range(tries):
         try:
-            fcntl.flock(descriptor, how | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, lock_mode | fcntl.LOCK_NB)
         except BlockingIOError:
             if number + 1 < tries:
                 time.sleep(0.02)

@@ -49,7 +49,7 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
 
     def queue_stats(self) -> BrokerQueueStats:
         """Return queue statistics in one round trip. Host-bound sessions count toward their base lane."""
-        leased, due, held, *fields = self._connection.run_scripts(None, [ScriptCall("figures")])[0][1:]
+        leased, due, held, *fields = self._connection.run_scripts(None, [ScriptCall("queue_stats")])[0][1:]
         depths: dict[tuple[Lane, ReadyClass], LaneDepth] = {}
         oldest: timedelta | None = None
         for name, ready_class, count, capped, age, claimable_age in split_rows(fields, 6):

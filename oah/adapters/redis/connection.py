@@ -41,6 +41,19 @@ RedisReply = Any
 """A parsed reply: bytes, an int, a list of replies, or an exception object for an error reply."""
 
 
+_METRIC_LABELS = {
+    "delete_worker_keys": "bury",
+    "quarantine_key": "misfit",
+    "remove_due": "undue",
+    "request_poll": "look",
+    "quarantine_value": "set_aside",
+    "pop_run_hints": "popped",
+    "queue_stats": "figures",
+    "remove_stale_entries": "weed",
+}
+"""Released values of the `script` metric label that differ from the script's name."""
+
+
 class RedisEndpoint(Protocol):
     """Address and connection settings of a Redis server."""
 
@@ -90,44 +103,46 @@ class RedisConnection:
         self._run_id: str | None = ""
         self._lock = threading.Lock()
         self._default_pool = self._create_pool(options.connect_timeout, options.answer_timeout)
-        self._quick_pool = self._create_pool(options.submit_timeout, options.submit_timeout)
+        self._fail_fast_pool = self._create_pool(options.submit_timeout, options.submit_timeout)
         self.max_block = options.longest_block
         self._blocking_pool = self._create_pool(options.connect_timeout, options.longest_block + options.answer_timeout)
 
     def run_scripts(
-        self, epoch: str | None, calls: Sequence[ScriptCall], *, quick: bool = False, verify: Verify | None = None
+        self, epoch: str | None, calls: Sequence[ScriptCall], *, fail_fast: bool = False, verify: Verify | None = None
     ) -> list[list[str]]:
         """Run scripts in one round trip and return their replies in order.
 
         A script cache miss costs a second round trip. The first error reply is raised as `Unavailable`, `Backpressure`
         or `Broken`.
         """
-        replies = self.try_scripts(epoch, calls, quick=quick, verify=verify)
+        replies = self.try_scripts(epoch, calls, fail_fast=fail_fast, verify=verify)
         for reply in replies:
             if isinstance(reply, Exception):
                 raise errors.translate(reply, address=self.endpoint.address)
         return [reply for reply in replies if not isinstance(reply, Exception)]
 
     def try_scripts(
-        self, epoch: str | None, calls: Sequence[ScriptCall], *, quick: bool = False, verify: Verify | None = None
+        self, epoch: str | None, calls: Sequence[ScriptCall], *, fail_fast: bool = False, verify: Verify | None = None
     ) -> list[list[str] | foreign.ResponseError]:
         """Run scripts as `run_scripts` does, but return error replies in place instead of raising them."""
         started_at = time.monotonic()
         scripts = [load(call.script) for call in calls]
         commands = [self._build_evalsha(script, epoch, call) for script, call in zip(scripts, calls, strict=True)]
-        replies = self.execute(commands, quick=quick, verify=verify)
+        replies = self.execute(commands, fail_fast=fail_fast, verify=verify)
         missing = [n for n, reply in enumerate(replies) if isinstance(reply, foreign.NoScriptError)]
         if missing:
             self._retry_missing_scripts(missing, scripts, commands, replies)
         for name in {call.script for call in calls}:
-            self.telemetry.observe("oah_script_seconds", time.monotonic() - started_at, script=name)
+            self.telemetry.observe(
+                "oah_script_seconds", time.monotonic() - started_at, script=_METRIC_LABELS.get(name, name)
+            )
         return [reply if isinstance(reply, foreign.ResponseError) else _decode_reply(reply) for reply in replies]
 
     def execute(
         self,
         commands: Sequence[Sequence[CommandArg]],
         *,
-        quick: bool = False,
+        fail_fast: bool = False,
         blocking: bool = False,
         verify: Verify | None = None,
     ) -> list[RedisReply]:
@@ -138,7 +153,7 @@ class RedisConnection:
         """
         if not commands:
             return []
-        pool = self._blocking_pool if blocking else self._quick_pool if quick else self._default_pool
+        pool = self._blocking_pool if blocking else self._fail_fast_pool if fail_fast else self._default_pool
         connection = self._acquire_connection(pool, verify)
         try:
             connection.send_packed_command(connection.pack_commands(commands))
@@ -184,12 +199,12 @@ class RedisConnection:
 
     def save_poison(self, key: str, value: bytes) -> None:
         """Save an unreadable value for operators to inspect, ignoring any error reply."""
-        script = load("set_aside")
+        script = load("quarantine_value")
         self.execute([["EVAL", self._script_source(script), 1, self.keys.localize(script.key), key, value]])
 
     def close(self) -> None:
         """Close all connections. Reads in progress on other threads raise `Unavailable`."""
-        for pool in (self._default_pool, self._quick_pool, self._blocking_pool):
+        for pool in (self._default_pool, self._fail_fast_pool, self._blocking_pool):
             pool.disconnect()
         if self._tracker is not None:
             self._tracker.close()
@@ -255,7 +270,7 @@ class RedisConnection:
                 self.needs_verification = True
             if demoted:  # drop idle connections so that the next call reaches the new primary
                 self._default_pool.disconnect(inuse_connections=False)
-                self._quick_pool.disconnect(inuse_connections=False)
+                self._fail_fast_pool.disconnect(inuse_connections=False)
                 self._blocking_pool.disconnect(inuse_connections=False)
 
     def _record_failure(self, error: Exception) -> Exception:

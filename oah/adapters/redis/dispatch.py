@@ -27,7 +27,7 @@ from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.core.model.session import Placement
-from oah.errors import Backpressure, EpochMismatch, InvalidRequest, Rebuilding
+from oah.errors import EpochMismatch, InvalidRequest, Rebuilding
 from oah.ports.broker.protocol import (
     BindRequest,
     BoundSession,
@@ -38,7 +38,6 @@ from oah.ports.broker.protocol import (
     EnqueueRequest,
     EnsureRequest,
     ExpiredLease,
-    FreeAndClaimReply,
     FreeRequest,
     FreeResult,
     GroupCap,
@@ -66,12 +65,14 @@ class RedisDispatch:
         self._connection = connection
         self._epochs = epochs
 
-    def enqueue(self, epoch: EpochId, hears: Sequence[EnqueueRequest], *, quick: bool = False) -> list[PlacementResult]:
+    def enqueue(
+        self, epoch: EpochId, requests: Sequence[EnqueueRequest], *, fail_fast: bool = False
+    ) -> list[PlacementResult]:
         items = [
             (h.session_id, h.run_id, str(h.lane), h.workspace_id, h.ready_class.value, maybe_ms(h.due_in), h.priority)
-            for h in hears
+            for h in requests
         ]
-        return decode_placements(self._run_chunked(epoch, "enqueue", "hear", items, quick=quick))
+        return decode_placements(self._run_chunked(epoch, "enqueue", "request", items, fail_fast=fail_fast))
 
     def ensure(self, epoch: EpochId, sessions: Sequence[EnsureRequest]) -> list[PlacementResult]:
         return decode_placements(self._run(epoch, [_build_ensure_call(chunk) for chunk in chunks(sessions)]))
@@ -83,21 +84,6 @@ class RedisDispatch:
     def claim(self, epoch: EpochId, request: ClaimRequest) -> ClaimReply:
         reply = self._connection.run_scripts(epoch, [_build_claim_call(request)], verify=self._epochs.verify)[0]
         return self._decode_claim_reply(request, self._check_reply(reply))
-
-    def free_and_claim(
-        self, epoch: EpochId, frees: Sequence[FreeRequest], request: ClaimRequest, *, heads: Sequence[SessionId] = ()
-    ) -> FreeAndClaimReply:
-        calls = [ScriptCall("popped", groups={"head": [(head,) for head in chunk]}) for chunk in chunks(heads)]
-        first = len(calls)
-        calls += [ScriptCall("free", groups={"session": _encode_frees(chunk)}) for chunk in chunks(frees)]
-        replies = self._connection.try_scripts(epoch, [*calls, _build_claim_call(request)], verify=self._epochs.verify)
-        done: list[FreeResult] = []
-        for reply in replies[first:-1]:
-            done += decode_free_results(self._check_reply(reply)[1:])
-        try:
-            return FreeAndClaimReply(tuple(done), self._decode_claim_reply(request, self._check_reply(replies[-1])))
-        except (Rebuilding, Backpressure) as refused:
-            return FreeAndClaimReply(tuple(done), None, refused)
 
     def renew(
         self,
@@ -127,14 +113,14 @@ class RedisDispatch:
         return RenewReply(
             states=tuple(RenewalStatus(state) for state in states),
             returned=tuple(SessionId(session) for session in rest[1 : returned_count + 1]),
-            strangers=tuple(SessionId(session) for session in rest[returned_count + 1 :]),
+            unknown_sessions=tuple(SessionId(session) for session in rest[returned_count + 1 :]),
         )
 
     def restore(self, epoch: EpochId, sessions: Sequence[RestoreRequest]) -> list[bool]:
         items = [
             (
                 *(s.session_id, s.worker_id, s.token, s.parked, str(s.lane), s.workspace_id, s.ready_class.value),
-                *(as_ms(s.life), s.over),
+                *(as_ms(s.life), s.replaces),
             )
             for s in sessions
         ]
@@ -182,7 +168,7 @@ class RedisDispatch:
         return [Placement(state) for state in self._run_chunked(epoch, "cancel", "session", [(s,) for s in sessions])]
 
     def remove_due(self, epoch: EpochId, runs: Sequence[RunId]) -> None:
-        self._run_chunked(epoch, "undue", "due", [(run,) for run in runs])
+        self._run_chunked(epoch, "remove_due", "due", [(run,) for run in runs])
 
     def tick(self, epoch: EpochId, *, limit: int) -> TickReply:
         next_due, oldest, count, waiting, *rest = self._run(epoch, [ScriptCall("tick", [limit])])
@@ -199,7 +185,7 @@ class RedisDispatch:
         )
 
     def pop_run_hints(self, epoch: EpochId, heads: Sequence[SessionId]) -> None:
-        self._run_chunked(epoch, "popped", "head", [(head,) for head in heads])
+        self._run_chunked(epoch, "pop_run_hints", "head", [(head,) for head in heads])
 
     def get_leases(self, epoch: EpochId, sessions: Sequence[SessionId]) -> list[LeaseView]:
         fields = self._run_chunked(epoch, "leases", "session", [(s,) for s in sessions])
@@ -219,20 +205,24 @@ class RedisDispatch:
         self._run_chunked(epoch, "limits", "limit", [(w.workspace_id, w.weight, w.max_active) for w in workspaces])
 
     def set_group_caps(self, epoch: EpochId, caps: Sequence[GroupCap]) -> None:
-        self._run(epoch, [ScriptCall("caps", groups={"cap": [(encode_group(c.group), c.most) for c in caps]})])
+        self._run(epoch, [ScriptCall("caps", groups={"cap": [(encode_group(c.group), c.limit) for c in caps]})])
 
     def drop_active(self, epoch: EpochId, group: Group, sessions: Sequence[SessionId]) -> int:
         value = encode_group(group)
         calls = [ScriptCall("inactive", [value], {"session": [(s,) for s in chunk]}) for chunk in chunks(sessions)]
         return sum(int(value) for value in self._run(epoch, calls))
 
-    def _run_chunked(self, epoch: EpochId, script: str, group: str, items: Items, *, quick: bool = False) -> list[str]:
-        return self._run(epoch, [ScriptCall(script, groups={group: chunk}) for chunk in chunks(items)], quick=quick)
+    def _run_chunked(
+        self, epoch: EpochId, script: str, group: str, items: Items, *, fail_fast: bool = False
+    ) -> list[str]:
+        return self._run(
+            epoch, [ScriptCall(script, groups={group: chunk}) for chunk in chunks(items)], fail_fast=fail_fast
+        )
 
-    def _run(self, epoch: EpochId, calls: Sequence[ScriptCall], *, quick: bool = False) -> list[str]:
+    def _run(self, epoch: EpochId, calls: Sequence[ScriptCall], *, fail_fast: bool = False) -> list[str]:
         """Run scripts and concatenate their replies. Raises `EpochMismatch`, `Unavailable` or `Backpressure`."""
         fields: list[str] = []
-        for reply in self._connection.run_scripts(epoch, calls, quick=quick, verify=self._epochs.verify):
+        for reply in self._connection.run_scripts(epoch, calls, fail_fast=fail_fast, verify=self._epochs.verify):
             fields += self._check_reply(reply)[1:]
         return fields
 
@@ -256,7 +246,7 @@ class RedisDispatch:
             ),
             more_left=more == "1",
             next_due_in=maybe_from_ms(next_due),
-            ticked_ago=maybe_from_ms(ticked),
+            tick_age=maybe_from_ms(ticked),
         )
 
 

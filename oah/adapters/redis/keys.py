@@ -26,7 +26,7 @@ class Key:
     healer: str
     shared: bool = False
     """Whether the key uses the global hash tag instead of a shard's."""
-    anywhere: bool = False
+    any_slot: bool = False
     """Whether the key exists under both the global and the shard hash tags."""
 
     @property
@@ -107,9 +107,9 @@ POISON = Key(
     "hash",
     "quarantine slot → key whose value could not be read",
     "bounded, for operators",
-    anywhere=True,
+    any_slot=True,
 )
-POISONED = Key("poisoned", "poison:{n}", "any", "copy of an unreadable value", "expires after 7 days", anywhere=True)
+POISONED = Key("poisoned", "poison:{n}", "any", "copy of an unreadable value", "expires after 7 days", any_slot=True)
 
 WORKERS = Key("workers", "workers", "zset", "worker incarnations → last report", "worker; leader: forget", shared=True)
 WORKER = Key("worker", "worker:{wid}", "hash", "a worker's report, expires", "the worker", shared=True)
@@ -141,7 +141,7 @@ def expand_key_macros(text: str, *, shared: bool) -> str:
     Raises:
         LookupError: If a key is not defined or does not use the script's hash tag.
     """
-    known = {key.name: key for key in KEYS if key.shared == shared or key.anywhere}
+    known = {key.name: key for key in KEYS if key.shared == shared or key.any_slot}
 
     def expression(found: re.Match[str]) -> str:
         name, given = found.groups()

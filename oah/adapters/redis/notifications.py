@@ -43,11 +43,13 @@ class RedisNotifications:
             if remaining <= block:
                 return None
 
-    def notify_workers(self, workers: Iterable[WorkerId], *, quick: bool = False) -> None:
+    def notify_workers(self, workers: Iterable[WorkerId], *, fail_fast: bool = False) -> None:
         """Notify workers to poll SQL, unless they already have an unread notification."""
         items = [(worker,) for worker in workers]
         if items:
-            self._connection.run_scripts(None, [ScriptCall("look", groups={"worker": items})], quick=quick)
+            self._connection.run_scripts(
+                None, [ScriptCall("request_poll", groups={"worker": items})], fail_fast=fail_fast
+            )
 
     def wake(self, lanes: Iterable[Lane]) -> None:
         """Push one wake token per lane, at most 64 in each list."""
@@ -85,7 +87,7 @@ class RedisNotifications:
             raise errors.translate(error, address=self._connection.endpoint.address)
         worker = names[0].rsplit(":", 1)[1]
         lanes = [(name.split("}:wake:", 1)[1],) for name in names[1:]]
-        self._connection.run_scripts(None, [ScriptCall("look", groups={"worker": [(worker,)]})])
+        self._connection.run_scripts(None, [ScriptCall("request_poll", groups={"worker": [(worker,)]})])
         if lanes:
             self._connection.run_scripts(None, [ScriptCall("wake", groups={"lane": lanes})])
         return WakeKind.LOOK

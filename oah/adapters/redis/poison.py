@@ -75,7 +75,7 @@ class RedisPoison:
         replies = self._connection.execute(commands)
         wrong_type = [command for command, reply in zip(commands, replies, strict=True) if errors.is_wrong_type(reply)]
         if wrong_type:
-            self._connection.run_scripts(None, [ScriptCall("misfit", [str(key)]) for _, key, *_ in wrong_type])
+            self._connection.run_scripts(None, [ScriptCall("quarantine_key", [str(key)]) for _, key, *_ in wrong_type])
             replies = self._connection.execute(commands)
         for reply in replies:
             if isinstance(reply, foreign.ResponseError):

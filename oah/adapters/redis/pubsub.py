@@ -33,7 +33,7 @@ class PubSubChannel:
             return
         text = "\n".join(f"{number} {name}" for name, number in hints)
         try:
-            self._connection.execute([["PUBLISH", self._name, text.encode("utf-8", "surrogateescape")]], quick=True)
+            self._connection.execute([["PUBLISH", self._name, text.encode("utf-8", "surrogateescape")]], fail_fast=True)
         except Unavailable:
             return  # already counted in the error metrics
 

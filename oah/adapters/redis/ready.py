@@ -58,7 +58,7 @@ class RedisReady(RedisDispatch, RedisPoison):
     def remove_stray_entries(self, epoch: EpochId, entries: Sequence[ReadyEntry]) -> int:
         """Remove stale entries and return the count. Each chunk is processed atomically."""
         items = [(entry.session_id, *_encode_ready_set(entry.ready_set)) for entry in entries]
-        calls = [ScriptCall("weed", groups={"entry": chunk}) for chunk in chunks(items)]
+        calls = [ScriptCall("remove_stale_entries", groups={"entry": chunk}) for chunk in chunks(items)]
         return sum(int(count) for count in self._run(epoch, calls)) if calls else 0
 
     def _read_members(self, commands: list[list[CommandArg]]) -> list[list[str]]:

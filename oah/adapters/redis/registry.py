@@ -48,7 +48,7 @@ class RedisRegistry:
 
         Until then the entry stays listed, so that cleanup is retried.
         """
-        if self._connection.run_scripts(None, [ScriptCall("bury", [worker_id])])[0][1] == "1":
+        if self._connection.run_scripts(None, [ScriptCall("delete_worker_keys", [worker_id])])[0][1] == "1":
             self._connection.run_scripts(None, [ScriptCall("forget", [worker_id])])
 
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:

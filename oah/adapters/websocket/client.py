@@ -76,9 +76,9 @@ class WebSocketWorkerClient:
 
     @asynccontextmanager
     async def _open(
-        self, place: TerminalLocation, what: str, query: Mapping[str, str]
+        self, place: TerminalLocation, endpoint: str, query: Mapping[str, str]
     ) -> AsyncIterator[WebSocketClientConnection]:
-        path = f"/sessions/{quote(place.session_id, safe='')}/{what}"
+        path = f"/sessions/{quote(place.session_id, safe='')}/{endpoint}"
         url = f"ws://{place.address}{path}" + (f"?{urlencode(query)}" if query else "")
         try:
             connection = await connect(

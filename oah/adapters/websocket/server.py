@@ -42,11 +42,11 @@ class WebSocketServer:
         bound: socket.socket,
         *,
         page: Callable[[EndpointRequest], EndpointResponse | None],
-        talk: Callable[[EndpointConnection], None],
+        websocket_handler: Callable[[EndpointConnection], None],
     ) -> None:
         self._address: tuple[str, int] = bound.getsockname()[:2]
         self._http_handler = page
-        self._websocket_handler = talk
+        self._websocket_handler = websocket_handler
         self._server: Server = serve(
             self._handle,
             sock=bound,
@@ -110,9 +110,9 @@ class WebSocketServer:
 class WebSocketServerConnection:
     """Server side of one WebSocket connection."""
 
-    def __init__(self, connection: ServerConnection, asked: EndpointRequest) -> None:
+    def __init__(self, connection: ServerConnection, request: EndpointRequest) -> None:
         self._connection = connection
-        self.request = asked
+        self.request = request
 
     def send(self, message: bytes | str) -> None:
         try:
@@ -139,7 +139,7 @@ def open_server(
     host: str,
     port: int,
     page: Callable[[EndpointRequest], EndpointResponse | None],
-    talk: Callable[[EndpointConnection], None],
+    websocket_handler: Callable[[EndpointConnection], None],
 ) -> WebSocketServer:
     """Bind the address and return a server. Raises Unavailable `address_taken`."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -151,7 +151,7 @@ def open_server(
             code="address_taken",
             hint="the port is in use; choose another port (0 selects a free one)",
         ) from error
-    return WebSocketServer(bound, page=page, talk=talk)
+    return WebSocketServer(bound, page=page, websocket_handler=websocket_handler)
 
 
 def _parse_request(request: Request) -> EndpointRequest:

@@ -108,7 +108,7 @@ def cordon_worker(worker_id: PathId, state: ApiStateDep, caller: Caller, body: C
     """
     context = state.context
     result = cordons.cordon(
-        context.store.cordons, context.broker, worker_id, lasting=_get_cordon_duration(body), by=caller.actor
+        context.store.cordons, context.broker, worker_id, duration=_get_cordon_duration(body), by=caller.actor
     )
     return _cordon_response(result, CommandKind.CORDON)
 
@@ -139,7 +139,7 @@ def cordon_pool(pool: PathId, state: ApiStateDep, caller: Caller, body: CordonBo
     """Cordon every live worker in a pool. The cordons survive restarts under the same names."""
     context = state.context
     result = cordons.cordon_pool(
-        context.store.cordons, context.broker, pool, lasting=_get_cordon_duration(body), by=caller.actor
+        context.store.cordons, context.broker, pool, duration=_get_cordon_duration(body), by=caller.actor
     )
     return _pool_cordon_response(pool, result, CommandKind.CORDON)
 

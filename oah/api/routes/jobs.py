@@ -106,7 +106,7 @@ def item_document(item: JobItem) -> Document:
 
 
 def _validate_filter_text(text: str | None) -> str | None:
-    return None if text is None else admission.validate_text(text, what="a filter", limit=200)
+    return None if text is None else admission.validate_text(text, field_name="a filter", limit=200)
 
 
 Text = Annotated[

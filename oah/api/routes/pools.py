@@ -37,7 +37,7 @@ def get_queue_health(state: ApiStateDep, caller: Caller) -> Response:
     broker_state = BrokerSnapshot(context.broker.queue_stats(), context.broker.list_workers())
     snapshot = snapshots.build_queue_snapshot(
         counts,
-        broker_state.figures,
+        broker_state.stats,
         broker_state.workers,
         local=context.local_workers(),
         subagent_reserve=context.subagent_reserve,

@@ -153,4 +153,8 @@ def requeued_document(each: RequeueResult) -> Document:
 
 
 def _validate_reason(state: ApiState, text: str | None) -> str | None:
-    return None if text is None else admission.validate_text(text, what="reason", limit=state.context.rules.note_bytes)
+    return (
+        None
+        if text is None
+        else admission.validate_text(text, field_name="reason", limit=state.context.rules.note_bytes)
+    )

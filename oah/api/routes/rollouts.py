@@ -27,7 +27,7 @@ _FINAL_STAGES = (Stage.DONE, Stage.SKIPPED)
 
 
 def _validate_reason(text: str | None) -> str | None:
-    return None if text is None else admission.validate_text(text, what="reason", limit=1000)
+    return None if text is None else admission.validate_text(text, field_name="reason", limit=1000)
 
 
 class RolloutBody(Body):

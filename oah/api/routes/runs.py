@@ -230,7 +230,7 @@ def cancel_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: CancelB
 @router.patch("/runs/{run_id}", **returns(documents.Run), **needs_scope(Scope.OPERATE))
 def annotate_run(run_id: PathId, body: RunChanges, state: ApiStateDep, caller: Caller) -> Response:
     """Set the operator note on a run."""
-    note = admission.validate_text(body.note, what="note", limit=state.context.rules.note_bytes)
+    note = admission.validate_text(body.note, field_name="note", limit=state.context.rules.note_bytes)
     return json_response(
         run_document(state.context.store.runs.annotate_run(RunId(run_id), caller.workspace_id, note, by=caller.actor))
     )

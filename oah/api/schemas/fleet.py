@@ -15,7 +15,7 @@ from oah.services.monitoring.snapshots import WAIT_STATS_WINDOW, ClassWaits, Que
 
 def queue_document(snapshot: QueueSnapshot) -> Document:
     """Serialize the queue health snapshot. The camelCase names are part of the public API."""
-    stats, counts = snapshot.figures, snapshot.counts
+    stats, counts = snapshot.stats, snapshot.counts
     return {
         "readySessionCount": snapshot.ready_session_count,
         "readyQueueDepth": snapshot.ready_queue_depth,

@@ -367,7 +367,7 @@ def key_document(key: ApiKey) -> Document:
 
 def recovery_overview_document(overview: RecoveryOverview) -> Document:
     """Serialize recovery statistics. The counts are exact."""
-    stats = overview.figures
+    stats = overview.stats
     return {
         "counts": {str(state): count for state, count in stats.counts.items()},
         "quarantined": [run_document(run, excerpt=True) for run in overview.quarantine],

@@ -93,7 +93,7 @@ class MailboxSubscriptions:
 
     def _read_batch(self, mailbox_id: MailboxId, had: Watermarks, priorities: Sequence[Priority]) -> list[Message]:
         return self._mailboxes.read_messages(
-            mailbox_id, had, limit=BATCH_SIZE, priorities=priorities, most_bytes=BATCH_BYTES
+            mailbox_id, had, limit=BATCH_SIZE, priorities=priorities, max_bytes=BATCH_BYTES
         )
 
 

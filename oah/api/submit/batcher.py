@@ -30,7 +30,7 @@ class SubmitBatcher:
         self._commit = commit
         self._on_committed = committed
         self._telemetry = telemetry
-        self._batches: GroupCommit[NewRun, AcceptedRun | RequestError] = GroupCommit(self._commit_batch, most=most)
+        self._batches: GroupCommit[NewRun, AcceptedRun | RequestError] = GroupCommit(self._commit_batch, max_batch=most)
 
     @property
     def waiting(self) -> int:

@@ -139,7 +139,7 @@ def _run_agent_check(
         env=env,
         home=home.resolve() if home is not None else None,
         converse=converse,
-        patience=timedelta(seconds=timeout),
+        timeout=timedelta(seconds=timeout),
     )
     return dataclasses.asdict(run_agent_check(profiles[name], trial))
 

@@ -63,8 +63,8 @@ def check_cluster(facts: ClusterDiagnostics, settings: Settings) -> Iterator[Fin
 def check_workload(facts: WorkloadDiagnostics, settings: Settings) -> Iterator[Finding]:
     """Check one scaled workload."""
     check = f"workload_{facts.pool}"
-    if facts.trouble is not None or facts.template is None:
-        yield fail(check, str(facts.trouble), "OAH_KUBERNETES__WORKLOAD, OAH_KUBERNETES__KIND")
+    if facts.problem is not None or facts.template is None:
+        yield fail(check, str(facts.problem), "OAH_KUBERNETES__WORKLOAD, OAH_KUBERNETES__KIND")
         return
     yield ok(check, f"{facts.kind} {facts.name}: {facts.size} desired, {facts.ready} ready")
     drain = settings.worker.drain_grace_seconds

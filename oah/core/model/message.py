@@ -25,12 +25,12 @@ class Priority(IntEnum):
         return self.name.lower()
 
 
-def parse_priority(word: str | None) -> Priority:
+def parse_priority(name: str | None) -> Priority:
     """Parse a priority name, defaulting to normal. Raises `InvalidRequest` if it is unknown."""
     try:
-        return Priority.NORMAL if word is None else Priority[word.upper()]
+        return Priority.NORMAL if name is None else Priority[name.upper()]
     except KeyError:
-        raise InvalidRequest(f"'{word}' is not a valid priority", hint="normal, urgent or critical") from None
+        raise InvalidRequest(f"'{name}' is not a valid priority", hint="normal, urgent or critical") from None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

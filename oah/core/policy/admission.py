@@ -42,7 +42,7 @@ class Rules:
     retries: int = 100
 
 
-def validate_text(text: str, *, what: str, limit: int, empty: bool = True) -> str:
+def validate_text(text: str, *, field_name: str, limit: int, empty: bool = True) -> str:
     """Validate and return a text.
 
     Raises:
@@ -50,14 +50,16 @@ def validate_text(text: str, *, what: str, limit: int, empty: bool = True) -> st
         PayloadTooLarge: If it exceeds `limit` bytes.
     """
     if "\0" in text:
-        raise InvalidRequest(f"{what} contains a NUL character", code="invalid_text")
+        raise InvalidRequest(f"{field_name} contains a NUL character", code="invalid_text")
     if not text.isascii() and _SURROGATE.search(text):
-        raise InvalidRequest(f"{what} contains a lone surrogate and is not valid Unicode", code="invalid_text")
+        raise InvalidRequest(f"{field_name} contains a lone surrogate and is not valid Unicode", code="invalid_text")
     if not empty and not text.strip():
-        raise InvalidRequest(f"{what} is empty", code="empty_input" if what == "input" else "invalid_request")
+        raise InvalidRequest(
+            f"{field_name} is empty", code="empty_input" if field_name == "input" else "invalid_request"
+        )
     size = len(text) if text.isascii() else len(text.encode())
     if size > limit:
-        raise PayloadTooLarge(f"{what} has {size} bytes, the limit is {limit}")
+        raise PayloadTooLarge(f"{field_name} has {size} bytes, the limit is {limit}")
     return text
 
 
@@ -68,7 +70,7 @@ def validate_run_input(text: str, rules: Rules) -> str:
         InvalidRequest: With code `empty_input` or `invalid_text`.
         PayloadTooLarge: If it exceeds the input limit.
     """
-    return validate_text(text, what="input", limit=rules.input_bytes, empty=False)
+    return validate_text(text, field_name="input", limit=rules.input_bytes, empty=False)
 
 
 def validate_typed_text(text: str) -> None:
@@ -88,41 +90,41 @@ def validate_typed_text(text: str) -> None:
         raise PayloadTooLarge(f"a line of the text is longer than {MAX_TYPED_LINE_BYTES} bytes")
 
 
-def validate_document(value: Mapping[str, Any], *, what: str, rules: Rules) -> Mapping[str, Any]:
+def validate_document(value: Mapping[str, Any], *, field_name: str, rules: Rules) -> Mapping[str, Any]:
     """Validate and return a free-form JSON document, such as metadata.
 
     Raises:
         InvalidRequest: If it has invalid text or numbers, or is nested too deeply.
         PayloadTooLarge: If it exceeds the size limit.
     """
-    size = _validate_and_measure(value, what, rules.document_depth)
+    size = _validate_and_measure(value, field_name, rules.document_depth)
     if size > rules.document_bytes:
-        raise PayloadTooLarge(f"{what} has about {size} bytes, the limit is {rules.document_bytes}")
+        raise PayloadTooLarge(f"{field_name} has about {size} bytes, the limit is {rules.document_bytes}")
     return value
 
 
-def _validate_and_measure(value: Any, what: str, depth: int) -> int:
+def _validate_and_measure(value: Any, field_name: str, depth: int) -> int:
     if depth < 0:
-        raise InvalidRequest(f"{what} is nested too deeply")
+        raise InvalidRequest(f"{field_name} is nested too deeply")
     match value:
         case str():
-            validate_text(value, what=what, limit=2**31)
+            validate_text(value, field_name=field_name, limit=2**31)
             return len(value.encode()) + 3
         case float() if not math.isfinite(value):
-            raise InvalidRequest(f"{what} contains a number that is not finite")
+            raise InvalidRequest(f"{field_name} contains a number that is not finite")
         case int() if not -(2**63) <= value < 2**63:
-            raise InvalidRequest(f"{what} contains a number beyond 64 bits")
+            raise InvalidRequest(f"{field_name} contains a number beyond 64 bits")
         case Mapping():
             return 2 + sum(
-                _validate_and_measure(key, what, depth) + _validate_and_measure(item, what, depth - 1)
+                _validate_and_measure(key, field_name, depth) + _validate_and_measure(item, field_name, depth - 1)
                 for key, item in value.items()
             )
         case list() | tuple():
-            return 2 + sum(_validate_and_measure(item, what, depth - 1) for item in value)
+            return 2 + sum(_validate_and_measure(item, field_name, depth - 1) for item in value)
         case None | bool() | int() | float():
             return 8
         case _:
-            raise InvalidRequest(f"{what} contains a value that is not valid JSON")
+            raise InvalidRequest(f"{field_name} contains a value that is not valid JSON")
 
 
 def validate_environment(env: Mapping[str, EnvValue], rules: Rules) -> Mapping[str, EnvValue]:
@@ -141,15 +143,15 @@ def validate_environment(env: Mapping[str, EnvValue], rules: Rules) -> Mapping[s
                 code="invalid_secret_name",
                 hint="use at most 128 letters, digits, '_', '.' or '-'",
             )
-    validate_document(env, what="env", rules=rules)
+    validate_document(env, field_name="env", rules=rules)
     return env
 
 
-def validate_name(text: str, *, what: str) -> str:
+def validate_name(text: str, *, field_name: str) -> str:
     """Return a valid pool, agent or workspace name, or raise `InvalidRequest`."""
     if not NAME_PATTERN.match(text):
         raise InvalidRequest(
-            f"'{text[:80]}' is not a valid {what} name",
+            f"'{text[:80]}' is not a valid {field_name} name",
             hint="lower-case letters, digits, '.', '_', '-'; at most 63 characters",
         )
     return text
@@ -171,27 +173,27 @@ def validate_priority(value: int) -> int:
     return value
 
 
-def validate_duration(seconds: float | None, *, what: str, rules: Rules, zero: bool = False) -> timedelta | None:
+def validate_duration(seconds: float | None, *, field_name: str, rules: Rules, zero: bool = False) -> timedelta | None:
     """Convert seconds to a duration, or raise `InvalidRequest` if out of range. Set `zero` to allow 0."""
     if seconds is None:
         return None
     if not math.isfinite(seconds) or seconds < 0 or (seconds == 0 and not zero):
-        raise InvalidRequest(f"{what} must be {'at least' if zero else 'more than'} 0 seconds")
+        raise InvalidRequest(f"{field_name} must be {'at least' if zero else 'more than'} 0 seconds")
     if seconds > rules.furthest.total_seconds():
-        raise InvalidRequest(f"{what} is longer than {rules.furthest.days} days")
+        raise InvalidRequest(f"{field_name} is longer than {rules.furthest.days} days")
     return timedelta(seconds=seconds)
 
 
-def validate_timestamp(value: datetime | None, *, what: str, now: datetime, rules: Rules) -> datetime | None:
+def validate_timestamp(value: datetime | None, *, field_name: str, now: datetime, rules: Rules) -> datetime | None:
     """Return the timestamp if it has a time zone and is in range, or raise `InvalidRequest`."""
     if value is None:
         return None
     if value.tzinfo is None:
-        raise InvalidRequest(f"{what} needs a time zone", hint="RFC 3339, e.g. 2030-01-31T12:00:00Z")
+        raise InvalidRequest(f"{field_name} needs a time zone", hint="RFC 3339, e.g. 2030-01-31T12:00:00Z")
     try:
         distance = abs(value - now)
     except OverflowError:
         distance = timedelta.max
     if distance > rules.furthest:
-        raise InvalidRequest(f"{what} is more than {rules.furthest.days} days from now")
+        raise InvalidRequest(f"{field_name} is more than {rules.furthest.days} days from now")
     return value

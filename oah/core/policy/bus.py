@@ -92,7 +92,7 @@ def validate_envelope(envelope: Envelope) -> Envelope:
     for name, limit in (("payload", MAX_PAYLOAD_BYTES), ("error_message", MAX_ERROR_BYTES)):
         value = getattr(envelope, name)
         if isinstance(value, str):
-            validate_text(value, what=name, limit=limit)
+            validate_text(value, field_name=name, limit=limit)
         elif value is not None or name not in _OPTIONAL:
             raise InvalidRequest(f"{name} must be text, got {type(value).__name__}", code="invalid_envelope")
     for name in ("created_at", "deadline"):

@@ -91,13 +91,13 @@ def find_child_limit_error(family: ParentCounts, bounds: ChildBounds) -> Request
     return None
 
 
-def resolve_parent(asked: str | None, own: RunId) -> RunId:
+def resolve_parent(requested: str | None, own: RunId) -> RunId:
     """Return the calling run as the parent of a new child.
 
     Raises:
         Forbidden: With code `not_its_child`, if a different parent was requested.
     """
-    if asked is not None and asked != own:
+    if requested is not None and requested != own:
         raise Forbidden(
             "a run key can only start children of its own run", code="not_its_child", hint="omit parent_run_id"
         )

@@ -51,11 +51,11 @@ class ClockState:
     hold_until: float = 0.0
     """CLOCK_BOOTTIME in seconds."""
     last_step: float = 0.0
-    blurred: bool = False
+    imprecise: bool = False
 
     def on_hold(self, boottime: float) -> bool:
         """Return whether recovery must be suspended."""
-        return self.blurred or boottime < self.hold_until
+        return self.imprecise or boottime < self.hold_until
 
 
 def create_clock_state(boottime: float, rules: Rules) -> ClockState:
@@ -66,7 +66,7 @@ def create_clock_state(boottime: float, rules: Rules) -> ClockState:
 def record_clock_sample(seen: ClockState, reading: ClockSample, rules: Rules) -> ClockState:
     """Add a sample and return the new state, suspending recovery if the clock has jumped."""
     if reading.uncertainty > rules.margin.total_seconds() / 2:
-        return ClockState(seen.samples, seen.hold_until, seen.last_step, blurred=True)
+        return ClockState(seen.samples, seen.hold_until, seen.last_step, imprecise=True)
     steps = [reading.drift_since(earlier) for earlier in seen.samples]
     step = max(steps, key=abs, default=0.0)
     oldest = reading.before - rules.lease.total_seconds()

@@ -143,8 +143,8 @@ def _parse_host(literal: str | None, name: str | None) -> str:
     return host
 
 
-def _invalid(why: str) -> InvalidRequest:
-    return InvalidRequest(f"invalid URL: {why}", code="invalid_url")
+def _invalid(reason: str) -> InvalidRequest:
+    return InvalidRequest(f"invalid URL: {reason}", code="invalid_url")
 
 
 def validate_target(where: Target, rules: Rules) -> None:

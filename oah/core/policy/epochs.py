@@ -42,7 +42,7 @@ class Unfinished:
 class Suspect:
     """The leader must replace the broker's epoch with a new one."""
 
-    why: EpochMismatch
+    reason: EpochMismatch
 
 
 Decision = Trusted | Unfinished | Suspect

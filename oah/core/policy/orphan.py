@@ -57,7 +57,7 @@ class Restore:
 class Wait:
     """Nothing to do now."""
 
-    why: str
+    reason: str
 
 
 Decision = Orphan | Restore | Wait

@@ -89,16 +89,18 @@ def evaluate_pressure(usage: Usage, rules: Rules, before: Pressure, *, now: floa
         if idle and resource in rules.soft and usage.has_room_for_a_run(resource):
             continue
         started_at = before.since.get(resource)
-        if _is_under_pressure(usage.get(resource), rules.threshold(resource), rules, begun=started_at, now=now):
+        if _is_under_pressure(usage.get(resource), rules.threshold(resource), rules, started=started_at, now=now):
             since[resource] = now if started_at is None else started_at
     return Pressure(since)
 
 
-def _is_under_pressure(value: float | None, threshold: float, rules: Rules, *, begun: float | None, now: float) -> bool:
+def _is_under_pressure(
+    value: float | None, threshold: float, rules: Rules, *, started: float | None, now: float
+) -> bool:
     if value is None or threshold <= 0:
         return False
-    if begun is None:
+    if started is None:
         return value >= threshold
-    if now - begun < rules.hold.total_seconds():
+    if now - started < rules.hold.total_seconds():
         return True
     return value >= threshold * (1 - rules.hysteresis)

@@ -60,9 +60,9 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class PruneStep:
-    """Delete records of kind `what` that are older than `age`."""
+    """Delete records of kind `kind` that are older than `age`."""
 
-    what: RetentionKind
+    kind: RetentionKind
     age: timedelta
 
 
@@ -89,7 +89,7 @@ def plan_pruning(rules: Rules) -> tuple[PruneStep, ...]:
         RetentionKind.WORKERS: rules.workers,
         RetentionKind.SCALE_DECISIONS: rules.scale_decisions,
     }
-    return tuple(PruneStep(what, age) for what, age in ages.items() if age is not None)
+    return tuple(PruneStep(kind, age) for kind, age in ages.items() if age is not None)
 
 
 def get_home_retention(rules: Rules) -> timedelta | None:

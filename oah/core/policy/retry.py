@@ -142,8 +142,8 @@ def apply_retry_options(rules: Rules, *overrides: RetryOptions) -> Rules:
     return rules
 
 
-def _or_default(wish: T | None, else_: T) -> T:
-    return else_ if wish is None else wish
+def _or_default(value: T | None, default: T) -> T:
+    return default if value is None else value
 
 
 ERROR_CODE_LABELS = frozenset(

@@ -226,8 +226,8 @@ class _RolloutPlanner:
             return "it is not accepting runs"
         lost = sorted(set(member.profiles) - set(successor.profiles))
         if lost:
-            why = "; ".join(f"{each} ({successor.withdrawn.get(each, 'unknown profile')})" for each in lost)
-            return f"it does not serve {why}"
+            reason = "; ".join(f"{each} ({successor.withdrawn.get(each, 'unknown profile')})" for each in lost)
+            return f"it does not serve {reason}"
         if self._rules.version is not None and successor.version != self._rules.version:
             return f"its version is {successor.version}, not {self._rules.version}"
         return None

@@ -39,7 +39,7 @@ class Member:
     name: str
     report: WorkerReport | None = None
     silent: timedelta = timedelta(0)
-    going: PendingRemoval | None = None
+    removal: PendingRemoval | None = None
     chosen: timedelta = timedelta(0)
 
     @property
@@ -75,22 +75,22 @@ def rank_for_removal(members: Sequence[Member], rules: Rules) -> list[str]:
     return [member.name for _, member in sorted(known, key=lambda each: (each[0], *_tiebreak_key(each[1])))]
 
 
-def can_remove(member: Member, rules: Rules, *, owns: bool, works: bool) -> bool:
+def can_remove(member: Member, rules: Rules, *, owns: bool, has_run: bool) -> bool:
     """Return whether a selected worker can be removed safely.
 
-    `owns` means that the store lists sessions owned by it, and `works` that one has an active run. Warm agents do not
+    `owns` means that the store lists sessions owned by it, and `has_run` that one has an active run. Warm agents do not
     block removal, because their sessions can continue elsewhere.
     """
-    if member.going is None:
+    if member.removal is None:
         return False
     if member.report is None:
         return member.silent >= rules.missing and not owns
-    return member.is_unschedulable and member.idle and not works
+    return member.is_unschedulable and member.idle and not has_run
 
 
 def _rank(member: Member, rules: Rules) -> _Rank | None:
-    if member.going is not None:
-        return _rank_pending_removal(member, member.going, rules)
+    if member.removal is not None:
+        return _rank_pending_removal(member, member.removal, rules)
     if member.report is None:
         return _Rank.SICK if member.silent >= rules.missing else None
     if member.is_unschedulable:
@@ -98,8 +98,8 @@ def _rank(member: Member, rules: Rules) -> _Rank | None:
     return _Rank.IDLE if member.idle else _Rank.BUSY
 
 
-def _rank_pending_removal(member: Member, going: PendingRemoval, rules: Rules) -> _Rank:
-    if going.removing:
+def _rank_pending_removal(member: Member, removal: PendingRemoval, rules: Rules) -> _Rank:
+    if removal.removing:
         return _Rank.REMOVING
     if member.report is not None and not member.idle and member.chosen >= rules.patience:
         return _Rank.STUCK

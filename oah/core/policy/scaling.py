@@ -86,11 +86,11 @@ class History:
 
     above: int = 0
     """Number of consecutive samples that suggested scaling up."""
-    lately: tuple[int, ...] = ()
+    recent_suggestions: tuple[int, ...] = ()
     """Sizes suggested by the last `down_window` reliable samples. A scale-down uses the largest."""
     last_up: float | None = None
     last_change: float | None = None
-    strained: float | None = None
+    last_overload: float | None = None
     """When the pool last proved too small: wait times forced extra growth, or it grew soon after shrinking."""
     started: bool = False
 
@@ -127,7 +127,7 @@ def decide(signals: Signals, rules: Rules, *, current: int, history: History, no
     if desired > current and (
         suggested > _clamp_size(_size_from_counts(pressures), rules) or _recently_scaled_down(history, rules, now)
     ):
-        after = replace(after, strained=now)
+        after = replace(after, last_overload=now)
     return Decision(desired, suggested, reason, replace(after, started=True), pressures)
 
 
@@ -155,7 +155,7 @@ def _clamp_timestamps(history: History, now: float) -> History:
         history,
         last_up=at_most(history.last_up),
         last_change=at_most(history.last_change),
-        strained=at_most(history.strained),
+        last_overload=at_most(history.last_overload),
     )
 
 
@@ -173,7 +173,7 @@ def _compute_pressures(signals: Signals, rules: Rules, *, current: int, history:
     unserved = signals.ready - signals.starting * rules.slots_per_unit  # starting units will take the rest
     if signals.sure and unserved > 0 and _busy_ratio(signals, rules) >= rules.busy_ratio:
         units |= _compute_wait_pressures(signals, rules, current)
-    if not _has_elapsed(history.strained, rules.memory, now) and rules.busy_ratio > 0:
+    if not _has_elapsed(history.last_overload, rules.memory, now) and rules.busy_ratio > 0:
         with_headroom = math.ceil(signals.running / (rules.slots_per_unit * rules.busy_ratio))
         units["memory"] = min(current, with_headroom)
     return units
@@ -208,8 +208,8 @@ def _has_elapsed(since: float | None, duration: timedelta, now: float) -> bool:
 def _stabilize(
     signals: Signals, rules: Rules, current: int, suggested: int, history: History, now: float
 ) -> tuple[int, Reason, History]:
-    recent = (*history.lately, suggested)[-max(1, rules.down_window) :] if signals.sure else ()
-    updated = replace(history, above=history.above + 1 if suggested > current else 0, lately=recent)
+    recent = (*history.recent_suggestions, suggested)[-max(1, rules.down_window) :] if signals.sure else ()
+    updated = replace(history, above=history.above + 1 if suggested > current else 0, recent_suggestions=recent)
     grown = replace(updated, above=0, last_up=now, last_change=now)
     if current < rules.minimum:
         return suggested, Reason.BOUNDS, grown
@@ -239,6 +239,6 @@ def _find_scale_up_hold(rules: Rules, current: int, seen: History, now: float) -
 def _find_scale_down_hold(signals: Signals, rules: Rules, current: int, seen: History, now: float) -> Reason | None:
     if not signals.sure:
         return Reason.BLIND_HOLD
-    if len(seen.lately) < rules.down_window or max(seen.lately) >= current:
+    if len(seen.recent_suggestions) < rules.down_window or max(seen.recent_suggestions) >= current:
         return Reason.WINDOW_HOLD
     return None if _has_elapsed(seen.last_change, rules.down_cooldown, now) else Reason.COOLDOWN_HOLD

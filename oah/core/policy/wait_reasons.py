@@ -90,10 +90,10 @@ class BlockingRun:
 
 @dataclass(frozen=True, slots=True)
 class CapUsage:
-    """A group's number of runs holding a slot (`active`) and its cap (`most`)."""
+    """A group's number of runs holding a slot (`active`) and its cap (`limit`)."""
 
     active: int
-    most: int
+    limit: int
     group: GroupKind = GroupKind.WORKSPACE
 
 
@@ -114,7 +114,7 @@ class View:
     over_budget_until: datetime | None = None
     caps: Sequence[CapUsage] = ()
     workers: Sequence[WorkerReport] = ()
-    broker_away: bool = False
+    broker_unavailable: bool = False
     rebuilding: bool = False
     leader: bool = True
 
@@ -184,7 +184,7 @@ def _check_budget(view: View) -> WaitReason | None:
 
 
 def _check_broker(view: View) -> WaitReason | None:
-    if view.broker_away:
+    if view.broker_unavailable:
         return WaitReason(WaitCode.BROKER_AWAY, "Redis is unavailable; dispatch resumes when it is back")
     if view.rebuilding:
         return WaitReason(WaitCode.REBUILDING, "the queues are being rebuilt")
@@ -192,7 +192,7 @@ def _check_broker(view: View) -> WaitReason | None:
 
 
 def _build_cap_reason(cap: CapUsage, lane: Lane) -> WaitReason:
-    data: dict[str, Any] = {"active": cap.active, "max_active_runs": cap.most}
+    data: dict[str, Any] = {"active": cap.active, "max_active_runs": cap.limit}
     if cap.group is GroupKind.WORKSPACE:
         return WaitReason(
             WaitCode.WORKSPACE_CAP, f"the workspace is at its concurrency limit ({cap.active} active)", data
@@ -224,7 +224,7 @@ def _check_workers(view: View) -> WaitReason:
         )
         data = {"lane": lane, "workers": len(serving), "withdrawn": reasons}
         return WaitReason(WaitCode.NO_WORKER, f"{text}{format_withdrawals(reasons)}", data)
-    full = next((cap for cap in view.caps if cap.active >= cap.most), None)
+    full = next((cap for cap in view.caps if cap.active >= cap.limit), None)
     if full is not None:
         return _build_cap_reason(full, view.lane)
     healthy = [w for w in accepting if not w.pressure]

@@ -36,7 +36,7 @@ class View:
     """Number of messages that are queued, due and not being delivered."""
     mode: WakeMode = WakeMode.LAZY
     is_open: bool = True
-    under_way: bool = False
+    in_progress: bool = False
     """Whether a wake is queued or running and has not made its final mailbox check."""
     run_next: bool = False
     """Whether a queued run is eligible to start."""
@@ -77,7 +77,7 @@ class Wake:
 class SkipWake:
     """Do not create a wake."""
 
-    why: WakeSkipReason
+    reason: WakeSkipReason
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,7 @@ def decide(view: View) -> Decision:
         return Undeliverable(SESSION_CLOSED)
     if view.had_turns and not view.alive and not view.resumable:
         return Undeliverable(UNRECOVERABLE)
-    if view.under_way:
+    if view.in_progress:
         return SkipWake(WakeSkipReason.UNDER_WAY)
     if view.run_next:
         return SkipWake(WakeSkipReason.RUN_NEXT)

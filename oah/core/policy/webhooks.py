@@ -83,7 +83,7 @@ class Rules:
     factor: float = 3.0
     longest: timedelta = timedelta(minutes=30)
     jitter: float = 0.2
-    longest_asked: timedelta = timedelta(hours=1)
+    max_retry_after: timedelta = timedelta(hours=1)
     """The longest ``Retry-After`` that is honoured."""
     pause: timedelta = timedelta(seconds=1)
     longest_pause: timedelta = timedelta(minutes=1)
@@ -135,7 +135,7 @@ def evaluate_delivery(
         return AbandonDelivery("test_failed" if testing else "exhausted")
     backoff = min(rules.first.total_seconds() * rules.factor ** (tries - 1), rules.longest.total_seconds())
     wait = timedelta(seconds=backoff * (1 - rules.jitter * chance))
-    return RetryDelivery(max(wait, min(retry_after or timedelta(0), rules.longest_asked)))
+    return RetryDelivery(max(wait, min(retry_after or timedelta(0), rules.max_retry_after)))
 
 
 def compute_endpoint_backoff(failed_rounds: int, rules: Rules) -> timedelta:

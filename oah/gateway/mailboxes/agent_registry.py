@@ -30,9 +30,9 @@ MAX_SCANNED_CARDS = 2_000
 class AgentRegistry:
     """Serves agent registry requests. Use only on the event loop thread."""
 
-    def __init__(self, mail: AsyncMailboxService, *, most_bytes: int) -> None:
+    def __init__(self, mail: AsyncMailboxService, *, max_bytes: int) -> None:
         self._mail = mail
-        self._max_item_bytes = most_bytes - responses.ENVELOPE_BYTES
+        self._max_item_bytes = max_bytes - responses.ENVELOPE_BYTES
 
     async def register(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]

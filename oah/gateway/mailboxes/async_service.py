@@ -70,14 +70,14 @@ class AsyncMailboxService:
 
     def __init__(
         self,
-        post: MailboxService,
+        service: MailboxService,
         store: MailboxStore,
         watch: MailboxWatcher,
         clock: Clock,
         ids: Ids,
         telemetry: Telemetry,
     ) -> None:
-        self.service = post
+        self.service = service
         self.telemetry = telemetry
         self.loop = asyncio.get_running_loop()
         self.holders: dict[str, ClientConnection] = {}
@@ -121,11 +121,11 @@ class AsyncMailboxService:
         return await self.call(self.service.send, batch)
 
     async def read(
-        self, mailbox_id: MailboxId, had: Watermarks, limit: int, priorities: Sequence[Priority], most_bytes: int
+        self, mailbox_id: MailboxId, watermarks: Watermarks, limit: int, priorities: Sequence[Priority], max_bytes: int
     ) -> list[Message]:
         """Read messages past the reader's watermarks. Raises `NotFound` if the mailbox is gone."""
         return await self.call(
-            self.service.read_messages, mailbox_id, had, limit=limit, priorities=priorities, most_bytes=most_bytes
+            self.service.read_messages, mailbox_id, watermarks, limit=limit, priorities=priorities, max_bytes=max_bytes
         )
 
     def record_push(self) -> None:
@@ -174,7 +174,7 @@ class AsyncMailboxService:
         *,
         limit: int,
         priorities: Sequence[Priority],
-        most_bytes: int,
+        max_bytes: int,
     ) -> list[LeasedMessage]:
         """Lease messages to a queue group member.
 
@@ -189,7 +189,7 @@ class AsyncMailboxService:
             holder,
             limit=limit,
             priorities=priorities,
-            most_bytes=most_bytes,
+            max_bytes=max_bytes,
         )
         if leased and client.close_reason is None:
             self._leased_batches += 1

@@ -28,9 +28,9 @@ MAX_TRACKED_LEASES = 100_000
 class FetchHandler:
     """Serves FETCH and ACK requests. Use only on the event loop thread."""
 
-    def __init__(self, mail: AsyncMailboxService, *, most_bytes: int) -> None:
+    def __init__(self, mail: AsyncMailboxService, *, max_bytes: int) -> None:
         self._mail = mail
-        self._max_item_bytes = most_bytes - responses.ENVELOPE_BYTES
+        self._max_item_bytes = max_bytes - responses.ENVELOPE_BYTES
         self._leases: OrderedDict[tuple[MailboxId, str, int], str] = OrderedDict()
 
     async def fetch(
@@ -64,9 +64,9 @@ class FetchHandler:
         self, connection: ClientConnection, mailbox: Mailbox, request: FetchRequest
     ) -> list[responses.ResponseBody]:
         budget = self._max_item_bytes
-        most_bytes = budget * 3 // 5  # leave room for base64 expansion
+        max_bytes = budget * 3 // 5  # leave room for base64 expansion
         if request.group_name is None:
-            return self._serialize_within(await self._read_unleased(mailbox, request, most_bytes), budget)
+            return self._serialize_within(await self._read_unleased(mailbox, request, max_bytes), budget)
         leased = await self._mail.lease(
             connection,
             connection.name + FETCH_HOLDER_SUFFIX,
@@ -74,21 +74,21 @@ class FetchHandler:
             request.group_name,
             limit=request.config.num_msgs,
             priorities=tuple(Priority),
-            most_bytes=most_bytes,
+            max_bytes=max_bytes,
         )
         for each in leased:
             self._track_lease(mailbox.id, request.group_name, each)
         items = [responses.serialize_message(each.message, attempt=each.attempt) for each in leased]
-        fitting, complete = responses.fit_items(items, budget, least=1)
+        fitting, complete = responses.fit_items(items, budget, minimum=1)
         if not complete:
             await self._mail.release_undelivered(mailbox.id, leased[len(fitting) :])
         return list(fitting)
 
     @staticmethod
     def _serialize_within(messages: list[Message], budget: int) -> list[responses.ResponseBody]:
-        return list(responses.fit_items(map(responses.serialize_message, messages), budget, least=1)[0])
+        return list(responses.fit_items(map(responses.serialize_message, messages), budget, minimum=1)[0])
 
-    async def _read_unleased(self, mailbox: Mailbox, request: FetchRequest, most_bytes: int) -> list[Message]:
+    async def _read_unleased(self, mailbox: Mailbox, request: FetchRequest, max_bytes: int) -> list[Message]:
         """Read messages without leasing them, for a FETCH that names no group."""
         watermarks = Watermarks()
         if request.deliver == "from_id":
@@ -97,9 +97,9 @@ class FetchHandler:
             watermarks = Watermarks(dict.fromkeys(Priority, await self._get_last_seq(mailbox) - 1))
         if request.deliver == "from_time" and request.from_time is not None:
             return await self._read_since(
-                mailbox, datetime.fromtimestamp(request.from_time, UTC), request.config.num_msgs, most_bytes
+                mailbox, datetime.fromtimestamp(request.from_time, UTC), request.config.num_msgs, max_bytes
             )
-        return await self._mail.read(mailbox.id, watermarks, request.config.num_msgs, tuple(Priority), most_bytes)
+        return await self._mail.read(mailbox.id, watermarks, request.config.num_msgs, tuple(Priority), max_bytes)
 
     async def _read_since(self, mailbox: Mailbox, cutoff: datetime, limit: int, max_bytes: int) -> list[Message]:
         """Read the first messages that were sent at or after `cutoff`."""

@@ -57,23 +57,25 @@ class MailboxHandler:
         return self._schedule_request(connection, command, request)
 
     @staticmethod
-    def _check_access(identity: Identity | None, asked: RequestSubject) -> RequestError | None:
+    def _check_access(identity: Identity | None, request_subject: RequestSubject) -> RequestError | None:
         if identity is None:
             return Forbidden("an API key is required")
-        if not identity.writes and asked.verb not in (Verb.LIST, Verb.QUERY, Verb.DISCOVER):
+        if not identity.writes and request_subject.verb not in (Verb.LIST, Verb.QUERY, Verb.DISCOVER):
             return Forbidden("the API key is read-only")
-        if asked.address and not identity.can_access(asked.address):
+        if request_subject.address and not identity.can_access(request_subject.address):
             return Forbidden("session mailboxes require an API key")
-        if asked.verb is not Verb.SEND and not identity.can_read(asked.address):
-            return NotFound(f"mailbox {asked.address} not found", code="mailbox_not_found")
+        if request_subject.verb is not Verb.SEND and not identity.can_read(request_subject.address):
+            return NotFound(f"mailbox {request_subject.address} not found", code="mailbox_not_found")
         return None
 
-    def _send(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> Awaitable[None] | None:
+    def _send(
+        self, connection: ClientConnection, command: Publish, request_subject: RequestSubject
+    ) -> Awaitable[None] | None:
         identity = connection.identity
         assert identity is not None
         try:
             message = message_codec.decode_publish(
-                asked, command, workspace_id=identity.workspace_id, sender=identity.by, agent=identity.sender
+                request_subject, command, workspace_id=identity.workspace_id, sender=identity.by, agent=identity.sender
             )
         except RequestError as error:
             self._reject(connection, command, responses.build_error(error))
@@ -83,7 +85,7 @@ class MailboxHandler:
 
         def then(answer: SendReceipt | OahError) -> None:
             connection.finish_send(size)
-            self._send_receipt(connection, command, asked.era, answer)
+            self._send_receipt(connection, command, request_subject.era, answer)
 
         self._writer.submit(message, then)
         waiting = connection.begin_send(size)
@@ -113,19 +115,23 @@ class MailboxHandler:
         else:
             connection.write(frames.encode_publish_denied(command.subject))
 
-    async def _schedule_request(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> None:
+    async def _schedule_request(
+        self, connection: ClientConnection, command: Publish, request_subject: RequestSubject
+    ) -> None:
         await connection.wait_for_sends()  # let the client read its own writes
-        waiting = self._execute_request(connection, command, asked)
-        if asked.verb is Verb.FETCH and not connection.verbose and connection.run_concurrently(waiting):
+        waiting = self._execute_request(connection, command, request_subject)
+        if request_subject.verb is Verb.FETCH and not connection.verbose and connection.run_concurrently(waiting):
             return  # the fetch may be waiting for this client's next message
         await waiting
 
-    async def _execute_request(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> None:
+    async def _execute_request(
+        self, connection: ClientConnection, command: Publish, request_subject: RequestSubject
+    ) -> None:
         identity = connection.identity
         assert identity is not None
-        verb = asked.verb.name.lower()
+        verb = request_subject.verb.name.lower()
         try:
-            answer = await self._requests.execute(identity, connection, asked, command.payload)
+            answer = await self._requests.execute(identity, connection, request_subject, command.payload)
         except RequestError as error:
             answer, result = responses.build_error(error), "refused"
         except Unavailable as error:

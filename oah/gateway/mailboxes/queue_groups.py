@@ -122,7 +122,7 @@ class QueueGroup:
             key.name,
             limit=limit,
             priorities=key.priorities,
-            most_bytes=MAX_READ_BYTES,
+            max_bytes=MAX_READ_BYTES,
         )
 
     def _next_member(self) -> Subscription | None:

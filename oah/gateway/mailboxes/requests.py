@@ -28,11 +28,11 @@ LIST_PAGE_SIZE = 1_000
 class MailboxRequests:
     """Dispatches requests by verb. Use only on the event loop thread."""
 
-    def __init__(self, mail: AsyncMailboxService, *, most_bytes: int) -> None:
+    def __init__(self, mail: AsyncMailboxService, *, max_bytes: int) -> None:
         self._mail = mail
-        self._max_item_bytes = most_bytes - responses.ENVELOPE_BYTES
-        self._fetches = FetchHandler(mail, most_bytes=most_bytes)
-        self._registry = AgentRegistry(mail, most_bytes=most_bytes)
+        self._max_item_bytes = max_bytes - responses.ENVELOPE_BYTES
+        self._fetches = FetchHandler(mail, max_bytes=max_bytes)
+        self._registry = AgentRegistry(mail, max_bytes=max_bytes)
         self._handlers: Mapping[
             Verb, Callable[[Identity, RequestSubject, Mapping[str, Any]], Awaitable[responses.ResponseBody]]
         ] = {
@@ -48,7 +48,7 @@ class MailboxRequests:
         }
 
     async def execute(
-        self, identity: Identity, connection: ClientConnection, asked: RequestSubject, payload: bytes
+        self, identity: Identity, connection: ClientConnection, request_subject: RequestSubject, payload: bytes
     ) -> responses.ResponseBody:
         """Execute a request and return its response.
 
@@ -57,10 +57,10 @@ class MailboxRequests:
             Unavailable: If the store cannot be reached.
         """
         body = bodies.parse_body(payload)
-        if asked.verb is Verb.FETCH:
-            mailbox = await self._get_mailbox(identity, asked.address)
+        if request_subject.verb is Verb.FETCH:
+            mailbox = await self._get_mailbox(identity, request_subject.address)
             return await self._fetches.fetch(connection, mailbox, validate(bodies.FetchRequest, body))
-        return await self._handlers[asked.verb](identity, asked, body)
+        return await self._handlers[request_subject.verb](identity, request_subject, body)
 
     async def _get_mailbox(self, identity: Identity, address: str) -> Mailbox:
         return await self._mail.call(self._mail.service.mailbox, identity.workspace_id, address)
@@ -86,8 +86,10 @@ class MailboxRequests:
         )
         return responses.build_create_response(created.mailbox, new=created.new)
 
-    async def _list(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> responses.ResponseBody:
-        mailbox = await self._get_mailbox(identity, asked.address)
+    async def _list(
+        self, identity: Identity, request_subject: RequestSubject, body: Mapping[str, Any]
+    ) -> responses.ResponseBody:
+        mailbox = await self._get_mailbox(identity, request_subject.address)
         request = validate(bodies.ListRequest, body)
         cursor, limit = request.cursor, request.limit
         budget = self._max_item_bytes
@@ -100,7 +102,7 @@ class MailboxRequests:
                 limit=min(LIST_PAGE_SIZE, limit - len(found)),
             )
             items, complete = responses.fit_items(
-                map(responses.serialize_metadata, page.items), budget, least=0 if found else 1
+                map(responses.serialize_metadata, page.items), budget, minimum=0 if found else 1
             )
             if not items and not complete:
                 break
@@ -114,26 +116,29 @@ class MailboxRequests:
             if cursor is None or len(found) >= limit:
                 break
         more = {} if cursor is None else {"next_cursor": cursor}
-        return responses.build_success(asked.era, mail_id=mailbox.address, messages=found, **more)
+        return responses.build_success(request_subject.era, mail_id=mailbox.address, messages=found, **more)
 
     async def _delete(
-        self, identity: Identity, asked: RequestSubject, _body: Mapping[str, Any]
+        self, identity: Identity, request_subject: RequestSubject, _body: Mapping[str, Any]
     ) -> responses.ResponseBody:
-        if not (asked.number.isascii() and asked.number.isdigit()) or len(asked.number) > 18:
-            raise InvalidRequest(f"invalid msg_id: {asked.number}")
-        mailbox = await self._get_mailbox(identity, asked.address)
-        deleted = await self._mail.call(self._mail.service.delete, mailbox.id, int(asked.number))
-        return responses.build_success(asked.era, deleted=deleted)
+        if (
+            not (request_subject.number.isascii() and request_subject.number.isdigit())
+            or len(request_subject.number) > 18
+        ):
+            raise InvalidRequest(f"invalid msg_id: {request_subject.number}")
+        mailbox = await self._get_mailbox(identity, request_subject.address)
+        deleted = await self._mail.call(self._mail.service.delete, mailbox.id, int(request_subject.number))
+        return responses.build_success(request_subject.era, deleted=deleted)
 
     async def _query(
-        self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]
+        self, identity: Identity, request_subject: RequestSubject, body: Mapping[str, Any]
     ) -> responses.ResponseBody:
-        mailbox = await self._get_mailbox(identity, asked.address)
+        mailbox = await self._get_mailbox(identity, request_subject.address)
         items = []
         for seq in await self._find_messages(mailbox.id, validate(bodies.QueryRequest, body)):
             if (item := await self._load_message(mailbox.id, seq)) is not None:
                 items.append(item)
-        fitting, _ = responses.fit_items(items, self._max_item_bytes, least=1)
+        fitting, _ = responses.fit_items(items, self._max_item_bytes, minimum=1)
         return responses.build_success(ProtocolVersion.PULL, messages=fitting)
 
     async def _find_messages(self, mailbox_id: MailboxId, query: bodies.QueryRequest) -> list[int]:
@@ -161,8 +166,10 @@ class MailboxRequests:
         except NotFound:  # removed since it was listed
             return None
 
-    async def _ack(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> responses.ResponseBody:
-        mailbox = await self._get_mailbox(identity, asked.address)
+    async def _ack(
+        self, identity: Identity, request_subject: RequestSubject, body: Mapping[str, Any]
+    ) -> responses.ResponseBody:
+        mailbox = await self._get_mailbox(identity, request_subject.address)
         request = validate(bodies.AckRequest, body)
         await self._fetches.ack(mailbox, request.group_name, request.msg_id)
         return responses.build_success(ProtocolVersion.PULL)

@@ -50,10 +50,10 @@ class Subscribe:
 
 @dataclass(frozen=True, slots=True)
 class Unsubscribe:
-    """`UNSUB`. If `most` is set, it takes effect after that many messages in total have been delivered."""
+    """`UNSUB`. If `max_messages` is set, it takes effect after that many messages in total have been delivered."""
 
     sid: str
-    most: int | None = None
+    max_messages: int | None = None
 
 
 Command = Connect | Ping | Pong | Publish | Subscribe | Unsubscribe

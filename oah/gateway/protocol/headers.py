@@ -59,8 +59,8 @@ def _is_user_header(line: bytes) -> bool:
     return name.strip().decode("utf-8", UTF8_ERRORS) not in RESERVED_HEADERS
 
 
-def build_header_block(lines: bytes = b"", ours: Iterable[tuple[str, str]] = (), *, status: str = "") -> bytes:
+def build_header_block(lines: bytes = b"", extra_headers: Iterable[tuple[str, str]] = (), *, status: str = "") -> bytes:
     """Build a header block from the gateway's headers and stored CRLF-terminated `lines`."""
-    encoded = "".join(f"{name}: {value}\r\n" for name, value in ours).encode("utf-8", UTF8_ERRORS)
+    encoded = "".join(f"{name}: {value}\r\n" for name, value in extra_headers).encode("utf-8", UTF8_ERRORS)
     begin = VERSION_LINE + (b" " + status.encode() if status else b"")
     return begin + b"\r\n" + encoded + lines + b"\r\n"

@@ -17,7 +17,12 @@ MAX_DURATION_SECONDS = 10**9
 
 
 def decode_publish(
-    asked: RequestSubject, command: Publish, *, workspace_id: WorkspaceId, sender: str, agent: Sender | None = None
+    request_subject: RequestSubject,
+    command: Publish,
+    *,
+    workspace_id: WorkspaceId,
+    sender: str,
+    agent: Sender | None = None,
 ) -> OutgoingMessage:
     """Convert a publish to an outgoing message.
 
@@ -27,15 +32,15 @@ def decode_publish(
         InvalidRequest: If a priority, TTL or delay header is invalid.
     """
     pairs = headers.parse_headers(command.headers) if command.headers else []
-    priority = asked.priority
+    priority = request_subject.priority
     if priority is None:
-        word = headers.get_header(pairs, headers.PRIORITY)
-        priority = Priority.NORMAL if word is None else parse_priority(word)
+        priority_name = headers.get_header(pairs, headers.PRIORITY)
+        priority = Priority.NORMAL if priority_name is None else parse_priority(priority_name)
     tags = headers.get_header(pairs, headers.TAGS)
-    to_agent = asked.address.startswith(SESSION_PREFIX)
+    to_agent = request_subject.address.startswith(SESSION_PREFIX)
     return OutgoingMessage(
         workspace_id=workspace_id,
-        address=asked.address,
+        address=request_subject.address,
         payload=command.payload,
         priority=priority,
         headers=headers.extract_user_headers(command.headers) if command.headers else b"",

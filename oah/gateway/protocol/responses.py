@@ -106,15 +106,15 @@ def serialize_message(message: Message, *, attempt: int | None = None) -> Respon
     return fields
 
 
-def fit_items(items: Iterable[ResponseBody], budget: int, *, least: int = 0) -> tuple[Sequence[ResponseBody], bool]:
+def fit_items(items: Iterable[ResponseBody], budget: int, *, minimum: int = 0) -> tuple[Sequence[ResponseBody], bool]:
     """Return the leading items that fit in `budget` bytes, and whether all of them did.
 
-    The first `least` items are included regardless of size.
+    The first `minimum` items are included regardless of size.
     """
     found: list[ResponseBody] = []
     for item in items:
         budget -= len(encode_response(item)) + 1
-        if budget < 0 and len(found) >= least:
+        if budget < 0 and len(found) >= minimum:
             return found, False
         found.append(item)
     return found, True

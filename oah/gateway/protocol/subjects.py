@@ -89,12 +89,20 @@ def is_mailbox_subject(subject: str) -> bool:
 
 def is_literal(subject: str) -> bool:
     """Return whether the subject is valid for publishing, which excludes wildcards."""
-    return bool(subject) and len(subject) <= MAX_SUBJECT_LENGTH and _are_valid_tokens(subject.split("."), wild=False)
+    return (
+        bool(subject)
+        and len(subject) <= MAX_SUBJECT_LENGTH
+        and _are_valid_tokens(subject.split("."), allow_wildcards=False)
+    )
 
 
 def is_pattern(subject: str) -> bool:
     """Return whether the subject is valid for subscribing."""
-    return bool(subject) and len(subject) <= MAX_SUBJECT_LENGTH and _are_valid_tokens(subject.split("."), wild=True)
+    return (
+        bool(subject)
+        and len(subject) <= MAX_SUBJECT_LENGTH
+        and _are_valid_tokens(subject.split("."), allow_wildcards=True)
+    )
 
 
 def has_literal_prefix(pattern: str) -> bool:
@@ -103,9 +111,9 @@ def has_literal_prefix(pattern: str) -> bool:
     return len(tokens) >= LITERAL_TOKENS and not {"*", ">"} & set(tokens[:LITERAL_TOKENS])
 
 
-def _are_valid_tokens(tokens: Sequence[str], *, wild: bool) -> bool:
+def _are_valid_tokens(tokens: Sequence[str], *, allow_wildcards: bool) -> bool:
     for at, token in enumerate(tokens):
-        if not token or (token in ("*", ">") and not wild) or (token == ">" and at < len(tokens) - 1):
+        if not token or (token in ("*", ">") and not allow_wildcards) or (token == ">" and at < len(tokens) - 1):
             return False
     return True
 

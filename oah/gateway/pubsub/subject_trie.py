@@ -20,11 +20,11 @@ L = TypeVar("L", bound=Listener)
 
 
 class _Node(Generic[L]):
-    __slots__ = ("here", "next")
+    __slots__ = ("listeners", "next")
 
     def __init__(self) -> None:
         self.next: dict[str, _Node[L]] = {}
-        self.here: dict[int, L] = {}
+        self.listeners: dict[int, L] = {}
 
 
 class SubjectTrie(Generic[L]):
@@ -42,8 +42,8 @@ class SubjectTrie(Generic[L]):
         node = self._root
         for token in listener.subject.split("."):
             node = node.next.setdefault(token, _Node())
-        if id(listener) not in node.here:
-            node.here[id(listener)] = listener
+        if id(listener) not in node.listeners:
+            node.listeners[id(listener)] = listener
             self._count += 1
 
     def remove(self, listener: L) -> None:
@@ -55,11 +55,11 @@ class SubjectTrie(Generic[L]):
             if node is None:
                 return
             path.append(node)
-        if path[-1].here.pop(id(listener), None) is None:
+        if path[-1].listeners.pop(id(listener), None) is None:
             return
         self._count -= 1
         for token, node, parent in zip(reversed(tokens), reversed(path), reversed(path[:-1]), strict=False):
-            if node.here or node.next:
+            if node.listeners or node.next:
                 return
             del parent.next[token]
 
@@ -86,11 +86,11 @@ class SubjectTrie(Generic[L]):
 
 def _walk(node: _Node[L], tokens: list[str], at: int) -> Iterator[L]:
     if at == len(tokens):
-        yield from node.here.values()
+        yield from node.listeners.values()
         return
     rest = node.next.get(">")
     if rest is not None:
-        yield from rest.here.values()
+        yield from rest.listeners.values()
     for token in (tokens[at], "*"):
         branch = node.next.get(token)
         if branch is not None:

@@ -33,7 +33,6 @@ from oah.ports.broker.types import (
     EnqueueRequest,
     EnsureRequest,
     ExpiredLease,
-    FreeAndClaimReply,
     FreeRequest,
     FreeResult,
     GroupCap,
@@ -87,7 +86,6 @@ __all__ = [
     "RestoreRequest",
     "TargetPlacement",
     "TickReply",
-    "FreeAndClaimReply",
     "UnbindRequest",
     "WakeKind",
     "WorkspaceLimit",
@@ -134,26 +132,18 @@ class PoisonValue:
 class BrokerDispatch(Protocol):
     """Dispatch operations, implemented as atomic scripts."""
 
-    def enqueue(self, epoch: EpochId, hears: Sequence[EnqueueRequest], *, quick: bool = False) -> list[PlacementResult]:
+    def enqueue(
+        self, epoch: EpochId, requests: Sequence[EnqueueRequest], *, fail_fast: bool = False
+    ) -> list[PlacementResult]:
         """Enqueue runs and return the placement of each session.
 
-        Set `quick` on a request path to give up after `submit_timeout`. The relay enqueues any missed runs.
+        Set `fail_fast` on a request path to give up after `submit_timeout`. The relay enqueues any missed runs.
         """
         ...
 
     def ensure(self, epoch: EpochId, sessions: Sequence[EnsureRequest]) -> list[PlacementResult]: ...
     def hold(self, epoch: EpochId, holds: Sequence[HoldRequest]) -> list[Placement]: ...
     def claim(self, epoch: EpochId, request: ClaimRequest) -> ClaimReply: ...
-    def free_and_claim(
-        self,
-        epoch: EpochId,
-        frees: Sequence[FreeRequest],
-        request: ClaimRequest,
-        *,
-        heads: Sequence[SessionId] = (),
-    ) -> FreeAndClaimReply:
-        """Run `pop_run_hints` for `heads`, then `free`, then `claim`, in one round trip."""
-        ...
 
     def renew(
         self,
@@ -244,10 +234,10 @@ class BrokerNotifications(Protocol):
         """
         ...
 
-    def notify_workers(self, workers: Iterable[WorkerId], *, quick: bool = False) -> None:
+    def notify_workers(self, workers: Iterable[WorkerId], *, fail_fast: bool = False) -> None:
         """Prompt workers to poll by pushing `look` onto their control lists.
 
-        Set `quick` on a request path to give up after `submit_timeout`.
+        Set `fail_fast` on a request path to give up after `submit_timeout`.
         """
         ...
 

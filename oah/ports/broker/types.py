@@ -12,7 +12,6 @@ from oah.core.model.lane import Lane
 from oah.core.model.record import record
 from oah.core.model.run import ReadyClass
 from oah.core.model.session import HoldReason, Placement
-from oah.errors import OahError
 
 
 @record
@@ -98,7 +97,7 @@ class ClaimReply:
     sessions: tuple[ClaimedSession, ...]
     more_left: bool
     next_due_in: timedelta | None
-    ticked_ago: timedelta | None
+    tick_age: timedelta | None
     """Time since the last `tick`, by the broker's clock. After 2 s, a worker's listener runs the tick itself."""
 
 
@@ -124,13 +123,13 @@ class RenewReply:
     """Result of renewing a worker's leases, with `states` in lease-table order.
 
     `returned` lists sessions from earlier claims that the worker owned but did not list; they are ready again.
-    `strangers` lists such sessions that are parked. These stay parked until the worker restores them or passes them as
+    `unknown_sessions` lists the parked ones. These stay parked until the worker restores them or passes them as
     `agentless` in its next renewal.
     """
 
     states: tuple[RenewalStatus, ...]
     returned: tuple[SessionId, ...] = ()
-    strangers: tuple[SessionId, ...] = ()
+    unknown_sessions: tuple[SessionId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +144,7 @@ class RestoreRequest:
     workspace_id: WorkspaceId
     ready_class: ReadyClass
     life: timedelta
-    over: ClaimToken | None = None
+    replaces: ClaimToken | None = None
     """A token that may be overwritten: that of the caller's own claim, which found an active run."""
 
 
@@ -182,16 +181,6 @@ class FreeResult:
 
     place: Placement | None
     owner: WorkerId | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class FreeAndClaimReply:
-    """Result of `free_and_claim`: the new placements, and either the claim result or its error."""
-
-    freed: tuple[FreeResult, ...]
-    claim: ClaimReply | None
-    refused: OahError | None = None
-    """`Rebuilding` or `Backpressure` if the sessions were freed but the claim was rejected."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,7 +287,7 @@ class GroupCap:
     """Maximum number of a group's sessions that may hold a slot; 0 pauses it. Workspaces use `WorkspaceLimit`."""
 
     group: Group
-    most: int
+    limit: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -146,10 +146,6 @@ class JobStore(Protocol):
         """
         ...
 
-    def touch_job(self, fence: JobFence) -> bool:
-        """Update the job's `seen_at`. Return False if it has ended or has a different holder."""
-        ...
-
     def release_job(self, fence: JobFence) -> None:
         """Release the job so that the next holder resumes at its cursor."""
         ...

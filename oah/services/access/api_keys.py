@@ -45,7 +45,7 @@ def create(
 
     Raises `InvalidRequest`, `NotFound` for an unknown workspace, or `Unavailable`.
     """
-    admission.validate_text(name, what="name", limit=200, empty=False)
+    admission.validate_text(name, field_name="name", limit=200, empty=False)
     if not scopes:
         raise InvalidRequest("an API key needs at least one scope", hint="read, run, operate or admin")
     if (Scope.ADMIN in scopes) != (workspace_id is None):

@@ -39,7 +39,7 @@ def create(
     by: str = "system",
 ) -> Workspace:
     """Create a workspace. Raises `InvalidRequest`, or `Conflict` if the name is taken."""
-    admission.validate_name(name, what="workspace")
+    admission.validate_name(name, field_name="workspace")
     _validate_bounds(
         {
             "weight": weight,

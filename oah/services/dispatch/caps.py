@@ -37,7 +37,7 @@ class DispatchLimits:
         )
         caps = {cap.group: cap.max_active_runs for cap in pauses.list_caps()}
         caps |= {group: 0 for group in paused if group.kind is not GroupKind.WORKSPACE}
-        return cls(workspaces, tuple(GroupCap(group, most) for group, most in sorted(caps.items())))
+        return cls(workspaces, tuple(GroupCap(group, limit) for group, limit in sorted(caps.items())))
 
 
 def sync_limits(pause_store: PauseStore, access_store: AccessStore, broker: Broker, epoch: EpochId) -> DispatchLimits:
@@ -68,7 +68,7 @@ class LimitSync:
     pause_store: PauseStore
     access_store: AccessStore
     broker: Broker
-    _told: object = None
+    _published: object = None
 
     def __call__(self, epoch: EpochId) -> bool:
         """Sync the limits if they or the epoch changed, and return whether a sync was needed."""
@@ -78,11 +78,11 @@ class LimitSync:
             self.pause_store.list_caps(),
             self.pause_store.list_over_budget(),
         )
-        if rows == self._told:
+        if rows == self._published:
             return False
-        self._told = None
+        self._published = None
         sync_limits(self.pause_store, self.access_store, self.broker, epoch)
-        self._told = rows
+        self._published = rows
         return True
 
 
@@ -101,14 +101,14 @@ class RecomputeCaps:
         groups = [ALL, *(group_for_workspace(w.workspace_id) for w in limits.workspaces)]
         groups += [cap.group for cap in limits.groups if cap.group.kind is GroupKind.PROFILE]
         counted = dict(zip(groups, self.broker.list_active_sessions(groups), strict=True))
-        everywhere = sorted({session for sessions in counted.values() for session in sessions})
-        owned = {row.session_id for row in self.store.owners.get_owners(everywhere)} if everywhere else set()
+        all_sessions = sorted({session for sessions in counted.values() for session in sessions})
+        owned = {row.session_id for row in self.store.owners.get_owners(all_sessions)} if all_sessions else set()
         missing = {group: frozenset(sessions) - owned for group, sessions in counted.items() if sessions}
         dropped: set[SessionId] = set()
         for group, sessions in missing.items():
-            twice = sessions & self._missing.get(group, frozenset())
-            if twice and self.broker.drop_active(epoch, group, sorted(twice)):
-                dropped |= twice
+            confirmed_missing = sessions & self._missing.get(group, frozenset())
+            if confirmed_missing and self.broker.drop_active(epoch, group, sorted(confirmed_missing)):
+                dropped |= confirmed_missing
         self._missing = missing
         if dropped:
             self.telemetry.count("oah_reconcile_repairs_total", len(dropped), repair="cap")

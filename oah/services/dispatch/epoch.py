@@ -74,10 +74,10 @@ class EpochTracker:
             view = self._broker.read_epoch()
             known = view.id is not None and view.id != newest and self._store.has_epoch(view.id)
             decision = evaluate_epoch(view, newest, known=known)
-            again = self._store.current_epoch() if isinstance(decision, Suspect) else newest
-            if again == newest:
+            rechecked = self._store.current_epoch() if isinstance(decision, Suspect) else newest
+            if rechecked == newest:
                 break
-            newest = again
+            newest = rechecked
         self._current = newest
         return EpochCheck(decision, view, newest)
 
@@ -94,7 +94,7 @@ class EpochTracker:
         self._current = new
         if not self._broker.mint(new, seen=checked.view.id):
             return None
-        reason = checked.decision.why
+        reason = checked.decision.reason
         self._telemetry.count("oah_epochs_minted_total", reason=str(reason))
         decisions.record("epoch", new, "minted", str(reason))
         return new

@@ -51,7 +51,7 @@ class HostAffinity:
             return 0
         lanes = sorted({each.lane for each in bound if each.lane.host})
         ages = dict(zip(lanes, self.broker.time_since_served(lanes), strict=True)) if lanes else {}
-        gone = {lane for lane in lanes if self._is_gone(ages[lane], unheard=True)}
+        gone = {lane for lane in lanes if self._is_gone(ages[lane], if_never_seen=True)}
         lost = [(each.session_id, each.lane.host) for each in bound if each.lane in gone]
         self.store.unbind_homes(lost)
         waits = [
@@ -69,7 +69,7 @@ class HostAffinity:
         """Return lanes whose host timed out. Unknown hosts are excluded, because Redis may have been flushed."""
         known = sorted(set(lanes))
         ages = self.broker.time_since_served(known)
-        return {lane for lane, age in zip(known, ages, strict=True) if self._is_gone(age, unheard=False)}
+        return {lane for lane, age in zip(known, ages, strict=True) if self._is_gone(age, if_never_seen=False)}
 
-    def _is_gone(self, age: timedelta | None, *, unheard: bool) -> bool:
-        return unheard if age is None else age >= self.wait
+    def _is_gone(self, age: timedelta | None, *, if_never_seen: bool) -> bool:
+        return if_never_seen if age is None else age >= self.wait

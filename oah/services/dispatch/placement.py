@@ -103,8 +103,8 @@ class SessionPlacement:
         self,
         epoch: EpochId,
         rows: Sequence[OwnerRow],
-        lives: Mapping[SessionId, timedelta],
-        over: Mapping[SessionId, ClaimToken] | None = None,
+        ttls: Mapping[SessionId, timedelta],
+        replaces: Mapping[SessionId, ClaimToken] | None = None,
     ) -> list[bool]:
         """Restore leases for SQL owner rows, then release any whose row disappeared meanwhile."""
         if not rows:
@@ -120,8 +120,8 @@ class SessionPlacement:
                     lane=row.lane,
                     workspace_id=row.workspace_id,
                     ready_class=row.ready_class or ReadyClass.INTERACTIVE,
-                    life=lives[row.session_id],
-                    over=(over or {}).get(row.session_id),
+                    life=ttls[row.session_id],
+                    replaces=(replaces or {}).get(row.session_id),
                 )
                 for row in rows
             ],

@@ -67,10 +67,10 @@ class SettleRuns:
         batch: Sequence[Settlement],
         replies: list[RunTransitionResult],
         chosen: Sequence[int],
-        ask: Callable[[Sequence[Settlement]], list[RunTransitionResult]],
+        write: Callable[[Sequence[Settlement]], list[RunTransitionResult]],
     ) -> None:
         if chosen:
-            for index, reply in zip(chosen, ask([batch[i] for i in chosen]), strict=True):
+            for index, reply in zip(chosen, write([batch[i] for i in chosen]), strict=True):
                 replies[index] = reply
 
     def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
@@ -85,12 +85,12 @@ class SettleRuns:
                 self.telemetry.count("oah_writes_refused_total", write="release")
         return replies
 
-    def record_questions(self, asked: Sequence[NewQuestion]) -> list[RecordedQuestion]:
+    def record_questions(self, questions: Sequence[NewQuestion]) -> list[RecordedQuestion]:
         """Record questions and mark their runs as waiting. Keys make retrying after `Unavailable` safe."""
         try:
-            return self.store.questions.record_questions(asked)
+            return self.store.questions.record_questions(questions)
         except InDoubt:
-            return self.store.questions.record_questions(asked)
+            return self.store.questions.record_questions(questions)
 
     def record_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
         """Append `run.output` events and count the writes that the fence rejects."""

@@ -156,8 +156,8 @@ class StartRuns:
     def _restore(self, claims: Sequence[tuple[SessionId, ClaimToken]]) -> None:
         if not claims:
             return
-        over = dict(claims)
-        owners = {row.session_id: row for row in self.store.owners.get_owners(list(over))}
+        replaces = dict(claims)
+        owners = {row.session_id: row for row in self.store.owners.get_owners(list(replaces))}
         restores = [
             RestoreRequest(
                 session_id=row.session_id,
@@ -168,7 +168,7 @@ class StartRuns:
                 workspace_id=row.workspace_id,
                 ready_class=row.ready_class or ReadyClass.INTERACTIVE,
                 life=max(self.lease - row.age, timedelta(0)),
-                over=over[row.session_id],
+                replaces=replaces[row.session_id],
             )
             for row in owners.values()
         ]

@@ -84,4 +84,4 @@ def send_commands(
 def notify_workers(broker: Broker, workers: Sequence[WorkerId]) -> None:
     """Ask workers to poll for commands. If this fails, they poll on their next heartbeat."""
     with contextlib.suppress(Unavailable):
-        broker.notify_workers(list(workers), quick=True)
+        broker.notify_workers(list(workers), fail_fast=True)

@@ -23,19 +23,19 @@ class CordonResult:
     alive: bool = True
 
 
-def cordon(store: CordonStore, broker: Broker, named: str, *, lasting: timedelta | None, by: str) -> CordonResult:
-    """Cordon a worker for the duration `lasting`, or indefinitely if that is None.
+def cordon(store: CordonStore, broker: Broker, named: str, *, duration: timedelta | None, by: str) -> CordonResult:
+    """Cordon a worker for the duration `duration`, or indefinitely if that is None.
 
     Raises `NotFound`, `Conflict` (`ambiguous_worker`) or `Unavailable`.
     """
-    return _cordon(store, broker, [find_worker(broker, named)], lasting=lasting, by=by)[0]
+    return _cordon(store, broker, [find_worker(broker, named)], duration=duration, by=by)[0]
 
 
 def cordon_pool(
-    store: CordonStore, broker: Broker, pool: str, *, lasting: timedelta | None, by: str
+    store: CordonStore, broker: Broker, pool: str, *, duration: timedelta | None, by: str
 ) -> list[CordonResult]:
     """Cordon a pool's live workers. Raises `NotFound` or `Unavailable`."""
-    return _cordon(store, broker, find_pool_workers(broker, pool), lasting=lasting, by=by)
+    return _cordon(store, broker, find_pool_workers(broker, pool), duration=duration, by=by)
 
 
 def uncordon(store: CordonStore, broker: Broker, named: str, *, by: str) -> CordonResult:
@@ -82,9 +82,9 @@ def list_cordons_with_liveness(store: CordonStore, broker: Broker) -> list[tuple
 
 
 def _cordon(
-    store: CordonStore, broker: Broker, workers: list[WorkerReport], *, lasting: timedelta | None, by: str
+    store: CordonStore, broker: Broker, workers: list[WorkerReport], *, duration: timedelta | None, by: str
 ) -> list[CordonResult]:
-    store.cordon_workers(workers, lasting=lasting, by=by)
+    store.cordon_workers(workers, lasting=duration, by=by)
     notify_workers(broker, [each.id for each in workers])
     return [CordonResult(each.id, each.name) for each in workers]
 

@@ -35,7 +35,7 @@ def resolve_group(store: AccessStore, kind: GroupKind, name: str | None, *, boun
         if name:
             raise InvalidRequest("the group 'all' does not take a name")
         return ALL
-    return Group(kind, admission.validate_name(name or "", what=kind))
+    return Group(kind, admission.validate_name(name or "", field_name=kind))
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class PauseService:
     def pause(self, group: Group, reason: str | None) -> Pause:
         """Stop starting runs in the group. Raises `NotFound` or `InvalidRequest`."""
         if reason is not None:
-            admission.validate_text(reason, what="reason", limit=MAX_REASON_BYTES)
+            admission.validate_text(reason, field_name="reason", limit=MAX_REASON_BYTES)
         created = self.pause_store.pause_group(group, by=self.by, reason=reason)
         self.sync_broker()
         return created
@@ -62,18 +62,18 @@ class PauseService:
         self.sync_broker()
         return was_paused
 
-    def cap(self, group: Group, most: int | None) -> Cap | None:
+    def cap(self, group: Group, limit: int | None) -> Cap | None:
         """Limit the group's concurrent runs, or remove the limit with None. Raises `InvalidRequest`."""
-        if most is not None and not 1 <= most <= MAX_CAP:
+        if limit is not None and not 1 <= limit <= MAX_CAP:
             raise InvalidRequest(
                 f"max_active_runs must be 1 to {MAX_CAP}, or null for no cap",
                 hint="to allow no runs, pause the group instead",
             )
-        if most is None:
+        if limit is None:
             self.pause_store.drop_cap(group, by=self.by)
             created = None
         else:
-            created = self.pause_store.set_cap(group, most, by=self.by)
+            created = self.pause_store.set_cap(group, limit, by=self.by)
         self.sync_broker()
         return created
 

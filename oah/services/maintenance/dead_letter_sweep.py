@@ -32,19 +32,19 @@ class DeadLetterEvictor:
     broker: Broker
     telemetry: Telemetry
     keep: int
-    _looked: bool = False
+    _scanned: bool = False
 
     def __call__(self) -> int:
         """Evict one batch and return its size. Raises `Unavailable`."""
-        evicted = self._evict(None if not self._looked else SCAN_WINDOW)
-        self._looked = self._looked or not evicted
+        evicted = self._evict(None if not self._scanned else SCAN_WINDOW)
+        self._scanned = self._scanned or not evicted
         for kind, count in self.store.count_dead_letters().items():
             self.telemetry.gauge("oah_dead_letters_now", count, kind=str(kind))
         return evicted
 
     def begin(self) -> None:
         """Request a full scan after gaining leadership."""
-        self._looked = False
+        self._scanned = False
 
     def clear(self) -> None:
         """Remove the gauge after losing leadership."""

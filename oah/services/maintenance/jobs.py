@@ -70,12 +70,12 @@ class RunJob:
     """Runs maintenance jobs. `holder` identifies this process; a job inactive for `stale_for` can be taken over."""
 
     store: JobStore
-    works: ChunkHandlers
+    handlers: ChunkHandlers
     clock: Clock
     ids: Ids
     holder: str
     stale_for: timedelta
-    going_on: Callable[[], bool] = field(default=lambda: True)
+    should_continue: Callable[[], bool] = field(default=lambda: True)
 
     def __call__(self, job_id: str) -> timedelta | None:
         """Process chunks until the job ends, its time slice ends or the process stops. Raises `Unavailable`."""
@@ -83,7 +83,7 @@ class RunJob:
         job = self.store.claim_job(job_id, fence.holder, stale_for=self.stale_for)
         if job is None:
             return None
-        handler = self.works.get(job.kind)
+        handler = self.handlers.get(job.kind)
         if handler is None:
             self.store.finish_job(
                 fence, JobState.FAILED, error=f"this release does not support jobs of kind {job.kind}"
@@ -108,7 +108,7 @@ class RunJob:
                 self.store.finish_job(fence, JobState.COMPLETED)
                 return None
             job = self.store.get_job(job.id, None)
-            if not self.going_on() or self.clock.monotonic() >= until:
+            if not self.should_continue() or self.clock.monotonic() >= until:
                 self.store.release_job(fence)
                 return NO_DELAY
         return None

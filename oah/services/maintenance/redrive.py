@@ -58,7 +58,7 @@ class DeadLetterService:
     def __call__(
         self,
         action: DeadLetterAction,
-        which: Sequence[str] | DeadLetterFilter,
+        selection: Sequence[str] | DeadLetterFilter,
         workspace_id: WorkspaceId | None,
         *,
         epoch: Callable[[], EpochId | None],
@@ -69,11 +69,11 @@ class DeadLetterService:
 
         Raises `InvalidRequest`, or `Unavailable` for SQL failures.
         """
-        if isinstance(which, DeadLetterFilter):
-            found = self._find(which)
+        if isinstance(selection, DeadLetterFilter):
+            found = self._find(selection)
             letter_ids = [each.id for each in found]
         else:
-            letter_ids = list(dict.fromkeys(which))
+            letter_ids = list(dict.fromkeys(selection))
             if len(letter_ids) > MAX_DEAD_LETTERS_PER_JOB:
                 raise InvalidRequest(f"at most {MAX_DEAD_LETTERS_PER_JOB} ids at a time", code="too_many_ids")
             found = self._find_by_ids(letter_ids, workspace_id) if dry_run else []

@@ -125,9 +125,9 @@ def validate_filter(where: RequeueFilter) -> RequeueFilter:
     """Raise `InvalidRequest` unless the filter selects only failed, timed-out or cancelled runs."""
     if where == RequeueFilter(workspace_id=where.workspace_id):
         raise InvalidRequest("the filter is empty", hint="specify at least a status: failed, timed_out or cancelled")
-    wrong = [status for status in where.status if not status.terminal or status is RunStatus.COMPLETED]
-    if wrong or not where.status:
-        names = ", ".join(wrong) or "no status"
+    invalid = [status for status in where.status if not status.terminal or status is RunStatus.COMPLETED]
+    if invalid or not where.status:
+        names = ", ".join(invalid) or "no status"
         raise InvalidRequest(
             f"a filter cannot requeue {names}",
             code="run_requeue_invalid_status",
@@ -146,14 +146,14 @@ def serialize_filter(where: RequeueFilter) -> dict[str, Any]:
         "status": [status.value for status in where.status],
         "error_code": where.error_code,
         "recovery_state": where.recovery_state and where.recovery_state.value,
-        **{name: moment and moment.isoformat() for name, moment in timestamps.items()},
+        **{name: timestamp and timestamp.isoformat() for name, timestamp in timestamps.items()},
     }
 
 
 def parse_filter(kept: Mapping[str, Any]) -> RequeueFilter:
     """Parse a filter from a job's arguments."""
 
-    def moment(name: str) -> datetime | None:
+    def timestamp(name: str) -> datetime | None:
         return datetime.fromisoformat(kept[name]) if kept.get(name) else None
 
     workspace_id, session_id, state = kept.get("workspace_id"), kept.get("session_id"), kept.get("recovery_state")
@@ -164,9 +164,9 @@ def parse_filter(kept: Mapping[str, Any]) -> RequeueFilter:
         status=tuple(RunStatus(status) for status in kept["status"]),
         error_code=kept.get("error_code"),
         recovery_state=None if state is None else RecoveryState(state),
-        created_after=moment("created_after"),
-        since=moment("since"),
-        until=moment("until"),
+        created_after=timestamp("created_after"),
+        since=timestamp("since"),
+        until=timestamp("until"),
     )
 
 

@@ -41,29 +41,29 @@ class RetentionPruner:
     _marks: dict[RetentionKind, RetentionCursor] = field(default_factory=dict)
 
     def __call__(
-        self, going_on: Callable[[], bool] = lambda: True, *, dry_run: bool = False
+        self, should_continue: Callable[[], bool] = lambda: True, *, dry_run: bool = False
     ) -> dict[RetentionKind, int]:
         """Run one pass and return the number deleted per kind. A dry run only counts."""
         alive = {worker.id for worker in self.registry.list_workers()} if self.registry is not None else set()
         counts: dict[RetentionKind, int] = {}
         for due in plan_pruning(self.rules):
-            if due.what is RetentionKind.WORKERS and self.registry is None:
+            if due.kind is RetentionKind.WORKERS and self.registry is None:
                 continue
-            counts[due.what] = 0
+            counts[due.kind] = 0
             for _ in range(self.windows or 1_000_000_000):
-                if not going_on():
+                if not should_continue():
                     return counts
-                count, cursor = self._prune_batch(due, self._marks.pop(due.what, None), alive, dry_run=dry_run)
-                counts[due.what] += count
+                count, cursor = self._prune_batch(due, self._marks.pop(due.kind, None), alive, dry_run=dry_run)
+                counts[due.kind] += count
                 if cursor is None:
                     break
-                self._marks[due.what] = cursor
+                self._marks[due.kind] = cursor
         return counts
 
     def _prune_batch(
         self, due: PruneStep, after: RetentionCursor | None, alive: Collection[str], *, dry_run: bool
     ) -> tuple[int, RetentionCursor | None]:
-        match due.what:
+        match due.kind:
             case RetentionKind.RECORDINGS:
                 count, cursor = self._prune_recordings(due.age, after, dry_run=dry_run)
             case RetentionKind.HOMES:
@@ -71,10 +71,10 @@ class RetentionPruner:
             case RetentionKind.RUNS:
                 count, cursor = self._prune_runs(due.age, after, dry_run=dry_run)
             case _:
-                done = self.store.prune(due.what, due.age, after=after, limit=self.window, keep=alive, dry_run=dry_run)
+                done = self.store.prune(due.kind, due.age, after=after, limit=self.window, keep=alive, dry_run=dry_run)
                 count, cursor = done.count, done.mark
         if count and not dry_run:
-            self.telemetry.count("oah_pruned_total", count, what=str(due.what))
+            self.telemetry.count("oah_pruned_total", count, what=str(due.kind))
         return count, cursor
 
     def _prune_recordings(

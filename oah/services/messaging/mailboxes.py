@@ -73,7 +73,7 @@ class LocalReaders(Protocol):
 class MailboxService:
     """Thread-safe mailbox service, one per process.
 
-    `for_agents` is called with committed messages addressed to agents. `together` wraps the commit function so that
+    `for_agents` is called with committed messages addressed to agents. `batch_commits` wraps the commit so that
     concurrent senders share transactions.
     """
 
@@ -87,7 +87,7 @@ class MailboxService:
         *,
         watch: LocalReaders | None = None,
         for_agents: Callable[[Sequence[SendReceipt]], None] = lambda sent: None,
-        together: Callable[[Commit], Commit] = lambda commit: commit,
+        batch_commits: Callable[[Commit], Commit] = lambda commit: commit,
     ) -> None:
         self.rules = rules
         self._store = store
@@ -96,7 +96,7 @@ class MailboxService:
         self._telemetry = telemetry
         self._watch = watch
         self._for_agents = for_agents
-        self._commit_batch = together(self._commit)
+        self._commit_batch = batch_commits(self._commit)
 
     # --- mailboxes ---
 
@@ -236,15 +236,15 @@ class MailboxService:
     def read_messages(
         self,
         mailbox_id: MailboxId,
-        had: Watermarks,
+        watermarks: Watermarks,
         *,
         limit: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MAX_READ_BYTES,
+        max_bytes: int = MAX_READ_BYTES,
     ) -> list[Message]:
         """Return messages after the reader's watermarks. Raises `NotFound` if the mailbox is gone."""
         return self._store.messages.read_messages(
-            mailbox_id, had, limit=limit, priorities=priorities, most_bytes=most_bytes
+            mailbox_id, watermarks, limit=limit, priorities=priorities, most_bytes=max_bytes
         )
 
     def list_messages(
@@ -286,7 +286,7 @@ class MailboxService:
         *,
         limit: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MAX_READ_BYTES,
+        max_bytes: int = MAX_READ_BYTES,
     ) -> list[LeasedMessage]:
         """Lease available messages to a queue group member for `rules.lease`."""
         leased = self._store.queue_groups.lease_messages(
@@ -297,7 +297,7 @@ class MailboxService:
             lease=self.rules.lease,
             most_attempts=self.rules.max_attempts,
             priorities=priorities,
-            most_bytes=most_bytes,
+            most_bytes=max_bytes,
         )
         self._telemetry.count("oah_messages_leased_total", len(leased))
         return leased

@@ -40,7 +40,7 @@ class AgentNotifier:
                 self.broker, self.store, self.epoch(), [each.wake for each in sent if each.wake is not None]
             )
             if owners := {each.look for each in sent if each.look is not None}:
-                self.broker.notify_workers(owners, quick=True)
+                self.broker.notify_workers(owners, fail_fast=True)
             newest: dict[SessionId, int] = {}
             for each in sent:
                 if each.session_id is not None and each.event_number:
@@ -86,9 +86,9 @@ class AgentMessageSweep:
     def __call__(self, epoch: EpochId) -> AgentMessageSweepResult:
         """Sweep one batch. Raises `Unavailable`; the relay retries missed enqueues."""
         swept = self.store.message_recovery.sweep_messages(self.rules, limit=self.limit)
-        for what, count in (("expired", swept.expired), ("dead", swept.dead), ("returned", swept.returned)):
+        for outcome, count in (("expired", swept.expired), ("dead", swept.dead), ("returned", swept.returned)):
             if count:
-                self.telemetry.count("oah_agent_messages_ended_total", count, what=what)
+                self.telemetry.count("oah_agent_messages_ended_total", count, what=outcome)
         for session_id in swept.stopped:
             self.telemetry.count("oah_wakes_stopped_total")
             self.decisions.record(

@@ -86,7 +86,7 @@ class QueueGauges:
         self._export_stuck(stats, workers)
         self._export_webhooks()
 
-    def _export_stuck(self, figures: BrokerQueueStats, workers: tuple[WorkerReport, ...]) -> None:
+    def _export_stuck(self, stats: BrokerQueueStats, workers: tuple[WorkerReport, ...]) -> None:
         """Update the gauges for stuck work and unserved lanes."""
         at = DispatchState(workers)
         diagnosis = diagnose(
@@ -97,7 +97,7 @@ class QueueGauges:
             lease=self.lease,
             limit=_DIAGNOSIS_LIMIT,
             at=at,
-            figures=figures,
+            stats=stats,
         )
         gauge = self.telemetry.gauge
         gauge("oah_cancels_unheeded", len(diagnosis.found.unheeded))
@@ -115,14 +115,14 @@ class QueueGauges:
             self.telemetry.remove_gauge("oah_lane_without_worker_sessions", lane=lane)
         self._unserved = frozenset(unserved)
 
-    def _export_queues(self, figures: BrokerQueueStats) -> None:
-        depths = {(str(depth.lane), depth.ready_class): depth.sessions for depth in figures.ready}
+    def _export_queues(self, stats: BrokerQueueStats) -> None:
+        depths = {(str(depth.lane), depth.ready_class): depth.sessions for depth in stats.ready}
         for (lane, ready_class), sessions in depths.items():
             self.telemetry.gauge("oah_ready_sessions", sessions, lane=lane, class_=str(ready_class))
         for lane, ready_class in self._lanes - depths.keys():
             self.telemetry.remove_gauge("oah_ready_sessions", lane=lane, class_=str(ready_class))
         self._lanes = frozenset(depths)
-        oldest = figures.oldest_ready.total_seconds() if figures.oldest_ready is not None else 0.0
+        oldest = stats.oldest_ready.total_seconds() if stats.oldest_ready is not None else 0.0
         self.telemetry.gauge("oah_oldest_ready_age_seconds", oldest)
         self.telemetry.gauge("oah_poison_values", len(self.broker.peek_poison()))
 

@@ -61,7 +61,7 @@ class PoolView:
 class BrokerSnapshot:
     """Queue statistics and worker reports, read from Redis in that order."""
 
-    figures: BrokerQueueStats
+    stats: BrokerQueueStats
     workers: Sequence[WorkerReport]
 
 
@@ -125,21 +125,21 @@ class PoolLoadReader:
             return replace(seen, signals=replace(seen.signals, sure=False), doubts=(error.message,))
         return self._build_view(pool, sample)
 
-    def views(self, also: Iterable[str] = (), *, seen: BrokerSnapshot | None = None) -> list[PoolView]:
-        """Return every pool that has runs or workers, plus those in `also`, sorted by name.
+    def views(self, extra_pools: Iterable[str] = (), *, seen: BrokerSnapshot | None = None) -> list[PoolView]:
+        """Return every pool that has runs or workers, plus those in `extra_pools`, sorted by name.
 
         `seen` supplies a recent broker snapshot. Raises `Unavailable`.
         """
         sample = self._read_sample(seen)
-        return [self._build_view(pool, sample) for pool in sorted(sample.pools() | set(also))]
+        return [self._build_view(pool, sample) for pool in sorted(sample.pools() | set(extra_pools))]
 
-    def _read_sample(self, said: BrokerSnapshot | None = None) -> _Sample:
+    def _read_sample(self, snapshot: BrokerSnapshot | None = None) -> _Sample:
         """Read the queues before and after SQL, so that work changing state is counted twice rather than missed."""
-        before = said.figures if said is not None else self._broker.queue_stats()
+        before = snapshot.stats if snapshot is not None else self._broker.queue_stats()
         runs = self._stats_store.count_runs_by_lane()
         epoch = self._recovery_store.current_epoch()
-        after = said.figures if said is not None else self._broker.queue_stats()
-        workers = said.workers if said is not None else self._broker.list_workers()
+        after = snapshot.stats if snapshot is not None else self._broker.queue_stats()
+        workers = snapshot.workers if snapshot is not None else self._broker.list_workers()
         seen = self._broker.read_epoch()
         doubts = []
         if seen.id != epoch or seen.state is not EpochState.OPEN:
@@ -148,13 +148,13 @@ class PoolLoadReader:
             doubts.append("the queues were rebuilt a moment ago")
         return _Sample(_max_depths(before.ready, after.ready), runs, workers, tuple(doubts))
 
-    def _build_view(self, pool: str, look: _Sample) -> PoolView:
-        workers = sorted((worker for worker in look.workers if worker.pool == pool), key=lambda worker: worker.id)
-        doubts = (*look.doubts, *self._check_missing_workers(pool, workers))
+    def _build_view(self, pool: str, sample: _Sample) -> PoolView:
+        workers = sorted((worker for worker in sample.workers if worker.pool == pool), key=lambda worker: worker.id)
+        doubts = (*sample.doubts, *self._check_missing_workers(pool, workers))
         view = build_pool_view(
             pool,
-            ready=[depth for depth in look.ready if depth.lane.pool == pool],
-            runs={lane: runs for lane, runs in look.runs.items() if lane.pool == pool},
+            ready=[depth for depth in sample.ready if depth.lane.pool == pool],
+            runs={lane: runs for lane, runs in sample.runs.items() if lane.pool == pool},
             workers=[worker for worker in workers if worker.state is not WorkerState.STOPPING],
             doubts=doubts,
             weigh=self._weigh,

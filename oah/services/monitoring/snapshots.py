@@ -80,7 +80,7 @@ class QueueSnapshot:
     subagent_reserve_deficit: int
     waits: Mapping[RunClass, ClassWaits]
     counts: StoreCounts
-    figures: BrokerQueueStats
+    stats: BrokerQueueStats
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +107,7 @@ def count_queue(store: StatsStore, broker: Broker, *, lease: timedelta, ended: b
 
 def build_queue_snapshot(
     counted: QueueCounts,
-    figures: BrokerQueueStats,
+    stats: BrokerQueueStats,
     reports: Sequence[WorkerReport],
     *,
     local: frozenset[WorkerId],
@@ -118,10 +118,10 @@ def build_queue_snapshot(
     workers = [worker for worker in reports if worker.state is not WorkerState.STOPPING]
     local_workers = [worker for worker in workers if worker.id in local]
     served = {lane for worker in workers if not (worker.cordoned or worker.draining) for lane in worker.lanes}
-    schedulable = [depth for depth in figures.ready if depth.lane in served]
-    ready = sum(depth.sessions for depth in figures.ready)
+    schedulable = [depth for depth in stats.ready if depth.lane in served]
+    ready = sum(depth.sessions for depth in stats.ready)
     schedulable_count = sum(depth.sessions for depth in schedulable)
-    subagents = sum(depth.sessions for depth in figures.ready if depth.ready_class is ReadyClass.SUBAGENT)
+    subagents = sum(depth.sessions for depth in stats.ready if depth.ready_class is ReadyClass.SUBAGENT)
     idle = sum(worker.free_slots for worker in workers)
     target = subagent_reserve if subagents else 0
     busy = [worker for worker in workers if worker.busy]
@@ -133,7 +133,7 @@ def build_queue_snapshot(
         subagent_ready_queue_depth=counts.ready_subagent_runs,
         locked_ready_session_count=counts.locked_sessions,
         stale_ready_session_count=counted.stale,
-        capped_ready_session_count=sum(depth.capped for depth in figures.ready),
+        capped_ready_session_count=sum(depth.capped for depth in stats.ready),
         oldest_schedulable_ready_age=_oldest(schedulable),
         busy_workers=sum(1 for worker in local_workers if worker.busy),
         idle_workers=sum(1 for worker in local_workers if not worker.busy),
@@ -150,9 +150,9 @@ def build_queue_snapshot(
         ready_sessions_per_active_worker=schedulable_count / len(workers) if workers else float(schedulable_count),
         subagent_reserve_target=target,
         subagent_reserve_deficit=max(0, target - idle),
-        waits=compute_class_waits(workers, figures.ready),
+        waits=compute_class_waits(workers, stats.ready),
         counts=counts,
-        figures=figures,
+        stats=stats,
     )
 
 
@@ -180,7 +180,7 @@ def _oldest(depths: Iterable[LaneDepth]) -> timedelta | None:
 class RecoveryOverview:
     """Recovery statistics for the runs currently stored."""
 
-    figures: RecoveryStats
+    stats: RecoveryStats
     quarantine: tuple[Run, ...]
     """The most recent quarantined runs."""
     stale_owners: int
@@ -195,7 +195,7 @@ def load_recovery_overview(
         RunFilter(workspace_id=workspace_id, recovery_state=RecoveryState.QUARANTINED, limit=MAX_QUARANTINED_SHOWN)
     )
     return RecoveryOverview(
-        figures=stats,
+        stats=stats,
         quarantine=latest.items,
         stale_owners=stats_store.get_counts(workspace_id, lease=lease, ended=False).stale_owners,
     )

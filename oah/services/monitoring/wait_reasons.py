@@ -34,7 +34,7 @@ class DispatchState:
     """A snapshot of broker state, shared by all runs being explained."""
 
     workers: tuple[WorkerReport, ...] = ()
-    away: bool = False
+    unavailable: bool = False
     rebuilding: bool = False
     leader: bool = True
 
@@ -46,11 +46,14 @@ def read_dispatch_state(broker: Broker) -> DispatchState:
         rebuilding = view.state is not EpochState.OPEN
         return DispatchState(tuple(broker.list_workers()), rebuilding=rebuilding, leader=broker.leader() is not None)
     except Unavailable:
-        return DispatchState(away=True)
+        return DispatchState(unavailable=True)
 
 
 def get_wait_reasons(
-    wait_reason_store: WaitReasonStore, step_store: StepStore, look: Callable[[], DispatchState], runs: Sequence[Run]
+    wait_reason_store: WaitReasonStore,
+    step_store: StepStore,
+    read_state: Callable[[], DispatchState],
+    runs: Sequence[Run],
 ) -> dict[RunId, WaitReason]:
     """Return the wait reason of each run that is queued or waiting.
 
@@ -66,17 +69,17 @@ def get_wait_reasons(
             step = open_steps.get(run.id)
             found[run.id] = reason if step is None else _add_step_details(reason, step)
     queued = [run.id for run in runs if run.status is RunStatus.QUEUED]
-    return {**found, **_explain_queued_runs(wait_reason_store, look, queued)}
+    return {**found, **_explain_queued_runs(wait_reason_store, read_state, queued)}
 
 
 def _explain_queued_runs(
-    store: WaitReasonStore, look: Callable[[], DispatchState], queued: Sequence[RunId]
+    store: WaitReasonStore, read_state: Callable[[], DispatchState], queued: Sequence[RunId]
 ) -> dict[RunId, WaitReason]:
     """Return wait reasons for the runs that are still queued."""
     facts = store.get_wait_details(queued) if queued else {}
     if not facts:
         return {}
-    state = look()
+    state = read_state()
     return {run_id: _explain_wait(each, state) for run_id, each in facts.items()}
 
 
@@ -117,7 +120,7 @@ def _explain_wait(facts: WaitDetails, at: DispatchState) -> WaitReason:
             over_budget_until=facts.over_budget_until,
             caps=facts.caps,
             workers=at.workers,
-            broker_away=at.away,
+            broker_unavailable=at.unavailable,
             rebuilding=at.rebuilding,
             leader=at.leader,
         )
@@ -135,7 +138,7 @@ class QueueDiagnosis:
     unserved: dict[Lane, int]
     """Ready session counts for lanes whose workers are all absent, cordoned or draining."""
     leader: bool
-    broker_away: bool
+    broker_unavailable: bool
     withdrawn: Mapping[Lane, Mapping[str, int]] = field(default_factory=dict)
     """For each unserved lane, the number of workers that withdrew its profile, by reason."""
     unplaced: tuple[SessionId, ...] = ()
@@ -157,7 +160,7 @@ def diagnose(
     waiting_for: timedelta = LONG_WAIT,
     limit: int = 20,
     at: DispatchState | None = None,
-    figures: BrokerQueueStats | None = None,
+    stats: BrokerQueueStats | None = None,
 ) -> QueueDiagnosis:
     """Find stuck work and explain long waits.
 
@@ -173,7 +176,7 @@ def diagnose(
     # Skip runs that were started, cancelled or held between the two queries.
     still_waiting = tuple(each for each in found.waiting if each.run_id in waits)
     try:
-        unserved = {} if at.away else find_unserved_lanes(figures or broker.queue_stats(), at.workers)
+        unserved = {} if at.unavailable else find_unserved_lanes(stats or broker.queue_stats(), at.workers)
     except OahError:
         unserved = {}
     return QueueDiagnosis(
@@ -182,8 +185,8 @@ def diagnose(
         unserved=unserved,
         withdrawn={lane: waiting.count_withdrawals(at.workers, lane) for lane in unserved},
         leader=at.leader,
-        broker_away=at.away,
-        unplaced=() if at.away else _find_unplaced(recovery_store, broker, still_waiting, reasons),
+        broker_unavailable=at.unavailable,
+        unplaced=() if at.unavailable else _find_unplaced(recovery_store, broker, still_waiting, reasons),
     )
 
 
@@ -218,7 +221,7 @@ def serialize_diagnosis(explained: QueueDiagnosis) -> dict[str, Any]:
     ]
     return {
         "leader": explained.leader,
-        "broker_away": explained.broker_away,
+        "broker_away": explained.broker_unavailable,
         **lists,
         "waiting": waiting,
         "waiting_reasons": dict(explained.reason_counts),
@@ -246,7 +249,7 @@ def _serialize_reason(reason: WaitReason) -> dict[str, str]:
     return {"code": str(reason.code), "message": reason.message}
 
 
-def find_unserved_lanes(figures: BrokerQueueStats, workers: Sequence[WorkerReport]) -> dict[Lane, int]:
+def find_unserved_lanes(stats: BrokerQueueStats, workers: Sequence[WorkerReport]) -> dict[Lane, int]:
     """Count the ready sessions in each lane that no available worker serves."""
     served = {
         lane
@@ -255,7 +258,7 @@ def find_unserved_lanes(figures: BrokerQueueStats, workers: Sequence[WorkerRepor
         for lane in worker.lanes
     }
     found: dict[Lane, int] = {}
-    for depth in figures.ready:
+    for depth in stats.ready:
         if depth.sessions and depth.lane not in served:
             found[depth.lane] = found.get(depth.lane, 0) + depth.sessions
     return found

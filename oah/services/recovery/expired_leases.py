@@ -22,13 +22,13 @@ class ExpiredLeaseSweep:
     store: OwnerStore
     broker: Broker
     places: SessionPlacement
-    judge: OwnerChecker
+    owner_checker: OwnerChecker
     decisions: DecisionLog
     limit: int = 1_000
 
     def __call__(self, epoch: EpochId) -> OwnerCheckResult:
         """Process one batch. Stops on `Unavailable` or `EpochMismatch`."""
-        expired = self.broker.expire(epoch, limit=self.limit, lease=self.judge.rules.lease)
+        expired = self.broker.expire(epoch, limit=self.limit, lease=self.owner_checker.rules.lease)
         if not expired:
             return OwnerCheckResult()
         owners = {row.session_id: row for row in self.store.get_owners([each.session_id for each in expired])}
@@ -38,4 +38,4 @@ class ExpiredLeaseSweep:
         self.places.release_unowned(epoch, unowned)
         for lease in unowned:
             self.decisions.record("lease", lease.session_id, "freed", "lease expired and SQL records no owner")
-        return self.judge(epoch, list(owners.values()))
+        return self.owner_checker(epoch, list(owners.values()))

@@ -113,17 +113,17 @@ class QueueRepair:
         where, epoch = _parse_cursor(cursor), self.epoch()
         return UnconfirmedScan(epoch, where, limit, self._scan(epoch, where, limit))
 
-    def confirm(self, doubts: UnconfirmedScan) -> ScanPage:
+    def confirm(self, unconfirmed: UnconfirmedScan) -> ScanPage:
         """Scan again if faults were suspected, and keep those that persist."""
-        found = doubts.found
+        found = unconfirmed.found
         faults, strays = found.faults, found.strays
         if faults:
-            again = self._scan(doubts.epoch, doubts.where, doubts.limit, again=found)
+            again = self._scan(unconfirmed.epoch, unconfirmed.where, unconfirmed.limit, again=found)
             faults = {fault: session_ids & again.faults.get(fault, set()) for fault, session_ids in faults.items()}
             strays = [entry for entry in again.strays if entry in set(strays)]
         return ScanPage(
-            epoch=doubts.epoch,
-            part=doubts.where.part,
+            epoch=unconfirmed.epoch,
+            part=unconfirmed.where.part,
             looked=found.looked,
             faults={fault: tuple(sorted(session_ids)) for fault, session_ids in faults.items() if session_ids},
             strays=tuple(strays),
@@ -150,18 +150,18 @@ class QueueRepair:
             self._store.audit_log.record_action(by, "queue.repaired", "queue", data)
         return RepairedPage(scan, repaired, reconciled)
 
-    def repair(self, look: ScanPage) -> list[SessionId]:
+    def repair(self, page: ScanPage) -> list[SessionId]:
         """Fix the repairable faults that still exist, and return the affected session IDs."""
-        gone = self._sessions_with_faults(look, Fault.STALE, Fault.FOREIGN)
+        gone = self._sessions_with_faults(page, Fault.STALE, Fault.FOREIGN)
         if gone:
-            self._broker.cancel(look.epoch, gone)
-        placed = self._sessions_with_faults(look, Fault.NO_PLACE, Fault.READY_WHILE_HELD, Fault.TORN)
-        if look.strays:
-            self._broker.remove_stray_entries(look.epoch, look.strays)
+            self._broker.cancel(page.epoch, gone)
+        placed = self._sessions_with_faults(page, Fault.NO_PLACE, Fault.READY_WHILE_HELD, Fault.TORN)
+        if page.strays:
+            self._broker.remove_stray_entries(page.epoch, page.strays)
         affected = sorted({*gone, *placed})
         if affected:  # restore sessions that became eligible meanwhile
-            self._placement.put(look.epoch, self._store.queues.get_queued_sessions(affected, look.epoch))
-        return sorted({*affected, *(entry.session_id for entry in look.strays)})
+            self._placement.put(page.epoch, self._store.queues.get_queued_sessions(affected, page.epoch))
+        return sorted({*affected, *(entry.session_id for entry in page.strays)})
 
     def reconcile(self, cursor: str | None = None, *, limit: int = PAGE) -> int:
         """Place the page's unowned queued sessions in Redis again, and return the count."""
@@ -181,8 +181,8 @@ class QueueRepair:
             raise NotFound("SQL has no epoch yet: no leader has ever run", hint="start oah-controller")
         return epoch
 
-    def _sessions_with_faults(self, look: ScanPage, *faults: Fault) -> list[SessionId]:
-        return sorted({name for fault in faults for name in look.faults.get(fault, ())})
+    def _sessions_with_faults(self, page: ScanPage, *faults: Fault) -> list[SessionId]:
+        return sorted({name for fault in faults for name in page.faults.get(fault, ())})
 
     def _scan(self, epoch: EpochId, where: _Position, limit: int, again: _ScanResult | None = None) -> _ScanResult:
         match where.part:
@@ -334,9 +334,9 @@ class ScanReport:
     looked: dict[ScanPhase, int] = field(default_factory=lambda: dict.fromkeys(ScanPhase, 0))
     faults: dict[Fault, list[SessionId]] = field(default_factory=dict)
 
-    def add(self, look: ScanPage) -> None:
+    def add(self, page: ScanPage) -> None:
         """Add one page's counts and faults."""
-        self.looked[look.part] += look.looked
-        for fault, session_ids in look.faults.items():
+        self.looked[page.part] += page.looked
+        for fault, session_ids in page.faults.items():
             known = self.faults.setdefault(fault, [])
             known += [name for name in session_ids if name not in known]

@@ -35,30 +35,30 @@ class ReadySetCleanup:
     lease: timedelta
     page: int = PAGE
     _cursor: str = INITIAL_CURSOR
-    _doubts: UnconfirmedScan | None = None
+    _unconfirmed: UnconfirmedScan | None = None
     _since: float = field(default=0.0)
 
     def restart(self) -> None:
         """Restart the scan for a new leadership term."""
-        self._cursor, self._doubts = INITIAL_CURSOR, None
+        self._cursor, self._unconfirmed = INITIAL_CURSOR, None
 
     def scan(self) -> int:
         """Scan the next page and return its entry count. Does nothing while a recheck is pending."""
-        if self._doubts is not None or self.store.recovery.current_epoch() is None:
+        if self._unconfirmed is not None or self.store.recovery.current_epoch() is None:
             return 0
         unconfirmed = self._queue().begin(self._cursor, limit=self.page)
         if unconfirmed.found.faults:
-            self._doubts, self._since = unconfirmed, self.clock.monotonic()
+            self._unconfirmed, self._since = unconfirmed, self.clock.monotonic()
         else:
             self._cursor = self._queue().confirm(unconfirmed).next_cursor or INITIAL_CURSOR
         return unconfirmed.found.looked
 
     def recheck(self) -> int:
         """Repair faults that persisted for two seconds, and return the number of sessions repaired."""
-        unconfirmed = self._doubts
+        unconfirmed = self._unconfirmed
         if unconfirmed is None or self.clock.monotonic() - self._since < RECHECK_DELAY_SECONDS:
             return 0
-        self._doubts = None
+        self._unconfirmed = None
         queue = self._queue()
         page = queue.confirm(unconfirmed)
         repaired = queue.repair(page)

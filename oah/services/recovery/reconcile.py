@@ -50,7 +50,7 @@ class Reconciler:
         decisions: DecisionLog,
         rules: placement.Rules,
         *,
-        second_look: timedelta = timedelta(seconds=2),
+        recheck_after: timedelta = timedelta(seconds=2),
         page: int = 1_000,
         parts: int = 6,
     ) -> None:
@@ -61,7 +61,7 @@ class Reconciler:
         self._telemetry = telemetry
         self._decisions = decisions
         self._rules = rules
-        self._recheck_delay = second_look.total_seconds()
+        self._recheck_delay = recheck_after.total_seconds()
         self._page = page
         self._parts = parts
         self._share = page
@@ -69,13 +69,13 @@ class Reconciler:
         self._deferred_after: RunId | None = None
         self._suspected: dict[SessionId, SuspectedMisplacement] = {}
 
-    def scan(self, epoch: EpochId, going_on: Callable[[], bool]) -> int:
+    def scan(self, epoch: EpochId, should_continue: Callable[[], bool]) -> int:
         """Scan the next share of sessions and return how many were checked."""
-        placed = self._place_pending(epoch, going_on)
+        placed = self._place_pending(epoch, should_continue)
         if self._after is None:
             self._share = max(self._page, -(-self._stats_store.count_queued_runs() // self._parts))
         seen = 0
-        while seen < self._share and going_on():
+        while seen < self._share and should_continue():
             sessions = self._queue_store.list_queued_sessions(epoch, after=self._after, limit=self._page)
             self._check_page(epoch, sessions)
             seen += len(sessions)
@@ -88,7 +88,7 @@ class Reconciler:
     def recheck(self, epoch: EpochId) -> int:
         """Repair sessions that are still misplaced after the recheck delay, and return the count."""
         now = self._clock.monotonic()
-        due = {s: doubt for s, doubt in self._suspected.items() if now - doubt.since >= self._recheck_delay}
+        due = {s: suspicion for s, suspicion in self._suspected.items() if now - suspicion.since >= self._recheck_delay}
         if not due:
             return 0
         sessions = self._queue_store.get_queued_sessions(list(due), epoch)
@@ -105,10 +105,10 @@ class Reconciler:
         self._schedule_recheck([(s, d) for s, d in misplaced if s.session_id not in repaired])
         return len(confirmed)
 
-    def _place_pending(self, epoch: EpochId, going_on: Callable[[], bool]) -> int:
+    def _place_pending(self, epoch: EpochId, should_continue: Callable[[], bool]) -> int:
         count = 0
         after: SessionId | None = None
-        while going_on():
+        while should_continue():
             sessions = self._queue_store.list_queued_sessions(
                 epoch, after=after, limit=self._page, wrong_epoch_only=True
             )
@@ -122,7 +122,7 @@ class Reconciler:
     def _check_page(self, epoch: EpochId, sessions: Sequence[QueuedSession]) -> None:
         misplaced = self._find_misplaced(epoch, sessions)
         self._schedule_recheck(misplaced)
-        doubtful = {session.session_id for session, _ in misplaced}
+        suspected = {session.session_id for session, _ in misplaced}
         # Place the other sessions again. This flags pending work on leases, notifies the owners of parked sessions and
         # refreshes hold expiries. Sessions with a stale owner are left to recovery.
         lease = self._rules.lease
@@ -131,7 +131,7 @@ class Reconciler:
             [
                 each
                 for each in sessions
-                if each.session_id not in doubtful and (each.owner is None or each.owner.age < lease)
+                if each.session_id not in suspected and (each.owner is None or each.owner.age < lease)
             ],
         )
 

@@ -44,26 +44,26 @@ class Rehydrator:
     page: int = 1_000
     keep: int = 100_000
 
-    def __call__(self, epoch: EpochId, going_on: Callable[[], bool]) -> RebuildResult:
+    def __call__(self, epoch: EpochId, should_continue: Callable[[], bool]) -> RebuildResult:
         """Run a full rebuild. After `Unavailable` or `EpochMismatch`, the next pass starts over."""
-        owners = self._restore_owners(epoch, going_on)
-        held, waiting, rest = self._restore_holds(epoch, going_on)
+        owners = self._restore_owners(epoch, should_continue)
+        held, waiting, rest = self._restore_holds(epoch, should_continue)
         caps.sync_limits(self.store.pauses, self.store.access, self.places.broker, epoch)
-        opened = going_on() and self.places.broker.open(epoch)
+        opened = should_continue() and self.places.broker.open(epoch)
         ready = deferred = 0
         if opened:
             self.decisions.record("epoch", epoch, "opened", f"{owners} owners, {held} held")
             waiting.sort(key=lambda each: each.oldest_age, reverse=True)
-            ready = self._fill(epoch, waiting, going_on)
-            ready += self._fill_rest(epoch, rest, going_on)
-            deferred = self._enqueue_deferred(epoch, going_on)
+            ready = self._fill(epoch, waiting, should_continue)
+            ready += self._fill_rest(epoch, rest, should_continue)
+            deferred = self._enqueue_deferred(epoch, should_continue)
         return RebuildResult(owners, held, ready, deferred, opened)
 
-    def _restore_owners(self, epoch: EpochId, going_on: Callable[[], bool]) -> int:
+    def _restore_owners(self, epoch: EpochId, should_continue: Callable[[], bool]) -> int:
         """Give each owner a full lease, since recovery waits that long after the epoch opens anyway."""
         count = 0
         after: SessionId | None = None
-        while going_on():
+        while should_continue():
             rows = self.store.owners.list_owners(limit=self.page, after=after)
             count += sum(self.places.restore(epoch, rows, {row.session_id: self.lease for row in rows}))
             if len(rows) < self.page:
@@ -72,14 +72,14 @@ class Rehydrator:
         return count
 
     def _restore_holds(
-        self, epoch: EpochId, going_on: Callable[[], bool]
+        self, epoch: EpochId, should_continue: Callable[[], bool]
     ) -> tuple[int, list[QueuedSession], SessionId | None]:
         """Restore holds. Return their count, the first eligible sessions and a cursor for the rest."""
         held = 0
         waiting: list[QueuedSession] = []
         after: SessionId | None = None
         rest: SessionId | None = None
-        while going_on():
+        while should_continue():
             sessions = self.store.queues.list_queued_sessions(epoch, after=after, limit=self.page)
             holding = [each for each in sessions if each.holds]  # owned sessions stay parked
             self.places.put(epoch, holding)
@@ -93,11 +93,11 @@ class Rehydrator:
             after = sessions[-1].session_id
         return held, waiting, rest
 
-    def _fill(self, epoch: EpochId, sessions: Sequence[QueuedSession], going_on: Callable[[], bool]) -> int:
+    def _fill(self, epoch: EpochId, sessions: Sequence[QueuedSession], should_continue: Callable[[], bool]) -> int:
         now = self.store.now()
         count = 0
         for begin in range(0, len(sessions), self.page):
-            if not going_on():
+            if not should_continue():
                 break
             part = sessions[begin : begin + self.page]
             scores = {each.session_id: now - each.oldest_age.total_seconds() - RESTORED_SCORE_OFFSET for each in part}
@@ -105,20 +105,20 @@ class Rehydrator:
             count += len(part)
         return count
 
-    def _fill_rest(self, epoch: EpochId, after: SessionId | None, going_on: Callable[[], bool]) -> int:
+    def _fill_rest(self, epoch: EpochId, after: SessionId | None, should_continue: Callable[[], bool]) -> int:
         count = 0
-        while after is not None and going_on():
+        while after is not None and should_continue():
             sessions = self.store.queues.list_queued_sessions(epoch, after=after, limit=self.page)
             waiting = [each for each in sessions if each.ready_class is not None and not each.holds]
             waiting.sort(key=lambda each: each.oldest_age, reverse=True)
-            count += self._fill(epoch, waiting, going_on)
+            count += self._fill(epoch, waiting, should_continue)
             after = sessions[-1].session_id if len(sessions) == self.page else None
         return count
 
-    def _enqueue_deferred(self, epoch: EpochId, going_on: Callable[[], bool]) -> int:
+    def _enqueue_deferred(self, epoch: EpochId, should_continue: Callable[[], bool]) -> int:
         count = 0
         after: RunId | None = None
-        while going_on():
+        while should_continue():
             runs = self.store.queues.list_deferred_runs(after=after, limit=self.page)
             self.places.enqueue(
                 epoch,

@@ -16,17 +16,17 @@ class StaleOwnerSweep:
     """Finds stale owners whose Redis lease was flushed, lost or taken by another worker."""
 
     store: OwnerStore
-    judge: OwnerChecker
+    owner_checker: OwnerChecker
     lease: timedelta
     page: int = 1_000
 
-    def __call__(self, epoch: EpochId, going_on: Callable[[], bool]) -> OwnerCheckResult:
+    def __call__(self, epoch: EpochId, should_continue: Callable[[], bool]) -> OwnerCheckResult:
         """Check all stale owner rows, one page at a time. Raises `Unavailable` or `EpochMismatch`."""
         total = OwnerCheckResult()
         after: SessionId | None = None
-        while going_on():
+        while should_continue():
             rows = self.store.list_owners(stale_for=self.lease, limit=self.page, after=after)
-            result = self.judge(epoch, rows)
+            result = self.owner_checker(epoch, rows)
             total = OwnerCheckResult(total.restored + result.restored, total.recovered + result.recovered)
             if len(rows) < self.page:
                 break

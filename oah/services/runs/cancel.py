@@ -99,7 +99,7 @@ def _request_kill(store: CommandStore, broker: Broker, found: CancelReply, kill_
     data = {"after_ms": kill_after // timedelta(milliseconds=1)}
     store.send_run_command(found.owner, CommandKind.KILL, found.run.id, found.run.attempt, by=by, data=data)
     with contextlib.suppress(Unavailable):  # the worker also polls on each heartbeat
-        broker.notify_workers([found.owner], quick=True)
+        broker.notify_workers([found.owner], fail_fast=True)
 
 
 def _cancel_child(store: Store, broker: Broker, epoch: EpochId | None, child: ChildToCancel) -> bool:
@@ -134,7 +134,7 @@ def _notify_broker(store: Store, broker: Broker, epoch: EpochId | None, found: C
         broker.publish_event_hints([(found.run.session_id, found.after.event_number)])
     match found.result:
         case CancelResult.SIGNALLED:
-            broker.notify_workers([found.owner] if found.owner is not None else [], quick=True)
+            broker.notify_workers([found.owner] if found.owner is not None else [], fail_fast=True)
         case CancelResult.REMOVED if epoch is not None:
             _dequeue(store, broker, epoch, found)
         case _:

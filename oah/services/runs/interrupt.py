@@ -34,7 +34,7 @@ def interrupt_current_run(
             return
         if stopped.worker_id is not None:
             with contextlib.suppress(Unavailable):  # its next liveness mark sees the stop
-                broker.notify_workers([stopped.worker_id], quick=True)
+                broker.notify_workers([stopped.worker_id], fail_fast=True)
         cancel_children(store, broker, epoch, stopped.run_id)
 
 

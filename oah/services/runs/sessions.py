@@ -90,7 +90,9 @@ def validate_request(
     asked: SessionRequest, *, agents: Callable[[], frozenset[str]], rules: admission.Rules
 ) -> tuple[Lane, dict[str, Any]]:
     """Validate a request and return its lane and user-supplied fields. Raises the same errors as `prepare`."""
-    lane = Lane(admission.validate_name(asked.pool, what="pool"), admission.validate_name(asked.agent, what="agent"))
+    lane = Lane(
+        admission.validate_name(asked.pool, field_name="pool"), admission.validate_name(asked.agent, field_name="agent")
+    )
     known = agents()
     if lane.profile not in known:
         raise InvalidRequest(
@@ -111,7 +113,7 @@ def validate_request(
 
 def check_worktree(worktree: Worktree) -> None:
     """Validate a worktree's syntax, or raise `InvalidRequest`. Only the worker can check the repository."""
-    admission.validate_text(worktree.repo, what="worktree.repo", limit=4096, empty=False)
+    admission.validate_text(worktree.repo, field_name="worktree.repo", limit=4096, empty=False)
     if not worktree.repo.startswith("/"):
         raise InvalidRequest("worktree.repo must be an absolute path")
     if worktree.ref is not None and not is_valid_git_ref(worktree.ref):
@@ -137,9 +139,9 @@ def validate_fields(changes: Mapping[str, Any], rules: admission.Rules) -> dict[
             continue
         match name:
             case "title":
-                admission.validate_text(value, what=name, limit=rules.title_bytes)
+                admission.validate_text(value, field_name=name, limit=rules.title_bytes)
             case "cwd":
-                admission.validate_text(value, what=name, limit=4096, empty=False)
+                admission.validate_text(value, field_name=name, limit=4096, empty=False)
                 if not value.startswith("/"):
                     raise InvalidRequest("cwd must be an absolute path")
             case "wake":
@@ -147,7 +149,7 @@ def validate_fields(changes: Mapping[str, Any], rules: admission.Rules) -> dict[
             case "env":
                 admission.validate_environment(value, rules)
             case _:
-                admission.validate_document(value, what=name, rules=rules)
+                admission.validate_document(value, field_name=name, rules=rules)
     return dict(changes)
 
 
@@ -186,7 +188,7 @@ def _close_warm_agent(store: CommandStore, broker: Broker, session_id: SessionId
     with contextlib.suppress(Unavailable, LeaseError):
         owner = store.send_session_command(session_id, CommandKind.CLOSE, by=by)
         if owner is not None:
-            broker.notify_workers([owner], quick=True)
+            broker.notify_workers([owner], fail_fast=True)
 
 
 def pause(

@@ -28,7 +28,7 @@ def notify_owner(store: SessionStore, broker: Broker, accepted: AcceptedRun) -> 
     owner = accepted.run.worker_id
     if owner is not None and not accepted.replayed:
         try:
-            broker.notify_workers([owner], quick=True)
+            broker.notify_workers([owner], fail_fast=True)
         except Unavailable:
             pass  # the worker also polls on each heartbeat
     return store.get_session(accepted.run.session_id, None).event_seq

@@ -40,8 +40,8 @@ class StepService:
         """Begin a step. `timeout` is in seconds; None uses the run's step timeout."""
         if kind not in (StepKind.TOOL, StepKind.MODEL, StepKind.STEP):
             raise InvalidRequest(f"'{kind}' is not a valid step kind", hint="tool, model or step")
-        name = admission.validate_text(name, what="name", limit=MAX_NAME_BYTES, empty=False)
-        limit = admission.validate_duration(timeout, what="timeout_seconds", rules=self.rules)
+        name = admission.validate_text(name, field_name="name", limit=MAX_NAME_BYTES, empty=False)
+        limit = admission.validate_duration(timeout, field_name="timeout_seconds", rules=self.rules)
         step = NewStep(StepKind(kind), name, limit, self._validate_data(data))
         return self.store.steps.begin_step(self.inside, step)
 
@@ -55,7 +55,7 @@ class StepService:
         if percent is not None and not 0 <= percent <= 100:
             raise InvalidRequest("percent must be 0 to 100")
         if text is not None:
-            admission.validate_text(text, what="text", limit=MAX_REASON_BYTES)
+            admission.validate_text(text, field_name="text", limit=MAX_REASON_BYTES)
         data = {name: value for name, value in (("text", text), ("percent", percent)) if value is not None}
         return self._publish_event(self.store.steps.record_progress(self.inside, data))
 
@@ -64,12 +64,12 @@ class StepService:
 
         The run keeps its slot. If `children` is true, it waits for its child runs and frees the slot meanwhile.
         """
-        reason = admission.validate_text(reason, what="reason", limit=MAX_REASON_BYTES, empty=False)
-        limit = admission.validate_duration(timeout, what="timeout_seconds", rules=self.rules)
+        reason = admission.validate_text(reason, field_name="reason", limit=MAX_REASON_BYTES, empty=False)
+        limit = admission.validate_duration(timeout, field_name="timeout_seconds", rules=self.rules)
         update = self._publish_event(self.store.steps.wait_run(self.inside, reason, timeout=limit, children=children))
         if children and update.event_number and update.run.worker_id is not None:
             with contextlib.suppress(Unavailable):
-                self.broker.notify_workers([update.run.worker_id], quick=True)
+                self.broker.notify_workers([update.run.worker_id], fail_fast=True)
         return update
 
     def resume(self) -> RunUpdateResult:
@@ -90,7 +90,7 @@ class StepService:
         owner = self.store.steps.send_input_command(self.inside, text, request_id=request)
         if owner is not None:
             with contextlib.suppress(Unavailable):
-                self.broker.notify_workers([owner], quick=True)
+                self.broker.notify_workers([owner], fail_fast=True)
         try:
             delivery = self._wait_for_delivery(request, pause, tries)
             run = self.store.runs.get_run(self.inside.run_id, self.inside.workspace_id)
@@ -119,7 +119,7 @@ class StepService:
         return told
 
     def _validate_data(self, data: Mapping[str, Any]) -> Mapping[str, Any]:
-        return admission.validate_document(data, what="data", rules=self.rules)
+        return admission.validate_document(data, field_name="data", rules=self.rules)
 
 
 INPUT_POLL_INTERVAL = timedelta(seconds=0.1)

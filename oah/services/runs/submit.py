@@ -74,7 +74,7 @@ def prepare(
     same workspace. Raises `InvalidRequest`, `PayloadTooLarge` or `NotFound`.
     """
     _validate_on_busy(asked)
-    delay = admission.validate_duration(asked.delay_seconds, what="delay_seconds", rules=rules, zero=True)
+    delay = admission.validate_duration(asked.delay_seconds, field_name="delay_seconds", rules=rules, zero=True)
     if delay is not None and asked.run_at is not None:
         raise InvalidRequest("delay_seconds and run_at are mutually exclusive")
     if asked.max_retries is not None and not 0 <= asked.max_retries <= rules.retries:
@@ -93,18 +93,22 @@ def prepare(
         input=text,
         run_class=asked.run_class,
         delay=delay or None,
-        due_at=admission.validate_timestamp(asked.run_at, what="run_at", now=now, rules=rules),
-        timeout=admission.validate_duration(asked.timeout_seconds, what="timeout_seconds", rules=rules),
-        deadline_at=admission.validate_timestamp(asked.deadline, what="deadline", now=now, rules=rules),
+        due_at=admission.validate_timestamp(asked.run_at, field_name="run_at", now=now, rules=rules),
+        timeout=admission.validate_duration(asked.timeout_seconds, field_name="timeout_seconds", rules=rules),
+        deadline_at=admission.validate_timestamp(asked.deadline, field_name="deadline", now=now, rules=rules),
         max_retries=asked.max_retries,
         parent_run_id=asked.parent_run_id,
         order_mode=asked.order,
         priority=admission.validate_priority(asked.priority),
         start_timeout=admission.validate_duration(
-            asked.start_timeout_seconds, what="start_timeout_seconds", rules=rules
+            asked.start_timeout_seconds, field_name="start_timeout_seconds", rules=rules
         ),
-        idle_timeout=admission.validate_duration(asked.idle_timeout_seconds, what="idle_timeout_seconds", rules=rules),
-        step_timeout=admission.validate_duration(asked.step_timeout_seconds, what="step_timeout_seconds", rules=rules),
+        idle_timeout=admission.validate_duration(
+            asked.idle_timeout_seconds, field_name="idle_timeout_seconds", rules=rules
+        ),
+        step_timeout=admission.validate_duration(
+            asked.step_timeout_seconds, field_name="step_timeout_seconds", rules=rules
+        ),
         retry=asked.retry,
         recovery_strategy=asked.recovery_strategy,
         recovery_max_attempts=asked.recovery_max_attempts,
@@ -124,7 +128,7 @@ def _build_metadata(asked: SubmitRequest, rules: admission.Rules) -> Mapping[str
     if COMMAND_METADATA_KEY in asked.metadata:
         raise InvalidRequest(f"metadata key {COMMAND_METADATA_KEY!r} is reserved", hint="set command: true instead")
     own = {COMMAND_METADATA_KEY: True} if asked.command else {}
-    return admission.validate_document({**asked.metadata, **own}, what="metadata", rules=rules)
+    return admission.validate_document({**asked.metadata, **own}, field_name="metadata", rules=rules)
 
 
 def _validate_on_busy(asked: SubmitRequest) -> None:

@@ -177,60 +177,71 @@ class Autoscaler:
 
     # --- applying decisions ---
 
-    def _apply_decision(self, look: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any]) -> None:
-        surplus = look.remaining_size - decision.desired
-        chosen = self._select_departing(look, surplus)
-        size = look.state.size
+    def _apply_decision(
+        self, observation: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any]
+    ) -> None:
+        surplus = observation.remaining_size - decision.desired
+        chosen = self._select_departing(observation, surplus)
+        size = observation.state.size
         if surplus > 0:
-            size = max(decision.desired + len(chosen), size - min(surplus, look.pending_units))
+            size = max(decision.desired + len(chosen), size - min(surplus, observation.pending_units))
         elif surplus < 0:
             size = max(decision.desired + len(chosen), size)
         self._busy = bool(chosen)
-        if chosen != set(look.departing) or size != look.state.size:
-            self._change(look, decision, decision_inputs, chosen, size)
-        elif look.open is not None:
-            self._continue_decision(look, look.open)
+        if chosen != set(observation.departing) or size != observation.state.size:
+            self._change(observation, decision, decision_inputs, chosen, size)
+        elif observation.open is not None:
+            self._continue_decision(observation, observation.open)
         elif size != self._recorder.recorded_size:
             self._recorder.record_external_resize(size)
 
-    def _select_departing(self, look: PoolObservation, surplus: int) -> set[str]:
+    def _select_departing(self, observation: PoolObservation, surplus: int) -> set[str]:
         """Choose the workers to remove, possibly keeping or replacing some that are already draining."""
-        departing = look.departing
-        if surplus == 0 and not (look.reliable and look.membership_stable):
+        departing = observation.departing
+        if surplus == 0 and not (observation.reliable and observation.membership_stable):
             return set(departing)
         count = len(departing) + surplus
         removing = {name for name, each in departing.items() if each.removing}
         if count <= len(removing):
             return removing
-        candidates = [each for each in look.members if surplus >= 0 or each.going is not None]
-        return removing | set(self._choose(look, scale_down.rank_for_removal(candidates, self._rules.shrinking), count))
+        candidates = [each for each in observation.members if surplus >= 0 or each.removal is not None]
+        return removing | set(
+            self._choose(observation, scale_down.rank_for_removal(candidates, self._rules.shrinking), count)
+        )
 
     def _change(
-        self, look: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any], chosen: set[str], size: int
+        self,
+        observation: PoolObservation,
+        decision: Decision,
+        decision_inputs: Mapping[str, Any],
+        chosen: set[str],
+        size: int,
     ) -> None:
-        departing = look.departing
+        departing = observation.departing
         restored_ids = [each.worker_id for name, each in departing.items() if name not in chosen and each.ours]
         leaving = {
-            name: departing[name] if name in departing else self._build_departure(look.get_member(name))
+            name: departing[name] if name in departing else self._build_departure(observation.get_member(name))
             for name in sorted(chosen)
         }
-        resized = size == look.state.size
+        resized = size == observation.state.size
         if not resized and self._recorder.failure is not None and chosen == set(departing):
-            self._resize(look, size)  # retry; the failure is already recorded
+            self._resize(observation, size)  # retry; the failure is already recorded
             resized = True
-        detail: dict[str, Any] = {} if size == look.state.size else {"size": size}
+        detail: dict[str, Any] = {} if size == observation.state.size else {"size": size}
         drained_ids = [each.worker_id for name, each in leaving.items() if name not in departing and each.ours]
         commands = [NewWorkerCommand(each, CommandKind.UNCORDON) for each in restored_ids if each is not None]
         commands += [NewWorkerCommand(each, CommandKind.DRAIN, self._drain) for each in drained_ids if each is not None]
-        reason = decision.reason if decision.desired != look.remaining_size else "instead"
-        new = self._recorder.build_decision(look.state.size, decision.desired, reason, ScaleOutcome.BEGUN)
+        reason = decision.reason if decision.desired != observation.remaining_size else "instead"
+        new = self._recorder.build_decision(observation.state.size, decision.desired, reason, ScaleOutcome.BEGUN)
         new = replace(new, inputs=decision_inputs, detail=detail, going=leaving)
-        row = self._store.scaling.add_decision(new, over=look.open, orders=commands)
-        log.info("pool %s: %d units, %d wanted: %s", self._pool, look.state.size, decision.desired, decision.reason)
+        row = self._store.scaling.add_decision(new, over=observation.open, orders=commands)
+        log.info(
+            "pool %s: %d units, %d wanted: %s", self._pool, observation.state.size, decision.desired, decision.reason
+        )
         self._notify_workers(commands)
         if not resized:
             try:
-                self._resize(look, size)
+                self._resize(observation, size)
             except TargetFailed as failed:
                 self._recorder.failure = failed.cause.message
                 self._recorder.record_outcome(
@@ -241,11 +252,11 @@ class Autoscaler:
                 raise
         self._recorder.record_outcome(row, ScaleOutcome.DRAINING if leaving else ScaleOutcome.SCALED, detail)
 
-    def _abandon_decision(self, look: PoolObservation, row: ScaleDecision) -> None:
+    def _abandon_decision(self, observation: PoolObservation, row: ScaleDecision) -> None:
         """Abandon a decision made for a different target, and return its draining workers to service."""
         drained_ids = [each.worker_id for each in row.going.values() if each.ours]
         commands = [NewWorkerCommand(each, CommandKind.UNCORDON) for each in drained_ids if each is not None]
-        new = self._recorder.build_decision(look.state.size, look.state.size, "target", ScaleOutcome.HELD)
+        new = self._recorder.build_decision(observation.state.size, observation.state.size, "target", ScaleOutcome.HELD)
         detail = {"why": f"the scaling target changed from '{row.target}' to '{self._target_name}'"}
         self._store.scaling.add_decision(replace(new, detail=detail), over=row, orders=commands)
         log.warning("pool %s: %s; %d workers returned to service", self._pool, detail["why"], len(commands))
@@ -258,47 +269,49 @@ class Autoscaler:
             ours=not member.is_unschedulable,
         )
 
-    def _continue_decision(self, look: PoolObservation, row: ScaleDecision) -> None:
+    def _continue_decision(self, observation: PoolObservation, row: ScaleDecision) -> None:
         """Continue an open decision, which may have been recorded by another leader."""
-        if not look.departing:
+        if not observation.departing:
             self._recorder.record_outcome(
-                row, ScaleOutcome.SCALED if look.state.size == row.desired else ScaleOutcome.FAILED, row.detail
+                row, ScaleOutcome.SCALED if observation.state.size == row.desired else ScaleOutcome.FAILED, row.detail
             )
             return
-        row = self._resend_drains(look, row)
-        if look.reliable and not look.pending_units:
-            self._remove(look, row, self._find_drained(look))
+        row = self._resend_drains(observation, row)
+        if observation.reliable and not observation.pending_units:
+            self._remove(observation, row, self._find_drained(observation))
 
-    def _find_drained(self, look: PoolObservation) -> set[str]:
+    def _find_drained(self, observation: PoolObservation) -> set[str]:
         """Return the departing workers that have been empty for `MIN_EMPTY_DURATION`."""
-        leaving = {each.name: each for each in look.members if each.going is not None}
+        leaving = {each.name: each for each in observation.members if each.removal is not None}
         known = {name: _get_worker_id(each) for name, each in leaving.items()}
         owners = self._store.owners.list_owners_by_worker(sorted({each for each in known.values() if each is not None}))
         owns = {owner.worker_id for owner in owners}
-        works = {owner.worker_id for owner in owners if owner.run_id is not None}
+        busy_workers = {owner.worker_id for owner in owners if owner.run_id is not None}
         silent = [name for name, each in leaving.items() if each.report is None]
         # A silent worker may have an incarnation unknown to this leader, so check ownership by name.
-        named = self._store.owners.filter_names_owning_sessions(silent, host=look.state.host) if silent else set()
+        named = (
+            self._store.owners.filter_names_owning_sessions(silent, host=observation.state.host) if silent else set()
+        )
         found = set()
         for name, each in leaving.items():
             owning = known[name] in owns or name in named
-            empty = scale_down.can_remove(each, self._rules.shrinking, owns=owning, works=known[name] in works)
+            empty = scale_down.can_remove(each, self._rules.shrinking, owns=owning, has_run=known[name] in busy_workers)
             if self._observer.track_duration("empty", name, holds=empty) >= MIN_EMPTY_DURATION.total_seconds():
                 found.add(name)
         return found
 
-    def _remove(self, look: PoolObservation, row: ScaleDecision, empty: set[str]) -> None:
-        names = self._select_removable(look, empty)
+    def _remove(self, observation: PoolObservation, row: ScaleDecision, empty: set[str]) -> None:
+        names = self._select_removable(observation, empty)
         if not names:
             return
-        removing = {name for name, each in look.departing.items() if each.removing} | set(names)
-        marked = {name: replace(row.going[name], removing=name in removing) for name in look.departing}
+        removing = {name for name, each in observation.departing.items() if each.removing} | set(names)
+        marked = {name: replace(row.going[name], removing=name in removing) for name in observation.departing}
         if marked != row.going:
             row = self._store.scaling.update_decision(
                 row, outcome=ScaleOutcome.DRAINING, detail=row.detail, going=marked, by=self._holder
             )
-        size = look.state.size - len(names)
-        self._resize(look, size, victims=names)
+        size = observation.state.size - len(names)
+        self._resize(observation, size, victims=names)
         log.info("pool %s: scaled to %d units, removed: %s", self._pool, size, ", ".join(names))
         left = {name: each for name, each in marked.items() if name not in names}
         row = replace(row, going=left)
@@ -306,26 +319,28 @@ class Autoscaler:
         detail = {**row.detail, "removed": [*row.detail.get("removed", ()), *names]}
         self._recorder.record_outcome(row, ScaleOutcome.DRAINING if left else ScaleOutcome.SCALED, detail)
 
-    def _select_removable(self, look: PoolObservation, empty: set[str]) -> Sequence[str]:
+    def _select_removable(self, observation: PoolObservation, empty: set[str]) -> Sequence[str]:
         """Return the largest group of empty workers that the target would actually remove when shrinking."""
-        best = [name for name in scale_down.rank_for_removal(look.members, self._rules.shrinking) if name in empty]
+        best = [
+            name for name in scale_down.rank_for_removal(observation.members, self._rules.shrinking) if name in empty
+        ]
         for count in range(len(best), 0, -1):
-            names = self._choose(look, best, count)
+            names = self._choose(observation, best, count)
             if names and set(names) <= empty:
                 return names
         return ()
 
     # --- the target ---
 
-    def _choose(self, look: PoolObservation, best: Sequence[str], count: int) -> Sequence[str]:
+    def _choose(self, observation: PoolObservation, best: Sequence[str], count: int) -> Sequence[str]:
         assert self._target is not None
         with wrap_target_errors():
-            return self._target.select_for_removal(look.state, best, count)
+            return self._target.select_for_removal(observation.state, best, count)
 
-    def _resize(self, look: PoolObservation, size: int, *, victims: Sequence[str] = ()) -> None:
+    def _resize(self, observation: PoolObservation, size: int, *, victims: Sequence[str] = ()) -> None:
         assert self._target is not None
         with wrap_target_errors():
-            self._target.resize(look.state, size, victims=victims)
+            self._target.resize(observation.state, size, victims=victims)
 
     # --- workers ---
 
@@ -333,11 +348,11 @@ class Autoscaler:
     def _drain(self) -> DrainOptions:
         return replace(self._rules.drain, stay=True)
 
-    def _resend_drains(self, look: PoolObservation, row: ScaleDecision) -> ScaleDecision:
+    def _resend_drains(self, observation: PoolObservation, row: ScaleDecision) -> ScaleDecision:
         """Send another drain command to departing workers that restarted or still accept runs."""
         commands, departing = [], dict(row.going)
-        for each in look.members:
-            report, departure = each.report, each.going
+        for each in observation.members:
+            report, departure = each.report, each.removal
             if report is None or departure is None or each.is_unschedulable:
                 continue
             known = departure.worker_id == report.id
@@ -362,4 +377,4 @@ def _get_worker_id(member: Member) -> WorkerId | None:
     """Return the member's current worker ID, or the one it had when chosen for removal."""
     if member.report is not None:
         return member.report.id
-    return None if member.going is None else member.going.worker_id
+    return None if member.removal is None else member.removal.worker_id

@@ -45,7 +45,8 @@ def serialize_inputs(
         "capacities": sorted({each.capacity for each in view.workers}),
         "suggested": decision.suggested,
         "pressures": dict(decision.pressures),
-        "strained": decision.history.strained is not None and decision.history.strained == decision.history.last_up,
+        "strained": decision.history.last_overload is not None
+        and decision.history.last_overload == decision.history.last_up,
     }
 
 
@@ -63,11 +64,15 @@ def restore_history(rows: Sequence[ScaleDecision], *, today: float, now: float) 
     def moment(found: Sequence[ScaleDecision]) -> float | None:
         return now - max(0.0, today - found[0].at.timestamp()) if found else None
 
-    ours = [row for row in rows if row.outcome not in UNAPPLIED_OUTCOMES and row.reason != EXTERNAL_RESIZE_REASON]
-    done = [row for row in ours if row.desired != _remaining_size(row)]
+    own_decisions = [
+        row for row in rows if row.outcome not in UNAPPLIED_OUTCOMES and row.reason != EXTERNAL_RESIZE_REASON
+    ]
+    done = [row for row in own_decisions if row.desired != _remaining_size(row)]
     grown = [row for row in done if row.desired > _remaining_size(row)]
-    strained = [row for row in grown if row.inputs.get("strained")]
-    return History(last_up=moment(grown), last_change=moment(done), started=bool(rows), strained=moment(strained))
+    overloaded = [row for row in grown if row.inputs.get("strained")]
+    return History(
+        last_up=moment(grown), last_change=moment(done), started=bool(rows), last_overload=moment(overloaded)
+    )
 
 
 def _remaining_size(row: ScaleDecision) -> int:
@@ -108,8 +113,8 @@ class ScalingRecorder:
 
     def clear(self) -> None:
         """Remove the gauges after losing leadership."""
-        for what in _UNIT_LABELS:
-            self._telemetry.remove_gauge("oah_scale_units", pool=self._pool, what=what)
+        for label in _UNIT_LABELS:
+            self._telemetry.remove_gauge("oah_scale_units", pool=self._pool, what=label)
 
     def build_decision(self, current: int, desired: int, reason: str, outcome: ScaleOutcome) -> NewDecision:
         """Build an unsaved decision row."""
@@ -130,7 +135,7 @@ class ScalingRecorder:
         self._telemetry.count("oah_scale_decisions_total", pool=self._pool, reason=row.reason, outcome=str(outcome))
 
     def record_recommendation(
-        self, look: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any]
+        self, observation: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any]
     ) -> None:
         """Record a decision for a pool without a target, if the desired size has changed.
 
@@ -139,9 +144,9 @@ class ScalingRecorder:
         if decision.reason in (Reason.WINDOW_HOLD, Reason.COOLDOWN_HOLD, Reason.BLIND_HOLD):
             return
         rows = self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
-        if decision.desired == (rows[0].desired if rows else look.state.size):
+        if decision.desired == (rows[0].desired if rows else observation.state.size):
             return
-        row = self.build_decision(look.state.size, decision.desired, decision.reason, ScaleOutcome.HELD)
+        row = self.build_decision(observation.state.size, decision.desired, decision.reason, ScaleOutcome.HELD)
         self._store.add_decision(
             replace(row, inputs=decision_inputs, detail={"why": "no scaling target is configured"})
         )
@@ -166,11 +171,11 @@ class ScalingRecorder:
         row = self.build_decision(self._size, self._size, "target", ScaleOutcome.FAILED)
         self._store.add_decision(replace(row, detail=serialize_target_error(error)))
 
-    def update_gauges(self, look: PoolObservation, decision: Decision) -> None:
+    def update_gauges(self, observation: PoolObservation, decision: Decision) -> None:
         """Update the pool size gauges."""
-        self._size = look.state.size
+        self._size = observation.state.size
         self._telemetry.count("oah_scale_target_failures_total", 0, pool=self._pool, target=self._target)
-        reporting = sum(1 for each in look.members if each.report is not None)
-        seen = (look.state.size, decision.desired, len(look.departing), reporting)
-        for what, count in zip(_UNIT_LABELS, seen, strict=True):
-            self._telemetry.gauge("oah_scale_units", count, pool=self._pool, what=what)
+        reporting = sum(1 for each in observation.members if each.report is not None)
+        seen = (observation.state.size, decision.desired, len(observation.departing), reporting)
+        for label, count in zip(_UNIT_LABELS, seen, strict=True):
+            self._telemetry.gauge("oah_scale_units", count, pool=self._pool, what=label)

@@ -55,7 +55,7 @@ class PoolObservation:
     view: PoolView
     members: tuple[Member, ...]
     open: ScaleDecision | None
-    lacking: timedelta = timedelta(0)
+    pending_for: timedelta = timedelta(0)
     """How long requested units have been missing from the target."""
     foreign_for: timedelta | None = None
     """How long the open decision has belonged to another target, or None if it does not."""
@@ -68,12 +68,12 @@ class PoolObservation:
     @property
     def membership_stable(self) -> bool:
         """Whether all requested units exist or have timed out. Until then, the target's removal order is unknown."""
-        return not self.pending_units or self.lacking >= MISSING_TIMEOUT
+        return not self.pending_units or self.pending_for >= MISSING_TIMEOUT
 
     @property
     def departing(self) -> dict[str, PendingRemoval]:
         """Members chosen for removal, by name."""
-        return {each.name: each.going for each in self.members if each.going is not None}
+        return {each.name: each.removal for each in self.members if each.removal is not None}
 
     @property
     def remaining_size(self) -> int:
@@ -87,7 +87,7 @@ class PoolObservation:
 
     def count_starting(self, longest: timedelta) -> int:
         """Count units that are still starting: not yet created, or silent for less than `longest`."""
-        silent = [each for each in self.members if each.report is None and each.going is None]
+        silent = [each for each in self.members if each.report is None and each.removal is None]
         return self.pending_units + sum(1 for each in silent if each.silent < longest)
 
     def get_member(self, name: str) -> Member:
@@ -137,12 +137,12 @@ class PoolObserver:
         observation = PoolObservation(state, view, members, row)
         foreign = row is not None and row.target != (NO_SCALE_TARGET if target is None else target.name)
         foreign_for = timedelta(seconds=self.track_duration("foreign", "", holds=foreign))
-        lacking = timedelta(seconds=self.track_duration("lacking", "", holds=observation.pending_units > 0))
-        return replace(observation, lacking=lacking, foreign_for=foreign_for if foreign else None)
+        pending_for = timedelta(seconds=self.track_duration("lacking", "", holds=observation.pending_units > 0))
+        return replace(observation, pending_for=pending_for, foreign_for=foreign_for if foreign else None)
 
-    def track_duration(self, what: str, name: str, *, holds: bool) -> float:
+    def track_duration(self, condition: str, name: str, *, holds: bool) -> float:
         """Return the seconds for which this leader has seen a condition hold, resetting it when false."""
-        timers = self._timers.setdefault(what, {})
+        timers = self._timers.setdefault(condition, {})
         if not holds:
             timers.pop(name, None)
             return 0.0
@@ -166,7 +166,7 @@ class PoolObserver:
             return member  # an external cordon was lifted
         if removing >= RETRY_INTERVAL.total_seconds():
             departure = replace(departure, removing=False)
-        return replace(member, going=departure, chosen=today - departure.since)
+        return replace(member, removal=departure, chosen=today - departure.since)
 
 
 def _restrict_to_target(view: PoolView, state: TargetState) -> PoolView:

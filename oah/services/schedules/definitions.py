@@ -73,7 +73,7 @@ class ScheduleService:
             NewSchedule(
                 id=self.ids.new("sch"),
                 workspace_id=asked.workspace_id,
-                name=admission.validate_name(asked.name, what="schedule"),
+                name=admission.validate_name(asked.name, field_name="schedule"),
                 cron=asked.cron,
                 timezone=asked.timezone,
                 overlap=asked.overlap,
@@ -148,7 +148,7 @@ class ScheduleService:
         """Validate the changes and add the derived template and next fire time."""
         values = dict(changes)
         if "name" in values:
-            admission.validate_name(values["name"], what="schedule")
+            admission.validate_name(values["name"], field_name="schedule")
         if {"run", "session", "session_id"} & values.keys():
             session = values.pop("session", None)
             if session is not None and values.get("session_id") is None:

@@ -49,7 +49,7 @@ class DeliverWebhook:
     rules: Rules = field(default_factory=Rules)
     at_once: int = 16
     version: str = "0"
-    going_on: Callable[[], bool] = field(default=lambda: True)
+    should_continue: Callable[[], bool] = field(default=lambda: True)
 
     def __call__(self, webhook_id: str) -> timedelta | None:
         """Send batches until nothing is due, the time slice ends or the process stops.
@@ -58,7 +58,7 @@ class DeliverWebhook:
         retried later.
         """
         until = self.clock.monotonic() + TIME_SLICE.total_seconds()
-        while self.going_on() and self.clock.monotonic() < until:
+        while self.should_continue() and self.clock.monotonic() < until:
             batch = self.store.claim_deliveries(webhook_id, limit=self.at_once, hold=CLAIM_MARGIN)
             if not batch.sendings:
                 return batch.wait

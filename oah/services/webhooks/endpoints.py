@@ -106,7 +106,7 @@ def _validate_fields(changes: Mapping[str, Any], limits: Limits) -> dict[str, An
     if "events" in validated:
         validated["events"] = webhooks.validate_subscription(validated["events"])
     if validated.get("description") is not None:
-        admission.validate_text(validated["description"], what="description", limit=2_000)
+        admission.validate_text(validated["description"], field_name="description", limit=2_000)
     if "secret" in validated:
         signatures.decode_secret(validated["secret"])
     if "timeout_seconds" in validated:

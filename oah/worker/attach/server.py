@@ -85,11 +85,15 @@ class AttachServer(ThreadComponent):
     def _bind(self) -> EndpointServer:
         """Bind the configured port, or any free port if it is taken. Clients find the address in the registry."""
         try:
-            return self._open(host=self._host, port=self._port, page=self._handle_request, talk=self._handle_websocket)
+            return self._open(
+                host=self._host, port=self._port, page=self._handle_request, websocket_handler=self._handle_websocket
+            )
         except Unavailable:
             if self._port == 0:
                 raise
-        server = self._open(host=self._host, port=0, page=self._handle_request, talk=self._handle_websocket)
+        server = self._open(
+            host=self._host, port=0, page=self._handle_request, websocket_handler=self._handle_websocket
+        )
         log.warning(
             "port %d is taken, so metrics and probes are on port %d; set OAH_WORKER__PORT for a fixed one",
             self._port,

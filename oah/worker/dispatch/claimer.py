@@ -274,7 +274,7 @@ class Claimer:
         due_in = reply.next_due_in
         self._due_at = None if due_in is None else self._context.clock.monotonic() + due_in.total_seconds()
         stale_after = DUE_PROMOTION_STALE_AFTER if due_in == timedelta(0) else PROMOTION_STALE_AFTER
-        self.tick_stale = reply.ticked_ago is None or reply.ticked_ago > stale_after
+        self.tick_stale = reply.tick_age is None or reply.tick_age > stale_after
         if owned:
             self.starter(owned, in_flight.first_sent)
         if due_in is not None:

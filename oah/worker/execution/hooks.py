@@ -108,7 +108,7 @@ class HookRunner:
             "when": when.value,
             "reason": answer.reason,
             "message": answer.message[:500],
-            "seconds": round(answer.took.total_seconds(), 3),
+            "seconds": round(answer.duration.total_seconds(), 3),
             "output": answer.output,
         }
         if not self._submit(lambda: self._write_notice(assignment, data)):

@@ -141,7 +141,7 @@ class LeaseRenewer:
         self._table.record_renewal(by_state[RenewalStatus.EXTENDED], sent_at=sent_at)
         for state, members in by_state.items():
             self._count(str(state), len(members))
-        self._unknown_sessions = reply.strangers
+        self._unknown_sessions = reply.unknown_sessions
         if by_state[RenewalStatus.LOST]:
             self._table.flag_unconfirmed(by_state[RenewalStatus.LOST])
             self._refresh_deadlines()

@@ -218,7 +218,7 @@ def test_drop_active_keeps_leased_sessions(broker_driver: BrokerDriver) -> None:
 
 def test_claim_reports_next_due_time_and_tick_age(broker_driver: BrokerDriver) -> None:
     assert broker_driver.claim().next_due_in is None
-    assert broker_driver.claim().ticked_ago is None
+    assert broker_driver.claim().tick_age is None
     broker_driver.hear("later", due=60 * SECOND)
     broker_driver.hold("held", HoldReason.BACKOFF, until=30 * SECOND)
     broker_driver.hold("for-ever", HoldReason.PAUSED)
@@ -226,8 +226,8 @@ def test_claim_reports_next_due_time_and_tick_age(broker_driver: BrokerDriver) -
     reply = broker_driver.claim()
     assert reply.next_due_in is not None
     assert 29 * SECOND < reply.next_due_in <= 30 * SECOND
-    assert reply.ticked_ago is not None
-    assert reply.ticked_ago < SECOND
+    assert reply.tick_age is not None
+    assert reply.tick_age < SECOND
 
 
 def test_due_runs_stay_listed_until_they_are_promoted(broker_driver: BrokerDriver) -> None:
@@ -307,29 +307,6 @@ def test_run_hint_list_tracks_queue(broker_driver: BrokerDriver) -> None:
     assert broker_driver.client.lrange(key, 0, -1) == [b"r3", b"r4"]
     broker_driver.cancel()
     assert not broker_driver.client.exists(key)
-
-
-def test_turn_frees_pops_and_claims_in_one_round_trip(broker_driver: BrokerDriver) -> None:
-    broker_driver.free(
-        "x", "f" * 32, TargetPlacement.IDLE
-    )  # Preload the script. Otherwise it would be retried after the claim.
-    token = broker_driver.take("a")
-    broker_driver.hear("a", "r2")
-    broker_driver.hear("b")
-    request = broker_driver.request()
-    turn = broker_driver.broker.free_and_claim(
-        broker_driver.epoch,
-        [
-            FreeRequest(SessionId("a"), token, TargetPlacement.READY, INTERACTIVE),
-            FreeRequest(SessionId("x"), token, TargetPlacement.IDLE),
-        ],
-        ClaimRequest(W1, request, LEASE, 2, 9, ORDER),
-        heads=[SessionId("a")],
-    )
-    assert [freed.place for freed in turn.freed] == [Placement.READY, Placement.IDLE]
-    assert turn.claim is not None
-    assert [(c.session_id, c.token) for c in turn.claim.sessions] == [("b", request), ("a", request)]
-    assert turn.refused is None
 
 
 def test_large_batches_are_chunked(broker_driver: BrokerDriver) -> None:

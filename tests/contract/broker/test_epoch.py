@@ -9,11 +9,11 @@ import pytest
 
 from oah.core.model.epoch import SCHEMA, EpochState
 from oah.core.model.group import group_for_workspace
-from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId
+from oah.core.model.ids import EpochId, RunId, SessionId
 from oah.core.model.session import HoldReason, Placement
 from oah.errors import EpochMismatch, Rebuilding
-from oah.ports.broker.protocol import Broker, ClaimRequest, FreeRequest, TargetPlacement, WorkspaceLimit
-from tests.support.broker_driver import LEASE, ORDER, W1, W2, WS, BrokerDriver
+from oah.ports.broker.protocol import Broker, TargetPlacement, WorkspaceLimit
+from tests.support.broker_driver import W1, W2, WS, BrokerDriver
 
 CALLS = {
     "enqueue": lambda broker_driver: broker_driver.hear(),
@@ -21,12 +21,6 @@ CALLS = {
     "ensure": lambda broker_driver: broker_driver.ensure(),
     "hold": lambda broker_driver: broker_driver.hold("new", HoldReason.PAUSED),
     "claim": lambda broker_driver: broker_driver.claim(),
-    "turn": lambda broker_driver: broker_driver.broker.free_and_claim(
-        broker_driver.epoch,
-        [FreeRequest(SessionId("leased"), ClaimToken("1".rjust(32, "0")), TargetPlacement.IDLE)],
-        ClaimRequest(W1, broker_driver.request(), LEASE, 2, 9, ORDER),
-        heads=[SessionId("leased")],
-    ),
     "renew": lambda broker_driver: broker_driver.renew(W1),
     "restore": lambda broker_driver: broker_driver.restore("new", W1, "a" * 32),
     "free": lambda broker_driver: broker_driver.free("leased", broker_driver.token, TargetPlacement.IDLE),
@@ -113,14 +107,7 @@ def test_rebuild_blocks_only_claims(broker_driver: BrokerDriver) -> None:
     assert broker_driver.restore("mine", W2, "b" * 32)
     assert broker_driver.view("mine").place is Placement.LEASED
     assert broker_driver.restore("ready", W2, "c" * 32)
-    turn = broker_driver.broker.free_and_claim(
-        broker_driver.epoch,
-        [FreeRequest(SessionId("ready"), ClaimToken("c" * 32), TargetPlacement.IDLE)],
-        ClaimRequest(W1, broker_driver.request(), LEASE, 2, 9, ORDER),
-    )
-    assert [freed.place for freed in turn.freed] == [Placement.READY]
-    assert turn.claim is None
-    assert isinstance(turn.refused, Rebuilding)
+    assert broker_driver.free("ready", "c" * 32, TargetPlacement.IDLE).place is Placement.READY
     assert broker_driver.broker.open(broker_driver.epoch)
     assert {c.session_id for c in broker_driver.claim(want=9).sessions} == {"more", "ready"}
 

@@ -263,10 +263,10 @@ def test_renew_leaves_pending_requests_alone(broker_driver: BrokerDriver) -> Non
 def test_renew_releases_unlisted_parked_lease_only_if_agentless(broker_driver: BrokerDriver) -> None:
     put(broker_driver, Placement.PARKED)
     reply = broker_driver.renew(W1)
-    assert (reply.returned, reply.strangers) == ((), (S,))
+    assert (reply.returned, reply.unknown_sessions) == ((), (S,))
     assert broker_driver.place() is Placement.PARKED
     reply = broker_driver.renew(W1, agentless=[S])
-    assert (reply.returned, reply.strangers) == ((S,), ())
+    assert (reply.returned, reply.unknown_sessions) == ((S,), ())
     assert broker_driver.place() is Placement.READY
 
 
@@ -302,9 +302,9 @@ def test_restore_with_the_same_token_extends(broker_driver: BrokerDriver, place:
 def test_restore_replaces_only_the_named_token(broker_driver: BrokerDriver, place: Placement) -> None:
     token = put(broker_driver, place)
     assert not broker_driver.restore(S, W2, "a" * 32)
-    assert not broker_driver.restore(S, W2, "a" * 32, over=ClaimToken("b" * 32))
+    assert not broker_driver.restore(S, W2, "a" * 32, replaces=ClaimToken("b" * 32))
     assert broker_driver.view().token == token
-    assert broker_driver.restore(S, W2, "a" * 32, over=ClaimToken(token))
+    assert broker_driver.restore(S, W2, "a" * 32, replaces=ClaimToken(token))
     assert (broker_driver.view().worker_id, broker_driver.view().token) == (W2, "a" * 32)
 
 

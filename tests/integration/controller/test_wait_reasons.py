@@ -137,7 +137,7 @@ def test_a_workspace_at_its_cap(world: World) -> None:
         == "no_worker"
     )
     facts = world.store.wait_reasons.get_wait_details([waiting.id])[waiting.id]
-    assert [(cap.active, cap.most) for cap in facts.caps] == [(1, 1)]
+    assert [(cap.active, cap.limit) for cap in facts.caps] == [(1, 1)]
 
 
 def test_leader_exports_diagnosis_metrics(world: World) -> None:

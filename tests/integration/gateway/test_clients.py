@@ -37,7 +37,7 @@ def test_third_party_client_works(gateway: Gateway, client: str) -> None:
 
 @pytest.mark.parametrize("client", ["nats-py", pytest.param("nats.js", marks=pytest.mark.system)])
 def test_with_tls_and_an_api_key(make_gateway: MakeGateway, client: str, certificate: tuple[Path, Path]) -> None:
-    gateway = make_gateway(strangers=False, token="t", certificate=str(certificate[0]), key=str(certificate[1]))
+    gateway = make_gateway(allow_anonymous=False, token="t", certificate=str(certificate[0]), key=str(certificate[1]))
     secret = api_keys.create(
         gateway.store.access, gateway.ids, name="k", workspace_id=DEFAULT_WORKSPACE, scopes=frozenset({Scope.RUN})
     ).secret

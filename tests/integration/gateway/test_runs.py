@@ -28,7 +28,7 @@ def gateway(make_gateway: MakeGateway, monkeypatch: pytest.MonkeyPatch) -> Gatew
     """Provide a gateway that requires keys and revalidates them frequently."""
     monkeypatch.setattr("oah.gateway.keepalive.KEY_RECHECK_SECONDS", 0.1)
     monkeypatch.setattr("oah.gateway.keepalive.AUTH_TIMEOUT_SECONDS", 60.0)
-    return make_gateway(strangers=False, token="t")
+    return make_gateway(allow_anonymous=False, token="t")
 
 
 @pytest.fixture

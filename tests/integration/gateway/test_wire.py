@@ -318,7 +318,7 @@ def test_unanswered_pings_disconnect_client(make_gateway: MakeGateway) -> None:
 
 
 def test_token_password_and_api_key_authenticate(make_gateway: MakeGateway) -> None:
-    gateway = make_gateway(strangers=False, token="t0ken", user="u", password="p")
+    gateway = make_gateway(allow_anonymous=False, token="t0ken", user="u", password="p")
     other = workspaces.create(gateway.store.access, gateway.ids, "other")
     secrets = {
         name: api_keys.create(
@@ -358,7 +358,7 @@ def test_a_key_that_is_revoked_ends_its_connections_and_no_others(
     make_gateway: MakeGateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("oah.gateway.keepalive.KEY_RECHECK_SECONDS", 0.1)
-    gateway = make_gateway(strangers=False, token="t")
+    gateway = make_gateway(allow_anonymous=False, token="t")
     one, two = (
         api_keys.create(
             gateway.store.access, gateway.ids, name=name, workspace_id=DEFAULT_WORKSPACE, scopes={Scope.RUN}
@@ -374,7 +374,7 @@ def test_a_key_that_is_revoked_ends_its_connections_and_no_others(
 
 
 def test_unauthenticated_client_is_rejected(make_gateway: MakeGateway) -> None:
-    gateway = make_gateway(strangers=False, token="t")
+    gateway = make_gateway(allow_anonymous=False, token="t")
     line = gateway.dial()
     line.info()
     line.say(b"PUB a 1048576\r\n")

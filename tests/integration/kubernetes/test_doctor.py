@@ -65,7 +65,7 @@ def test_doctor_checks_exactly_required_permissions(kube: KubeApi) -> None:
     kube.workload("Deployment", "oah-worker", size=3, labels={}, **spec)
     settings = Settings()
     clock = ManualClock()
-    election = open_election(settings, clock, broker=StubElection(), hasty=StubElection())
+    election = open_election(settings, clock, broker=StubElection(), mirror=StubElection())
     assert isinstance(election, MirroredElection)
     assert election.acquire_leadership("c.1", lease=timedelta(seconds=15))
     assert election.acquire_leadership("c.1", lease=timedelta(seconds=15))
@@ -143,12 +143,12 @@ class StubElection:
 
 def test_election_defaults_to_redis(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     board, clock = StubElection(), ManualClock()
-    assert open_election(Settings(), clock, broker=board, hasty=StubElection()) is board
+    assert open_election(Settings(), clock, broker=board, mirror=StubElection()) is board
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "none"))
     monkeypatch.setenv("HOME", str(tmp_path))
     told = Settings(controller=ControllerSettings(election="kubernetes"))
     with pytest.raises(InvalidRequest, match="cannot configure the Kubernetes client"):
-        open_election(told, clock, broker=board, hasty=board)
+        open_election(told, clock, broker=board, mirror=board)
 
 
 def test_retry_after_is_capped_for_short_lease(kube: KubeApi, monkeypatch: pytest.MonkeyPatch) -> None:

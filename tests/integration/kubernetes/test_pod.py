@@ -67,7 +67,7 @@ def test_a_pod_is_elected_with_its_service_account(kube: KubeApi, account: Path)
     cluster = open_cluster(settings)
     assert (cluster.namespace, cluster.server) == ("fleet", kube.url.replace("http:", "https:"))
     cluster.close()
-    election = open_election(settings, ManualClock(), broker=NullElection(), hasty=NullElection())
+    election = open_election(settings, ManualClock(), broker=NullElection(), mirror=NullElection())
     assert election.acquire_leadership("pod-1", lease=timedelta(seconds=15))
     assert kube.get("leases", "oah-controller")["spec"]["holderIdentity"] == "pod-1"
 

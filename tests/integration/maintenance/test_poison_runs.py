@@ -47,7 +47,7 @@ def test_poison_value_moves_to_dead_letter(
     value = b"\x00\xff garbage"
     redis_server.client().set(SESSION, value)
     broker_driver.broker._connection.save_poison("oah:{0}:lanes", b"\xff no lane")  # type: ignore[attr-defined]
-    broker_driver.broker._connection.evaluate("misfit", "oah:{0}:epoch", [SESSION])  # type: ignore[attr-defined]
+    broker_driver.broker._connection.evaluate("quarantine_key", "oah:{0}:epoch", [SESSION])  # type: ignore[attr-defined]
     assert bury() == 2
     found = {each.payload["key"]: each for each in letters(store_driver)}
     assert found[SESSION].payload_bytes == value

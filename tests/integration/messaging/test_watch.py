@@ -111,7 +111,7 @@ def test_hints_of_another_process_come_at_once(mail: MailDriver, broker_driver: 
     told.watch.watch(box, told)
     told.look()  # Subscribe and poll once.
     post = MailboxService(
-        mail.store, broker_driver.broker, SystemIds(), MailRules(), NullTelemetry(), together=GroupCommit
+        mail.store, broker_driver.broker, SystemIds(), MailRules(), NullTelemetry(), batch_commits=GroupCommit
     )
     letters = [
         OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address=to, payload=b"x") for to in ("team.reviews", "other")

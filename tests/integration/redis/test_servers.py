@@ -74,19 +74,14 @@ def test_work_can_finish_over_maxmemory(real_driver: BrokerDriver) -> None:
     with pytest.raises(Backpressure):
         broker_driver.hear("new")
     with pytest.raises(Backpressure):
-        broker_driver.broker.enqueue(broker_driver.epoch, [], quick=True) or broker_driver.hear("new")
+        broker_driver.broker.enqueue(broker_driver.epoch, [], fail_fast=True) or broker_driver.hear("new")
     with pytest.raises(Backpressure):
         broker_driver.claim()
     assert broker_driver.place("new") is Placement.IDLE
     assert broker_driver.place("waiting") is Placement.READY
-    turn = broker_driver.broker.free_and_claim(
-        broker_driver.epoch,
-        [FreeRequest(SessionId("a"), tokens["a"], TargetPlacement.READY, INTERACTIVE)],
-        ClaimRequest(W1, broker_driver.request(), LEASE, 2, 9, ORDER),
-        heads=[SessionId("a")],
-    )
-    assert [freed.place for freed in turn.freed] == [Placement.READY]
-    assert isinstance(turn.refused, Backpressure)
+    broker_driver.broker.pop_run_hints(broker_driver.epoch, [SessionId("a")])
+    free = FreeRequest(SessionId("a"), tokens["a"], TargetPlacement.READY, INTERACTIVE)
+    assert [freed.place for freed in broker_driver.broker.free(broker_driver.epoch, [free])] == [Placement.READY]
     # Scripts flagged to run over maxmemory still succeed.
     assert broker_driver.renew(W1, ("b", tokens["b"])).states == (RenewalStatus.EXTENDED,)
     assert broker_driver.place("c") is Placement.READY  # Omitted from the renewal.
@@ -129,20 +124,12 @@ def test_script_reload_retries_only_failed_calls(real_driver: BrokerDriver) -> N
         broker_driver.epoch, W1, [HeldLease(c.session_id, c.token) for c in first.sessions], lease=LEASE, counter=1
     )
     broker_driver.client.script_flush()
-    # The pipeline has an uncached free script and a cached claim script. The claim must run only once.
-    broker_driver.claim(W2, want=1)
     broker_driver.client.config_resetstat()
-    frees = [FreeRequest(c.session_id, c.token, TargetPlacement.IDLE) for c in first.sessions]
-    turn = broker_driver.broker.free_and_claim(
-        broker_driver.epoch, frees, ClaimRequest(W1, broker_driver.request(), LEASE, 2, 1, ORDER)
-    )
-    assert [freed.place for freed in turn.freed] == [Placement.IDLE] * 3
-    assert turn.claim is not None
-    assert len(turn.claim.sessions) == 1
+    assert len(broker_driver.claim(W2, want=1).sessions) == 1
     stats = broker_driver.client.info("commandstats")
     assert stats["cmdstat_zpopmin"]["calls"] == 1
-    assert (stats["cmdstat_evalsha"]["calls"], stats["cmdstat_eval"]["calls"]) == (2, 1)  # Only free is retried.
-    assert broker_driver.broker.queue_stats().leased == 2
+    assert (stats["cmdstat_evalsha"]["calls"], stats["cmdstat_eval"]["calls"]) == (1, 1)
+    assert broker_driver.broker.queue_stats().leased == 4
 
 
 def test_many_calls_survive_a_flush_of_scripts_in_the_middle(real_driver: BrokerDriver) -> None:
@@ -316,7 +303,7 @@ def test_stopped_server_times_out(own_server: RealServer) -> None:
     broker_driver = BrokerDriver(broker, open_epoch(broker), own_server.client())
     token = broker_driver.take()
     broker_driver.hear("x")
-    asking.enqueue(broker_driver.epoch, [], quick=True)
+    asking.enqueue(broker_driver.epoch, [], fail_fast=True)
     own_server.signal(signal.SIGSTOP)
     began = time.monotonic()
     with pytest.raises(Unavailable) as caught:
@@ -326,10 +313,10 @@ def test_stopped_server_times_out(own_server: RealServer) -> None:
     began = time.monotonic()
     with pytest.raises(Unavailable):
         asking.enqueue(
-            broker_driver.epoch, [EnqueueRequest(SessionId("y"), RunId("r"), LANE, WS, INTERACTIVE)], quick=True
+            broker_driver.epoch, [EnqueueRequest(SessionId("y"), RunId("r"), LANE, WS, INTERACTIVE)], fail_fast=True
         )
     with pytest.raises(Unavailable):
-        asking.notify_workers([W1], quick=True)
+        asking.notify_workers([W1], fail_fast=True)
     assert time.monotonic() - began < 20
     own_server.signal(signal.SIGCONT)
     eventually(lambda: _caught(lambda: broker_driver.renew(W1, (S, token))) is None, what="it answers again")

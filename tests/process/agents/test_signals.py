@@ -80,7 +80,7 @@ def test_new_version_that_hides_provider_errors_is_withdrawn(tmp_path: Path) -> 
     [("record = {}", "failed", ""), ("record = {}; print('on screen')", "completed", "on screen")],
 )
 def test_unreadable_log_falls_back_to_the_screen_or_fails(tmp_path: Path, change: str, status: str, reply: str) -> None:
-    options = AgentCheckOptions(path=str(tmp_path), patience=timedelta(seconds=60))
+    options = AgentCheckOptions(path=str(tmp_path), timeout=timedelta(seconds=60))
     report = run_agent_check(install(tmp_path, change), options)
     assert [(turn["status"], turn["reply"]) for turn in report.turns] == [(status, reply)]
     assert report.wrong_result

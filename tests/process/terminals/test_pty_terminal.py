@@ -152,9 +152,6 @@ def test_sinks_see_everything_in_order(host: PtyHostClient) -> None:
         def feed(self, data: bytes) -> None:
             self.data += data
 
-        def record_lost_bytes(self, count: int) -> None:
-            raise AssertionError(count)
-
     sink = Sink()
     process = host.spawn(spec("bash", "-c", "read go; seq 1 20000; echo END"))
     process.terminal.set_output_sink(sink)

@@ -67,7 +67,7 @@ def test_job_is_released_after_time_slice_or_on_shutdown() -> None:
 
     assert run(store, slow, clock=clock) == NO_DELAY
     assert (store.ended, store.released) == ([], 1)
-    assert run(store, lambda job, fence: False, going_on=lambda: False) == NO_DELAY
+    assert run(store, lambda job, fence: False, should_continue=lambda: False) == NO_DELAY
 
 
 @pytest.mark.parametrize(

@@ -52,13 +52,13 @@ def nested(depth):
 )
 def test_unstorable_documents_are_rejected(value):
     with pytest.raises(InvalidRequest):
-        admission.validate_document(value, what="metadata", rules=RULES)
+        admission.validate_document(value, field_name="metadata", rules=RULES)
 
 
 def test_document_size_is_limited():
-    assert admission.validate_document({"a": ["b", 1, None, True, 1.5, {"c": "d"}]}, what="metadata", rules=RULES)
+    assert admission.validate_document({"a": ["b", 1, None, True, 1.5, {"c": "d"}]}, field_name="metadata", rules=RULES)
     with pytest.raises(PayloadTooLarge):
-        admission.validate_document({"a": ["x" * 50] * 5}, what="metadata", rules=RULES)
+        admission.validate_document({"a": ["x" * 50] * 5}, field_name="metadata", rules=RULES)
 
 
 @pytest.mark.parametrize("name", ["", "1A", "A B", "A=B", "Ä", "A" * 200])
@@ -78,13 +78,13 @@ def test_invalid_idempotency_keys_are_rejected(key):
 @pytest.mark.parametrize("seconds", [-1, 0, float("nan"), float("inf"), 1e300])
 def test_invalid_durations_are_rejected(seconds):
     with pytest.raises(InvalidRequest):
-        admission.validate_duration(seconds, what="timeout", rules=RULES)
+        admission.validate_duration(seconds, field_name="timeout", rules=RULES)
 
 
 def test_delay_may_be_zero_or_omitted():
-    assert admission.validate_duration(0, what="delay", rules=RULES, zero=True) == timedelta(0)
-    assert admission.validate_duration(1.5, what="delay", rules=RULES) == timedelta(seconds=1.5)
-    assert admission.validate_duration(None, what="delay", rules=RULES) is None
+    assert admission.validate_duration(0, field_name="delay", rules=RULES, zero=True) == timedelta(0)
+    assert admission.validate_duration(1.5, field_name="delay", rules=RULES) == timedelta(seconds=1.5)
+    assert admission.validate_duration(None, field_name="delay", rules=RULES) is None
 
 
 @pytest.mark.parametrize(
@@ -97,6 +97,6 @@ def test_delay_may_be_zero_or_omitted():
     ],
 )
 def test_naive_or_distant_timestamps_are_rejected(value):
-    assert admission.validate_timestamp(NOW, what="run_at", now=NOW, rules=RULES) == NOW
+    assert admission.validate_timestamp(NOW, field_name="run_at", now=NOW, rules=RULES) == NOW
     with pytest.raises(InvalidRequest):
-        admission.validate_timestamp(value, what="run_at", now=NOW, rules=RULES)
+        admission.validate_timestamp(value, field_name="run_at", now=NOW, rules=RULES)

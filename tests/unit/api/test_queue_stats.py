@@ -17,7 +17,7 @@ from tests.support.waiting import eventually
 from tests.support.worker_doubles import Scripted
 
 OPEN = SimpleNamespace(state=EpochState.OPEN)
-AWAY = DispatchState(away=True)
+AWAY = DispatchState(unavailable=True)
 
 
 def broker(*views: Any) -> Any:
@@ -40,9 +40,9 @@ def test_only_one_thread_probes_unavailable_broker() -> None:
         assert entered.acquire(timeout=20)
         assert [look() for _ in range(50)] == [AWAY] * 50
         back.set()
-        assert not tries.result(20).away
+        assert not tries.result(20).unavailable
     assert redis.called("read_epoch") == 2
-    assert not look().away and redis.called("read_epoch") == 3
+    assert not look().unavailable and redis.called("read_epoch") == 3
 
 
 def test_healthy_broker_is_queried_concurrently() -> None:
@@ -54,11 +54,11 @@ def test_healthy_broker_is_queried_concurrently() -> None:
 
     look = DispatchStateReader(broker(together))
     with ThreadPoolExecutor(4) as threads:
-        assert not any(found.away for found in threads.map(lambda _: look(), range(4)))
+        assert not any(found.unavailable for found in threads.map(lambda _: look(), range(4)))
 
 
 def test_unexpected_error_propagates_and_next_query_retries() -> None:
     look = DispatchStateReader(broker(Broken("garbage"), OPEN))
     with pytest.raises(Broken):
         look()
-    eventually(lambda: not look().away, within=5, what="another try")
+    eventually(lambda: not look().unavailable, within=5, what="another try")

@@ -125,7 +125,7 @@ def test_cluster_checks_cover_rbac_lease_and_workloads() -> None:
         holder=None,
         workloads=(
             WorkloadDiagnostics("default", kind="StatefulSet", name="w", size=4, ready=3, template=template()),
-            WorkloadDiagnostics("gpu", trouble="Deployment gpu in namespace fleet: there is none"),
+            WorkloadDiagnostics("gpu", problem="Deployment gpu in namespace fleet: there is none"),
         ),
     )
     found = [(str(each.level), each.check) for each in check_cluster(facts, Settings())]

@@ -42,7 +42,7 @@ class Calls(list[str]):
 
 def _make_scheduler(calls: Calls, clock: ManualClock, keeper: FakeEpochTracker, leads: list[bool]) -> PeriodicRunner:
     duties = [calls.duty("epoch", 0), calls.duty("sweep", 0), calls.duty("audit", 15), calls.duty("measure", 5)]
-    return PeriodicRunner(duties, clock, keeper, going_on=lambda: leads[0])  # type: ignore[arg-type]
+    return PeriodicRunner(duties, clock, keeper, should_continue=lambda: leads[0])  # type: ignore[arg-type]
 
 
 def test_duties_run_immediately_then_at_their_intervals() -> None:

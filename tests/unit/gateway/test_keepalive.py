@@ -94,7 +94,7 @@ def test_slow_consumer_is_polled_often_and_disconnected() -> None:
 
 
 def test_unauthenticated_client_times_out() -> None:
-    hub, it = make_hub_and_monitor(strangers=False)
+    hub, it = make_hub_and_monitor(allow_anonymous=False)
     client = Client(hub)
     client.identity = cast(Any, None)
     hub.watchlist.add(hub.watchlist.unauthenticated, client)
@@ -108,7 +108,7 @@ def test_unauthenticated_client_times_out() -> None:
 
 def test_pending_authentication_does_not_time_out() -> None:
     """Clients stop reconnecting after two authentication failures."""
-    hub, it = make_hub_and_monitor(strangers=False)
+    hub, it = make_hub_and_monitor(allow_anonymous=False)
     client = Client(hub)
     client.identity, client.authenticating = cast(Any, None), True
     hub.watchlist.add(hub.watchlist.unauthenticated, client)

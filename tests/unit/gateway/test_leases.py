@@ -28,7 +28,7 @@ class FakeMailboxService:
         if self.hands_out:
             assert self.mail is not None
             given = self.mail.lease(
-                cast(Any, Client()), holder, MailboxId("mbx_1"), "g", limit=1, priorities=(), most_bytes=1
+                cast(Any, Client()), holder, MailboxId("mbx_1"), "g", limit=1, priorities=(), max_bytes=1
             )
             wait([asyncio.run_coroutine_threadsafe(given, self.mail.loop)], timeout=10)
         return 0

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import threading
-from collections.abc import Callable
 from datetime import timedelta
 
 from oah.adapters.pty.hostside.tree import Tree
 from oah.adapters.pty.terminal.io import PtyTerminal
 from oah.ports.terminal import ExitNotice
-
-_log = logging.getLogger(__name__)
 
 
 class PtyProcess:
@@ -24,7 +20,6 @@ class PtyProcess:
         self._changed = threading.Condition()
         self._notice: ExitNotice | None = None
         self._empty = False
-        self._exit_callbacks: list[Callable[[ExitNotice], None]] = []
 
     @property
     def agent_id(self) -> str:
@@ -59,29 +54,15 @@ class PtyProcess:
         with self._changed:
             return self._changed.wait_for(lambda: self._empty, timeout.total_seconds())
 
-    def on_exit(self, call: Callable[[ExitNotice], None]) -> None:
-        """See ports.terminal.AgentProcess."""
-        with self._changed:
-            if self._notice is None:
-                self._exit_callbacks.append(call)
-                return
-        call(self._notice)
-
     # Called by the host client
 
     def mark_exited(self, notice: ExitNotice) -> None:
-        """Record the exit of the root process and run the callbacks. Only the first notice is kept."""
+        """Record the exit of the root process. Only the first notice is kept."""
         with self._changed:
             self._empty = self._empty or notice.tree_empty
-            calls, self._exit_callbacks = self._exit_callbacks, []
             if self._notice is None:
                 self._notice = notice
             self._changed.notify_all()
-        for call in calls:
-            try:
-                call(notice)
-            except Exception:  # noqa: BLE001 - a failing callback must not break the host client
-                _log.exception("an observer of agent %s failed", self._agent_id)
 
     def mark_empty(self) -> None:
         """Record that the tree was confirmed dead after the exit notice."""

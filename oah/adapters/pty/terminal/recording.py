@@ -74,10 +74,6 @@ class Recording:
         """Record terminal output."""
         self._append_event("o", data, len(data))
 
-    def record_lost_bytes(self, count: int) -> None:
-        """Record a marker for dropped output."""
-        self.mark(f"{count} bytes lost")
-
     def record_input(self, text: str) -> None:
         """Record input sent to the program."""
         self._append_event("i", text, len(text))

@@ -9,7 +9,7 @@
 local taken = turn + (n - turn - 1) % 100 + 1
 local counter = tonumber(call('HGET', key_poison(), 'next'))
 if not counter or counter < turn or counter >= taken then return {'OK', '0'} end
-local there = call('HDEL', key_poison(), n)
+local removed = call('HDEL', key_poison(), n)
 if not keep then call('DEL', key_poisoned(n)) end
 if call('HLEN', key_poison()) == 1 then call('DEL', key_poison()) end
-return {'OK', number(there)}
+return {'OK', number(removed)}

@@ -1,12 +1,12 @@
 -- purpose: Enqueue runs. An idle session becomes ready, a ready one may move to a higher class, a leased one records
 --   the pending class, and a parked one joins its owner's ready set. Delayed runs go to the due set.
--- each hear: session run lane ws class due_in_ms:int? priority:int
+-- each request: session run lane ws class due_in_ms:int? priority:int
 -- repeatable: yes, a repeat changes only the advisory run list
 -- over maxmemory: no
 -- returns: OK, then per run: state, owner ('' unless parked with pending work)
 -- uses: places
 
-local function hear_delayed(session, run, lane, due_in_ms)
+local function enqueue_delayed(session, run, lane, due_in_ms)
   call('HSET', key_due_session(), run, session)
   call('ZADD', key_due(), number(now() + due_in_ms), run)
   if call('ZRANK', key_due(), run) == 0 then wake(lane) end
@@ -24,7 +24,7 @@ local function class_up(s, class)
   wake(s.lane)
 end
 
-local function hear_now(s, run, lane, ws, class, priority)
+local function enqueue_now(s, run, lane, ws, class, priority)
   if call('LLEN', key_queue(s.id)) < 2000 then call('RPUSH', key_queue(s.id), run) end
   if s.state == 'idle' then
     s.lane, s.ws = lane, ws
@@ -41,12 +41,12 @@ local function hear_now(s, run, lane, ws, class, priority)
 end
 
 local answer = {'OK'}
-for session, run, lane, ws, class, due_in_ms, priority in each_hear() do
+for session, run, lane, ws, class, due_in_ms, priority in each_request() do
   local s = load_session(session)
   if due_in_ms then
-    hear_delayed(session, run, lane, due_in_ms)
+    enqueue_delayed(session, run, lane, due_in_ms)
   else
-    hear_now(s, run, lane, ws, class, priority)
+    enqueue_now(s, run, lane, ws, class, priority)
   end
   answer[#answer + 1] = s.state
   answer[#answer + 1] = s.state == 'parked' and s.heard and s.worker or ''

@@ -15,7 +15,7 @@ local function lift_seq(score)
 end
 
 -- Refresh the priority, since the first run may have changed, and restore index entries lost in a partial write.
-local function mend_ready(s, priority)
+local function repair_ready(s, priority)
   set_priority(s, priority)
   call('ZADD', key_ready(s.lane, s.class, s.ws), rank_of(s), s.id)
   call('ZADD', key_since(s.lane, s.class), 'NX', number(now()), s.id)
@@ -31,13 +31,13 @@ local function place(s, lane, ws, class, score, priority)
     set_priority(s, priority)
     to_ready(s, class, score)
   elseif s.state == 'ready' then
-    mend_ready(s, priority)
+    repair_ready(s, priority)
   elseif s.state == 'leased' then
-    mend_lease(s.id)
+    repair_lease(s.id)
     s.heard = highest(s.heard, class)
     save_session(s)
   else
-    mend_lease(s.id)
+    repair_lease(s.id)
     end_hold(s)
     call_owner(s, class)
   end

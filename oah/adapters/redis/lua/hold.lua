@@ -19,10 +19,10 @@ end
 
 -- Merge holds using the earlier end time. Promotion then checks SQL and reapplies any remaining holds.
 local function with(s, reasons, until_in_ms)
-  local stands = tonumber(s['until'])
-  if stands and stands <= now() then return reasons, until_in_ms end
+  local held_until = tonumber(s['until'])
+  if held_until and held_until <= now() then return reasons, until_in_ms end
   local given = until_in_ms and now() + until_in_ms
-  local first = stands and given and math.min(stands, given) or stands or given
+  local first = held_until and given and math.min(held_until, given) or held_until or given
   return join(s.reasons, reasons), first and first - now()
 end
 

@@ -10,7 +10,7 @@
 --   unlisted parked sessions
 -- uses: places owning
 
-local function judge(session, token)
+local function renew_lease(session, token)
   local s = load_session(session)
   if not has_token(s, token) or s.worker ~= worker then return 'lost' end
   local deadline = deadline_of(session)
@@ -18,20 +18,20 @@ local function judge(session, token)
     call('ZADD', key_leases(), number(now() + lease_ms), session)
     return 'extended'
   end
-  mend_lease(session)
+  repair_lease(session)
   return 'expired'
 end
 
 local listed, answer = {}, {'OK', number(held_count)}
 for session, token in each_held() do
   listed[session] = true
-  answer[#answer + 1] = judge(session, token)
+  answer[#answer + 1] = renew_lease(session, token)
 end
 local pending, agentless = {}, {}
 for request in each_pending() do pending[request] = true end
 for session in each_agentless() do agentless[session] = true end
 
-local returned, strangers = {}, {}
+local returned, unknown = {}, {}
 for _, sid in ipairs(call('SMEMBERS', key_owned(worker))) do
   local s = not listed[sid] and load_session(sid)
   if s and s.worker ~= worker then
@@ -41,11 +41,11 @@ for _, sid in ipairs(call('SMEMBERS', key_owned(worker))) do
       to_ready(s, highest(s.class or 'interactive', s.heard), s.score)
       returned[#returned + 1] = sid
     else
-      strangers[#strangers + 1] = sid
+      unknown[#unknown + 1] = sid
     end
   end
 end
 answer[#answer + 1] = number(#returned)
 for _, sid in ipairs(returned) do answer[#answer + 1] = sid end
-for _, sid in ipairs(strangers) do answer[#answer + 1] = sid end
+for _, sid in ipairs(unknown) do answer[#answer + 1] = sid end
 return answer

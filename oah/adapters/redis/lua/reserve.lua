@@ -7,11 +7,11 @@
 -- returns: OK, then the deployment that holds the reservation
 
 local found = call('HMGET', key_deployment(), 'id', 'since')
-local since, theirs = now() - held_ms, tonumber(found[2] or nil)
-if found[1] and theirs then
+local since, holder_since = now() - held_ms, tonumber(found[2] or nil)
+if found[1] and holder_since then
   if found[1] == deployment then
-    since = math.min(since, theirs)
-  elseif held_ms == 0 or theirs <= since then
+    since = math.min(since, holder_since)
+  elseif held_ms == 0 or holder_since <= since then
     return {'OK', found[1]}
   end
 end

@@ -21,14 +21,14 @@ local function restore(s, worker, token, parked, lane, ws, class, life_ms, over)
   if taken and s.token ~= token and s.token ~= over and not rebuilding then return '0' end
   -- A ready session has a waiting run. Record its class so that the owner's free makes it ready again.
   local waited = s.state == 'ready' and s.class or s.heard
-  local reasons, stands = s.reasons, tonumber(s['until'])
+  local reasons, held_until = s.reasons, tonumber(s['until'])
   leave(s)
   s.lane, s.ws, s.class = s.lane or lane, s.ws or ws, class
   s.heard = waited
   s.counter, s.request = '0', nil
   own(s, worker, token, now() + life_ms, parked)
   if parked and reasons then
-    hold_parked(s, reasons, stands and stands - now())
+    hold_parked(s, reasons, held_until and held_until - now())
   elseif parked and waited then
     call_owner(s, waited)
   end

@@ -155,11 +155,6 @@ class JobRepository(Repository):
                 return None
             return _get_job(connection, job_id, None)
 
-    def touch_job(self, fence: JobFence) -> bool:
-        """Refresh `seen_at`, or return False if the job has finished or changed holder."""
-        with self._database.write() as connection:
-            return bool(connection.execute(_build_fenced_update(fence).values(seen_at=now())).rowcount)
-
     def release_job(self, fence: JobFence) -> None:
         """Release a job. `seen_at` is refreshed, so the leader re-enqueues it only after a delay."""
         with self._database.write() as connection:

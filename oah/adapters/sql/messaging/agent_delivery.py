@@ -208,7 +208,7 @@ class AgentMessageRepository(Repository):
                 number = transaction.append_event(session_id, EventType.WAKE_RESUMED, data={"by": by})
             session = reload_session(transaction, session_id)
             decision, accepted = wake_if_due(transaction, session, pause=_NO_DELAY)
-            if isinstance(decision, SkipWake) and decision.why is WakeSkipReason.LAZY:
+            if isinstance(decision, SkipWake) and decision.reason is WakeSkipReason.LAZY:
                 accepted = create_wake_run(transaction, session, after=_NO_DELAY, pause=_NO_DELAY, by=by)
             if isinstance(decision, Undeliverable):
                 event_numbers = EventNumbers()
@@ -221,7 +221,7 @@ class AgentMessageRepository(Repository):
                 mode=session.wake,
                 waiting=transaction.connection.execute(count).scalar_one(),
                 run_id=session.wake_run_id if accepted is None else accepted.run.id,
-                why_not=decision.why.value if accepted is None and isinstance(decision, SkipWake) else why,
+                why_not=decision.reason.value if accepted is None and isinstance(decision, SkipWake) else why,
                 accepted=accepted,
                 number=number if accepted is None else accepted.event_number,
             )

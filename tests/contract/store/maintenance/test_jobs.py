@@ -29,7 +29,6 @@ def test_job_is_taken_over_only_when_stale(store: Store) -> None:
     second = store.jobs.claim_job("job_1", "h2", stale_for=NOW)
     assert second is not None and (second.holder, second.attempt) == ("h2", 2)
     assert second.started_at == first.started_at
-    assert not store.jobs.touch_job(JobFence("job_1", "h1"))
     assert not store.jobs.finish_job(JobFence("job_1", "h1"), JobState.COMPLETED)
     store.jobs.release_job(JobFence("job_1", "h2"))
     third = store.jobs.claim_job("job_1", "h3", stale_for=LONG)

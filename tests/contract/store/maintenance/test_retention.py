@@ -334,7 +334,7 @@ def test_pruning_resumes_across_bounded_batches(store_driver: StoreDriver, blobs
     assert went == [1, 2, 2, 2, 0]
     assert store_driver.run("dead").status is RunStatus.FAILED
     stopped = RetentionPruner(store_driver.store.retention, blobs, None, NullTelemetry(), RULES)
-    assert stopped(lambda: False) == {plan_pruning(RULES)[0].what: 0}
+    assert stopped(lambda: False) == {plan_pruning(RULES)[0].kind: 0}
 
 
 def test_concurrent_requeue_and_prune_have_one_winner(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
@@ -371,7 +371,7 @@ def test_generic_prune_rejects_runs(store_driver: StoreDriver) -> None:
 
 
 def test_plan_orders_dependents_first_and_clamps_ages() -> None:
-    order = [due.what for due in plan_pruning(RULES)]
+    order = [due.kind for due in plan_pruning(RULES)]
     for before, after in (
         (RetentionKind.DEAD_LETTERS, RetentionKind.RUNS),
         (RetentionKind.IDEMPOTENCY_KEYS, RetentionKind.RUNS),
@@ -380,7 +380,7 @@ def test_plan_orders_dependents_first_and_clamps_ages() -> None:
         (RetentionKind.RUNS, RetentionKind.SESSIONS),
     ):
         assert order.index(before) < order.index(after)
-    ages = {due.what: due.age for due in plan_pruning(Rules(events=None, recordings=40 * DAY, runs=timedelta(hours=1)))}
+    ages = {due.kind: due.age for due in plan_pruning(Rules(events=None, recordings=40 * DAY, runs=timedelta(hours=1)))}
     assert ages[RetentionKind.RUNS] == ages[RetentionKind.EVENTS] == ages[RetentionKind.RECORDINGS] == DAY
     assert ages[RetentionKind.IDEMPOTENCY_KEYS] == DAY
-    assert RetentionKind.RUNS not in {due.what for due in plan_pruning(Rules(runs=None))}
+    assert RetentionKind.RUNS not in {due.kind for due in plan_pruning(Rules(runs=None))}

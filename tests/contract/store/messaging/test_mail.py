@@ -265,7 +265,7 @@ def test_byte_limit_returns_at_least_one_message(mail: MailDriver) -> None:
         mail.send(b"\0" * 1_000)
     assert len(mail.ready(box, most_bytes=2_500)) == 2
     assert len(mail.ready(box, most_bytes=10)) == 1
-    assert len(mail.lease(box, most_bytes=2_500)) == 2
+    assert len(mail.lease(box, max_bytes=2_500)) == 2
 
 
 def test_payloads_are_bytes_end_to_end(mail: MailDriver) -> None:

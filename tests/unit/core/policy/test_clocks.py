@@ -53,7 +53,7 @@ def test_baseline_resets_after_jump() -> None:
 
 def test_slow_reading_holds_until_next_accurate_one() -> None:
     seen = record_clock_sample(_run([0, 0]), _read(102, 60, width=0.6), RULES)
-    assert seen.blurred
+    assert seen.imprecise
     assert seen.on_hold(102.6)
     good = record_clock_sample(seen, _read(103, 0), RULES)
     assert not good.on_hold(103)

@@ -31,7 +31,7 @@ def member(name: str, **more: Any) -> Member:
 
 
 def going(name: str, *, chosen: timedelta = timedelta(0), removing: bool = False, **more: Any) -> Member:
-    return Member(name=name, report=report(name, **more), going=PendingRemoval(NOW, removing=removing), chosen=chosen)
+    return Member(name=name, report=report(name, **more), removal=PendingRemoval(NOW, removing=removing), chosen=chosen)
 
 
 def test_fewest_busy_then_fewest_parked_then_youngest() -> None:
@@ -72,10 +72,10 @@ def test_empty_draining_worker_is_not_stuck() -> None:
         (going("a", cordoned=True, busy=1), True, False, False),
         (going("a"), False, False, False),
         (member("a", cordoned=True), False, False, False),
-        (Member(name="a", silent=LONG, going=PendingRemoval(NOW)), False, False, True),
-        (Member(name="a", silent=LONG, going=PendingRemoval(NOW)), True, False, False),
-        (Member(name="a", silent=timedelta(seconds=59), going=PendingRemoval(NOW)), False, False, False),
+        (Member(name="a", silent=LONG, removal=PendingRemoval(NOW)), False, False, True),
+        (Member(name="a", silent=LONG, removal=PendingRemoval(NOW)), True, False, False),
+        (Member(name="a", silent=timedelta(seconds=59), removal=PendingRemoval(NOW)), False, False, False),
     ],
 )
 def test_only_confirmed_empty_worker_is_removable(who: Member, owns: bool, works: bool, expected: bool) -> None:
-    assert can_remove(who, RULES, owns=owns, works=works) is expected
+    assert can_remove(who, RULES, owns=owns, has_run=works) is expected

@@ -45,10 +45,10 @@ rules = st.builds(
 histories = st.builds(
     History,
     above=st.integers(0, 5),
-    lately=st.lists(st.integers(0, 20), max_size=4).map(tuple),
+    recent_suggestions=st.lists(st.integers(0, 20), max_size=4).map(tuple),
     last_up=moments,
     last_change=moments,
-    strained=moments,
+    last_overload=moments,
     started=st.booleans(),
 )
 STARTED = History(started=True)
@@ -267,7 +267,14 @@ class TestDamping:
         assert make_decision(seen, current=1, history=history).desired == 9
 
     def test_backward_clock_jump_holds_at_most_one_cooldown(self) -> None:
-        ahead = History(started=True, last_up=9_000.0, last_change=9_000.0, lately=(0,) * 3, above=3, strained=9_000.0)
+        ahead = History(
+            started=True,
+            last_up=9_000.0,
+            last_change=9_000.0,
+            recent_suggestions=(0,) * 3,
+            above=3,
+            last_overload=9_000.0,
+        )
         down = make_decision(Signals(), current=5, history=ahead)
         assert down.reason is Reason.COOLDOWN_HOLD
         later = decide(Signals(), CALM, current=5, history=down.history, now=1_015.0)
@@ -285,7 +292,7 @@ class TestDamping:
         law = replace(CALM, slots_per_unit=4, per_unit=4, up_window=1, down_window=1, down_cooldown=SECOND)
         strained = Signals(ready=2, running=18, slots=20, idle_slots=2, oldest_wait=5 * SECOND)
         grown = make_decision(strained, law, current=5)
-        assert (grown.desired, grown.history.strained) == (6, 1_000.0)
+        assert (grown.desired, grown.history.last_overload) == (6, 1_000.0)
         calm = Signals(running=18, slots=24, idle_slots=6)
         held = decide(calm, law, current=6, history=grown.history, now=1_500.0)
         assert (held.desired, held.reason, held.pressures["memory"]) == (6, Reason.STEADY, 6)

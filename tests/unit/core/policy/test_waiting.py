@@ -173,7 +173,7 @@ def test_highest_precedence_reason_is_reported(views: list[dict[str, Any]], code
         pause=st.none() | st.just(Pause(ALL, "key:1", NOON)),
         caps=st.lists(st.builds(CapUsage, st.integers(0, 2), st.integers(0, 2), st.sampled_from(GROUPS)), max_size=3),
         workers=st.lists(st.sampled_from([worker(), BUSY, worker(cordoned=True), worker(pool="x")]), max_size=3),
-        broker_away=st.booleans(),
+        broker_unavailable=st.booleans(),
         rebuilding=st.booleans(),
         leader=st.booleans(),
     )

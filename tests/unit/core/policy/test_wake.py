@@ -38,7 +38,7 @@ SECOND = timedelta(seconds=1)
         (View(waiting=1, alive=True, pause_left=SECOND), Wake()),
         (View(waiting=1, alive=True, stopped="crashes", mode=EAGER), Wake()),
         (View(waiting=1, mode=EAGER, stopped="crashes"), SkipWake(WakeSkipReason.STOPPED)),
-        (View(waiting=9, mode=EAGER, under_way=True), SkipWake(WakeSkipReason.UNDER_WAY)),
+        (View(waiting=9, mode=EAGER, in_progress=True), SkipWake(WakeSkipReason.UNDER_WAY)),
         (View(waiting=9, mode=EAGER, run_next=True), SkipWake(WakeSkipReason.RUN_NEXT)),
         (View(waiting=1, mode=EAGER, had_turns=True, resumable=True), Wake()),
         (View(waiting=1, mode=EAGER, had_turns=True, alive=True), Wake()),
@@ -57,7 +57,7 @@ views = st.builds(
     waiting=st.integers(0, 3),
     mode=st.sampled_from(WakeMode),
     is_open=st.booleans(),
-    under_way=st.booleans(),
+    in_progress=st.booleans(),
     run_next=st.booleans(),
     alive=st.booleans(),
     had_turns=st.booleans(),
@@ -73,7 +73,7 @@ def test_wake_requires_messages_and_no_pending_run(view: View) -> None:
     if isinstance(decision, Wake):
         assert view.waiting
         assert view.is_open
-        assert not view.under_way
+        assert not view.in_progress
         assert not view.run_next
         assert view.alive or (view.mode is EAGER and not view.stopped)
         assert decision.after >= timedelta(0)
@@ -84,15 +84,15 @@ def test_wake_requires_messages_and_no_pending_run(view: View) -> None:
 @given(views)
 def test_decision_reason_matches_session_state(view: View) -> None:
     match decide(view):
-        case SkipWake(why=WakeSkipReason.NOTHING_WAITS):
+        case SkipWake(reason=WakeSkipReason.NOTHING_WAITS):
             assert not view.waiting
-        case SkipWake(why=WakeSkipReason.UNDER_WAY):
-            assert view.under_way
-        case SkipWake(why=WakeSkipReason.RUN_NEXT):
+        case SkipWake(reason=WakeSkipReason.UNDER_WAY):
+            assert view.in_progress
+        case SkipWake(reason=WakeSkipReason.RUN_NEXT):
             assert view.run_next
-        case SkipWake(why=WakeSkipReason.LAZY):
+        case SkipWake(reason=WakeSkipReason.LAZY):
             assert view.mode is LAZY
-        case SkipWake(why=WakeSkipReason.STOPPED):
+        case SkipWake(reason=WakeSkipReason.STOPPED):
             assert view.stopped
         case Undeliverable() | Wake():
             assert view.waiting

@@ -86,7 +86,7 @@ def test_all_tries_together_take_about_an_hour() -> None:
 
 def test_retry_after_is_honoured_up_to_limit() -> None:
     assert verdict(503, retry_after=timedelta(minutes=10)) == RetryDelivery(timedelta(minutes=10))
-    assert verdict(503, retry_after=timedelta(days=10)) == RetryDelivery(RULES.longest_asked)
+    assert verdict(503, retry_after=timedelta(days=10)) == RetryDelivery(RULES.max_retry_after)
     assert verdict(503, retry_after=timedelta(0)) == verdict(503)
 
 

@@ -22,6 +22,6 @@ local function deadline_of(sid)
 end
 
 -- A lease without a deadline would never expire, so give it one that expires immediately.
-local function mend_lease(sid)
+local function repair_lease(sid)
   if not deadline_of(sid) then call('ZADD', key_leases(), number(now()), sid) end
 end

@@ -8,17 +8,17 @@ local function host_of(lane) return string.match(lane, '@(.+)$') end
 local function ring_field(lane, class) return lane .. ' ' .. class end
 
 -- Ring memberships already confirmed during this call.
-local standing = {}
+local in_ring = {}
 
 local function enter_ring(lane, class, ws)
   local ring = key_ring(lane, class)
-  if standing[ring .. ws] then return end
-  standing[ring .. ws] = true
+  if in_ring[ring .. ws] then return end
+  in_ring[ring .. ws] = true
   if call('ZSCORE', ring, ws) then return end
   call('SADD', key_lanes(), lane)
   if class ~= 'resume' and call('SISMEMBER', key_capped(), ws) == 1 then
     call('SADD', key_capped_rings(ws), ring_field(lane, class))
-    standing[ring .. ws] = nil
+    in_ring[ring .. ws] = nil
     return
   end
   local own = tonumber(call('HGET', key_ws(ws), ring_field(lane, class)) or 0) or 0
@@ -30,13 +30,13 @@ end
 -- Remove a workspace from the ring and save its virtual time, which is `at` or, if nil, its current score.
 local function leave_ring(lane, class, ws, at)
   local ring = key_ring(lane, class)
-  standing[ring .. ws] = nil
-  local stands = at or tonumber(call('ZSCORE', ring, ws) or nil)
-  if not stands then return end
+  in_ring[ring .. ws] = nil
+  local held_until = at or tonumber(call('ZSCORE', ring, ws) or nil)
+  if not held_until then return end
   call('ZREM', ring, ws)
   if host_of(lane) then return end -- hosts are transient, so keep no state for them
-  call('HSET', key_ws(ws), ring_field(lane, class), number(stands))
-  if call('EXISTS', ring) == 0 then call('HSET', key_rings(), ring_field(lane, class), number(stands)) end
+  call('HSET', key_ws(ws), ring_field(lane, class), number(held_until))
+  if call('EXISTS', ring) == 0 then call('HSET', key_rings(), ring_field(lane, class), number(held_until)) end
 end
 
 -- Advance the virtual time of `ws` after one of its sessions was claimed at virtual time `at`.

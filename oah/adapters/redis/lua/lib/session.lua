@@ -6,7 +6,7 @@ local FIELDS = {'state', 'lane', 'ws', 'class', 'score', 'worker', 'token', 'req
 local RANK = {resume = 1, interactive = 2, subagent = 3, background = 4, suspect = 5}
 
 -- Return whether the fields are valid for the session's state.
-local function sound(s)
+local function is_valid(s)
   if s.class and not RANK[s.class] or s.heard and not RANK[s.heard] then return false end
   if s.state == 'held' then return true end
   if not s.lane or not s.ws then return false end
@@ -26,7 +26,7 @@ end
 
 local function load_session(sid)
   local s = build_session(sid, call('HMGET', key_session(sid), unpack(FIELDS)))
-  if sound(s) then return s end
+  if is_valid(s) then return s end
   for n = 1, #FIELDS do
     if s.old[n] then
       set_aside(key_session(sid))

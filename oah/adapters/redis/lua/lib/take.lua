@@ -52,8 +52,8 @@ end
 -- Claim sessions up to `limit`, giving up after 64 stale entries or capped workspaces. Return true if nothing claimable
 -- remains.
 local function take_ready(taken, lane, class, limit)
-  local looks = 64
-  while #taken < limit and looks > 0 do
+  local attempts = 64
+  while #taken < limit and attempts > 0 do
     local first = call('ZRANGE', key_ring(lane, class), 0, 0, 'WITHSCORES')
     if not first[1] then return true end
     if class ~= 'resume' and full(lane) then
@@ -61,7 +61,7 @@ local function take_ready(taken, lane, class, limit)
       return true
     end
     local s = take_next(lane, class, first[1], tonumber(first[2]))
-    if s then taken[#taken + 1] = s else looks = looks - 1 end
+    if s then taken[#taken + 1] = s else attempts = attempts - 1 end
   end
 end
 

@@ -3,7 +3,7 @@
 -- repeatable: yes
 -- over maxmemory: yes
 -- returns: OK, number of entries removed
--- uses: fits
+-- uses: consistency
 
 local removed = 0
 for session, lane, class, ws in each_entry() do

@@ -6,7 +6,7 @@
 --   oldest session in ms or -1, age of the oldest claimable session in ms or -1
 -- uses: session ring caps
 
-local LOOKED_AT = 200 -- maximum workspaces examined per ring, in claim order
+local SCAN_LIMIT = 200 -- maximum workspaces examined per ring, in claim order
 local CLASSES = {'resume', 'interactive', 'subagent', 'background', 'suspect'}
 local given = {}
 do
@@ -46,8 +46,8 @@ for _, ws in ipairs(call('SMEMBERS', key_capped())) do
   end
 end
 
-local function kept_out(lane, class, count)
-  local out = over_cap(lane, class, call('ZRANGE', key_ring(lane, class), 0, LOOKED_AT - 1))
+local function count_capped(lane, class, count)
+  local out = over_cap(lane, class, call('ZRANGE', key_ring(lane, class), 0, SCAN_LIMIT - 1))
   out = math.min(count, out + over_cap(lane, class, capped[ring_field(lane, class)] or {}))
   local groups, free = {'all', profile_of(lane), pool_of(lane)}, count - out
   for _, group in ipairs(groups) do free = math.min(free, room_of(group, given[group])) end
@@ -69,7 +69,7 @@ local answer = {'OK', number(call('ZCARD', key_leases())), number(call('ZCARD', 
 for _, class in ipairs(CLASSES) do
   for _, lane in ipairs(call('SMEMBERS', key_lanes())) do
     local count = call('ZCARD', key_since(lane, class))
-    local out = class == 'resume' and 0 or kept_out(lane, class, count)
+    local out = class == 'resume' and 0 or count_capped(lane, class, count)
     local first = call('ZRANGE', key_since(lane, class), 0, 0, 'WITHSCORES')
     for _, word in ipairs({lane, class, number(count), number(out)}) do answer[#answer + 1] = word end
     answer[#answer + 1] = first[2] and number(math.max(0, now() - first[2])) or '-1'
