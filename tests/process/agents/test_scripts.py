@@ -81,6 +81,47 @@ def test_shell_settings_last_for_one_run(harness: Bench, script: str, output: st
     assert (result.output, result.exit_code) == ("yes\nerr\n", 0)
 
 
+@pytest.mark.parametrize(
+    ("setup", "script", "output", "code"),
+    [
+        ("set -e", "false; echo went-on", "", 1),
+        ("set -u", "(echo $NOPE) 2>/dev/null", "", 1),
+        ("set -o pipefail", "false | cat", "", 1),
+        ("#!/bin/bash\n# don't stop\nset -uo pipefail  # strict\nIFS=$'\\n\\t'\n", "false | cat", "", 1),
+        ("trap 'echo \"a; b\"' ERR", "false; true", "a; b\n", 0),
+        ("exec 2>err.log", "echo x >&2; echo in $(cat err.log)", "in x\n", 0),
+        ('exec >"$PWD/out.log" 2>&1 && set -u', "echo x; grep -q x out.log", "", 0),
+        ("exec </dev/null", "cat; echo end", "end\n", 0),
+        ("exec >&- 2>&-", "echo open", "open\n", 0),
+        ("set -o pipefail && echo work", "false | cat", "", 0),
+        ("set -o pipefail\necho work", "false | cat", "", 0),
+    ],
+)
+def test_run_that_only_sets_options_configures_the_session(harness, setup, script, output, code) -> None:
+    agent = harness.open("shell")
+    assert harness.turn(agent, setup).exit_code == 0
+    assert harness.turn(agent, "set +eu +o pipefail; trap - ERR; true").exit_code == 0
+    result = harness.turn(agent, script)
+    assert (result.output, result.exit_code) == (output, code)
+
+
+def test_session_options_can_be_kept_from_any_script_and_turned_off(harness) -> None:
+    agent = harness.open("shell")
+    harness.turn(agent, "OAH_SHELL_KEEP_OPTIONS=1")
+    harness.turn(agent, "set -o pipefail; exec 2>err.log; echo work")
+    assert harness.turn(agent, "false | cat").exit_code == 1
+    harness.turn(agent, "set +o pipefail; exec 2>&1")
+    result = harness.turn(agent, "echo back >&2; false | cat")
+    assert (result.output, result.exit_code) == ("back\n", 0)
+
+
+def test_late_end_of_file_does_not_end_the_shell(harness) -> None:
+    agent = harness.open("shell")
+    harness.turn(agent, "kept=yes")
+    agent.started_process.terminal.write(b"\x04", timedelta(seconds=5))
+    assert harness.turn(agent, "echo $kept").output == "yes\n"
+
+
 @pytest.mark.parametrize("ending", ["true", "exec >log.txt; sh -c 'echo $((6 * 7)) >&2; exec sleep 60'"])
 def test_tracing_does_not_reveal_the_run_key(harness: Bench, ending: str) -> None:
     agent, env = harness.open("shell"), {"OAH_RUN_KEY": "dummy-run-key"}

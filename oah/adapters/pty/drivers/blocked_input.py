@@ -50,6 +50,9 @@ class BlockedInput:
         self._poll_at = now + POLL_SECONDS
         if self._terminal.bytes_written != self._written:  # A run that has received input may get more at any time.
             self._eof_after = None
+        # In raw mode, end-of-file would answer a "press any key" prompt. The mode is read first, because it changes
+        # back when the reader exits.
+        reads_lines = self._terminal.is_canonical()
         # Output is compared last, because an interpreter prints its end marker before it reads the next command.
         if not self._terminal.has_blocked_reader() or self._terminal.end != self._position:
             self._position, self._blocked_at = self._terminal.position, now
@@ -58,11 +61,11 @@ class BlockedInput:
         if waited >= HINT_SECONDS and not self._hinted:
             self._hinted = True
             self._notify(f"the program is waiting for input; send it with `{self._command}`, or cancel the run")
-        if limit is not None and (self._sent_eof or waited >= limit.total_seconds()):
+        if reads_lines and limit is not None and (self._sent_eof or waited >= limit.total_seconds()):
             self._end_input(limit)
 
     def _end_input(self, limit: timedelta) -> None:
-        if not self._terminal.is_canonical():  # In raw mode, the key would answer a "press any key" prompt.
+        if not self._terminal.is_canonical():
             return
         idle = self._control.idle_for(limit)
         if idle is None:
