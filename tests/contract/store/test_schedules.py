@@ -68,7 +68,8 @@ def schedule_request(**more: Any) -> ScheduleRequest:
     values: dict[str, Any] = {
         "workspace_id": DEFAULT_WORKSPACE,
         "name": "nightly",
-        "cron": "* * * * *",
+        # Once a minute, at the second that has just passed, so that no further fire time falls inside the test.
+        "cron": f"{(datetime.now(UTC).second - 1) % 60} * * * * *",
         "session_id": S1,
     }
     return ScheduleRequest(**{**values, "run": {"input": "tick"}, **more})
@@ -79,9 +80,11 @@ def fire(scheduler: ScheduleService, *, catch_up: float = 60) -> None:
 
 
 def overdue(store_driver: StoreDriver, schedule: Schedule, *, minutes: int = 0) -> datetime:
-    """Make the schedule due `minutes` before the last whole minute."""
+    """Make the schedule due `minutes` before its latest fire time."""
     now = datetime.fromtimestamp(store_driver.store.now(), UTC)
-    due = now.replace(second=0, microsecond=0) - timedelta(minutes=minutes)
+    fields = schedule.cron.split()
+    second = int(fields[0]) if len(fields) == 6 and fields[0].isdigit() else 0
+    due = now.replace(microsecond=0) - timedelta(minutes=minutes, seconds=(now.second - second) % 60)
     store_driver.store.schedules.update_schedule(schedule.id, None, {"next_at": due}, by="test")
     return due
 
