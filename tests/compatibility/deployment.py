@@ -14,7 +14,8 @@ import httpx
 from oah.testing.fleet import Fleet
 from tests.support import eventually
 
-RELEASE = Path(__file__).parent / "releases" / "0.1.0"
+RELEASES = Path(__file__).parent / "releases"
+COMMITS = {"0.1.0": "66030c2", "0.2.0": "8a492adb"}
 FINISHED = ("completed", "failed", "cancelled", "timed_out")
 SETTINGS = {
     "OAH_WORKER__PROFILES": '["shell", "diary-local", "diary-archived", "diary-shared"]',

@@ -1,17 +1,25 @@
-"""Everything that release 0.1.0 offered still exists. `record.py` explains the snapshots."""
+"""Everything that a release offered still exists. `record.py` explains the snapshots."""
 
 import pytest
 
+from oah import __version__
 from tests.compatibility import surface
-from tests.compatibility.deployment import RELEASE
+from tests.compatibility.deployment import COMMITS, RELEASES
 from tests.compatibility.surface import breaking_changes
 from tests.support.warm import warm
 
 
+def recorded(version: str, section: str) -> list[str]:
+    facts = (RELEASES / version / f"{section}.txt").read_text().strip().splitlines()
+    assert facts, f"the snapshot of {section} is empty"
+    return facts
+
+
 def assert_compatible(section: str, current) -> None:
-    released = (RELEASE / f"{section}.txt").read_text().strip().splitlines()
-    assert released, f"the snapshot of {section} is empty"
-    changes = breaking_changes(released, current)
+    facts = set(current)
+    changes = [
+        f"{version}: {each}" for version in COMMITS for each in breaking_changes(recorded(version, section), facts)
+    ]
     assert not changes, "\n".join(changes)
 
 
@@ -32,12 +40,19 @@ def test_http_api_keeps_released_fields(http_surface: dict[str, set[str]], secti
 
 
 def test_released_imports_keep_their_signatures() -> None:
-    assert_compatible("signatures", surface.python_api((RELEASE / "imports.txt").read_text().split()))
+    assert_compatible(
+        "signatures", surface.python_api({name for version in COMMITS for name in recorded(version, "imports")})
+    )
 
 
 def test_released_error_codes_are_still_in_the_source() -> None:
     """The responses test also provokes the common errors over HTTP."""
     assert_compatible("error_codes", surface.string_literals())
+
+
+def test_new_migration_needs_a_new_version() -> None:
+    migrations = set(surface.migrations())
+    assert __version__ not in [version for version in COMMITS if set(recorded(version, "migrations")) != migrations]
 
 
 def test_removals_and_new_requirements_are_breaking() -> None:

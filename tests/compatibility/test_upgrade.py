@@ -1,4 +1,4 @@
-"""After `oah db upgrade`, current processes serve the data that release 0.1.0 wrote and finish its queued runs."""
+"""After `oah db upgrade`, current processes serve the data that each release wrote and finish its queued runs."""
 
 import json
 import tarfile
@@ -9,25 +9,26 @@ import pytest
 
 from oah.testing.fleet import Fleet
 from tests.compatibility import stored_data
-from tests.compatibility.deployment import RELEASE, Api, bearer, run_cli, short_directory
+from tests.compatibility.deployment import COMMITS, RELEASES, Api, bearer, run_cli, short_directory
 from tests.support.warm import warm
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.system]
 
+STORED = [f"{version}/{database}" for version in COMMITS for database in ("sqlite", "postgresql")]
 Upgraded = tuple[Api, dict[str, Any]]
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql", "sqlite-without-redis-data"])
+@pytest.fixture(scope="module", params=[*STORED, "0.1.0/sqlite-without-redis-data"])
 def upgraded(request: pytest.FixtureRequest) -> Iterator[Upgraded]:
     database, _, redis_lost = request.param.partition("-")
     with short_directory() as directory:
-        with tarfile.open(RELEASE / f"{database}.tar.gz") as archive:
+        with tarfile.open(RELEASES / f"{database}.tar.gz") as archive:
             archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # Filters are new in Python 3.11.4.
             archive.extractall(directory)
         if redis_lost:
             (directory / "dump.rdb").unlink()
         url = f"sqlite:///{directory}/oah.db"
-        if database == "postgresql":
+        if database.endswith("postgresql"):
             server = request.getfixturevalue("postgres_server")
             name = server.create(template="template0")
             with server.connect(name) as connection:
