@@ -37,6 +37,7 @@ from oah.adapters.sql.recovery.queued_sessions import QueueRepository
 from oah.adapters.sql.recovery.recover import RecoveryRepository
 from oah.adapters.sql.runs.agent_steps import AgentStepRepository
 from oah.adapters.sql.runs.attempts import AttemptRepository
+from oah.adapters.sql.runs.cancellation import CancellationRepository
 from oah.adapters.sql.runs.children import ChildRunRepository
 from oah.adapters.sql.runs.events import EventRepository
 from oah.adapters.sql.runs.history import RunHistoryRepository
@@ -71,6 +72,7 @@ class SqlStore:
         self.submissions = SubmissionRepository(database, telemetry)
         self.attempts = AttemptRepository(database, telemetry)
         self.runs = RunRepository(database, telemetry)
+        self.cancellations = CancellationRepository(database, telemetry)
         self.sessions = SessionRepository(database, telemetry)
         self.events = EventRepository(database, telemetry)
         self.short_ids = ShortIdRepository(database, telemetry)

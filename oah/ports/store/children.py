@@ -23,16 +23,8 @@ class ParentAttempt:
     bounds: ChildBounds
 
 
-@dataclass(frozen=True, slots=True)
-class ChildToCancel:
-    """An unfinished child run to cancel, with the actor that cancelled its parent."""
-
-    run_id: RunId
-    by: str
-
-
 class ChildRunStore(Protocol):
-    """Operations on child runs and sessions. Each child is cancelled in a separate transaction."""
+    """Operations on child runs and sessions."""
 
     def open_child_session(self, session: Session, parent: ParentAttempt) -> tuple[Session, bool]:
         """Create a child session, or return the one that the same run already created with this ID.
@@ -54,13 +46,5 @@ class ChildRunStore(Protocol):
         """Return the given runs that have a queued or active child in another session, using an index.
 
         A child in its parent's session starts only after the parent ends, so the parent cannot wait for it.
-        """
-        ...
-
-    def list_children_to_cancel(self, parents: Sequence[RunId], *, limit: int) -> list[ChildToCancel]:
-        """List unfinished children of the given parents that are cancelled or being cancelled.
-
-        Skips children that already have a stop request, were submitted after the parent ended, or were manually
-        requeued since the cancel.
         """
         ...

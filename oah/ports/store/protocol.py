@@ -32,6 +32,7 @@ from oah.ports.store.activity import ActivityStore
 from oah.ports.store.agent_messages import AgentMessageStore, MessageRecoveryStore
 from oah.ports.store.audit import AuditStore
 from oah.ports.store.bus import BusStore
+from oah.ports.store.cancellation import CancellationStore
 from oah.ports.store.children import ChildRunStore
 from oah.ports.store.commands import CommandKind, CommandStore, WorkerCommand
 from oah.ports.store.cordons import CordonStore
@@ -338,13 +339,10 @@ class SessionStore(Protocol):
     def update_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any]
     ) -> Session: ...
-    def close_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, cancelling: bool = False
-    ) -> Session:
+    def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
         """Close a session, or mark it `closing` while it still has runs.
 
-        Raises Conflict `session_busy` if a run is active, unless `cancelling` is set. The session then closes when that
-        run ends.
+        Raises Conflict `session_busy` if a run is active.
         """
         ...
 
@@ -426,6 +424,8 @@ class Store(Protocol):
     def questions(self) -> QuestionStore: ...
     @property
     def timeouts(self) -> TimeoutStore: ...
+    @property
+    def cancellations(self) -> CancellationStore: ...
     @property
     def child_runs(self) -> ChildRunStore: ...
     @property

@@ -365,7 +365,6 @@ class CancelReply:
     run: Run
     result: CancelResult
     owner: WorkerId | None = None
-    lane: Lane | None = None
     after: RunTransitionResult | None = None
     unheld: bool = False
     """The run was waiting for a retry, so cancelling it lifted the session's hold."""

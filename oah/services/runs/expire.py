@@ -40,7 +40,6 @@ class ExpireRuns:
         overdue = self.timeout_store.stop_overdue(limit=self.limit)
         for each in expired:
             self.telemetry.count("oah_timeouts_total", code=each.reason.value)
-            self.telemetry.count("oah_runs_settled_total", status="timed_out", class_=each.run.run_class.value)
             self.decisions.record("limit", each.run.session_id, "timed_out", each.reason.value, run_id=each.run.id)
         for step in overdue:
             reason = f"{step.reason.value} of step {step.step}"

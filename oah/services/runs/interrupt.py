@@ -15,7 +15,7 @@ from oah.core.model.session import HoldReason, Session
 from oah.errors import LeaseError, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.protocol import AcceptedRun, NewRun, Store
-from oah.services.runs.cancel import cancel_children, cancel_one
+from oah.services.runs.cancel import announce, cancel_children
 
 SCAN_LIMIT = 1_000
 """Maximum runs scanned. Matches the default limit on queued runs per session."""
@@ -32,10 +32,9 @@ def interrupt_current_run(
         if stopped is None:
             _cancel_pending_retry(store, broker, epoch, new)
             return
+        cancel_children(store, broker, epoch, [stopped.run_id])  # First, because the parent's end frees a slot.
         if stopped.worker_id is not None:
-            with contextlib.suppress(Unavailable):  # its next liveness mark sees the stop
-                broker.notify_workers([stopped.worker_id], fail_fast=True)
-        cancel_children(store, broker, epoch, stopped.run_id)
+            broker.notify_workers([stopped.worker_id], quick=True)
 
 
 def _cancel_pending_retry(store: Store, broker: Broker, epoch: EpochId | None, new: NewRun) -> None:
@@ -45,8 +44,8 @@ def _cancel_pending_retry(store: Store, broker: Broker, epoch: EpochId | None, n
     reason = StopReason.ROLLBACK if new.on_busy is OnBusy.ROLLBACK else StopReason.INTERRUPT
     for run in store.runs.list_session_queue(new.session_id, limit=SCAN_LIMIT):
         if _waits_for_retry(run, session) and (new.parent is None or run.parent_run_id == new.parent.run_id):
-            cancel_one(store, broker, epoch, run.id, None, by=new.by, reason=reason)
-            cancel_children(store, broker, epoch, run.id)
+            announce(store, broker, epoch, [store.runs.cancel(run.id, None, by=new.by, reason=reason)])
+            cancel_children(store, broker, epoch, [run.id])
 
 
 def _waits_for_retry(run: Run, session: Session) -> bool:

@@ -21,11 +21,9 @@ from oah.ports.clock import Clock, Ids
 from oah.ports.store.commands import CommandKind, CommandStore
 from oah.ports.store.protocol import AccessStore, SessionStore, Store
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
-from oah.services.runs.cancel import cancel
+from oah.services.runs.cancel import announce
 
 DEFAULT_POOL = "default"
-MAX_CANCELS_ON_CLOSE = 1_000
-"""Maximum runs cancelled on close. Matches the default limit on queued runs per session."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -172,14 +170,11 @@ def close(
     session = store.sessions.get_session(session_id, workspace_id)
     if session.state is SessionState.CLOSED:
         return session
-    # Close first, so that no run can be submitted after the last cancellation.
-    closing = store.sessions.close_session(session_id, workspace_id, cancelling=cancelling)
+    if cancelling:
+        announce(store, broker, epoch, store.cancellations.cancel_session(session_id, by=by, children_of=children_of))
+    else:
+        store.sessions.close_session(session_id, workspace_id)
     _close_warm_agent(store.commands, broker, session_id, by=by)
-    if not cancelling or closing.state is SessionState.CLOSED:
-        return closing
-    for run in store.runs.list_session_queue(session_id, limit=MAX_CANCELS_ON_CLOSE):
-        if children_of is None or run.parent_run_id == children_of:
-            cancel(store, broker, epoch, run.id, workspace_id, by=by)
     return store.sessions.get_session(session_id, workspace_id)
 
 

@@ -319,8 +319,6 @@ class Settler:
         replies = self._service.release([item.fence for item in items])
         for item, after in zip(items, replies, strict=True):
             if after.applied:
-                if after.status is RunStatus.CANCELLED:
-                    self._context.telemetry.count("oah_runs_settled_total", status="cancelled", class_=item.ready_class)
                 self._unplaced.append(SettledSession(item.fence.session_id, item.fence.token, after))
             else:
                 self._table.drop(item.fence.session_id, item.fence.token)

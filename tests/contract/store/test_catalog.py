@@ -243,7 +243,8 @@ def test_close(store_driver: StoreDriver) -> None:
     start = store_driver.start()
     with pytest.raises(Conflict, match="active"):
         store_driver.store.sessions.close_session(S1, None)
-    assert store_driver.store.sessions.close_session(S1, None, cancelling=True).state is SessionState.CLOSING
+    store_driver.store.cancellations.cancel_session(S1, by="me")
+    assert store_driver.store.sessions.get_session(S1, None).state is SessionState.CLOSING
     store_driver.settle(start, RunStatus.CANCELLED)
     assert store_driver.store.sessions.get_session(S1, None).state is SessionState.CLOSED
     assert store_driver.store.sessions.close_session(S1, None).state is SessionState.CLOSED

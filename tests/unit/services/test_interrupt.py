@@ -21,8 +21,8 @@ OWNER = WorkerId("w.1")
 def test_owner_notification_is_quick_and_best_effort(look: Any) -> None:
     new = NewRun(RunId("new"), SessionId("s"), WorkspaceId("w"), input="x", on_busy=OnBusy.INTERRUPT)
     accepted: Any = SimpleNamespace(replayed=False, stopped=InterruptedRun(RunId("old"), OWNER))
-    store: Any = ScriptedStore(list_children_to_cancel=[[]])
+    store: Any = ScriptedStore(cancel_descendants=[[]])
     broker: Any = Scripted(notify_workers=[look])
     interrupt_current_run(store, broker, None, new, accepted)
     assert broker.calls == [("notify_workers", ([OWNER],), {"quick": True})]
-    assert store.called("list_children_to_cancel") == 1
+    assert store.called("cancel_descendants") == 1

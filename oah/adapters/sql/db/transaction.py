@@ -10,7 +10,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC
-from typing import Any
+from itertools import count
+from typing import Any, NamedTuple
 
 from sqlalchemy import ColumnElement, Connection, Table, func, insert, select, update
 from sqlalchemy.dialects import postgresql, sqlite
@@ -32,6 +33,16 @@ def pick_columns(table: Table, names: Sequence[str]) -> list[ColumnElement[Any]]
     return [table.c[name] for name in names]
 
 
+class NewEvent(NamedTuple):
+    """An event to append to a session."""
+
+    session_id: SessionId
+    type: str
+    run_id: RunId | None
+    attempt: int
+    data: Mapping[str, Any]
+
+
 class Repository:
     """Base class of the SQL repositories."""
 
@@ -46,8 +57,8 @@ class Repository:
             transaction = Transaction(self._database, connection, sorted(set(sessions_to_lock)))
             yield transaction
             transaction.write_counts()
-        for (kind, action), count in transaction.dead_letter_counts.items():
-            self._telemetry.count("oah_dead_letters_total", count, kind=kind, what=action)
+        for (kind, action), total in transaction.dead_letter_counts.items():
+            self._telemetry.count("oah_dead_letters_total", total, kind=kind, what=action)
         for status, run_class in transaction.ended_runs:
             self._telemetry.count("oah_runs_settled_total", status=status, class_=run_class)
 
@@ -65,7 +76,7 @@ class Transaction:
         self.dead_letter_counts: Counter[tuple[str, str]] = Counter()
         """Dead letter counts by kind and action, reported to telemetry after the commit."""
         self.ended_runs: list[tuple[RunStatus, str]] = []
-        """Status and class of the runs ended by a cancel or a recovery, reported to telemetry after the commit."""
+        """Status and class of the runs that this transaction ended, reported to telemetry after the commit."""
         self.queued_deltas: Counter[WorkspaceId] = Counter()
         """Changes to the workspaces' queued-run counters, written just before the commit."""
 
@@ -99,27 +110,31 @@ class Transaction:
         data: Mapping[str, Any] | None = None,
     ) -> int:
         """Append an event to a locked session, enqueue its webhook deliveries and return its number."""
-        number = self.connection.execute(
-            update(sessions)
-            .where(sessions.c.id == session_id)
-            .values(event_seq=sessions.c.event_seq + 1)
-            .returning(sessions.c.event_seq)
-        ).scalar_one()
-        values = {"session_id": session_id, "number": number, "run_id": run_id, "attempt": attempt, "type": kind}
-        self.connection.execute(insert(run_events).values(**values, data=dict(data or {}), at=now()))
-        if is_webhook_event(kind, data or {}):
-            self.hot.enqueue_webhook_deliveries([(session_id, int(number))])
-        return int(number)
+        return self.append_events([NewEvent(session_id, kind, run_id, attempt, data or {})])[0]
 
-    def allocate_position(self, session_id: SessionId) -> int:
-        """Allocate the next queue position of a locked session."""
-        taken = self.connection.execute(
-            update(sessions)
-            .where(sessions.c.id == session_id)
-            .values(next_position=sessions.c.next_position + 1)
-            .returning(sessions.c.next_position - 1)
-        ).scalar_one()
-        return int(taken)
+    def append_events(self, events: Sequence[NewEvent]) -> list[int]:
+        """Append events as `append_event` does, with one insert for all."""
+        if not events:
+            return []
+        numbers = [last + 1 for last in self._allocate("event_seq", [event.session_id for event in events])]
+        numbered = list(zip(events, numbers, strict=True))
+        rows = [{**event._asdict(), "data": dict(event.data), "number": number} for event, number in numbered]
+        self.connection.execute(insert(run_events).values(at=now()), rows)
+        if notified := [(event.session_id, n) for event, n in numbered if is_webhook_event(event.type, event.data)]:
+            self.hot.enqueue_webhook_deliveries(notified)
+        return numbers
+
+    def allocate_positions(self, session_ids: Sequence[SessionId]) -> list[int]:
+        """Allocate one queue position for each occurrence of a locked session."""
+        return self._allocate("next_position", session_ids)
+
+    def _allocate(self, counter: str, session_ids: Sequence[SessionId]) -> list[int]:
+        """Increment a session counter once per occurrence, and return its value before each increment."""
+        column, values = sessions.c[counter], {}
+        for session_id, amount in Counter(session_ids).items():
+            statement = update(sessions).where(sessions.c.id == session_id).values({column: column + amount})
+            values[session_id] = count(self.connection.execute(statement.returning(column)).scalar_one() - amount)
+        return [next(values[session_id]) for session_id in session_ids]
 
     def append_step(self, run_id: RunId, attempt: int, kind: str, name: str, data: Mapping[str, Any]) -> None:
         """Append a step of a run whose session is locked."""
@@ -130,17 +145,6 @@ class Transaction:
     def upsert(self, table: Table) -> Any:
         """Return a dialect-specific INSERT that supports ON CONFLICT."""
         return self._insert(table)
-
-    def adjust_queued_count(self, session_id: SessionId, workspace_id: WorkspaceId, change: int) -> None:
-        """Adjust the queued-run counts of a locked session and its workspace."""
-        self.connection.execute(
-            update(sessions).where(sessions.c.id == session_id).values(queued_count=sessions.c.queued_count + change)
-        )
-        self.adjust_workspace_count(workspace_id, change)
-
-    def adjust_workspace_count(self, workspace_id: WorkspaceId, change: int) -> None:
-        """Adjust a workspace's queued-run count when the transaction ends."""
-        self.queued_deltas[workspace_id] += change
 
     def write_counts(self) -> None:
         """Write the counter changes in workspace ID order, as all writers do to avoid deadlocks."""
@@ -153,16 +157,6 @@ class Transaction:
                     index_elements=["workspace_id", "part"],
                     set_={"queued": workspace_counters.c.queued + counter.excluded.queued},
                 )
-            )
-
-    def close_if_empty(self, session_id: SessionId) -> None:
-        """Move a session from `closing` to `closed` if it has no queued or active runs."""
-        row = self.connection.execute(
-            select(sessions.c.state, sessions.c.queued_count).where(sessions.c.id == session_id)
-        ).one()
-        if row.state == "closing" and row.queued_count == 0 and not self.hot.active_sessions([session_id]):
-            self.connection.execute(
-                update(sessions).where(sessions.c.id == session_id).values(state="closed", closed_at=now())
             )
 
 

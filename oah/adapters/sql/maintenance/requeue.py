@@ -6,8 +6,8 @@ processes the items in order, one chunk per transaction.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -18,15 +18,16 @@ from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import RUN_COLUMNS, run_from_row, session_from_row
 from oah.adapters.sql.db.text import require_storable
-from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
+from oah.adapters.sql.db.transaction import NewEvent, Repository, Transaction, pick_columns
 from oah.adapters.sql.dead_letter_writer import mark_redriven
 from oah.adapters.sql.maintenance.jobs import record_job_progress
-from oah.adapters.sql.runs.runs import EXCERPT_COLUMNS, clear_backoff
+from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.runs import EXCERPT_COLUMNS
 from oah.adapters.sql.schema.maintenance import job_items, jobs
-from oah.adapters.sql.schema.runs import run_events, run_steps, runs, sessions
+from oah.adapters.sql.schema.runs import run_steps, runs, sessions
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import ReadyClass, RecoveryState, Run, RunStatus
+from oah.core.model.run import ReadyClass, RecoveryState, Run, RunStatus, StartReason
 from oah.core.model.session import SessionState
 from oah.errors import Conflict, NotFound
 from oah.ports.store.jobs import JobFence
@@ -83,7 +84,7 @@ def requeue_locked_run(transaction: Transaction, run: Run, *, by: str, reason: s
     return replace(accepted, run=run_from_row(row))
 
 
-def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], wish: RequeueOrigin) -> list[AcceptedRun]:
+def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], origin: RequeueOrigin) -> list[AcceptedRun]:
     """Append finished runs to the queues of their locked, open sessions, in the given order.
 
     Each run's failure and recovery counters are added to `recovery.total` and reset. It gets a step, an event and an
@@ -94,35 +95,23 @@ def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], wish: Re
     connection = transaction.connection
     for session_id in {run.session_id for run in found}:
         if session_from_row(transaction.sessions[session_id]).holds:
-            clear_backoff(transaction, session_id)  # a manual requeue skips the retry backoff
-    letters = mark_redriven(transaction, [run.id for run in found], by=wish.by)
-    numbers = _SequenceAllocator(connection, {run.session_id for run in found})
-    events: list[dict[str, Any]] = []
-    webhook_events: list[tuple[str, int]] = []
-    rows: list[dict[str, Any]] = []
-    event_data: dict[RunId, dict[str, Any]] = {}
-    last: dict[RunId, int] = {}
-    for run in found:
-        if (letter := letters.get(run.id)) is not None:
-            data = {"dead_letter_id": letter, "kind": "run", "by": wish.by}
-            events.append(
-                _build_event_row(
-                    run, EventType.DEAD_LETTER_REDRIVEN, numbers.allocate_event_number(run.session_id), data
-                )
-            )
-            webhook_events.append((run.session_id, events[-1]["number"]))
-        position = numbers.allocate_position(run.session_id)
-        event_data[run.id] = {**wish.data, "position": position, "previous_status": run.status.value}
-        last[run.id] = numbers.allocate_event_number(run.session_id)
-        events.append(_build_event_row(run, EventType.RUN_QUEUED, last[run.id], event_data[run.id]))
-        rows.append({"the_run": run.id, "new_position": position, "new_recovery": _build_recovery_record(run, wish.by)})
-    connection.execute(_build_requeue_update(), rows)
-    connection.execute(insert(run_events).values(at=now()), events)
-    transaction.hot.enqueue_webhook_deliveries(webhook_events)
-    numbers.write(connection)
-    _adjust_workspace_counts(transaction, found)
+            transitions.clear_backoff(transaction, session_id)  # a manual requeue skips the retry backoff
+    letters = mark_redriven(transaction, [run.id for run in found], by=origin.by)
+    transaction.append_events(
+        [_build_redriven_event(run, letters[run.id], origin) for run in found if run.id in letters]
+    )
+    changes = [
+        transitions.Change(
+            run,
+            {**origin.data, "position": position, "previous_status": run.status.value},
+            {"position": position, "recovery": _build_recovery_record(run, origin.by)},
+        )
+        for run, position in zip(found, transaction.allocate_positions([run.session_id for run in found]), strict=True)
+    ]
+    numbers = transitions.requeue(transaction, changes, StartReason.REQUEUED, **_RESET_COLUMNS)
+    event_data = {change.run.id: change.data for change in changes}
     _insert_requeue_steps(connection, found, event_data)
-    _audit_requeues(connection, found, event_data, letters, wish)
+    _audit_requeues(connection, found, event_data, letters, origin)
     lanes = {run.session_id: session_from_row(transaction.sessions[run.session_id]).lane for run in found}
     return [
         AcceptedRun(
@@ -130,59 +119,15 @@ def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], wish: Re
             lanes[run.session_id],
             ReadyClass(run.run_class.value),
             None,
-            last[run.id],
+            number,
         )
-        for run in found
+        for run, number in zip(found, numbers, strict=True)
     ]
 
 
-class _SequenceAllocator:
-    """In-memory allocator of queue positions and event numbers for locked sessions."""
-
-    def __init__(self, connection: Connection, ids: Iterable[SessionId]) -> None:
-        statement = select(sessions.c.id, sessions.c.next_position, sessions.c.event_seq).where(
-            sessions.c.id.in_(list(ids))
-        )
-        self._next = {row.id: [row.next_position, row.event_seq] for row in connection.execute(statement)}
-        self._added: Counter[SessionId] = Counter()
-
-    def allocate_position(self, session_id: SessionId) -> int:
-        """Allocate a queue position and count one more queued run."""
-        self._added[session_id] += 1
-        taken: int = self._next[session_id][0]
-        self._next[session_id][0] += 1
-        return taken
-
-    def allocate_event_number(self, session_id: SessionId) -> int:
-        """Allocate an event number."""
-        self._next[session_id][1] += 1
-        return int(self._next[session_id][1])
-
-    def write(self, connection: Connection) -> None:
-        """Write the updated counters to the session rows."""
-        connection.execute(
-            update(sessions)
-            .where(sessions.c.id == bindparam("the_session"))
-            .values(
-                next_position=bindparam("next"),
-                event_seq=bindparam("last"),
-                queued_count=sessions.c.queued_count + bindparam("added"),
-            ),
-            [
-                {"the_session": session_id, "next": position, "last": number, "added": self._added[session_id]}
-                for session_id, (position, number) in sorted(self._next.items())
-            ],
-        )
-
-
-def _build_event_row(run: Run, kind: EventType, number: int, data: Mapping[str, Any]) -> dict[str, Any]:
-    values = {"session_id": run.session_id, "number": number, "run_id": run.id, "attempt": run.attempt}
-    return {**values, "type": kind.value, "data": dict(data)}
-
-
-def _adjust_workspace_counts(transaction: Transaction, found: Sequence[Run]) -> None:
-    for workspace_id, added in sorted(Counter(run.workspace_id for run in found).items()):
-        transaction.adjust_workspace_count(workspace_id, added)
+def _build_redriven_event(run: Run, letter_id: str, origin: RequeueOrigin) -> NewEvent:
+    data = {"dead_letter_id": letter_id, "kind": "run", "by": origin.by}
+    return NewEvent(run.session_id, EventType.DEAD_LETTER_REDRIVEN, run.id, run.attempt, data)
 
 
 def _insert_requeue_steps(
@@ -207,10 +152,10 @@ def _audit_requeues(
     found: Sequence[Run],
     event_data: Mapping[RunId, Mapping[str, Any]],
     letters: Mapping[RunId, str],
-    wish: RequeueOrigin,
+    origin: RequeueOrigin,
 ) -> None:
     def row(action: str, subject: str, run: Run, more: Mapping[str, Any]) -> dict[str, Any]:
-        return build_audit_entry(wish.by, action, subject, {"workspace_id": run.workspace_id, **more})
+        return build_audit_entry(origin.by, action, subject, {"workspace_id": run.workspace_id, **more})
 
     rows = [row("run.requeued", run.id, run, {"session_id": run.session_id, **event_data[run.id]}) for run in found]
     rows += [
@@ -237,36 +182,18 @@ def _build_recovery_record(run: Run, by: str) -> dict[str, Any]:
     return recovery
 
 
-def _build_requeue_update() -> Any:
-    """Build the bulk UPDATE that requeues runs.
-
-    It clears start timeouts and past deadlines, which would otherwise end the runs again immediately.
-    """
-    cleared: dict[str, Any] = dict.fromkeys(
-        (
-            "due_at", "start_by", "started_at", "ended_at", "cancel_requested_at", "cancel_requested_by", "error_code",
-            "error_message", "result", "result_blob", "exit_code", "worker_id", "claim_token", "stop_reason",
-        )
-    )  # fmt: skip
-    return (
-        update(runs)
-        .where(runs.c.id == bindparam("the_run"))
-        .values(
-            **cleared,
-            status=RunStatus.QUEUED.value,
-            deferred=False,
-            voided=False,
-            position=bindparam("new_position"),
-            queued_reason="requeued",
-            queued_at=now(),
-            dispatched_epoch="",
-            recovery_attempts=0,
-            failed_attempts=0,
-            deadline_at=case((runs.c.deadline_at <= now(), None), else_=runs.c.deadline_at),
-            recovery=bindparam("new_recovery"),
-            recovery_state=RecoveryState.REQUEUED.value,
-        )
-    )
+# Start timeouts and past deadlines are cleared, because they would end the runs again immediately.
+_RESET_COLUMNS = {
+    **dict.fromkeys(("due_at", "start_by", "error_code", "error_message", "result", "result_blob", "exit_code")),
+    "deferred": False,
+    "voided": False,
+    "queued_at": now(),
+    "dispatched_epoch": "",
+    "recovery_attempts": 0,
+    "failed_attempts": 0,
+    "deadline_at": case((runs.c.deadline_at <= now(), None), else_=runs.c.deadline_at),
+    "recovery_state": RecoveryState.REQUEUED.value,
+}
 
 
 ENDED = ("completed", "failed", "cancelled", "timed_out")
@@ -451,7 +378,7 @@ def _load_runs(connection: Connection, run_ids: Sequence[str], workspace_id: Wor
 
 
 def _requeue_eligible(
-    transaction: Transaction, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, wish: RequeueOrigin
+    transaction: Transaction, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, origin: RequeueOrigin
 ) -> dict[RunId, RequeueResult]:
     """Check each run under its session's lock and requeue the eligible ones, preserving their order per session."""
     found = _load_runs(transaction.connection, run_ids, workspace_id)
@@ -459,6 +386,6 @@ def _requeue_eligible(
     results = {run_id: check_requeue(run_id, found.get(run_id), states) for run_id in run_ids}
     eligible = [found[run_id] for run_id, each in results.items() if each.outcome is RequeueOutcome.REQUEUED]
     eligible.sort(key=lambda run: (run.session_id, run.position))
-    for accepted in requeue_locked_runs(transaction, eligible, wish):
+    for accepted in requeue_locked_runs(transaction, eligible, origin):
         results[accepted.run.id] = RequeueResult(accepted.run.id, RequeueOutcome.REQUEUED, accepted)
     return results

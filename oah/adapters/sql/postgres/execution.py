@@ -1,4 +1,4 @@
-"""PostgreSQL statements to start, settle and release runs and to append output.
+"""PostgreSQL statements to start and settle runs and to append output.
 
 An earlier statement must have locked the session rows.
 
@@ -28,8 +28,6 @@ from oah.adapters.sql.db.statements import (
     build_queue_state,
 )
 from oah.adapters.sql.postgres.cursor import BatchCursor
-from oah.adapters.sql.schema.runs import IS_ATTEMPT_TIMEOUT
-from oah.ports.store.protocol import RunFence
 
 LOCK_ONLY = "SELECT id FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE"
 _ANY_PAUSE = "EXISTS (SELECT FROM pauses) OR EXISTS (SELECT FROM budgets WHERE exhausted_until > now())"
@@ -57,25 +55,25 @@ p AS MATERIALIZED (SELECT c.token, c.number, q.id, q.status, q.deferred FROM c C
   WHERE NOT EXISTS (SELECT FROM c WHERE needs_check) AND c.held IS NOT TRUE
     AND (q.recovery_attempts = 0 OR c.suspect_place) AND (SELECT true {_ACTIVE_RUN}) IS NULL
     AND coalesce((SELECT claim_token FROM session_owners WHERE session_id = c.session_id), c.token) = c.token),
-st AS (UPDATE runs r SET status = 'running', attempt = r.attempt + 1, worker_id = %(worker)s, claim_token = p.token,
+started AS (UPDATE runs r SET status = 'running', attempt = r.attempt + 1, worker_id = %(worker)s, claim_token = p.token,
     started_at = clock_timestamp(), ended_at = NULL, dispatched_epoch = %(epoch)s
   FROM p WHERE r.id = ANY(ARRAY[p.id]) AND (r.status, r.deferred) IS NOT DISTINCT FROM (p.status, p.deferred)
   RETURNING p.number, r.queued_reason AS reason, {join_columns(RUN_COLUMNS, "r.")}),
-sq AS (UPDATE sessions SET event_seq = event_seq + 1, queued_count = queued_count - 1
-  WHERE id = ANY(ARRAY(SELECT session_id FROM st))),
-wc AS (INSERT INTO workspace_counters (workspace_id, part, queued)
-  SELECT workspace_id, %(part)s::smallint, -count(*) FROM st GROUP BY workspace_id ORDER BY workspace_id
+bumped AS (UPDATE sessions SET event_seq = event_seq + 1, queued_count = queued_count - 1
+  WHERE id = ANY(ARRAY(SELECT session_id FROM started))),
+counters AS (INSERT INTO workspace_counters (workspace_id, part, queued)
+  SELECT workspace_id, %(part)s::smallint, -count(*) FROM started GROUP BY workspace_id ORDER BY workspace_id
   ON CONFLICT (workspace_id, part) DO UPDATE SET queued = workspace_counters.queued + excluded.queued),
-ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
+events AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
   SELECT session_id, number, id, attempt, 'run.started',
-    jsonb_build_object('worker_id', worker_id, 'reason', reason), started_at FROM st),
-ra AS (INSERT INTO run_attempts (run_id, attempt, reason, worker_id, claim_token, started_at)
-  SELECT id, attempt, reason, worker_id, claim_token, started_at FROM st),
-ow AS (INSERT INTO session_owners (session_id, worker_id, claim_token, parked, seen_at)
-  SELECT session_id, worker_id, claim_token, false, clock_timestamp() FROM st
+    jsonb_build_object('worker_id', worker_id, 'reason', reason), started_at FROM started),
+attempts AS (INSERT INTO run_attempts (run_id, attempt, reason, worker_id, claim_token, started_at)
+  SELECT id, attempt, reason, worker_id, claim_token, started_at FROM started),
+owners AS (INSERT INTO session_owners (session_id, worker_id, claim_token, parked, seen_at)
+  SELECT session_id, worker_id, claim_token, false, clock_timestamp() FROM started
   ON CONFLICT (session_id) DO UPDATE
     SET worker_id = excluded.worker_id, claim_token = excluded.claim_token, parked = false, seen_at = excluded.seen_at)
-SELECT * FROM st
+SELECT * FROM started
 """
 
 NOT_STARTED = f"""
@@ -91,7 +89,7 @@ LEFT JOIN LATERAL {_FIRST_ELIGIBLE} q ON true
 # Matches run `r` to fence `c`. The concatenation hides the status from the planner, which leaves only the primary key.
 _FENCE = """r.id = ANY(ARRAY[c.run_id]) AND r.status || '' IN ('running', 'waiting_tool')
   AND (r.session_id, r.attempt, r.claim_token) IS NOT DISTINCT FROM (c.session_id, c.attempt, c.token)"""
-_FENCED = f"p AS MATERIALIZED (SELECT c.*, r.status AS was FROM c JOIN runs r ON {_FENCE})"
+_FENCED = f"p AS MATERIALIZED (SELECT c.* FROM c JOIN runs r ON {_FENCE})"
 
 # The arguments of `build_queue_state` for session `s`.
 _QUEUE_COLUMNS = """CASE WHEN f.recovery_attempts >= 1 THEN 'suspect' WHEN f.class_rank = 0 THEN f.class
@@ -103,7 +101,7 @@ _QUEUE_HEAD = """LEFT JOIN LATERAL (SELECT recovery_attempts, priority, class, c
   WHERE session_id = s.id AND status = 'queued' AND NOT deferred {} ORDER BY position LIMIT 1) f ON true"""
 
 SETTLE = f"""
-WITH up AS (UPDATE runs r SET status = c.status, ended_at = clock_timestamp(),
+WITH ended AS (UPDATE runs r SET status = c.status, ended_at = clock_timestamp(),
     result = CASE WHEN r.voided THEN NULL ELSE c.result END,
     result_blob = CASE WHEN r.voided THEN NULL ELSE c.result_blob END,
     exit_code = c.exit_code, error_code = c.error_code, error_message = c.error_message, worker_id = NULL,
@@ -121,69 +119,27 @@ WITH up AS (UPDATE runs r SET status = c.status, ended_at = clock_timestamp(),
     c.agent_reason, c.home_mode, c.session_ref, c.home, r.ended_at, r.voided,
     CASE c.status WHEN 'cancelled' THEN c.data::jsonb || jsonb_strip_nulls(jsonb_build_object(
       'by', r.cancel_requested_by, 'reason', r.stop_reason)) ELSE c.data::jsonb END AS data),
-sq AS (UPDATE sessions s SET event_seq = s.event_seq + 1,
+bumped AS (UPDATE sessions s SET event_seq = s.event_seq + 1,
     state = CASE WHEN s.state = 'closing' AND s.queued_count = 0 THEN 'closed' ELSE s.state END,
-    closed_at = CASE WHEN s.state = 'closing' AND s.queued_count = 0 THEN up.ended_at ELSE s.closed_at END,
-    session_ref = coalesce(up.session_ref, s.session_ref), home = coalesce(up.home::jsonb, s.home)
-  FROM up WHERE s.id = ANY(ARRAY[up.session_id])
-  RETURNING s.id, s.event_seq, s.held, s.holds, s.queued_count, up.n, up.run_id, up.attempt, up.status, up.data,
-    up.ended_at, up.voided),
-ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
-  SELECT id, event_seq, run_id, attempt, 'run.' || status, data, ended_at FROM sq),
-ra AS (UPDATE run_attempts a SET ended_at = up.ended_at, outcome = up.status, agent = up.agent,
-    recording_blob = up.recording_blob, agent_reason = coalesce(up.agent_reason, a.agent_reason),
-    home = coalesce(up.home_mode, a.home)
-  FROM up WHERE a.run_id = ANY(ARRAY[up.run_id]) AND a.attempt = up.attempt),
-dl AS (DELETE FROM session_owners o USING up
-  WHERE o.session_id = ANY(ARRAY[up.session_id]) AND o.claim_token = up.token
-    AND NOT up.keep_owner),
-pk AS (UPDATE session_owners o SET parked = true FROM up
-  WHERE o.session_id = ANY(ARRAY[up.session_id]) AND o.claim_token = up.token
-    AND up.keep_owner)
+    closed_at = CASE WHEN s.state = 'closing' AND s.queued_count = 0 THEN ended.ended_at ELSE s.closed_at END,
+    session_ref = coalesce(ended.session_ref, s.session_ref), home = coalesce(ended.home::jsonb, s.home)
+  FROM ended WHERE s.id = ANY(ARRAY[ended.session_id])
+  RETURNING s.id, s.event_seq, s.held, s.holds, s.queued_count, ended.n, ended.run_id, ended.attempt,
+    ended.status, ended.data, ended.ended_at, ended.voided),
+events AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
+  SELECT id, event_seq, run_id, attempt, 'run.' || status, data, ended_at FROM bumped),
+attempts AS (UPDATE run_attempts a SET ended_at = ended.ended_at, outcome = ended.status, agent = ended.agent,
+    recording_blob = ended.recording_blob, agent_reason = coalesce(ended.agent_reason, a.agent_reason),
+    home = coalesce(ended.home_mode, a.home)
+  FROM ended WHERE a.run_id = ANY(ARRAY[ended.run_id]) AND a.attempt = ended.attempt),
+dropped AS (DELETE FROM session_owners o USING ended
+  WHERE o.session_id = ANY(ARRAY[ended.session_id]) AND o.claim_token = ended.token
+    AND NOT ended.keep_owner),
+parked AS (UPDATE session_owners o SET parked = true FROM ended
+  WHERE o.session_id = ANY(ARRAY[ended.session_id]) AND o.claim_token = ended.token
+    AND ended.keep_owner)
 SELECT s.n, s.status, s.voided, (SELECT true FROM webhooks WHERE active LIMIT 1), {_QUEUE_COLUMNS}
-FROM sq s {_QUEUE_HEAD.format("AND s.queued_count <> 0")}
-"""
-
-# True if the run has no stop request, or only a timeout of the attempt being released.
-_SHOULD_REQUEUE = f"(r.cancel_requested_at IS NULL OR r.{IS_ATTEMPT_TIMEOUT})"
-
-RELEASE = f"""
-WITH c AS MATERIALIZED (SELECT * FROM unnest(%(session_id)s::text[], %(run_id)s::text[], %(attempt)s::int[],
-    %(token)s::text[]) WITH ORDINALITY AS c(session_id, run_id, attempt, token, n)),
-{_FENCED},
-up AS (UPDATE runs r SET
-    status = CASE WHEN {_SHOULD_REQUEUE} THEN 'queued' ELSE 'cancelled' END,
-    ended_at = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE clock_timestamp() END,
-    started_at = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE r.started_at END,
-    cancel_requested_at = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE r.cancel_requested_at END,
-    cancel_requested_by = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE r.cancel_requested_by END,
-    stop_reason = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE r.stop_reason END,
-    worker_id = NULL, claim_token = NULL, queued_reason = 'released', dispatched_epoch = ''
-  FROM p WHERE r.id = ANY(ARRAY[p.run_id]) AND r.attempt = p.attempt AND r.status IS NOT DISTINCT FROM p.was
-  RETURNING p.n, p.token, r.id, r.session_id, r.workspace_id, r.attempt, r.status, r.cancel_requested_by,
-    r.stop_reason, r.voided, clock_timestamp() AS now),
-sq AS (UPDATE sessions s SET event_seq = s.event_seq + 1,
-    queued_count = s.queued_count + (up.status = 'queued')::int,
-    state = CASE WHEN s.state = 'closing' AND s.queued_count = 0 AND up.status = 'cancelled' THEN 'closed'
-      ELSE s.state END,
-    closed_at = CASE WHEN s.state = 'closing' AND s.queued_count = 0 AND up.status = 'cancelled' THEN up.now
-      ELSE s.closed_at END
-  FROM up WHERE s.id = ANY(ARRAY[up.session_id]) RETURNING s.id, s.event_seq),
-wc AS (INSERT INTO workspace_counters (workspace_id, part, queued)
-  SELECT workspace_id, %(part)s::smallint, count(*) FROM up WHERE status = 'queued' GROUP BY workspace_id
-  ORDER BY workspace_id
-  ON CONFLICT (workspace_id, part) DO UPDATE SET queued = workspace_counters.queued + excluded.queued),
-ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
-  SELECT up.session_id, sq.event_seq, up.id, up.attempt,
-    CASE up.status WHEN 'queued' THEN 'run.released' ELSE 'run.cancelled' END,
-    jsonb_strip_nulls(jsonb_build_object('by', up.cancel_requested_by, 'reason', up.stop_reason)), up.now
-  FROM up JOIN sq ON sq.id = up.session_id),
-ra AS (UPDATE run_attempts a SET ended_at = up.now,
-    outcome = CASE up.status WHEN 'queued' THEN 'released' ELSE 'cancelled' END
-  FROM up WHERE a.run_id = ANY(ARRAY[up.id]) AND a.attempt = up.attempt),
-dl AS (DELETE FROM session_owners o USING up
-  WHERE o.session_id = ANY(ARRAY[up.session_id]) AND o.claim_token = up.token)
-SELECT up.n, up.status, sq.event_seq, up.voided FROM up JOIN sq ON sq.id = up.session_id
+FROM bumped s {_QUEUE_HEAD.format("AND s.queued_count <> 0")}
 """
 
 OUTPUT = f"""
@@ -192,13 +148,13 @@ WITH c AS MATERIALIZED (SELECT * FROM unnest(%(session_id)s::text[], %(run_id)s:
 {_FENCED},
 o AS MATERIALIZED (SELECT p.*, row_number() OVER (PARTITION BY p.session_id ORDER BY p.n) AS i FROM p),
 k AS (SELECT session_id, count(*) AS k FROM o GROUP BY session_id),
-sq AS (UPDATE sessions s SET event_seq = s.event_seq + k.k
+bumped AS (UPDATE sessions s SET event_seq = s.event_seq + k.k
   FROM k WHERE s.id = ANY(ARRAY[k.session_id])
   RETURNING s.id, s.event_seq - k.k AS base),
-ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
-  SELECT o.session_id, sq.base + o.i, o.run_id, o.attempt, 'run.output', o.data::jsonb, clock_timestamp()
-  FROM o JOIN sq ON sq.id = o.session_id)
-SELECT o.n, sq.base + o.i FROM o JOIN sq ON sq.id = o.session_id
+events AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
+  SELECT o.session_id, bumped.base + o.i, o.run_id, o.attempt, 'run.output', o.data::jsonb, clock_timestamp()
+  FROM o JOIN bumped ON bumped.id = o.session_id)
+SELECT o.n, bumped.base + o.i FROM o JOIN bumped ON bumped.id = o.session_id
 """
 
 QUEUE_STATE = f"SELECT s.id, {_QUEUE_COLUMNS} FROM sessions s {_QUEUE_HEAD.format('')} WHERE s.id = ANY(%(sessions)s)"
@@ -279,20 +235,6 @@ class PostgresExecution:
             self._may_have_webhooks = bool(any_webhook)
             state = build_queue_state(*columns)
             results[n - 1] = FencedRow(status, state.number, voided, state)
-        return results
-
-    def release(self, fences: Sequence[RunFence]) -> list[FencedRow]:
-        """Requeue runs under the fence, or cancel them if requested, and return the results in input order."""
-        arguments = {
-            "session_id": [fence.session_id for fence in fences],
-            "run_id": [fence.run_id for fence in fences],
-            "attempt": [fence.attempt for fence in fences],
-            "token": [fence.token for fence in fences],
-            "part": self._part,
-        }
-        results = [FencedRow(None, 0)] * len(fences)
-        for n, status, number, voided in self._cursor.fetch(RELEASE, arguments):
-            results[n - 1] = FencedRow(status, number, voided)
         return results
 
     def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]:

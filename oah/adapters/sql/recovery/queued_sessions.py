@@ -267,8 +267,7 @@ def _promote(transaction: Transaction, ids: Sequence[RunId], epoch: EpochId) -> 
         .where(runs.c.id.in_(ids), text("runs.status = 'queued' AND runs.deferred"))
         .order_by(runs.c.session_id, runs.c.due_at, runs.c.position)
     ).all()
-    for row in due:
-        position = transaction.allocate_position(SessionId(row.session_id))
+    for row, position in zip(due, transaction.allocate_positions([row.session_id for row in due]), strict=True):
         transaction.connection.execute(
             update(runs)
             .where(runs.c.id == row.id)

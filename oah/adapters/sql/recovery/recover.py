@@ -7,7 +7,7 @@ updated only if its status, attempt and token are unchanged. If either check fai
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from sqlalchemy import delete, exists, func, insert, literal, select, update
@@ -20,6 +20,8 @@ from oah.adapters.sql.db.statements import SessionQueueState
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.dead_letter_writer import dead_letter_run
 from oah.adapters.sql.recovery.owners import ACTIVE, is_cancellation, parse_seen_at
+from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.steps import append_run_event
 from oah.adapters.sql.schema.runs import (
     WORKER_LOST,
     dispatch_epochs,
@@ -31,7 +33,7 @@ from oah.adapters.sql.schema.runs import (
 )
 from oah.core.model.event import EventType
 from oah.core.model.ids import EpochId, WorkerId
-from oah.core.model.run import RecoveryState, Run, RunStatus
+from oah.core.model.run import RecoveryState, Run, RunStatus, StartReason
 from oah.errors import RequestError
 from oah.ports.store.protocol import RecoveryAction, RecoveryWrite, RunTransitionResult
 
@@ -133,7 +135,7 @@ def _apply(transaction: Transaction, write: RecoveryWrite) -> tuple[RunStatus | 
     if expected != (run and (run.id, run.status, run.attempt, run.claim_token)):
         return None
     if run is None:
-        transaction.close_if_empty(owner.session_id)
+        transitions.close_if_empty(transaction, owner.session_id)
         return None, 0
     cancel_requested = run.cancel_requested_at is not None and is_cancellation(run.stop_reason)
     action = RecoveryAction.CANCEL if cancel_requested else write.action
@@ -144,13 +146,7 @@ def _apply(transaction: Transaction, write: RecoveryWrite) -> tuple[RunStatus | 
         .where(run_attempts.c.run_id == run.id, run_attempts.c.attempt == run.attempt)
         .values(ended_at=now(), outcome=WORKER_LOST)
     )
-    change = _build_run_changes(run, write, action, transaction.now_iso())
-    transaction.connection.execute(update(runs).where(runs.c.id == run.id).values(**change))
-    number = _append_recovery_events(transaction, run, write, action, change.get("recovery") or {})
-    transaction.close_if_empty(owner.session_id)
-    if _STATUS[action].terminal:
-        transaction.ended_runs.append((_STATUS[action], run.run_class))
-    return _STATUS[action], number
+    return _STATUS[action], _recover_run(transaction, run, write, action)
 
 
 _STATUS = {
@@ -172,32 +168,6 @@ def _find_active_run(transaction: Transaction, write: RecoveryWrite) -> Run | No
     )
     row = transaction.connection.execute(statement).first()
     return None if row is None else run_from_row(row)
-
-
-def _build_run_changes(run: Run, write: RecoveryWrite, action: RecoveryAction, timestamp: str) -> dict[str, Any]:
-    change: dict[str, Any] = {"status": _STATUS[action], "worker_id": None, "claim_token": None}
-    if action is RecoveryAction.CANCEL:
-        return {**change, "ended_at": now()}
-    attempts = run.recovery_attempts + 1
-    change.update(
-        recovery_attempts=attempts,
-        recovery_state=_STATE[action],
-        recovery=_build_recovery_record(run, write, action, timestamp),
-    )
-    if action is RecoveryAction.REQUEUE:
-        cleared = (
-            "started_at",
-            "ended_at",
-            "error_code",
-            "error_message",
-            "cancel_requested_at",
-            "cancel_requested_by",
-            "stop_reason",
-        )
-        change.update(dict.fromkeys(cleared))
-        return {**change, "queued_reason": "recovered", "queued_at": now(), "dispatched_epoch": ""}
-    message = f"its worker {write.owner.worker_id} was lost ({write.reason})"
-    return {**change, "ended_at": now(), "error_code": WORKER_LOST, "error_message": message}
 
 
 def _build_recovery_record(run: Run, write: RecoveryWrite, action: RecoveryAction, timestamp: str) -> dict[str, Any]:
@@ -226,32 +196,32 @@ def _build_recovery_record(run: Run, write: RecoveryWrite, action: RecoveryActio
     }
 
 
-def _append_recovery_events(
-    transaction: Transaction, run: Run, write: RecoveryWrite, action: RecoveryAction, record: Mapping[str, Any]
-) -> int:
-    """Write the recovery's events and any step or dead letter, and return the last event number."""
-
-    def event(kind: EventType, data: dict[str, Any]) -> int:
-        return transaction.append_event(
-            run.session_id, kind, run_id=run.id, attempt=run.attempt, data={"reason": write.reason, **data}
-        )
-
+def _recover_run(transaction: Transaction, run: Run, write: RecoveryWrite, action: RecoveryAction) -> int:
+    """Requeue or end the run, write any step or dead letter, and return the last event number."""
     if action is RecoveryAction.CANCEL:
-        by, why = run.cancel_requested_by or write.by, run.stop_reason or write.reason
-        return event(EventType.RUN_CANCELLED, {"by": by, "reason": why})
-    event_data = {
+        request = {"by": run.cancel_requested_by or write.by, "reason": run.stop_reason or write.reason}
+        return transitions.end(transaction, [transitions.Change(run, request)], RunStatus.CANCELLED)[0]
+    record = _build_recovery_record(run, write, action, transaction.now_iso())
+    columns = {"recovery_attempts": record["attempts"], "recovery_state": _STATE[action], "recovery": record}
+    data = {
+        "reason": write.reason,
         "strategy": write.strategy,
-        "attempts": run.recovery_attempts + 1,
+        "attempts": record["attempts"],
         "max_attempts": write.max_attempts,
         "worker_id": write.owner.worker_id,
         "by": write.by,
     }
     if action is RecoveryAction.REQUEUE:
-        event(EventType.RUN_RECOVERED, event_data)
-        transaction.adjust_queued_count(run.session_id, run.workspace_id, 1)
-        transaction.append_step(run.id, run.attempt, "system", "run.requeued", {"reason": write.reason, **event_data})
-        return event(EventType.RUN_QUEUED, {"position": run.position, "recovered": True})
+        append_run_event(transaction, run, EventType.RUN_RECOVERED, data)
+        transaction.append_step(run.id, run.attempt, "system", "run.requeued", data)
+        change = transitions.Change(run, {"reason": write.reason, "position": run.position, "recovered": True})
+        columns.update(error_code=None, error_message=None, queued_at=now(), dispatched_epoch="")
+        return transitions.requeue(transaction, [change], StartReason.RECOVERED, **columns)[0]
     if action is RecoveryAction.QUARANTINE:
-        event(EventType.RUN_QUARANTINED, event_data)
+        append_run_event(transaction, run, EventType.RUN_QUARANTINED, data)
         dead_letter_run(transaction, run, code=WORKER_LOST, reason=write.reason, recovery=record)
-    return event(EventType.RUN_FAILED, {"error": {"code": WORKER_LOST, "message": "its worker was lost"}, **event_data})
+    change = transitions.Change(run, {"error": {"code": WORKER_LOST, "message": "its worker was lost"}, **data})
+    columns.update(
+        error_code=WORKER_LOST, error_message=f"its worker {write.owner.worker_id} was lost ({write.reason})"
+    )
+    return transitions.end(transaction, [change], RunStatus.FAILED, **columns)[0]

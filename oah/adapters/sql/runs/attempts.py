@@ -9,8 +9,9 @@ from dataclasses import asdict, replace
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import select
+from sqlalchemy import delete, select, update
 
+from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.database import RunSignal
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, decode_json, run_from_row, session_from_row
@@ -26,9 +27,11 @@ from oah.adapters.sql.db.statements import (
 from oah.adapters.sql.db.text import sanitize_json, sanitize_optional_text, sanitize_text
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.pauses import find_paused_sessions
+from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.retries import QueuedRetry, find_deferred_run, queue_retry
+from oah.adapters.sql.runs.runs import find_fenced_run
 from oah.adapters.sql.runs.uploads import delete_written_uploads
-from oah.adapters.sql.schema.runs import run_attempts, run_events, runs
+from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS, run_attempts, run_events, runs, session_owners
 from oah.adapters.sql.usage import record_reports
 from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
@@ -153,7 +156,11 @@ class AttemptRepository(Repository):
             retries: dict[int, QueuedRetry] = {}
             for index, settlement in enumerate(settlements):
                 plan = settlement.retry
-                retried = None if plan is None else queue_retry(transaction, _build_settle_row(settlement), plan)
+                retried = (
+                    None
+                    if plan is None
+                    else queue_retry(transaction, settlement.fence, _build_settle_row(settlement), plan)
+                )
                 if retried is not None:
                     retries[index] = retried
             left = [settlement for index, settlement in enumerate(settlements) if index not in retries]
@@ -189,18 +196,10 @@ class AttemptRepository(Repository):
         """
         if not fences:
             return []
-        with self._database.hot() as sql:
-            ids = sorted({fence.session_id for fence in fences})
-            sql.lock_only(ids)
-            done = sql.release(fences)
-            sql.enqueue_webhook_deliveries(
-                [
-                    (fence.session_id, result.number)
-                    for fence, result in zip(fences, done, strict=True)
-                    if result.status == RunStatus.CANCELLED
-                ]
-            )
-            queue_states = sql.read_queue_states(ids)
+        ids = sorted({fence.session_id for fence in fences})
+        with self._transaction(ids) as transaction:
+            done = [_release(transaction, fence) for fence in fences]
+            queue_states = transaction.hot.read_queue_states(ids)
         return _build_write_results([fence.session_id for fence in fences], done, queue_states)
 
     def drop_owner(
@@ -328,6 +327,26 @@ def _build_start_reply(
     if row.first_run is None:
         return NothingEligible(claim.session_id)
     return SessionSuspect(claim.session_id) if elsewhere is None else SessionOnOtherHost(claim.session_id, elsewhere)
+
+
+def _release(transaction: Transaction, fence: RunFence) -> FencedRow:
+    run = find_fenced_run(transaction, fence)
+    if run is None:
+        return FencedRow(None, 0)
+    if run.cancel_requested_at is None or run.stop_reason in ATTEMPT_TIMEOUT_REASONS:
+        status, outcome = RunStatus.QUEUED, "released"
+        [number] = transitions.requeue(
+            transaction, [transitions.Change(run, {})], StartReason.RELEASED, dispatched_epoch=""
+        )
+    else:
+        status, outcome = RunStatus.CANCELLED, "cancelled"
+        request = {"by": run.cancel_requested_by, "reason": run.stop_reason}
+        data = {name: value for name, value in request.items() if value is not None}
+        [number] = transitions.end(transaction, [transitions.Change(run, data)], status)
+    attempt = update(run_attempts).filter_by(run_id=run.id, attempt=run.attempt)
+    transaction.connection.execute(attempt.values(ended_at=now(), outcome=outcome))
+    transaction.connection.execute(delete(session_owners).filter_by(session_id=run.session_id, claim_token=fence.token))
+    return FencedRow(status, number, run.voided)
 
 
 def _stop_from_signal(signal: RunSignal) -> StopRequest:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from sqlalchemy import Connection, and_, exists, or_, select
 
@@ -17,11 +18,19 @@ from oah.core.model.ids import RunId
 from oah.core.model.run import StopReason
 from oah.core.model.session import Session
 from oah.errors import Conflict
-from oah.ports.store.children import ChildToCancel, ParentAttempt
+from oah.ports.store.children import ParentAttempt
 
 LIVE = ("queued", "running", "waiting_tool")
 CASCADING_STOP_REASONS = (StopReason.CANCEL, StopReason.PARENT, StopReason.INTERRUPT, StopReason.ROLLBACK)
 """Stop reasons that cancel a run and its children. Timeouts do not cascade."""
+
+
+@dataclass(frozen=True, slots=True)
+class ChildToCancel:
+    """An unfinished child run to cancel, with the actor that cancelled its parent."""
+
+    run_id: RunId
+    by: str
 
 
 def find_runs_with_live_children(connection: Connection, of: Sequence[RunId]) -> set[RunId]:
@@ -87,37 +96,34 @@ class ChildRunRepository(Repository):
         with self._database.read() as connection:
             return find_runs_with_live_children(connection, runs)
 
-    def list_children_to_cancel(self, parents: Sequence[RunId], *, limit: int) -> list[ChildToCancel]:
-        """Return the unfinished children of cancelled or stopping parents, in submission order."""
-        if not parents:
-            return []
-        child, parent = runs.alias("c"), runs.alias("p")
-        stopping = and_(
-            parent.c.status.in_(("running", "waiting_tool")),
-            parent.c.cancel_requested_at.is_not(None),
-            parent.c.stop_reason.in_(CASCADING_STOP_REASONS),
+
+def find_children_to_cancel(connection: Connection, parents: Sequence[RunId]) -> list[ChildToCancel]:
+    """Return the unfinished children of cancelled or stopping parents, in submission order."""
+    child, parent = runs.alias("c"), runs.alias("p")
+    stopping = and_(
+        parent.c.status.in_(("running", "waiting_tool")),
+        parent.c.cancel_requested_at.is_not(None),
+        parent.c.stop_reason.in_(CASCADING_STOP_REASONS),
+    )
+    ended = and_(parent.c.status == "cancelled", child.c.created_at <= parent.c.ended_at)
+    # Exempt children that were manually requeued after the parent was cancelled.
+    manually_requeued = exists().where(
+        run_steps.c.run_id == child.c.id,
+        run_steps.c.name == "run.requeued",
+        run_steps.c.at > parent.c.cancel_requested_at,
+        run_steps.c.data["requeued_by"].as_string().is_not(None),
+    )
+    statement = (
+        select(child.c.id, parent.c.cancel_requested_by)
+        .select_from(child.join(parent, parent.c.id == child.c.parent_run_id))
+        .where(
+            child.c.parent_run_id.is_not(None),
+            child.c.status.in_(LIVE),
+            child.c.cancel_requested_at.is_(None),
+            or_(stopping, ended),
+            ~manually_requeued,
         )
-        ended = and_(parent.c.status == "cancelled", child.c.created_at <= parent.c.ended_at)
-        # Exempt children that were manually requeued after the parent was cancelled.
-        manually_requeued = exists().where(
-            run_steps.c.run_id == child.c.id,
-            run_steps.c.name == "run.requeued",
-            run_steps.c.at > parent.c.cancel_requested_at,
-            run_steps.c.data["requeued_by"].as_string().is_not(None),
-        )
-        statement = (
-            select(child.c.id, parent.c.cancel_requested_by)
-            .select_from(child.join(parent, parent.c.id == child.c.parent_run_id))
-            .where(
-                child.c.parent_run_id.is_not(None),
-                child.c.status.in_(LIVE),
-                child.c.cancel_requested_at.is_(None),
-                or_(stopping, ended),
-                ~manually_requeued,
-            )
-            .order_by(child.c.created_at)
-            .limit(limit)
-        )
-        with self._database.read() as connection:
-            statement = statement.where(in_values(connection, child.c.parent_run_id, parents))
-            return [ChildToCancel(RunId(row[0]), row[1] or "") for row in connection.execute(statement)]
+        .order_by(child.c.created_at)
+    )
+    statement = statement.where(in_values(connection, child.c.parent_run_id, parents))
+    return [ChildToCancel(RunId(row[0]), row[1] or "") for row in connection.execute(statement)]

@@ -14,17 +14,16 @@ from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.rows import STEP_COLUMNS, step_from_row
 from oah.adapters.sql.db.text import require_storable, sanitize_text
 from oah.adapters.sql.db.transaction import Transaction, build_write_result, pick_columns
+from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.attempts import MISSING_SESSION_STATE
 from oah.adapters.sql.runs.children import find_runs_with_live_children
+from oah.adapters.sql.runs.runs import find_fenced_run
 from oah.adapters.sql.runs.steps import (
     StepRepository,
     append_run_event,
     insert_step,
-    matches_fence,
-    read_run,
     record_activity,
     set_parked,
-    set_run_status,
     update_step,
 )
 from oah.adapters.sql.schema.runs import run_steps
@@ -32,7 +31,7 @@ from oah.core.model.event import EventType
 from oah.core.model.ids import WorkerId
 from oah.core.model.run import Run, RunStatus, Step
 from oah.core.model.step import StepKind, StepOutcome
-from oah.errors import Conflict, NotFound
+from oah.errors import Conflict
 from oah.ports.store.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion, ResumedAnswer
 from oah.ports.store.steps import NewStep, RunCaller
 from oah.ports.store.types import RunFence
@@ -50,7 +49,7 @@ class QuestionRepository(StepRepository):
 
     def _record_question(self, transaction: Transaction, asked: NewQuestion) -> RecordedQuestion:
         fence = asked.fence
-        run = _find_fenced_run(transaction, fence)
+        run = find_fenced_run(transaction, fence)
         if run is None:
             self._telemetry.count("oah_writes_refused_total", write="wait")
             queue_state = transaction.hot.read_queue_states([fence.session_id]).get(
@@ -102,7 +101,7 @@ class QuestionRepository(StepRepository):
     def _resume_answered(
         self, transaction: Transaction, worker_id: WorkerId, fence: RunFence, number: int
     ) -> ResumedAnswer | None:
-        run = _find_fenced_run(transaction, fence)
+        run = find_fenced_run(transaction, fence)
         if run is None or run.worker_id != worker_id:
             self._telemetry.count("oah_writes_refused_total", write="resume")
             return None
@@ -114,29 +113,15 @@ class QuestionRepository(StepRepository):
             return ResumedAnswer(answer_data["text"], answer_data["by"]) if run.status is RunStatus.RUNNING else None
         _end_waits(transaction, run)
         record_activity(transaction, run)
-        set_run_status(transaction, run, RunStatus.RUNNING)
         set_parked(transaction, fence, parked=False)
         data = {"by": answer_data["by"], "question": number, **_build_choice_data(step, answer_data["text"])}
-        return ResumedAnswer(
-            answer_data["text"], answer_data["by"], append_run_event(transaction, run, EventType.RUN_RESUMED, data)
-        )
+        return ResumedAnswer(answer_data["text"], answer_data["by"], transitions.resume(transaction, run, data))
 
     def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
         """Append an answer event and return its number, or 0 if the fence no longer matches."""
         with self._transaction([fence.session_id]) as transaction:
-            run = _find_fenced_run(transaction, fence)
+            run = find_fenced_run(transaction, fence)
             return 0 if run is None else append_run_event(transaction, run, EventType.RUN_ANSWERED, data)
-
-
-def _find_fenced_run(transaction: Transaction, fence: RunFence) -> Run | None:
-    """Return the run if the fenced attempt is still active."""
-    if fence.session_id not in transaction.sessions:
-        return None
-    try:
-        run = read_run(transaction, fence.run_id)
-    except NotFound:
-        return None
-    return run if run.session_id == fence.session_id and matches_fence(run, fence) else None
 
 
 def _open_question(transaction: Transaction, run: Run, asked: NewQuestion) -> tuple[int, int]:
@@ -149,11 +134,10 @@ def _open_question(transaction: Transaction, run: Run, asked: NewQuestion) -> tu
     wait = NewStep(StepKind.WAIT, reason, data={"question": question, "key": asked.key})
     # Skip the step limit: a run that has used up its steps must not fail the worker's whole batch.
     step = insert_step(transaction, run, wait, asked.timeout, bounded=False)
-    set_run_status(transaction, run, RunStatus.WAITING_TOOL)
     set_parked(transaction, asked.fence, parked=True)
     deadline = None if step.deadline_at is None else step.deadline_at.isoformat()
     data = {"reason": reason, "question": {**question, "number": step.number, "deadline": deadline}}
-    return step.number, append_run_event(transaction, run, EventType.RUN_WAITING_TOOL, data)
+    return step.number, transitions.wait(transaction, run, data)
 
 
 def _find_open_question(transaction: Transaction, run: Run) -> Step | None:

@@ -8,7 +8,6 @@ deadline by the database clock. The attempt's outcome then becomes the run's fin
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -19,12 +18,14 @@ from oah.adapters.sql.columns import MICROSECOND, age_us, from_us, now
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.statements import SettleRow
 from oah.adapters.sql.db.transaction import Transaction
+from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.runs import find_fenced_run
 from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS, run_attempts, runs, session_owners, sessions
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.run import OrderMode, ReadyClass, StartReason
+from oah.core.model.run import OrderMode, ReadyClass, Run, StartReason
 from oah.core.model.session import HoldReason
-from oah.ports.store.types import DeferredRun, RetryPlan
+from oah.ports.store.types import DeferredRun, RetryPlan, RunFence
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,21 +36,20 @@ class QueuedRetry:
     due: DeferredRun | None
 
 
-def queue_retry(transaction: Transaction, row: SettleRow, plan: RetryPlan) -> QueuedRetry | None:
+def queue_retry(transaction: Transaction, fence: RunFence, row: SettleRow, plan: RetryPlan) -> QueuedRetry | None:
     """Queue the run for another attempt, or return None without changes if the retry is rejected."""
-    run = _find_fenced_run(transaction, row)
-    if run is None or not _can_retry(run, plan):
+    run = find_fenced_run(transaction, fence)
+    if run is None:
         return None
-    session_id = SessionId(row.session_id)
-    queue_state = transaction.read_queue_state(session_id)
+    queue_state = transaction.read_queue_state(run.session_id)
     due_us = queue_state.now_us + plan.delay // MICROSECOND
-    strict = run.order_mode == OrderMode.STRICT
-    _requeue_run(transaction, row, plan, due_us, deferred=not strict)
+    if not _can_retry(run, plan, due_us):
+        return None
+    strict = run.order_mode is OrderMode.STRICT
+    number = _requeue_run(transaction, run, row, plan, due_us)
     _end_attempt(transaction, row)
-    transaction.adjust_queued_count(session_id, WorkspaceId(run.workspace_id), 1)
     if strict:
-        transaction.hot.set_holds(session_id, {**queue_state.holds, HoldReason.BACKOFF.value: due_us})
-    number = _append_retry_events(transaction, row, plan, run)
+        transaction.hot.set_holds(run.session_id, {**queue_state.holds, HoldReason.BACKOFF.value: due_us})
     return QueuedRetry(number, None if strict else find_deferred_run(transaction, row.session_id, row.run_id))
 
 
@@ -70,45 +70,28 @@ def find_deferred_run(transaction: Transaction, session_id: str, run_id: str) ->
     )
 
 
-def _find_fenced_run(transaction: Transaction, row: SettleRow) -> Any:
-    columns: Sequence[Any] = (
-        runs.c.workspace_id,
-        runs.c.position,
-        runs.c.order_mode,
-        runs.c.failed_attempts,
-        runs.c.stop_reason,
-        runs.c.cancel_requested_at,
-        age_us(runs.c.deadline_at).label("deadline_age"),
-    )
-    fence = (
-        runs.c.id == row.run_id,
-        runs.c.session_id == row.session_id,
-        runs.c.attempt == row.attempt,
-        runs.c.claim_token == row.token,
-        runs.c.status.in_(("running", "waiting_tool")),
-    )
-    return transaction.connection.execute(select(*columns).where(*fence)).first()
-
-
-def _can_retry(run: Any, plan: RetryPlan) -> bool:
+def _can_retry(run: Run, plan: RetryPlan, due_us: int) -> bool:
     if run.cancel_requested_at is not None and run.stop_reason not in ATTEMPT_TIMEOUT_REASONS:
         return False
     if run.failed_attempts >= plan.max_retries:
         return False
-    return run.deadline_age is None or -run.deadline_age > plan.delay // MICROSECOND
+    return run.deadline_at is None or run.deadline_at > from_us(due_us)
 
 
-def _requeue_run(transaction: Transaction, row: SettleRow, plan: RetryPlan, due_us: int, *, deferred: bool) -> None:
-    cleared = (
-        *("worker_id", "claim_token", "started_at", "ended_at", "start_by"),
-        *("cancel_requested_at", "cancel_requested_by", "stop_reason"),
-    )
-    change: dict[str, Any] = {
-        **dict.fromkeys(cleared),
-        "status": "queued",
+def _requeue_run(transaction: Transaction, run: Run, row: SettleRow, plan: RetryPlan, due_us: int) -> int:
+    data = {
+        **json.loads(row.data),
+        "failed_attempts": run.failed_attempts + 1,
+        "max_retries": plan.max_retries,
+        "delay_seconds": plan.delay.total_seconds(),
+        "order": run.order_mode,
+    }
+    transaction.append_event(run.session_id, EventType.RUN_RETRYING, run_id=run.id, attempt=run.attempt, data=data)
+    deferred = run.order_mode is not OrderMode.STRICT
+    columns: dict[str, Any] = {
+        "start_by": None,
         "deferred": deferred,
         "due_at": from_us(due_us),
-        "queued_reason": StartReason.RETRIED,
         "queued_at": now(),
         "failed_attempts": runs.c.failed_attempts + 1,
         "max_retries": plan.max_retries,
@@ -117,8 +100,9 @@ def _requeue_run(transaction: Transaction, row: SettleRow, plan: RetryPlan, due_
         "error_message": row.error_message,
     }
     if deferred:
-        change["dispatched_epoch"] = ""  # lets the relay enqueue the run if the settler does not
-    transaction.connection.execute(update(runs).where(runs.c.id == row.run_id).values(**change))
+        columns["dispatched_epoch"] = ""  # lets the relay enqueue the run if the settler does not
+    change = transitions.Change(run, {"position": run.position, "retried": True})
+    return transitions.requeue(transaction, [change], StartReason.RETRIED, **columns)[0]
 
 
 def _end_attempt(transaction: Transaction, row: SettleRow) -> None:
@@ -142,17 +126,3 @@ def _end_attempt(transaction: Transaction, row: SettleRow) -> None:
         connection.execute(update(session_owners).where(*owner).values(parked=True))
     else:
         connection.execute(delete(session_owners).where(*owner))
-
-
-def _append_retry_events(transaction: Transaction, row: SettleRow, plan: RetryPlan, run: Any) -> int:
-    session_id, run_id = SessionId(row.session_id), RunId(row.run_id)
-    event_data = {
-        **json.loads(row.data),
-        "failed_attempts": run.failed_attempts + 1,
-        "max_retries": plan.max_retries,
-        "delay_seconds": plan.delay.total_seconds(),
-        "order": run.order_mode,
-    }
-    transaction.append_event(session_id, EventType.RUN_RETRYING, run_id=run_id, attempt=row.attempt, data=event_data)
-    queued = {"position": run.position, "retried": True}
-    return transaction.append_event(session_id, EventType.RUN_QUEUED, run_id=run_id, attempt=row.attempt, data=queued)

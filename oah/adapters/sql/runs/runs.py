@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from sqlalchemy import Select, case, func, null, or_, select, update
+from sqlalchemy import ColumnElement, Connection, Select, case, func, null, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
-from oah.adapters.sql.columns import from_us, now
+from oah.adapters.sql.columns import in_values, now
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import (
     ATTEMPT_COLUMNS,
@@ -17,28 +17,25 @@ from oah.adapters.sql.db.rows import (
     STEP_COLUMNS,
     attempt_from_row,
     run_from_row,
-    session_from_row,
     step_from_row,
 )
 from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
+from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates, select_queued_count
 from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners
-from oah.core.model.event import EventType
-from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import (
     Attempt,
-    OrderMode,
     Run,
     RunStatus,
     Step,
     StopReason,
 )
-from oah.core.model.session import HoldReason
 from oah.errors import NotFound
-from oah.ports.store.protocol import INPUT_EXCERPT_CHARS, CancelReply, CancelResult, Page, RunFilter
+from oah.ports.store.protocol import INPUT_EXCERPT_CHARS, CancelReply, CancelResult, Page, RunFence, RunFilter
 
 ACTIVE = ("running", "waiting_tool")
 
@@ -131,27 +128,11 @@ class RunRepository(Repository):
     ) -> CancelReply:
         """Cancel a queued run immediately, or ask the owner of an active run to stop it.
 
-        An earlier cancel request is kept.
+        An earlier cancel request is kept, and child runs are not affected.
         """
         require_storable(by=by)
         with self._locked_run(run_id, workspace_id) as (transaction, run):
-            lane = session_from_row(transaction.sessions[run.session_id]).lane
-            if run.status.terminal:
-                return CancelReply(run, CancelResult.TOO_LATE)
-            if run.status.active:
-                request_run_stop(transaction, run_id, by=by, reason=reason)
-                marked = _get_run(transaction.hot, run_id, workspace_id)
-                return CancelReply(marked, CancelResult.SIGNALLED, owner=run.worker_id, lane=lane)
-            unheld = clear_backoff_for_run(transaction, run)
-            number = cancel_queued_run(transaction, run, by=by, reason=reason)
-            cancelled = _get_run(transaction.hot, run_id, workspace_id)
-            result = build_write_result(
-                transaction.read_queue_state(run.session_id), applied=True, status=cancelled.status, number=number
-            )
-            owner = transaction.connection.execute(
-                select(session_owners.c.worker_id).where(session_owners.c.session_id == run.session_id)
-            ).scalar()
-            return CancelReply(cancelled, CancelResult.REMOVED, owner and WorkerId(owner), lane, result, unheld=unheld)
+            return cancel_locked_runs(transaction, [run], by=by, reason=reason)[0]
 
     def annotate_run(self, run_id: RunId, workspace_id: WorkspaceId | None, note: str, *, by: str = "system") -> Run:
         """Write an operator's note."""
@@ -170,61 +151,47 @@ class RunRepository(Repository):
             yield transaction, _get_run(transaction.hot, run_id, workspace_id)
 
 
-def request_run_stop(transaction: Transaction, run_id: RunId, *, by: str, reason: StopReason) -> None:
-    """Record a stop request on an active run.
+def cancel_locked_runs(
+    transaction: Transaction, targets: Sequence[Run], *, by: str, reason: StopReason
+) -> list[CancelReply]:
+    """Cancel the queued runs and request a stop of the active ones. They must have been read under session locks."""
+    connection = transaction.connection
+    queued = [run for run in targets if run.status is RunStatus.QUEUED]
+    unheld = {run.id for run in queued if transitions.clear_backoff_for_run(transaction, run)}
+    changes = [transitions.Change(run, {"by": by, "reason": reason.value}) for run in queued]
+    request = {"cancel_requested_at": now(), "cancel_requested_by": by, "stop_reason": reason}
+    numbers = iter(transitions.end(transaction, changes, RunStatus.CANCELLED, **request))
+    for run in targets:
+        if run.status.active:
+            transitions.request_stop(transaction, run.id, by=by, reason=reason)
+    updated = {run.id: run for run in load_runs(connection, in_values(connection, runs.c.id, [r.id for r in targets]))}
+    queue_states = transaction.hot.read_queue_states(sorted({run.session_id for run in queued}))
 
-    The first request wins, except that a cancellation overrides a per-attempt timeout, which would allow a retry.
-    """
-    overridable = [] if reason.is_attempt_timeout else [each for each in StopReason if each.is_attempt_timeout]
-    transaction.connection.execute(
-        update(runs)
-        .where(runs.c.id == run_id, or_(runs.c.cancel_requested_at.is_(None), runs.c.stop_reason.in_(overridable)))
-        .values(cancel_requested_at=now(), cancel_requested_by=by, stop_reason=reason)
-    )
+    def reply(run: Run) -> CancelReply:
+        if run.status.terminal:
+            return CancelReply(run, CancelResult.TOO_LATE)
+        if run.status.active:
+            return CancelReply(updated[run.id], CancelResult.SIGNALLED, owner=run.worker_id)
+        state = queue_states[run.session_id]
+        after = build_write_result(state, applied=True, status=RunStatus.CANCELLED, number=next(numbers))
+        return CancelReply(updated[run.id], CancelResult.REMOVED, after=after, unheld=run.id in unheld)
 
-
-def cancel_queued_run(transaction: Transaction, run: Run, *, by: str, reason: StopReason) -> int:
-    """Cancel a queued run of a locked session and return the event number."""
-    transaction.connection.execute(
-        update(runs)
-        .where(runs.c.id == run.id)
-        .values(
-            status=RunStatus.CANCELLED,
-            deferred=False,
-            ended_at=now(),
-            cancel_requested_at=now(),
-            cancel_requested_by=by,
-            stop_reason=reason,
-            worker_id=None,
-            claim_token=None,
-        )
-    )
-    transaction.adjust_queued_count(run.session_id, run.workspace_id, -1)
-    transaction.ended_runs.append((RunStatus.CANCELLED, run.run_class))
-    data = {"by": by, "reason": reason.value}
-    number = transaction.append_event(
-        run.session_id, EventType.RUN_CANCELLED, run_id=run.id, attempt=run.attempt, data=data
-    )
-    transaction.close_if_empty(run.session_id)
-    return number
+    return [reply(run) for run in targets]
 
 
-def clear_backoff_for_run(transaction: Transaction, run: Run) -> bool:
-    """Remove the session's backoff hold if it is for this run's retry. Returns True if that removed the last hold."""
-    holds = transaction.read_queue_state(run.session_id).holds
-    end = holds.get(HoldReason.BACKOFF.value)
-    if end is None or run.order_mode is not OrderMode.STRICT or run.due_at != from_us(end):
-        return False
-    return clear_backoff(transaction, run.session_id)
+def load_runs(connection: Connection, *conditions: ColumnElement[bool]) -> list[Run]:
+    """Return matching runs in queue order, with an excerpt of the input and without the result."""
+    found = map(run_from_row, connection.execute(select(*EXCERPT_COLUMNS).where(*conditions)))
+    return sorted(found, key=lambda run: (run.session_id, run.position))
 
 
-def clear_backoff(transaction: Transaction, session_id: SessionId) -> bool:
-    """Remove the session's backoff hold. Returns True if that removed the last hold."""
-    holds = transaction.read_queue_state(session_id).holds
-    left = {name: end for name, end in holds.items() if name != HoldReason.BACKOFF.value}
-    if left != holds:
-        transaction.hot.set_holds(session_id, left)
-    return left != holds and not left
+def find_fenced_run(transaction: Transaction, fence: RunFence) -> Run | None:
+    """Return the run if the fenced attempt is still active."""
+    for run in load_runs(transaction.connection, runs.c.id == fence.run_id):
+        current = (run.session_id, run.attempt, run.claim_token)
+        if run.status.active and current == (fence.session_id, fence.attempt, fence.token):
+            return run
+    return None
 
 
 EXCERPT_COLUMNS = tuple(

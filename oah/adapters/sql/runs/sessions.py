@@ -14,6 +14,7 @@ from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
+from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.schema.runs import idempotency_keys, sessions, workspaces
@@ -152,23 +153,15 @@ class SessionRepository(Repository):
                 transaction.connection.execute(update(sessions).where(sessions.c.id == session_id).values(**values))
             return _get_session(transaction.connection, session_id, workspace_id)
 
-    def close_session(
-        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, cancelling: bool = False
-    ) -> Session:
+    def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
         """Close a session, or mark it `closing` while it still has runs.
 
-        Repeated calls have no effect. Raises `Conflict` with code `session_busy` if a run is active and `cancelling` is
-        not set.
+        Repeated calls have no effect. Raises `Conflict` with code `session_busy` if a run is active.
         """
         with self._locked_session(session_id, workspace_id) as transaction:
-            if not cancelling and transaction.hot.active_sessions([session_id]):
+            if transaction.hot.active_sessions([session_id]):
                 raise Conflict(f"session {session_id} has an active run", code="session_busy", hint="cancel it first")
-            transaction.connection.execute(
-                update(sessions)
-                .where(sessions.c.id == session_id, sessions.c.state == SessionState.OPEN)
-                .values(state=SessionState.CLOSING)
-            )
-            transaction.close_if_empty(session_id)
+            transitions.close_session(transaction, session_id)
             return _get_session(transaction.connection, session_id, workspace_id)
 
     def hold_session(

@@ -13,6 +13,7 @@ from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
 from oah.adapters.sql.db.rows import STEP_COLUMNS, run_from_row, step_from_row
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
+from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.children import find_runs_with_live_children
 from oah.adapters.sql.schema.runs import run_steps, runs, session_owners, worker_commands
 from oah.core.model.event import EventType
@@ -90,10 +91,9 @@ class StepRepository(Repository):
                 return RunUpdateResult(run)
             data = {"children": True} if children else {}
             step = insert_step(transaction, run, NewStep(StepKind.WAIT, reason, data=data), timeout)
-            set_run_status(transaction, run, RunStatus.WAITING_TOOL)
             if children:
                 _lend_slot(transaction, run, step, by=inside.by)
-            number = append_run_event(transaction, run, EventType.RUN_WAITING_TOOL, {"reason": reason, **data})
+            number = transitions.wait(transaction, run, {"reason": reason, **data})
             return RunUpdateResult(read_run(transaction, run.id), number)
 
     def resume_run(self, inside: RunCaller) -> RunUpdateResult:
@@ -256,8 +256,7 @@ def _resume(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> RunU
         )
         .values(ended_at=now(), outcome=StepOutcome.COMPLETED.value)
     )
-    set_run_status(transaction, run, RunStatus.RUNNING)
-    number = append_run_event(transaction, run, EventType.RUN_RESUMED, data)
+    number = transitions.resume(transaction, run, data)
     return RunUpdateResult(read_run(transaction, run.id), number)
 
 
@@ -273,8 +272,7 @@ def _reopen_wait(transaction: Transaction, run: Run) -> RunUpdateResult:
     if step is None:
         return RunUpdateResult(run)
     update_step(transaction, run.id, step.number, {"ended_at": None, "outcome": None})
-    set_run_status(transaction, run, RunStatus.WAITING_TOOL)
-    number = append_run_event(transaction, run, EventType.RUN_WAITING_TOOL, {"reason": step.name})
+    number = transitions.wait(transaction, run, {"reason": step.name})
     return RunUpdateResult(read_run(transaction, run.id), number)
 
 
@@ -323,11 +321,6 @@ def update_step(transaction: Transaction, run_id: RunId, number: int, values: di
     """Update the given columns of a step."""
     conditions = (run_steps.c.run_id == run_id, run_steps.c.number == number)
     transaction.connection.execute(update(run_steps).where(*conditions).values(**values))
-
-
-def set_run_status(transaction: Transaction, run: Run, status: RunStatus) -> None:
-    """Set the run's status, leaving its owner and fence unchanged."""
-    transaction.connection.execute(update(runs).where(runs.c.id == run.id).values(status=status))
 
 
 def record_activity(transaction: Transaction, run: Run) -> None:

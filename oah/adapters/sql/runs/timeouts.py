@@ -14,9 +14,8 @@ from oah.adapters.sql.columns import age_us, now
 from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import run_from_row
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result
-from oah.adapters.sql.runs.runs import clear_backoff_for_run, request_run_stop
+from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.schema.runs import run_steps, runs
-from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import Run, RunStatus, StopReason
 from oah.core.model.step import StepKind, StepOutcome
@@ -99,26 +98,11 @@ def _expire_if_overdue(transaction: Transaction, run_id: RunId) -> ExpiredRun | 
 
 def _time_out_run(transaction: Transaction, run: Run, reason: TimeoutReason) -> ExpiredRun:
     error = reason.error
-    unheld = clear_backoff_for_run(transaction, run)
-    transaction.connection.execute(
-        update(runs)
-        .where(runs.c.id == run.id)
-        .values(
-            status=RunStatus.TIMED_OUT,
-            deferred=False,
-            ended_at=now(),
-            error_code=error.code,
-            error_message=error.message,
-            worker_id=None,
-            claim_token=None,
-        )
+    unheld = transitions.clear_backoff_for_run(transaction, run)
+    change = transitions.Change(run, {"error": {"code": error.code, "message": error.message}})
+    [number] = transitions.end(
+        transaction, [change], RunStatus.TIMED_OUT, error_code=error.code, error_message=error.message
     )
-    transaction.adjust_queued_count(run.session_id, run.workspace_id, -1)
-    data = {"error": {"code": error.code, "message": error.message}}
-    number = transaction.append_event(
-        run.session_id, EventType.RUN_TIMED_OUT, run_id=run.id, attempt=run.attempt, data=data
-    )
-    transaction.close_if_empty(run.session_id)
     ended = _find_run(transaction, run.id)
     assert ended is not None  # just written
     result = build_write_result(
@@ -139,5 +123,5 @@ def _stop_overdue_step(transaction: Transaction, run_id: RunId, number: int) -> 
     if not is_current_attempt or run.cancel_requested_at is not None:
         return None
     reason = _REASONS.get(step.kind, StopReason.STEP_TIMEOUT)
-    request_run_stop(transaction, run_id, by=TIMEOUT_ACTOR, reason=reason)
+    transitions.request_stop(transaction, run_id, by=TIMEOUT_ACTOR, reason=reason)
     return OverdueStep(run_id, run.session_id, number, reason, run.worker_id)

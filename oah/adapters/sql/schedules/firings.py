@@ -13,14 +13,13 @@ from oah.adapters.sql.db.errors import translate_sql_error
 from oah.adapters.sql.db.rows import to_datetime, to_optional_datetime
 from oah.adapters.sql.db.text import sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.schedules.definitions import audit_schedule, schedule_from_row
 from oah.adapters.sql.schema.fleet import FIRING, schedule_firings, schedules
-from oah.adapters.sql.schema.runs import sessions
 from oah.core.model.ids import RunId
 from oah.core.model.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
-from oah.core.model.session import SessionState
 from oah.errors import NotFound, RequestError
 from oah.ports.store.protocol import AcceptedRun, SubmitLimits
 from oah.ports.store.schedules import DueRun, DueSchedule, FireResult
@@ -118,8 +117,7 @@ def _submit_due_run(transaction: Transaction, due: DueRun, limits: SubmitLimits)
         if isinstance(result, RequestError):
             raise result
         if due.session is not None:  # a per-run session accepts no further runs
-            closing = update(sessions).where(sessions.c.id == due.session.id).values(state=SessionState.CLOSING.value)
-            transaction.connection.execute(closing)
+            transitions.close_session(transaction, due.session.id)
     except Exception as error:
         mapped = translate_sql_error(error)
         if not isinstance(mapped, RequestError):

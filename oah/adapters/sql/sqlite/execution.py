@@ -1,4 +1,4 @@
-"""SQLite statements to start, settle and release runs and to append output.
+"""SQLite statements to start and settle runs and to append output.
 
 They behave like their PostgreSQL counterparts but run row by row under the database's write lock.
 """
@@ -20,10 +20,8 @@ from oah.adapters.sql.db.statements import (
     StartRow,
     build_queue_state,
 )
-from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS
 from oah.adapters.sql.sqlite.connections import now_us
 from oah.adapters.sql.sqlite.submit import COUNT_WORKSPACE
-from oah.ports.store.protocol import RunFence
 
 SESSION = f"SELECT {join_columns(SESSION_COLUMNS)} FROM sessions WHERE id = ?"
 OWNER = "SELECT worker_id, claim_token, parked, now_us() - seen_at FROM session_owners WHERE session_id = ?"
@@ -75,11 +73,6 @@ UPDATE run_attempts SET ended_at = ?, outcome = ?, agent = coalesce(?, agent), r
   agent_reason = coalesce(?, agent_reason), home = coalesce(?, home)
 WHERE run_id = ? AND attempt = ?
 """
-RELEASE = """
-UPDATE runs SET status = 'queued', started_at = NULL, worker_id = NULL, claim_token = NULL, queued_reason = 'released',
-  dispatched_epoch = '', cancel_requested_at = NULL, cancel_requested_by = NULL, stop_reason = NULL WHERE id = ?
-"""
-CANCEL = "UPDATE runs SET status = 'cancelled', ended_at = ?, worker_id = NULL, claim_token = NULL WHERE id = ?"
 CLOSE = """
 UPDATE sessions SET state = 'closed', closed_at = ? WHERE id = ? AND state = 'closing' AND queued_count = 0
 """
@@ -105,7 +98,7 @@ DELETE FROM session_owners WHERE session_id = ? AND claim_token = ? AND worker_i
 class _StopState(NamedTuple):
     """Stop request fields of an active run."""
 
-    asked: bool
+    requested: bool
     by: str | None
     reason: str | None
     voided: bool
@@ -205,28 +198,6 @@ class SqliteExecution:
         self._cursor.execute(PARK if row.keep_owner else DELETE_OWNER, (row.session_id, row.token))
         self._cursor.execute(CLOSE, (now, row.session_id))
         return FencedRow(row.status, number, stop.voided)
-
-    def release(self, fences: Sequence[RunFence]) -> list[FencedRow]:
-        """Requeue runs under the fence, or cancel them if requested, and return the results in input order."""
-        return [self._release(fence) for fence in fences]
-
-    def _release(self, fence: RunFence) -> FencedRow:
-        stop = self._check_fence(fence.run_id, fence.session_id, fence.attempt, fence.token)
-        if stop is None:
-            return FencedRow(None, 0)
-        now, cancelled = now_us(), stop.asked and stop.reason not in ATTEMPT_TIMEOUT_REASONS
-        if cancelled:
-            self._cursor.execute(CANCEL, (now, fence.run_id))
-        else:
-            self._cursor.execute(RELEASE, (fence.run_id,))
-        outcome = "cancelled" if cancelled else "released"
-        number = self._allocate_event_number(fence.session_id, 0 if cancelled else 1)
-        data = stop.data if cancelled else {}
-        self._insert_event(fence.session_id, number, fence.run_id, fence.attempt, f"run.{outcome}", data, now)
-        self._cursor.execute(END_ATTEMPT, (now, outcome, None, None, None, None, fence.run_id, fence.attempt))
-        self._cursor.execute(DELETE_OWNER, (fence.session_id, fence.token))
-        self._cursor.execute(CLOSE, (now, fence.session_id))
-        return FencedRow("cancelled" if cancelled else "queued", number, stop.voided)
 
     def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]:
         """Append output events and return their numbers in input order, with None where the fence failed."""

@@ -7,9 +7,11 @@ from typing import Any
 
 import pytest
 
+from oah.adapters.sql.runs import cancellation
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import OnBusy, RunStatus, StopReason
 from oah.core.model.session import HoldReason
+from oah.errors import Unavailable
 from oah.ports.store.protocol import CancelResult, RecoveryAction, RetryPlan
 from tests.support.store_driver import StoreDriver, fence_of
 
@@ -116,23 +118,19 @@ def create_run_tree(store_driver: StoreDriver) -> None:
     store_driver.submit("s3", "stranger")
 
 
-def to_cancel(store_driver: StoreDriver) -> set[str]:
-    """Return the child runs that the leader would cancel."""
+def cascade(store_driver: StoreDriver) -> set[str]:
+    """Cancel child runs as the leader does, and return their IDs."""
     parents = store_driver.store.child_runs.list_parents_with_live_children(after=None, limit=100)
-    return {child.run_id for child in store_driver.store.child_runs.list_children_to_cancel(parents, limit=100)}
+    return {reply.run.id for reply in store_driver.store.cancellations.cancel_descendants(parents)}
 
 
 def test_children_of_a_stopping_run_are_to_be_cancelled(store_driver: StoreDriver) -> None:
     create_run_tree(store_driver)
-    assert to_cancel(store_driver) == set()
+    assert cascade(store_driver) == set()
     store_driver.store.runs.cancel(RunId("p"), None, by="me")
-    assert to_cancel(store_driver) == {"active", "queued"}
-    store_driver.store.runs.cancel(RunId("queued"), None, by="me", reason=StopReason.PARENT)
-    assert to_cancel(store_driver) == {"active", "grand"}
-    store_driver.store.runs.cancel(RunId("active"), None, by="me", reason=StopReason.PARENT)
-    store_driver.store.runs.cancel(RunId("grand"), None, by="me", reason=StopReason.PARENT)
+    assert cascade(store_driver) == {"active", "queued", "grand"}
     assert (
-        to_cancel(store_driver)
+        cascade(store_driver)
         == set()
         == set(store_driver.store.child_runs.list_parents_with_live_children(after=None, limit=9))
     )
@@ -158,7 +156,7 @@ def test_cascade_depends_on_parent_outcome(
     store_driver.submit("s2", "child", parent_run_id=RunId("p"))
     store_driver.store.runs.cancel(RunId("p"), None, by="me", reason=reason)
     store_driver.settle(start, status)
-    assert to_cancel(store_driver) == ({"child"} if go else set())
+    assert cascade(store_driver) == ({"child"} if go else set())
 
 
 def test_cancel_cascades_after_recovery(store_driver: StoreDriver) -> None:
@@ -166,7 +164,7 @@ def test_cancel_cascades_after_recovery(store_driver: StoreDriver) -> None:
     store_driver.store.runs.cancel(RunId("p"), None, by="me")
     store_driver.recover(store_driver.owner("s1"), RecoveryAction.REQUEUE)
     assert store_driver.run("p").status is RunStatus.CANCELLED
-    assert to_cancel(store_driver) == {"active", "queued"}
+    assert cascade(store_driver) == {"active", "queued", "grand"}
     store_driver.audit()
 
 
@@ -176,10 +174,10 @@ def test_cascade_skips_late_and_requeued_children(store_driver: StoreDriver) -> 
     store_driver.submit("s2", "child", parent_run_id=RunId("p"))
     store_driver.store.runs.cancel(RunId("p"), None, by="me")
     store_driver.submit("s2", "late", parent_run_id=RunId("p"))
-    assert to_cancel(store_driver) == {"child"}
+    assert cascade(store_driver) == {"child"}
     store_driver.store.runs.cancel(RunId("child"), None, by="me", reason=StopReason.PARENT)
     store_driver.store.requeues.requeue(RunId("child"), None, by="operator")
-    assert to_cancel(store_driver) == set()
+    assert cascade(store_driver) == set()
 
 
 @pytest.mark.parametrize("then", ["released", "recovered", "retried"])
@@ -197,7 +195,7 @@ def test_requeued_child_stays_exempt_across_attempts(store_driver: StoreDriver, 
         assert store_driver.recover(store_driver.owner("s2")).applied
     else:
         assert store_driver.settle(start, RunStatus.FAILED, retry=RetryPlan(timedelta(0), max_retries=1)).applied
-    assert (store_driver.run("child").status, to_cancel(store_driver)) == (RunStatus.QUEUED, set())
+    assert (store_driver.run("child").status, cascade(store_driver)) == (RunStatus.QUEUED, set())
 
 
 def test_cascade_includes_child_requeued_before_cancel(store_driver: StoreDriver) -> None:
@@ -207,7 +205,7 @@ def test_cascade_includes_child_requeued_before_cancel(store_driver: StoreDriver
     store_driver.store.runs.cancel(RunId("child"), None, by="me")
     store_driver.store.requeues.requeue(RunId("child"), None, by="operator")
     store_driver.store.runs.cancel(RunId("p"), None, by="me")
-    assert to_cancel(store_driver) == {"child"}
+    assert cascade(store_driver) == {"child"}
 
 
 def test_parents_come_in_pages(store_driver: StoreDriver) -> None:
@@ -219,4 +217,42 @@ def test_parents_come_in_pages(store_driver: StoreDriver) -> None:
     first = store_driver.store.child_runs.list_parents_with_live_children(after=None, limit=3)
     assert first == ["p0", "p1", "p2"]
     assert store_driver.store.child_runs.list_parents_with_live_children(after=first[-1], limit=3) == ["p3", "p4"]
-    assert store_driver.store.child_runs.list_children_to_cancel([], limit=3) == []
+    assert store_driver.store.cancellations.cancel_descendants([]) == []
+
+
+BULK_STOPS = {
+    "runs": lambda store: store.cancellations.cancel_runs(["p", "next", "missing"], None, by="me"),
+    "session": lambda store: store.cancellations.cancel_session(S1, by="me"),
+}
+
+
+@pytest.mark.parametrize("stop", BULK_STOPS.values(), ids=BULK_STOPS)
+def test_bulk_stop_takes_effect_completely_or_not_at_all(store_driver, monkeypatch, stop):
+    create_run_tree(store_driver)
+    store_driver.submit(run_id="next")
+    expected = {"p": "signalled", "active": "signalled", "next": "removed", "queued": "removed", "grand": "removed"}
+    cancel = cancellation.cancel_locked_runs
+
+    def fail_at_grandchild(transaction, targets, **options):
+        if targets[0].id == "grand":
+            raise Unavailable("connection lost")
+        return cancel(transaction, targets, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cancellation, "cancel_locked_runs", fail_at_grandchild)
+        with pytest.raises(Unavailable):
+            stop(store_driver.store)
+    assert {store_driver.run(run_id).cancel_requested_at for run_id in expected} == {None}
+    assert store_driver.store.sessions.get_session(S1, None).state == "open"
+
+    assert {reply.run.id: reply.result for reply in stop(store_driver.store)} == expected
+    assert store_driver.run("stranger").status is RunStatus.QUEUED
+    store_driver.audit()
+
+
+def test_bulk_stop_includes_child_submitted_before_sessions_are_locked(store_driver, monkeypatch):
+    create_run_tree(store_driver)
+    monkeypatch.setattr(cancellation, "_find_tree_sessions", lambda *_: {S1})
+    replies = store_driver.store.cancellations.cancel_runs(["p"], None, by="me")
+    assert [reply.run.id for reply in replies] == ["p", "active", "queued", "grand"]
+    store_driver.audit()

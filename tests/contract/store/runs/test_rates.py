@@ -47,7 +47,7 @@ def test_submit_over_burst_gets_retry_after(store_driver: StoreDriver) -> None:
 def test_rate_excludes_other_workspaces_and_rejections(store_driver: StoreDriver) -> None:
     limited(store_driver, burst=1)
     assert accepted(store_driver.send(*(store_driver.new() for _ in range(5)))) == [True] * 5
-    store_driver.store.sessions.close_session(store_driver.session("closed", workspace=WS), None, cancelling=False)
+    store_driver.store.sessions.close_session(store_driver.session("closed", workspace=WS), None)
     assert accepted(send(store_driver, "closed")) == [False]
     assert accepted(send(store_driver, "a")) == [True]
     assert accepted(send(store_driver, "b")) == [False]

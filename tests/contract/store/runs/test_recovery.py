@@ -376,8 +376,8 @@ def test_marks_and_recoveries_in_a_race_agree(store_driver: StoreDriver) -> None
 
 def test_a_closing_session_closes_when_recovery_ends_its_last_run(store_driver: StoreDriver) -> None:
     store_driver.submit()
+    store_driver.store.sessions.close_session(S1, None)
     store_driver.start()
-    store_driver.store.sessions.close_session(S1, None, cancelling=True)
     store_driver.recover(store_driver.owner(), RecoveryAction.FAIL)
     assert store_driver.store.sessions.get_session(S1, None).state is SessionState.CLOSED
 

@@ -1,0 +1,120 @@
+"""Cancel runs together with their descendants in one transaction.
+
+Sessions must be locked in ID order, so the sessions of the whole tree are read before the transaction begins. If a run
+is submitted to another session in between, the transaction is rolled back and repeated with that session too.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+
+from sqlalchemy import ColumnElement, Connection, select
+
+from oah.adapters.sql.columns import in_values
+from oah.adapters.sql.db.text import require_storable
+from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.children import LIVE, find_children_to_cancel
+from oah.adapters.sql.runs.runs import cancel_locked_runs, load_runs
+from oah.adapters.sql.schema.runs import runs
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.run import StopReason
+from oah.errors import NotFound
+from oah.ports.store.protocol import CancelReply, CancelResult
+
+
+class _SessionsNotLocked(Exception):
+    """The tree reaches sessions that the transaction has not locked."""
+
+    def __init__(self, session_ids: set[SessionId]) -> None:
+        self.session_ids = session_ids
+
+
+class CancellationRepository(Repository):
+    """Implementation of `CancellationStore`."""
+
+    def cancel_runs(self, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, by: str) -> list[CancelReply]:
+        """Cancel runs by ID. A run that is missing or in another workspace gets no reply."""
+        require_storable(by=by)
+        with self._database.read() as connection:
+            selected = in_values(connection, runs.c.id, run_ids)
+            if workspace_id is not None:  # The concatenation keeps SQLite on the primary key.
+                selected &= runs.c.workspace_id.concat("") == workspace_id
+            session_ids = _find_tree_sessions(connection, selected)
+        return self._with_locks(session_ids, lambda transaction: _cancel_trees(transaction, selected, by=by))
+
+    def cancel_session(self, session_id: SessionId, *, by: str, children_of: RunId | None = None) -> list[CancelReply]:
+        """Close a session and cancel its runs, or only those whose parent is `children_of`."""
+        require_storable(by=by)
+        selected = (runs.c.session_id == session_id) & runs.c.status.in_(LIVE)
+        if children_of is not None:
+            selected &= runs.c.parent_run_id == children_of
+        with self._database.read() as connection:
+            session_ids = _find_tree_sessions(connection, selected)
+
+        def close(transaction: Transaction) -> list[CancelReply]:
+            if session_id not in transaction.sessions:
+                raise NotFound(f"session {session_id} not found")
+            transitions.close_session(transaction, session_id)
+            return _cancel_trees(transaction, selected, by=by)
+
+        return self._with_locks({session_id, *session_ids}, close)
+
+    def cancel_descendants(self, parents: Sequence[RunId]) -> list[CancelReply]:
+        """Cancel the descendants of those parents that are cancelled or being cancelled."""
+        with self._database.read() as connection:
+            children = [child.run_id for child in find_children_to_cancel(connection, parents)]
+            if not children:
+                return []
+            session_ids = _find_tree_sessions(connection, in_values(connection, runs.c.id, children))
+        return self._with_locks(session_ids, lambda transaction: _cancel_descendants(transaction, parents))
+
+    def _with_locks(
+        self, session_ids: Iterable[SessionId], cancel: Callable[[Transaction], list[CancelReply]]
+    ) -> list[CancelReply]:
+        locked = set(session_ids)
+        while True:
+            try:
+                with self._transaction(locked) as transaction:
+                    return cancel(transaction)
+            except _SessionsNotLocked as error:
+                locked |= error.session_ids
+
+
+def _find_tree_sessions(connection: Connection, selected: ColumnElement[bool]) -> set[SessionId]:
+    """Return the sessions of the selected runs and of their unfinished descendants."""
+    session_ids: set[SessionId] = set()
+    while level := connection.execute(select(runs.c.id, runs.c.session_id).where(selected)).all():
+        session_ids.update(row.session_id for row in level)
+        is_child = in_values(connection, runs.c.parent_run_id, [row.id for row in level])
+        selected = is_child & runs.c.parent_run_id.is_not(None) & runs.c.status.in_(LIVE)
+    return session_ids
+
+
+def _cancel_trees(transaction: Transaction, roots: ColumnElement[bool], *, by: str) -> list[CancelReply]:
+    replies = _cancel(transaction, roots, by=by, reason=StopReason.CANCEL)
+    stopped = [reply.run.id for reply in replies if reply.result is not CancelResult.TOO_LATE]
+    return replies + _cancel_descendants(transaction, stopped)
+
+
+def _cancel_descendants(transaction: Transaction, parents: Sequence[RunId]) -> list[CancelReply]:
+    replies: list[CancelReply] = []
+    while children := find_children_to_cancel(transaction.connection, parents):
+        by_actor = defaultdict(list)
+        for child in children:
+            by_actor[child.by].append(child.run_id)
+        for by, run_ids in by_actor.items():
+            selected = in_values(transaction.connection, runs.c.id, run_ids)
+            replies += _cancel(transaction, selected, by=by, reason=StopReason.PARENT)
+        parents = [child.run_id for child in children]
+    return replies
+
+
+def _cancel(
+    transaction: Transaction, selected: ColumnElement[bool], *, by: str, reason: StopReason
+) -> list[CancelReply]:
+    targets = load_runs(transaction.connection, selected)
+    if unlocked := {run.session_id for run in targets if run.session_id not in transaction.sessions}:
+        raise _SessionsNotLocked(unlocked)
+    return cancel_locked_runs(transaction, targets, by=by, reason=reason)

@@ -1,0 +1,138 @@
+"""Change the status of runs, together with their events, queue counters, metrics and session closing.
+
+Every status change is made here, except for the start and settle statements that each dialect tunes for dispatch. The
+caller locks the sessions, reads the runs under those locks and decides which change applies.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from sqlalchemy import bindparam, or_, select, update
+
+from oah.adapters.sql.columns import from_us, now
+from oah.adapters.sql.db.transaction import NewEvent, Transaction
+from oah.adapters.sql.schema.runs import runs, sessions
+from oah.core.model.event import EventType
+from oah.core.model.ids import RunId, SessionId
+from oah.core.model.run import OrderMode, Run, RunStatus, StartReason, StopReason
+from oah.core.model.session import HoldReason, SessionState
+
+_NO_OWNER = dict.fromkeys(("worker_id", "claim_token"))
+_NOT_STARTED = dict.fromkeys(("started_at", "ended_at", "cancel_requested_at", "cancel_requested_by", "stop_reason"))
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """One run's part of a transition.
+
+    Attributes:
+        run: The run before the transition.
+        data: Data of the transition's event.
+        columns: Plain values for this run's row. All changes of a transition must name the same columns.
+    """
+
+    run: Run
+    data: Mapping[str, Any]
+    columns: Mapping[str, Any] = field(default_factory=dict)
+
+
+def end(transaction: Transaction, changes: Sequence[Change], status: RunStatus, **columns: Any) -> list[int]:
+    """End queued or active runs and return their event numbers. A closing session closes with its last run."""
+    values = {**_NO_OWNER, "deferred": False, "ended_at": now(), **columns}
+    numbers = _apply(transaction, changes, status, EventType(f"run.{status}"), values)
+    transaction.ended_runs += [(status, change.run.run_class) for change in changes]
+    for session_id in {change.run.session_id for change in changes}:
+        close_if_empty(transaction, session_id)
+    return numbers
+
+
+def requeue(transaction: Transaction, changes: Sequence[Change], reason: StartReason, **columns: Any) -> list[int]:
+    """Return active or finished runs to the queue and return their event numbers."""
+    kind = EventType.RUN_RELEASED if reason is StartReason.RELEASED else EventType.RUN_QUEUED
+    values = {**_NO_OWNER, **_NOT_STARTED, "queued_reason": reason, **columns}
+    return _apply(transaction, changes, RunStatus.QUEUED, kind, values)
+
+
+def wait(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> int:
+    """Mark an active run as waiting, keeping its owner, and return the event number."""
+    return _apply(transaction, [Change(run, data)], RunStatus.WAITING_TOOL, EventType.RUN_WAITING_TOOL, {})[0]
+
+
+def resume(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> int:
+    """Mark a waiting run as running and return the event number."""
+    return _apply(transaction, [Change(run, data)], RunStatus.RUNNING, EventType.RUN_RESUMED, {})[0]
+
+
+def request_stop(transaction: Transaction, run_id: RunId, *, by: str, reason: StopReason) -> None:
+    """Record a stop request on an active run.
+
+    The first request wins, except that a cancellation overrides a per-attempt timeout, which would allow a retry.
+    """
+    overridable = [] if reason.is_attempt_timeout else [each for each in StopReason if each.is_attempt_timeout]
+    transaction.connection.execute(
+        update(runs)
+        .where(runs.c.id == run_id, or_(runs.c.cancel_requested_at.is_(None), runs.c.stop_reason.in_(overridable)))
+        .values(cancel_requested_at=now(), cancel_requested_by=by, stop_reason=reason)
+    )
+
+
+def close_session(transaction: Transaction, session_id: SessionId) -> None:
+    """Close a session to new runs. It stays `closing` until its last run ends."""
+    transaction.connection.execute(
+        update(sessions)
+        .where(sessions.c.id == session_id, sessions.c.state == SessionState.OPEN)
+        .values(state=SessionState.CLOSING)
+    )
+    close_if_empty(transaction, session_id)
+
+
+def close_if_empty(transaction: Transaction, session_id: SessionId) -> None:
+    """Move a session from `closing` to `closed` if it has no queued or active runs."""
+    is_session = sessions.c.id == session_id
+    row = transaction.connection.execute(select(sessions.c.state, sessions.c.queued_count).where(is_session)).one()
+    if row.state == "closing" and row.queued_count == 0 and not transaction.hot.active_sessions([session_id]):
+        transaction.connection.execute(update(sessions).where(is_session).values(state="closed", closed_at=now()))
+
+
+def clear_backoff_for_run(transaction: Transaction, run: Run) -> bool:
+    """Remove the session's backoff hold if it is for this run's retry. Returns True if that removed the last hold."""
+    if run.due_at is None or run.order_mode is not OrderMode.STRICT:
+        return False
+    until_us = transaction.read_queue_state(run.session_id).holds.get(HoldReason.BACKOFF.value)
+    return until_us is not None and run.due_at == from_us(until_us) and clear_backoff(transaction, run.session_id)
+
+
+def clear_backoff(transaction: Transaction, session_id: SessionId) -> bool:
+    """Remove the session's backoff hold. Returns True if that removed the last hold."""
+    holds = transaction.read_queue_state(session_id).holds
+    left = {name: end for name, end in holds.items() if name != HoldReason.BACKOFF.value}
+    if left != holds:
+        transaction.hot.set_holds(session_id, left)
+    return left != holds and not left
+
+
+def _apply(
+    transaction: Transaction, changes: Sequence[Change], status: RunStatus, kind: EventType, values: Mapping[str, Any]
+) -> list[int]:
+    if not changes:
+        return []
+    transaction.connection.execute(
+        update(runs).where(runs.c.id == bindparam("run_id")).values(status=status, **values),
+        [{"run_id": change.run.id, **change.columns} for change in changes],
+    )
+    queued: Counter[SessionId] = Counter()
+    for run in (change.run for change in changes):
+        if delta := (status is RunStatus.QUEUED) - (run.status is RunStatus.QUEUED):
+            queued[run.session_id] += delta
+            transaction.queued_deltas[run.workspace_id] += delta
+    for session_id, delta in queued.items():
+        transaction.connection.execute(
+            update(sessions).where(sessions.c.id == session_id).values(queued_count=sessions.c.queued_count + delta)
+        )
+    return transaction.append_events(
+        [NewEvent(each.run.session_id, kind, each.run.id, each.run.attempt, each.data) for each in changes]
+    )
