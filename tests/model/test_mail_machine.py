@@ -110,7 +110,7 @@ class MailMachine(RuleBasedStateMachine):
         self.boxes: dict[str, ModelBox] = {}
         self.dead: list[str] = []
         self.old_leases: list[tuple[str, str]] = []
-        self.had: dict[str, tuple[Watermarks, list[str]]] = {}
+        self.watermarks: dict[str, tuple[Watermarks, list[str]]] = {}
         for name in NAMES:
             self.create(name)
 
@@ -422,15 +422,15 @@ class MailMachine(RuleBasedStateMachine):
         box = self.alive(name)
         if box is None:
             return
-        had, seen = self.had.get(box.id, (Watermarks(), []))
-        found = self.mail.ready(box.id, had, limit=limit)
-        wanted = [m for m in self.live(box) if (m.seq or 0) > had.had.get(m.priority, 0)][:limit]
+        watermarks, seen = self.watermarks.get(box.id, (Watermarks(), []))
+        found = self.mail.ready(box.id, watermarks, limit=limit)
+        wanted = [m for m in self.live(box) if (m.seq or 0) > watermarks.watermarks.get(m.priority, 0)][:limit]
         assert [each.id for each in found] == [each.id for each in wanted]
         for each in found:
             assert each.id not in seen
             seen.append(each.id)
-            had = had.advance(each)
-        self.had[box.id] = (had, seen)
+            watermarks = watermarks.advance(each)
+        self.watermarks[box.id] = (watermarks, seen)
 
     # Invariant checks
 

@@ -40,7 +40,7 @@ class MailDriver:
 
     def box(self, address: str = "team.reviews", *, ttl: timedelta | None = None, most: int = 1_000) -> MailboxId:
         """Get or create a mailbox and return its ID."""
-        return self.store.mailboxes.create_mailbox(self.new_box(address, ttl=ttl, most=most)).mailbox.id
+        return self.store.mailboxes.create_mailbox(self.new_box(address, ttl=ttl, limit=most)).mailbox.id
 
     def new_box(
         self, address: str, *, ttl: timedelta | None = None, most: int = 1_000, workspace: WorkspaceId | None = None

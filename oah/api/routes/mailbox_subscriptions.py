@@ -105,7 +105,7 @@ async def subscribe_to_mailbox(
         raise InvalidRequest("Last-Event-ID is not a valid mailbox position")
     interval = state.context.keep_alive if keep_alive is None else timedelta(seconds=keep_alive)
     options = _build_read_options(
-        state, caller, mailbox, had=watermarks, priorities=_parse_priorities(priority), keep_alive=interval
+        state, caller, mailbox, watermarks=watermarks, priorities=_parse_priorities(priority), keep_alive=interval
     )
     state.mailbox_notifier.check_capacity(options.by, most=options.most)
     headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
@@ -141,7 +141,7 @@ async def receive_messages(
     context = state.context
     holder = qualify_holder(mailbox.workspace_id, body.holder or context.ids.nonce())
     options = _build_read_options(
-        state, caller, mailbox, had=Watermarks(), priorities=priorities, keep_alive=context.keep_alive
+        state, caller, mailbox, watermarks=Watermarks(), priorities=priorities, keep_alive=context.keep_alive
     )
 
     def take() -> list[LeasedMessage]:
@@ -222,7 +222,7 @@ def _build_read_options(
     caller: Principal,
     mailbox: Mailbox,
     *,
-    had: Watermarks,
+    watermarks: Watermarks,
     priorities: tuple[Priority, ...],
     keep_alive: timedelta,
 ) -> MailboxReadOptions:
@@ -230,7 +230,7 @@ def _build_read_options(
         mailbox=mailbox,
         by=caller.actor,
         most=get_reader_limit(caller),
-        had=had,
+        watermarks=watermarks,
         priorities=priorities,
         keep_alive=keep_alive,
         allowed=build_access_check(state, caller),

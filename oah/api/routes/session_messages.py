@@ -82,7 +82,7 @@ def send_session_message(
     headers = {"location": f"/v1/sessions/{session.id}/messages/{sent.message_id}"}
     if sent.duplicate:
         headers["idempotent-replayed"] = "true"
-    if sent.look is not None and not sent.duplicate:
+    if sent.notify_worker is not None and not sent.duplicate:
         with api_state.reserve_steer():
             _wait_for_steer_result(api_state, sent, session.id)
     found = api_state.context.store.agent_messages.get_agent_message(sent.message_id, None)

@@ -128,9 +128,9 @@ def trace_document(trace: MessageTrace) -> Document:
     }
 
 
-def encode_position(mailbox_id: MailboxId, had: Watermarks) -> str:
+def encode_position(mailbox_id: MailboxId, watermarks: Watermarks) -> str:
     """Encode a reader's position as an SSE ID: the mailbox ID, then the watermark of each priority."""
-    return ".".join([mailbox_id, *(str(had.had.get(priority, 0)) for priority in Priority)])
+    return ".".join([mailbox_id, *(str(watermarks.watermarks.get(priority, 0)) for priority in Priority)])
 
 
 def parse_position(text: str | None, mailbox_id: MailboxId) -> Watermarks | None:
@@ -151,9 +151,9 @@ def parse_position(text: str | None, mailbox_id: MailboxId) -> Watermarks | None
     return Watermarks({priority: int(one) for priority, one in zip(Priority, numbers, strict=True)})
 
 
-def message_frame(mailbox_id: MailboxId, message: Message, had: Watermarks) -> bytes:
+def message_frame(mailbox_id: MailboxId, message: Message, watermarks: Watermarks) -> bytes:
     """Encode a message as an SSE event."""
-    return encode_sse_frame("message", message_document(message), id_=encode_position(mailbox_id, had))
+    return encode_sse_frame("message", message_document(message), id_=encode_position(mailbox_id, watermarks))
 
 
 def encode_sse_frame(name: str, document: Document, *, id_: str | None = None) -> bytes:

@@ -52,7 +52,7 @@ class MailboxReadOptions:
     by: str
     most: int
     """The caller's limit on concurrent readers."""
-    had: Watermarks
+    watermarks: Watermarks
     priorities: tuple[Priority, ...]
     keep_alive: timedelta
     allowed: AccessCheck
@@ -72,16 +72,16 @@ class MailboxSubscriptions:
         return _Stream(self, options).frames()
 
     async def read(
-        self, mailbox_id: MailboxId, turn: int, had: Watermarks, priorities: tuple[Priority, ...]
+        self, mailbox_id: MailboxId, turn: int, watermarks: Watermarks, priorities: tuple[Priority, ...]
     ) -> list[Message]:
         """Read the next batch. Readers at the same position and mailbox version share one query.
 
         Raises `NotFound` if the mailbox is gone, or `Unavailable`.
         """
-        key = (mailbox_id, turn, tuple(sorted(had.had.items())), priorities)
+        key = (mailbox_id, turn, tuple(sorted(watermarks.watermarks.items())), priorities)
         task = self._reads.get(key)
         if task is None:
-            task = asyncio.create_task(run_in_threadpool(self._read_batch, mailbox_id, had, priorities))
+            task = asyncio.create_task(run_in_threadpool(self._read_batch, mailbox_id, watermarks, priorities))
             self._reads[key] = task
             task.add_done_callback(lambda done: self._on_read_done(key, done))
         return await asyncio.shield(task)
@@ -91,9 +91,11 @@ class MailboxSubscriptions:
         if not done.cancelled():
             done.exception()  # Mark the exception as retrieved, in case all readers have left.
 
-    def _read_batch(self, mailbox_id: MailboxId, had: Watermarks, priorities: Sequence[Priority]) -> list[Message]:
+    def _read_batch(
+        self, mailbox_id: MailboxId, watermarks: Watermarks, priorities: Sequence[Priority]
+    ) -> list[Message]:
         return self._mailboxes.read_messages(
-            mailbox_id, had, limit=BATCH_SIZE, priorities=priorities, max_bytes=BATCH_BYTES
+            mailbox_id, watermarks, limit=BATCH_SIZE, priorities=priorities, max_bytes=BATCH_BYTES
         )
 
 
@@ -104,7 +106,7 @@ class _Stream:
         self._subscriptions = subscriptions
         self._options = options
         self._id = options.mailbox.id
-        self._watermarks = options.had
+        self._watermarks = options.watermarks
         self._keep_alive_seconds = options.keep_alive.total_seconds()
         self._access_checked_at = self._last_sent_at = subscriptions.clock.monotonic()
 

@@ -161,7 +161,7 @@ class AsyncMailboxService:
             ttl=None,
             max_messages=self.service.rules.max_messages,
         )
-        self._store.create_mailbox(new, most=self.service.rules.max_mailboxes)
+        self._store.create_mailbox(new, limit=self.service.rules.max_mailboxes)
 
     # Leases
 

@@ -89,7 +89,7 @@ class AgentMessageSweepResult:
     Attributes:
         wakes: Wake runs created for sessions that lacked one.
         stopped: Sessions that messages no longer wake automatically.
-        told: (session, last event number) for the affected recipients and senders.
+        event_numbers: (session, last event number) for the affected recipients and senders.
     """
 
     expired: int = 0
@@ -98,7 +98,7 @@ class AgentMessageSweepResult:
     acked: int = 0
     wakes: tuple[AcceptedRun, ...] = ()
     stopped: tuple[SessionId, ...] = ()
-    told: tuple[tuple[SessionId, int], ...] = field(default_factory=tuple)
+    event_numbers: tuple[tuple[SessionId, int], ...] = field(default_factory=tuple)
 
 
 class AgentMessageStore(Protocol):

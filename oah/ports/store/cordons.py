@@ -16,10 +16,10 @@ class CordonStore(Protocol):
     Cordons set by drains, rollouts and the autoscaler end with the worker process and are not stored here.
     """
 
-    def cordon_workers(self, workers: Sequence[WorkerReport], *, lasting: timedelta | None, by: str) -> None:
+    def cordon_workers(self, workers: Sequence[WorkerReport], *, duration: timedelta | None, by: str) -> None:
         """Store a cordon and queue a command for each worker in one transaction.
 
-        The cordon replaces any earlier one. It expires after `lasting`, or never if that is None.
+        The cordon replaces any earlier one. It expires after `duration`, or never if that is None.
         """
         ...
 

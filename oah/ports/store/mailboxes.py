@@ -102,7 +102,7 @@ class SendReceipt:
     """Number of the `message.queued` event in that session."""
     wake: AcceptedRun | None = None
     """A run created to deliver the message. The caller enqueues it, with the relay as a fallback."""
-    look: WorkerId | None = None
+    notify_worker: WorkerId | None = None
     """The worker to notify so that it delivers the message into the active turn."""
 
 
@@ -110,11 +110,13 @@ class SendReceipt:
 class Watermarks:
     """A reader's position: for each priority, the sequence number up to which it has received all messages."""
 
-    had: Mapping[Priority, int] = field(default_factory=dict)
+    watermarks: Mapping[Priority, int] = field(default_factory=dict)
 
     def advance(self, message: Message) -> Watermarks:
         """Return a copy advanced past `message`."""
-        return Watermarks({**self.had, message.priority: max(message.seq, self.had.get(message.priority, 0))})
+        return Watermarks(
+            {**self.watermarks, message.priority: max(message.seq, self.watermarks.get(message.priority, 0))}
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +173,7 @@ class MailboxStats:
 class MailboxStore(Protocol):
     """Access to the `mailboxes`, `messages`, `message_keys` and `group_leases` tables."""
 
-    def create_mailbox(self, new: NewMailbox, *, most: int | None = None) -> CreateMailboxResult:
+    def create_mailbox(self, new: NewMailbox, *, limit: int | None = None) -> CreateMailboxResult:
         """Create a mailbox, or return the existing one at the same address.
 
         An existing mailbox keeps its TTL, limit and description. An expired one is replaced by an empty mailbox.
@@ -179,7 +181,7 @@ class MailboxStore(Protocol):
         mailboxes.
 
         Raises:
-            LimitReached: `mailboxes_full` if the workspace already has `most` live mailboxes.
+            LimitReached: `mailboxes_full` if the workspace already has `limit` live mailboxes.
             NotFound: If the workspace does not exist.
         """
         ...
@@ -232,15 +234,15 @@ class MessageReadStore(Protocol):
     def read_messages(
         self,
         mailbox_id: MailboxId,
-        had: Watermarks,
+        watermarks: Watermarks,
         *,
         limit: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MAX_READ_BYTES,
+        max_bytes: int = MAX_READ_BYTES,
     ) -> list[Message]:
         """Read the messages after the reader's watermarks, by descending priority and then oldest first.
 
-        Returns up to `limit` messages and `most_bytes` of payload, but always allows one message. Uses an index, so the
+        Returns up to `limit` messages and `max_bytes` of payload, but always allows one message. Uses an index, so the
         cost does not depend on mailbox size. Raises NotFound if the mailbox is gone.
         """
         ...
@@ -290,11 +292,11 @@ class QueueGroupStore(Protocol):
         lease: timedelta,
         most_attempts: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MAX_READ_BYTES,
+        max_bytes: int = MAX_READ_BYTES,
     ) -> list[LeasedMessage]:
         """Lease messages that no member of the group holds, in priority order, including the stored backlog.
 
-        Concurrent members never receive the same message. `limit` and `most_bytes` are as for `read_messages`. A
+        Concurrent members never receive the same message. `limit` and `max_bytes` are as for `read_messages`. A
         message already leased `most_attempts` times becomes a dead letter and is not offered to the group again.
 
         Raises NotFound, or Conflict `session_mailbox` because a session's messages are reserved for its agent.

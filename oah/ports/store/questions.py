@@ -55,15 +55,15 @@ class ResumedAnswer:
 class QuestionStore(Protocol):
     """Persists questions and answers. Every write is fenced by the attempt and holds the session lock."""
 
-    def record_questions(self, asked: Sequence[NewQuestion]) -> list[RecordedQuestion]:
+    def record_questions(self, questions: Sequence[NewQuestion]) -> list[RecordedQuestion]:
         """Move runs to `waiting_tool`, park their owner rows and emit `run.waiting_tool`. Idempotent by key."""
         ...
 
-    def get_open_question(self, inside: RunCaller) -> Step | None:
+    def get_open_question(self, caller: RunCaller) -> Step | None:
         """Return the run's open question step, if any. Raises NotFound."""
         ...
 
-    def answer_question(self, inside: RunCaller, number: int, answer: str) -> WorkerId | None:
+    def answer_question(self, caller: RunCaller, number: int, answer: str) -> WorkerId | None:
         """Record the answer and return the run's owner, which resumes the run when it has a free slot.
 
         Raises NotFound, or Conflict `run_not_waiting`, `question_over` or `already_answered`.

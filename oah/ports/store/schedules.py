@@ -86,8 +86,8 @@ class FireResult:
 class ScheduleStore(Protocol):
     """Persists schedules and their firings. Changes write audit entries."""
 
-    def create_schedule(self, schedule: NewSchedule, *, most: int = 1_000) -> Schedule:
-        """Create a schedule, allowing at most `most` per workspace.
+    def create_schedule(self, schedule: NewSchedule, *, limit: int = 1_000) -> Schedule:
+        """Create a schedule, allowing at most `limit` per workspace.
 
         Raises NotFound for an unknown workspace, or Conflict `name_taken` or `too_many_schedules`.
         """

@@ -87,7 +87,7 @@ class StepStore(Protocol):
         """Return the fences of those runs that have an active attempt, in one statement."""
         ...
 
-    def begin_step(self, inside: RunCaller, step: NewStep) -> Step:
+    def begin_step(self, caller: RunCaller, step: NewStep) -> Step:
         """Start a step.
 
         Raises:
@@ -97,16 +97,16 @@ class StepStore(Protocol):
         """
         ...
 
-    def end_step(self, inside: RunCaller, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
+    def end_step(self, caller: RunCaller, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
         """End a step unless it has already ended. Raises the same errors as `begin_step`."""
         ...
 
-    def record_progress(self, inside: RunCaller, data: Mapping[str, Any]) -> RunUpdateResult:
+    def record_progress(self, caller: RunCaller, data: Mapping[str, Any]) -> RunUpdateResult:
         """Record activity and emit a rate-limited `run.progress` event. Raises the same errors as `begin_step`."""
         ...
 
     def wait_run(
-        self, inside: RunCaller, reason: str, *, timeout: timedelta | None, children: bool = False
+        self, caller: RunCaller, reason: str, *, timeout: timedelta | None, children: bool = False
     ) -> RunUpdateResult:
         """Move a run from `running` to `waiting_tool`. A run that is already waiting is unchanged.
 
@@ -115,7 +115,7 @@ class StepStore(Protocol):
         """
         ...
 
-    def resume_run(self, inside: RunCaller) -> RunUpdateResult:
+    def resume_run(self, caller: RunCaller) -> RunUpdateResult:
         """Move a run from `waiting_tool` to `running`. Idempotent. Raises the same errors as `begin_step`."""
         ...
 
@@ -123,7 +123,7 @@ class StepStore(Protocol):
         """Return each run's open wait step, which holds the reason and start time."""
         ...
 
-    def send_input_command(self, inside: RunCaller, text: str, *, request_id: RunId) -> WorkerId | None:
+    def send_input_command(self, caller: RunCaller, text: str, *, request_id: RunId) -> WorkerId | None:
         """Queue an input command for a waiting run under `request_id`, and return the run's owner.
 
         Raises NotFound, or Conflict `run_not_waiting`.
@@ -131,7 +131,7 @@ class StepStore(Protocol):
         ...
 
     def complete_input_command(
-        self, inside: RunCaller, command_id: int, delivery: InputDelivery, *, resumed: bool
+        self, caller: RunCaller, command_id: int, delivery: InputDelivery, *, resumed: bool
     ) -> RunUpdateResult:
         """Record an input command's result once. If the run was `resumed` but nothing was typed, it waits again."""
         ...

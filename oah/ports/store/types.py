@@ -219,7 +219,7 @@ class Settlement:
 class DeferredRun:
     """A delayed run and its remaining delay, which is never negative."""
 
-    hear_session: SessionId
+    session_id: SessionId
     run_id: RunId
     lane: Lane
     workspace_id: WorkspaceId
@@ -276,7 +276,7 @@ class MarkReply:
     stops: tuple[StopRequest, ...] = ()
     unread: frozenset[SessionId] = frozenset()
     """Sessions whose rows were locked by another transaction. Ownership is neither confirmed nor lost."""
-    heard: Mapping[SessionId, timedelta] = field(default_factory=dict)
+    idle_for: Mapping[SessionId, timedelta] = field(default_factory=dict)
     """Time since each run last reported a step or progress. Zero for a waiting run."""
 
     @property

@@ -113,7 +113,7 @@ class DeliveryBatch:
     previous_secret: str | None = None
     timeout: timedelta = timedelta(0)
     failures: int = 0
-    sendings: tuple[ClaimedDelivery, ...] = ()
+    claimed: tuple[ClaimedDelivery, ...] = ()
     wait: timedelta | None = None
 
 
@@ -121,7 +121,7 @@ class DeliveryBatch:
 class DeliveryAttemptResult:
     """Result of a delivery attempt. `entry` holds fields to add to the attempt's log entry."""
 
-    sending: ClaimedDelivery
+    claimed: ClaimedDelivery
     verdict: DeliveryDecision
     entry: Mapping[str, Any] = field(default_factory=dict)
 

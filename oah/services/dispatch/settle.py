@@ -116,8 +116,7 @@ class SettleRuns:
         if not due:
             return
         entries = [
-            EnqueueRequest(d.hear_session, d.run_id, d.lane, d.workspace_id, d.ready_class, due_in=d.due_in)
-            for d in due
+            EnqueueRequest(d.session_id, d.run_id, d.lane, d.workspace_id, d.ready_class, due_in=d.due_in) for d in due
         ]
         try:
             self.broker.enqueue(epoch, entries)

@@ -84,7 +84,7 @@ def list_cordons_with_liveness(store: CordonStore, broker: Broker) -> list[tuple
 def _cordon(
     store: CordonStore, broker: Broker, workers: list[WorkerReport], *, duration: timedelta | None, by: str
 ) -> list[CordonResult]:
-    store.cordon_workers(workers, lasting=duration, by=by)
+    store.cordon_workers(workers, duration=duration, by=by)
     notify_workers(broker, [each.id for each in workers])
     return [CordonResult(each.id, each.name) for each in workers]
 

@@ -131,7 +131,7 @@ class MailboxService:
             max_messages=self.rules.max_messages,
             description=_validate_text("description", description, 2_000),
         )
-        return self._store.mailboxes.create_mailbox(new, most=self.rules.max_mailboxes)
+        return self._store.mailboxes.create_mailbox(new, limit=self.rules.max_mailboxes)
 
     def mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
         """Return a mailbox by address. Raises `NotFound` (`mailbox_not_found`, `mailbox_expired`)."""
@@ -244,7 +244,7 @@ class MailboxService:
     ) -> list[Message]:
         """Return messages after the reader's watermarks. Raises `NotFound` if the mailbox is gone."""
         return self._store.messages.read_messages(
-            mailbox_id, watermarks, limit=limit, priorities=priorities, most_bytes=max_bytes
+            mailbox_id, watermarks, limit=limit, priorities=priorities, max_bytes=max_bytes
         )
 
     def list_messages(
@@ -297,7 +297,7 @@ class MailboxService:
             lease=self.rules.lease,
             most_attempts=self.rules.max_attempts,
             priorities=priorities,
-            most_bytes=max_bytes,
+            max_bytes=max_bytes,
         )
         self._telemetry.count("oah_messages_leased_total", len(leased))
         return leased

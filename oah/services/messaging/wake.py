@@ -39,7 +39,7 @@ class AgentNotifier:
             enqueue_accepted(
                 self.broker, self.store, self.epoch(), [each.wake for each in sent if each.wake is not None]
             )
-            if owners := {each.look for each in sent if each.look is not None}:
+            if owners := {each.notify_worker for each in sent if each.notify_worker is not None}:
                 self.broker.notify_workers(owners, fail_fast=True)
             newest: dict[SessionId, int] = {}
             for each in sent:
@@ -95,8 +95,8 @@ class AgentMessageSweep:
                 "wake", session_id, "stopped", "too many consecutive attempts to wake the agent failed"
             )
         self._enqueue_wakes(epoch, swept.wakes)
-        if swept.told:
-            self.broker.publish_event_hints(list(swept.told))
+        if swept.event_numbers:
+            self.broker.publish_event_hints(list(swept.event_numbers))
         return swept
 
     def report_overdue(self) -> int:

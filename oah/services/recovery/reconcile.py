@@ -177,7 +177,7 @@ class Reconciler:
         self._placement.enqueue(
             epoch,
             [
-                EnqueueRequest(r.hear_session, r.run_id, r.lane, r.workspace_id, r.ready_class, due_in=r.due_in)
+                EnqueueRequest(r.session_id, r.run_id, r.lane, r.workspace_id, r.ready_class, due_in=r.due_in)
                 for r in runs
             ],
         )

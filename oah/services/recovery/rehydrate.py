@@ -123,7 +123,7 @@ class Rehydrator:
             self.places.enqueue(
                 epoch,
                 [
-                    EnqueueRequest(r.hear_session, r.run_id, r.lane, r.workspace_id, r.ready_class, due_in=r.due_in)
+                    EnqueueRequest(r.session_id, r.run_id, r.lane, r.workspace_id, r.ready_class, due_in=r.due_in)
                     for r in runs
                 ],
             )

@@ -111,7 +111,7 @@ def announce(store: Store, broker: Broker, epoch: EpochId | None, replies: Seque
     """
     with contextlib.suppress(Unavailable, LeaseError):
         if owners := sorted({reply.owner for reply in replies if reply.owner is not None}):
-            broker.notify_workers(owners, quick=True)
+            broker.notify_workers(owners, fail_fast=True)
         if latest := {reply.run.session_id: reply.after for reply in replies if reply.after is not None}:
             broker.publish_event_hints([(session_id, after.event_number) for session_id, after in latest.items()])
             if epoch is not None:

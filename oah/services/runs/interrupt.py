@@ -34,7 +34,7 @@ def interrupt_current_run(
             return
         cancel_children(store, broker, epoch, [stopped.run_id])  # First, because the parent's end frees a slot.
         if stopped.worker_id is not None:
-            broker.notify_workers([stopped.worker_id], quick=True)
+            broker.notify_workers([stopped.worker_id], fail_fast=True)
 
 
 def _cancel_pending_retry(store: Store, broker: Broker, epoch: EpochId | None, new: NewRun) -> None:

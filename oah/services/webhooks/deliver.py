@@ -60,7 +60,7 @@ class DeliverWebhook:
         until = self.clock.monotonic() + TIME_SLICE.total_seconds()
         while self.should_continue() and self.clock.monotonic() < until:
             batch = self.store.claim_deliveries(webhook_id, limit=self.at_once, hold=CLAIM_MARGIN)
-            if not batch.sendings:
+            if not batch.claimed:
                 return batch.wait
             backoff = self._send_batch(batch)
             if backoff is not None:
@@ -69,9 +69,9 @@ class DeliverWebhook:
 
     def _send_batch(self, found: DeliveryBatch) -> timedelta | None:
         """Send a batch and record the results. Return a backoff delay, or None if any delivery succeeded."""
-        responses = self.sender.send_all([_build_request(found, each, self.version) for each in found.sendings])
+        responses = self.sender.send_all([_build_request(found, each, self.version) for each in found.claimed])
         results = [
-            self._evaluate_response(each, response) for each, response in zip(found.sendings, responses, strict=True)
+            self._evaluate_response(each, response) for each, response in zip(found.claimed, responses, strict=True)
         ]
         wait = compute_endpoint_backoff(found.failures + 1, self.rules)
         disabled = self.store.settle_deliveries(found.webhook_id, results, pause=wait, off_after=self.rules.rounds)
@@ -99,7 +99,7 @@ class DeliverWebhook:
             chance=self.ids.random_fraction(),
             rules=self.rules,
         )
-        return DeliveryAttemptResult(sending=sending, verdict=verdict, entry=entry)
+        return DeliveryAttemptResult(claimed=sending, verdict=verdict, entry=entry)
 
 
 def _outcome_label(verdict: DeliveryDecision) -> str:

@@ -218,7 +218,7 @@ class LivenessMarker:
             self._context.telemetry.count("oah_marks_total", outcome="error")
             raise
         read = [pair for pair in view if pair[0] not in reply.unread]
-        self._table.record_activity(reply.heard, begun_at=begun_at)
+        self._table.record_activity(reply.idle_for, begun_at=begun_at)
         to_restore, lost = self._table.apply_mark(read, reply.confirmed, begun_at=begun_at)
         self._context.agent_host.extend(self._table.deadlines())
         self._context.agent_host.confirm_mark(begun_boottime=begun_at)

@@ -122,7 +122,7 @@ def test_create_update_and_delete_schedule(
                 next_at=None,
                 by="someone",
             ),
-            most=2,
+            limit=2,
         )
     assert full.value.code == "too_many_schedules"
     with pytest.raises(Conflict):

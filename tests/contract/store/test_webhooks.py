@@ -46,7 +46,7 @@ def take(
 
 
 def end(store_driver: StoreDriver, found: DeliveryBatch, verdict: Any, *, off_after: int = 100, **entry: Any) -> bool:
-    tried = [DeliveryAttemptResult(sending=each, verdict=verdict, entry=entry) for each in found.sendings]
+    tried = [DeliveryAttemptResult(claimed=each, verdict=verdict, entry=entry) for each in found.claimed]
     return store_driver.store.deliveries.settle_deliveries(
         found.webhook_id, tried, pause=60 * SECOND, off_after=off_after
     )
@@ -193,7 +193,7 @@ def test_body_describes_event_and_is_stable_across_retries(store_driver: StoreDr
     store_driver.settle(store_driver.start(), RunStatus.FAILED, output="secret output")
     store_driver.store.requeues.requeue(RunId("a"), None, by="someone")
     found = take(store_driver)
-    [sending] = found.sendings
+    [sending] = found.claimed
     body = json.loads(sending.body)
     assert (body["id"], body["type"], body["workspace_id"]) == (sending.id, "run.failed", DEFAULT_WORKSPACE)
     assert (body["session_id"], body["number"], body["session"]["agent"]) == ("s1", 3, "shell")
@@ -205,27 +205,27 @@ def test_body_describes_event_and_is_stable_across_retries(store_driver: StoreDr
     end(store_driver, found, RetryDelivery(SECOND))
     store_driver.behind.query("DELETE FROM run_events")
     due(store_driver, sending.id)
-    assert take(store_driver).sendings[0].body == sending.body, "every attempt sends the same payload"
+    assert take(store_driver).claimed[0].body == sending.body, "every attempt sends the same payload"
 
 
 def test_delivery_claim_is_exclusive_until_expiry(store_driver: StoreDriver) -> None:
     webhook(store_driver)
     end_run(store_driver, "a")
     first = take(store_driver)
-    assert [each.tries for each in first.sendings] == [1]
+    assert [each.tries for each in first.claimed] == [1]
     again = take(store_driver)
-    assert again.sendings == ()
+    assert again.claimed == ()
     assert again.wait is not None
     assert 35 * SECOND < again.wait <= 40 * SECOND
     assert store_driver.store.deliveries.list_due_webhooks(limit=10) == []
-    due(store_driver, first.sendings[0].id)
+    due(store_driver, first.claimed[0].id)
     assert store_driver.store.deliveries.list_due_webhooks(limit=10) == ["wh_a"]
     second = take(store_driver)
-    assert [each.tries for each in second.sendings] == [2]
+    assert [each.tries for each in second.claimed] == [2]
     end(store_driver, first, Delivered())
-    assert store_driver.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING
+    assert store_driver.store.deliveries.get_delivery("wh_a", first.claimed[0].id, None).state is DeliveryState.PENDING
     end(store_driver, second, Delivered(), status=204)
-    found = store_driver.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None)
+    found = store_driver.store.deliveries.get_delivery("wh_a", first.claimed[0].id, None)
     assert found.state is DeliveryState.DELIVERED
     assert [(entry["try"], entry["outcome"]) for entry in found.log] == [(1, "interrupted"), (2, "delivered")]
     assert found.log[1]["status"] == 204
@@ -237,19 +237,19 @@ def test_failed_round_backs_off_then_probes(store_driver: StoreDriver) -> None:
     for name in "abc":
         end_run(store_driver, name)
     found = take(store_driver)
-    assert len(found.sendings) == 3
+    assert len(found.claimed) == 3
     end(store_driver, found, RetryDelivery(timedelta(0)), error="refused")
     paused = take(store_driver)
-    assert paused.sendings == ()
+    assert paused.claimed == ()
     assert paused.wait is not None
     assert 55 * SECOND < paused.wait <= 60 * SECOND
     assert store_driver.store.deliveries.list_due_webhooks(limit=10) == []
-    due(store_driver, found.sendings[0].id)
+    due(store_driver, found.claimed[0].id)
     probe = take(store_driver)
-    assert len(probe.sendings) == 1
+    assert len(probe.claimed) == 1
     assert probe.failures == 1
     end(store_driver, probe, Delivered())
-    assert len(take(store_driver).sendings) == 2
+    assert len(take(store_driver).claimed) == 2
     assert store_driver.store.webhooks.get_webhook("wh_a", None).failures == 0
 
 
@@ -258,14 +258,14 @@ def test_exhausted_delivery_is_dead_lettered_without_webhook(store_driver: Store
     end_run(store_driver, "a")
     found = take(store_driver)
     end(store_driver, found, AbandonDelivery("exhausted"), error="refused")
-    delivery = store_driver.store.deliveries.get_delivery("wh_a", found.sendings[0].id, None)
+    delivery = store_driver.store.deliveries.get_delivery("wh_a", found.claimed[0].id, None)
     assert delivery.state is DeliveryState.FAILED
     [letter] = store_driver.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items
     assert "https://" not in f"{letter.reason} {letter.payload}", (
         "URLs may contain secrets, so dead letters show only the host"
     )
     assert (letter.subject, letter.session_id, letter.code) == (delivery.id, "s1", "webhook_exhausted")
-    assert store_driver.store.dead_letters.get_dead_letter(letter.id, None).payload["body"] == found.sendings[0].body
+    assert store_driver.store.dead_letters.get_dead_letter(letter.id, None).payload["body"] == found.claimed[0].body
     assert store_driver.events()[-1] == "dead_letter.added"
     assert list_deliveries(store_driver) == [("run.completed", "a")]
     store_driver.audit()
@@ -299,8 +299,8 @@ def test_redrive_reuses_delivery_id_and_body(store_driver: StoreDriver) -> None:
     store_driver.store.webhooks.update_webhook("wh_a", None, {"active": True}, by="someone")
     [done] = store_driver.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
     assert done.code is None
-    [again] = take(store_driver).sendings
-    assert (again.id, again.body, again.tries) == (found.sendings[0].id, found.sendings[0].body, 1)
+    [again] = take(store_driver).claimed
+    assert (again.id, again.body, again.tries) == (found.claimed[0].id, found.claimed[0].body, 1)
     [twice] = store_driver.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
     assert twice.code == "already_redriven"
     store_driver.audit()
@@ -311,12 +311,12 @@ def test_a_redelivery_has_the_same_id_and_body(store_driver: StoreDriver) -> Non
     end_run(store_driver, "a")
     first = take(store_driver)
     end(store_driver, first, Delivered())
-    store_driver.store.deliveries.redeliver("wh_a", first.sendings[0].id, None, by="someone")
+    store_driver.store.deliveries.redeliver("wh_a", first.claimed[0].id, None, by="someone")
     second = take(store_driver)
-    assert [(each.id, each.body) for each in second.sendings] == [(each.id, each.body) for each in first.sendings]
-    store_driver.store.deliveries.redeliver("wh_a", first.sendings[0].id, None, by="someone")
+    assert [(each.id, each.body) for each in second.claimed] == [(each.id, each.body) for each in first.claimed]
+    store_driver.store.deliveries.redeliver("wh_a", first.claimed[0].id, None, by="someone")
     end(store_driver, second, Delivered())
-    assert store_driver.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING
+    assert store_driver.store.deliveries.get_delivery("wh_a", first.claimed[0].id, None).state is DeliveryState.PENDING
 
 
 @pytest.mark.parametrize(
@@ -354,7 +354,7 @@ def test_failed_test_delivery_has_no_side_effects(store_driver: StoreDriver) -> 
     assert first.id != second.id
     assert (first.type, first.session_id) == (TEST_EVENT, None)
     found = take(store_driver)
-    assert json.loads(found.sendings[0].body)["type"] == TEST_EVENT
+    assert json.loads(found.claimed[0].body)["type"] == TEST_EVENT
     assert not end(store_driver, found, AbandonDelivery("test_failed"), off_after=1)
     assert store_driver.store.deliveries.get_delivery("wh_a", first.id, None).state is DeliveryState.FAILED
     assert store_driver.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items == ()
@@ -424,8 +424,8 @@ def test_the_log_is_bounded(store_driver: StoreDriver) -> None:
     for _ in range(40):
         found = take(store_driver)
         end(store_driver, found, RetryDelivery(timedelta(0)))
-        due(store_driver, found.sendings[0].id)
-    log = store_driver.store.deliveries.get_delivery("wh_a", found.sendings[0].id, None).log
+        due(store_driver, found.claimed[0].id)
+    log = store_driver.store.deliveries.get_delivery("wh_a", found.claimed[0].id, None).log
     assert [entry["try"] for entry in log] == list(range(9, 41))
 
 
@@ -448,18 +448,18 @@ def test_concurrent_operations_do_not_deadlock(store_driver: StoreDriver) -> Non
         while True:
             last = ended.is_set()
             found = take(store_driver, name, limit=3)
-            if not found.sendings:
+            if not found.claimed:
                 if last:
                     return
                 ended.wait(0.02)
                 continue
-            sent.update((each.id, each.tries) for each in found.sendings)
-            given_up = any(each.type == "run.failed" for each in found.sendings)
+            sent.update((each.id, each.tries) for each in found.claimed)
+            given_up = any(each.type == "run.failed" for each in found.claimed)
             store_driver.store.deliveries.settle_deliveries(
                 name,
                 [
-                    DeliveryAttemptResult(sending=each, verdict=AbandonDelivery("x") if given_up else Delivered())
-                    for each in found.sendings
+                    DeliveryAttemptResult(claimed=each, verdict=AbandonDelivery("x") if given_up else Delivered())
+                    for each in found.claimed
                 ],
                 pause=timedelta(0),
                 off_after=1_000,

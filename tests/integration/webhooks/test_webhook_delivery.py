@@ -199,7 +199,7 @@ def test_interrupted_delivery_is_logged_and_retried(store_driver: StoreDriver, r
     harness.until_done()
     [delivery] = harness.deliveries
     assert [entry["outcome"] for entry in delivery.log] == ["interrupted", "delivered"]
-    assert receiver.got[0].id == taken.sendings[0].id
+    assert receiver.got[0].id == taken.claimed[0].id
 
 
 def test_a_test_delivery_is_tried_once(store_driver: StoreDriver, receiver: Receiver) -> None:

@@ -59,12 +59,16 @@ class MailboxHarness:
         return lambda: self.watched.remove(mailbox_id)
 
     def read_messages(
-        self, mailbox_id: MailboxId, had: Watermarks, *, limit: int, priorities: Any, **_: Any
+        self, mailbox_id: MailboxId, watermarks: Watermarks, *, limit: int, priorities: Any, **_: Any
     ) -> list[Message]:
         self.looks += 1
         if self.gone:
             raise NotFound("gone", code="mailbox_gone")
-        found = [row for row in self.rows if row.seq > had.had.get(row.priority, 0) and row.priority in priorities]
+        found = [
+            row
+            for row in self.rows
+            if row.seq > watermarks.watermarks.get(row.priority, 0) and row.priority in priorities
+        ]
         found.sort(key=lambda row: (-row.priority, row.seq))
         self.on_look()
         return found[:limit]
@@ -80,7 +84,7 @@ class MailboxHarness:
             "mailbox": mailbox,
             "by": "me",
             "most": 50,
-            "had": Watermarks(),
+            "watermarks": Watermarks(),
             "priorities": ALL,
             "keep_alive": timedelta(seconds=30),
             "allowed": allow_always,
@@ -275,10 +279,10 @@ def test_reader_limit_is_per_caller() -> None:
 
 
 def test_position_round_trips_and_rejects_invalid_text() -> None:
-    had = Watermarks({Priority.NORMAL: 3, Priority.CRITICAL: 9})
-    text = encode_position(BOX, had)
+    watermarks = Watermarks({Priority.NORMAL: 3, Priority.CRITICAL: 9})
+    text = encode_position(BOX, watermarks)
     found = parse_position(text, BOX)
-    assert found is not None and {p: n for p, n in found.had.items() if n} == dict(had.had)
+    assert found is not None and {p: n for p, n in found.watermarks.items() if n} == dict(watermarks.watermarks)
     assert parse_position(text, MailboxId("mbx_2")) == Watermarks()
     assert parse_position(None, BOX) == parse_position(" ", BOX) == Watermarks()
     for wrong in ("5", "a.b.c.d", "mbx_1.1.2", "mbx_1.1.2.3.4", "mbx_1.-1.2.3", "mbx_1.1.2.²", "mbx_1.1.2." + "9" * 19):

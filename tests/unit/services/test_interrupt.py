@@ -24,5 +24,5 @@ def test_owner_notification_is_quick_and_best_effort(look: Any) -> None:
     store: Any = ScriptedStore(cancel_descendants=[[]])
     broker: Any = Scripted(notify_workers=[look])
     interrupt_current_run(store, broker, None, new, accepted)
-    assert broker.calls == [("notify_workers", ([OWNER],), {"quick": True})]
+    assert broker.calls == [("notify_workers", ([OWNER],), {"fail_fast": True})]
     assert store.called("cancel_descendants") == 1

@@ -38,9 +38,9 @@ class ControlHarness:
     def refresh_deadlines(self) -> None:
         self.marks += 1
 
-    def marked(self, at: float, heard: timedelta | None = None) -> None:
+    def marked(self, at: float, idle_for: timedelta | None = None) -> None:
         session = SessionId(self.fence.session_id)
-        self.table.record_activity({} if heard is None else {session: heard}, begun_at=at)
+        self.table.record_activity({} if idle_for is None else {session: idle_for}, begun_at=at)
         self.table.apply_mark([(session, self.fence.token)], frozenset({session}), begun_at=at)
 
 
@@ -72,11 +72,11 @@ def test_steps_reset_the_idle_time() -> None:
 def test_activity_recorded_in_sql_reduces_idle_time() -> None:
     harness = ControlHarness()
     assert harness.control.idle_for(5 * SECOND) is None
-    harness.marked(100.5, heard=2 * SECOND)
+    harness.marked(100.5, idle_for=2 * SECOND)
     harness.now = 101.0
     assert harness.control.idle_for(6 * SECOND) == 2.5 * SECOND
     assert harness.control.idle_for(SECOND) is None
-    harness.marked(102.0, heard=30 * SECOND)
+    harness.marked(102.0, idle_for=30 * SECOND)
     harness.now = 102.0
     assert harness.control.idle_for(SECOND) == SECOND
 

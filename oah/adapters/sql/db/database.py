@@ -30,7 +30,7 @@ class RunSignal(NamedTuple):
     stop: bool
     reason: str | None
     by: str | None
-    heard_us: int | None
+    idle_us: int | None
     """Microseconds since the run last reported activity, or 0 while it is waiting."""
 
 

@@ -146,6 +146,13 @@ class Transaction:
         """Return a dialect-specific INSERT that supports ON CONFLICT."""
         return self._insert(table)
 
+    def adjust_queued_count(self, session_id: SessionId, workspace_id: WorkspaceId, change: int) -> None:
+        """Adjust the queued-run count of a locked session now, and that of its workspace at the commit."""
+        self.connection.execute(
+            update(sessions).where(sessions.c.id == session_id).values(queued_count=sessions.c.queued_count + change)
+        )
+        self.queued_deltas[workspace_id] += change
+
     def write_counts(self) -> None:
         """Write the counter changes in workspace ID order, as all writers do to avoid deadlocks."""
         for workspace_id, change in sorted(self.queued_deltas.items()):
@@ -187,16 +194,21 @@ class Savepoint:
 
 
 def build_write_result(
-    look: SessionQueueState, *, applied: bool, status: RunStatus | None = None, number: int = 0, voided: bool = False
+    queue_state: SessionQueueState,
+    *,
+    applied: bool,
+    status: RunStatus | None = None,
+    number: int = 0,
+    voided: bool = False,
 ) -> RunTransitionResult:
     """Build the result of a write from the session's resulting queue state."""
     return RunTransitionResult(
         applied=applied,
-        waiting=look.waiting,
-        held=look.reasons,
-        until_in=look.until_in,
+        waiting=queue_state.waiting,
+        held=queue_state.reasons,
+        until_in=queue_state.until_in,
         event_number=number,
         status=status,
         voided=voided,
-        priority=look.priority,
+        priority=queue_state.priority,
     )

@@ -26,14 +26,14 @@ IN_EFFECT = or_(table.c.until.is_(None), table.c.until > now())
 class CordonRepository(Repository):
     """Repository for persistent worker cordons."""
 
-    def cordon_workers(self, workers: Sequence[WorkerReport], *, lasting: timedelta | None, by: str) -> None:
+    def cordon_workers(self, workers: Sequence[WorkerReport], *, duration: timedelta | None, by: str) -> None:
         """Cordon the workers, writing rows in primary key order, and delete expired cordons."""
         require_storable(by=by)
-        us = None if lasting is None else lasting // MICROSECOND
+        us = None if duration is None else duration // MICROSECOND
         command_data = (
             {PERSISTENT_CORDON_KEY: True}
-            if lasting is None
-            else {PERSISTENT_CORDON_KEY: True, "for_ms": lasting // timedelta(milliseconds=1)}
+            if duration is None
+            else {PERSISTENT_CORDON_KEY: True, "for_ms": duration // timedelta(milliseconds=1)}
         )
         with self._transaction() as transaction:
             transaction.connection.execute(delete(table).where(table.c.until <= now()))

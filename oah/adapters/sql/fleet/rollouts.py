@@ -148,22 +148,22 @@ def _serialize_member(member: Member) -> dict[str, Any]:
     return {**document, "profiles": list(member.profiles), "stage": member.stage.value}
 
 
-def _deserialize_member(worker_id: str, said: Mapping[str, Any]) -> Member:
+def _deserialize_member(worker_id: str, stored: Mapping[str, Any]) -> Member:
     timestamps = {
-        name: None if said.get(name) is None else datetime.fromisoformat(said[name]) for name in _TIMESTAMP_FIELDS
+        name: None if stored.get(name) is None else datetime.fromisoformat(stored[name]) for name in _TIMESTAMP_FIELDS
     }
     rest = {
-        each.name: said[each.name]
+        each.name: stored[each.name]
         for each in fields(Member)
-        if each.name in said and each.name not in _TIMESTAMP_FIELDS
+        if each.name in stored and each.name not in _TIMESTAMP_FIELDS
     }
     return Member(
         **{
             **rest,
             **timestamps,
             "worker_id": WorkerId(worker_id),
-            "profiles": tuple(said["profiles"]),
-            "stage": Stage(said["stage"]),
+            "profiles": tuple(stored["profiles"]),
+            "stage": Stage(stored["stage"]),
         }
     )
 

@@ -62,15 +62,15 @@ class PruneRule:
     Attributes:
         at: Timestamp column, which must be the first column of an index.
         keys: Columns that identify a row.
-        among: Predicate of the index, if it is partial.
-        may_go: Builds a condition from the cutoff that a row must meet when it is deleted.
+        index_predicate: Predicate of the index, if it is partial.
+        deletable: Builds a condition from the cutoff that a row must meet when it is deleted.
     """
 
     table: Table
     at: str
     keys: tuple[str, ...] = ("id",)
-    among: Condition | None = None
-    may_go: Callable[[datetime], Condition] | None = None
+    index_predicate: Condition | None = None
+    deletable: Callable[[datetime], Condition] | None = None
 
 
 def _ended_before_cutoff(table: Table) -> Callable[[datetime], Condition]:
@@ -102,19 +102,21 @@ def _decision_is_closed(_: datetime) -> Condition:
 TABLES: Mapping[RetentionKind, PruneRule] = {
     RetentionKind.DEAD_LETTERS: PruneRule(dead_letters, "last_at"),
     RetentionKind.IDEMPOTENCY_KEYS: PruneRule(
-        idempotency_keys, "created_at", ("workspace_id", "key"), may_go=_run_has_ended
+        idempotency_keys, "created_at", ("workspace_id", "key"), deletable=_run_has_ended
     ),
-    RetentionKind.MESSAGES: PruneRule(agent_messages, "ended_at", ("message_id",), may_go=_has_no_dead_letter),
-    RetentionKind.SESSIONS: PruneRule(sessions, "closed_at", among=text("state = 'closed'"), may_go=_session_is_empty),
+    RetentionKind.MESSAGES: PruneRule(agent_messages, "ended_at", ("message_id",), deletable=_has_no_dead_letter),
+    RetentionKind.SESSIONS: PruneRule(
+        sessions, "closed_at", index_predicate=text("state = 'closed'"), deletable=_session_is_empty
+    ),
     RetentionKind.AUDIT: PruneRule(audit, "at"),
-    RetentionKind.JOBS: PruneRule(jobs, "created_at", may_go=_ended_before_cutoff(jobs)),
-    RetentionKind.ROLLOUTS: PruneRule(rollouts, "created_at", may_go=_ended_before_cutoff(rollouts)),
+    RetentionKind.JOBS: PruneRule(jobs, "created_at", deletable=_ended_before_cutoff(jobs)),
+    RetentionKind.ROLLOUTS: PruneRule(rollouts, "created_at", deletable=_ended_before_cutoff(rollouts)),
     RetentionKind.WEBHOOK_DELIVERIES: PruneRule(
-        webhook_deliveries, "created_at", may_go=_ended_before_cutoff(webhook_deliveries)
+        webhook_deliveries, "created_at", deletable=_ended_before_cutoff(webhook_deliveries)
     ),
     RetentionKind.COMMANDS: PruneRule(worker_commands, "at"),
-    RetentionKind.WORKERS: PruneRule(workers, "started_at", may_go=_owns_no_sessions),
-    RetentionKind.SCALE_DECISIONS: PruneRule(scale_decisions, "at", may_go=_decision_is_closed),
+    RetentionKind.WORKERS: PruneRule(workers, "started_at", deletable=_owns_no_sessions),
+    RetentionKind.SCALE_DECISIONS: PruneRule(scale_decisions, "at", deletable=_decision_is_closed),
 }
 
 
@@ -281,7 +283,9 @@ def _read_ended_runs(
     connection: Connection, cutoff: datetime, after: RetentionCursor | None, *, limit: int
 ) -> Sequence[Any]:
     """Return a window of finished runs, earliest end first."""
-    return _read_window(connection, PruneRule(runs, "ended_at", among=text(ENDED)), cutoff, after, limit=limit)
+    return _read_window(
+        connection, PruneRule(runs, "ended_at", index_predicate=text(ENDED)), cutoff, after, limit=limit
+    )
 
 
 def _read_window(
@@ -291,8 +295,8 @@ def _read_window(
     at = spec.table.c[spec.at]
     keys = [spec.table.c[name] for name in spec.keys]
     statement = select(*keys, at.label("at")).where(at < cutoff).order_by(at, *keys).limit(limit)
-    if spec.among is not None:
-        statement = statement.where(spec.among)
+    if spec.index_predicate is not None:
+        statement = statement.where(spec.index_predicate)
     if after is not None and after.at is not None:
         behind = tuple_(*keys) > tuple_(*after.keys) if len(keys) > 1 else keys[0] > after.keys[0]
         statement = statement.where(at >= after.at, or_(at > after.at, behind))
@@ -324,7 +328,9 @@ def _prune_table(
     keys = [spec.table.c[name] for name in spec.keys]
     chosen = tuple_(*keys).in_(named) if len(keys) > 1 else keys[0].in_([row[0] for row in named])
     conditions: list[Condition] = [chosen, spec.table.c[spec.at] < cutoff]
-    conditions += [each for each in (spec.among, spec.may_go and spec.may_go(cutoff)) if each is not None]
+    conditions += [
+        each for each in (spec.index_predicate, spec.deletable and spec.deletable(cutoff)) if each is not None
+    ]
     if dry_run:
         counted = select(func.count()).select_from(spec.table).where(*conditions)
         return PruneResult(int(connection.execute(counted).scalar_one()), next_cursor)

@@ -117,7 +117,7 @@ class AgentMessageRepository(Repository):
                 return TakenMessages()
             event_numbers = EventNumbers()
             taken: list[Any] = []
-            release_ended_claims(transaction, fence.session_id, told_of=event_numbers)
+            release_ended_claims(transaction, fence.session_id, event_numbers=event_numbers)
             found = (
                 select(agent_messages).where(*match_pending_messages(fence.session_id)).order_by(message_columns.seq)
             )
@@ -125,7 +125,7 @@ class AgentMessageRepository(Repository):
                 if len(taken) >= limit:
                     break
                 if row.attempts >= most_attempts:
-                    fail_message(transaction, row, "attempts_spent", told_of=event_numbers)
+                    fail_message(transaction, row, "attempts_spent", event_numbers=event_numbers)
                     continue
                 taken.append(_claim_message(transaction, row, fence))
             if not taken:
@@ -149,7 +149,9 @@ class AgentMessageRepository(Repository):
             if after_turns and not has_completed_turn(transaction.connection, fence.session_id):
                 return 0
             event_numbers = EventNumbers()
-            fail_pending_messages(transaction, fence.session_id, code, told_of=event_numbers, untold=True)
+            fail_pending_messages(
+                transaction, fence.session_id, code, event_numbers=event_numbers, only_unreported=True
+            )
             _clear_wake(transaction, fence)
             return event_numbers.get(fence.session_id, 0)
 
@@ -188,7 +190,7 @@ class AgentMessageRepository(Repository):
             for row in rows:
                 if row.state != MessageState.DELIVERED.value:
                     break
-                transition_message(transaction, row, MessageState.ACKED, told_of=event_numbers, by=by)
+                transition_message(transaction, row, MessageState.ACKED, event_numbers=event_numbers, by=by)
             return _read_cursors(transaction.connection, session_id), event_numbers.get(session_id, 0)
 
     def wake_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str) -> WakeResult:
@@ -212,7 +214,7 @@ class AgentMessageRepository(Repository):
                 accepted = create_wake_run(transaction, session, after=_NO_DELAY, pause=_NO_DELAY, by=by)
             if isinstance(decision, Undeliverable):
                 event_numbers = EventNumbers()
-                fail_pending_messages(transaction, session_id, decision.code, told_of=event_numbers)
+                fail_pending_messages(transaction, session_id, decision.code, event_numbers=event_numbers)
                 number = event_numbers.get(session_id, number)
             count = select(func.count()).select_from(agent_messages).where(*match_pending_messages(session_id))
             why = None if accepted is not None else decision.code if isinstance(decision, Undeliverable) else None
@@ -253,7 +255,7 @@ def _claim_message(transaction: Transaction, row: Any, fence: RunFence) -> Any:
 
 
 def _record_injection(
-    transaction: Transaction, fence: RunFence, done: InjectionReport, told_of: EventNumbers
+    transaction: Transaction, fence: RunFence, done: InjectionReport, event_numbers: EventNumbers
 ) -> MessageState:
     connection = transaction.connection
     row = connection.execute(select(agent_messages).where(message_columns.message_id == done.message_id)).first()
@@ -263,7 +265,7 @@ def _record_injection(
     if row.delivery_id != done.delivery_id or state.settled or row.session_id != fence.session_id:
         return state
     if done.refused is not None:
-        fail_message(transaction, row, done.refused, told_of=told_of)
+        fail_message(transaction, row, done.refused, event_numbers=event_numbers)
         return MessageState.DEAD
     if done.untried and state is MessageState.QUEUED:
         values = {"attempts": row.attempts - 1, "run_id": None, "attempt": 0}
@@ -281,7 +283,7 @@ def _record_injection(
             transaction,
             row,
             MessageState.DELIVERED,
-            told_of=told_of,
+            event_numbers=event_numbers,
             redelivered=True if row.redelivered else None,
             **event_data,
         )
@@ -292,7 +294,13 @@ def _record_injection(
         row = connection.execute(select(agent_messages).where(message_columns.message_id == done.message_id)).one()
         reply = None if done.reply is None else sanitize_text(done.reply[:MAX_REPLY_CHARS])
         transition_message(
-            transaction, row, MessageState.ACKED, told_of=told_of, by="turn", reply=reply, outcome=done.outcome
+            transaction,
+            row,
+            MessageState.ACKED,
+            event_numbers=event_numbers,
+            by="turn",
+            reply=reply,
+            outcome=done.outcome,
         )
         return MessageState.ACKED
     return MessageState.DELIVERED

@@ -63,12 +63,12 @@ class QueuedForAgent:
     Attributes:
         event_number: Number of the session's last event.
         wake: Run created for the message. Enqueue it in the broker after the commit; the relay is the fallback.
-        look: Worker to notify so that it steers the message into the active turn.
+        notify_worker: Worker to notify so that it steers the message into the active turn.
     """
 
     event_number: int
     wake: AcceptedRun | None = None
-    look: WorkerId | None = None
+    notify_worker: WorkerId | None = None
 
 
 def queue_for_agent(
@@ -112,7 +112,7 @@ def queue_for_agent(
         transaction,
         row,
         EventType.MESSAGE_QUEUED,
-        told_of=event_numbers,
+        event_numbers=event_numbers,
         delayed=True if seq is None else None,
         **event_data,
     )
@@ -121,7 +121,7 @@ def queue_for_agent(
     return _route_message(transaction, session, row, message.payload.decode(), event_numbers, pause=message.wake_pause)
 
 
-def _validate_message(session: Session, mailbox: Mailbox, message: NewMessage, asked: AgentDeliveryOptions) -> None:
+def _validate_message(session: Session, mailbox: Mailbox, message: NewMessage, options: AgentDeliveryOptions) -> None:
     if session.state is not SessionState.OPEN:
         raise Conflict(f"session {session.id} is {session.state}", code=SESSION_CLOSED)
     if mailbox.max_messages and session.unsettled >= mailbox.max_messages:
@@ -136,7 +136,7 @@ def _validate_message(session: Session, mailbox: Mailbox, message: NewMessage, a
         raise InvalidRequest("a message for an agent must be UTF-8 text", code="not_text") from None
     if "\0" in text:
         raise InvalidRequest("a message for an agent must not contain NUL", code="not_text")
-    if asked.mode is MessageMode.RUN and not text.strip():
+    if options.mode is MessageMode.RUN and not text.strip():
         raise InvalidRequest("a message that starts a run must not be empty")
 
 
@@ -160,12 +160,12 @@ def activate_delayed_message(
 
 
 def _route_message(
-    transaction: Transaction, session: Session, row: Any, text: str, told_of: EventNumbers, *, pause: timedelta
+    transaction: Transaction, session: Session, row: Any, text: str, event_numbers: EventNumbers, *, pause: timedelta
 ) -> QueuedForAgent:
     """Route a message by its mode: create a run, steer the active turn, wake the agent, or leave it queued."""
     if row.mode == MessageMode.RUN.value:
         if session.state is not SessionState.OPEN:  # closed while the message was delayed
-            return QueuedForAgent(_fail_for_closed_session(transaction, row, told_of))
+            return QueuedForAgent(_fail_for_closed_session(transaction, row, event_numbers))
         run = insert_queued_run(transaction, session, RunKind.PROMPT, text, metadata={"message_id": row.message_id})
         _update_row(transaction, row.message_id, run_id=run.run.id)
         return QueuedForAgent(run.event_number, run)
@@ -173,15 +173,15 @@ def _route_message(
     accepted = None
     if worker_id is None:
         accepted = wake_or_fail_pending(
-            transaction, session, told_of, pause=pause, by_run=bool(decode_sender(row.sender).get("run_id"))
+            transaction, session, event_numbers, pause=pause, by_run=bool(decode_sender(row.sender).get("run_id"))
         )
-    number = max(told_of.get(session.id, 0), 0 if accepted is None else accepted.event_number)
+    number = max(event_numbers.get(session.id, 0), 0 if accepted is None else accepted.event_number)
     return QueuedForAgent(number, accepted, worker_id)
 
 
-def _fail_for_closed_session(transaction: Transaction, row: Any, told_of: EventNumbers) -> int:
-    fail_message(transaction, row, SESSION_CLOSED, told_of=told_of)
-    return told_of[SessionId(row.session_id)]
+def _fail_for_closed_session(transaction: Transaction, row: Any, event_numbers: EventNumbers) -> int:
+    fail_message(transaction, row, SESSION_CLOSED, event_numbers=event_numbers)
+    return event_numbers[SessionId(row.session_id)]
 
 
 def steer_active_turn(transaction: Transaction, session: Session, row: Any, text: str) -> WorkerId | None:
@@ -202,7 +202,7 @@ def steer_active_turn(transaction: Transaction, session: Session, row: Any, text
 def wake_or_fail_pending(
     transaction: Transaction,
     session: Session,
-    told_of: EventNumbers,
+    event_numbers: EventNumbers,
     *,
     pause: timedelta,
     by_run: bool = False,
@@ -215,17 +215,22 @@ def wake_or_fail_pending(
     run_class = RunClass.SUBAGENT if by_run else RunClass.INTERACTIVE
     decision, accepted = wake_if_due(transaction, session, pause=pause, run_class=run_class, repeated=repeated)
     if isinstance(decision, Undeliverable):
-        fail_pending_messages(transaction, session.id, decision.code, told_of=told_of)
+        fail_pending_messages(transaction, session.id, decision.code, event_numbers=event_numbers)
     return accepted
 
 
 def fail_pending_messages(
-    transaction: Transaction, session_id: SessionId, code: str, *, told_of: EventNumbers, untold: bool = False
+    transaction: Transaction,
+    session_id: SessionId,
+    code: str,
+    *,
+    event_numbers: EventNumbers,
+    only_unreported: bool = False,
 ) -> int:
     """Dead-letter the pending messages of a locked session and return their count.
 
     Messages from sessions that this transaction has not locked are left to the sweep, which can lock and notify the
-    sender. Set `untold` to dead-letter those too.
+    sender. Set `only_unreported` to dead-letter those too.
     """
     rows = transaction.connection.execute(
         select(agent_messages).where(*match_pending_messages(session_id)).order_by(agent_messages.c.seq)
@@ -234,9 +239,9 @@ def fail_pending_messages(
     unlocked_senders = {each for each in origins.values() if each is not None and each not in transaction.sessions}
     existing = select(sessions.c.id).where(sessions.c.id.in_(unlocked_senders))
     deferred_senders = set(transaction.connection.execute(existing).scalars()) if unlocked_senders else set()
-    to_fail = [row for row in rows if untold or origins[row.message_id] not in deferred_senders]
+    to_fail = [row for row in rows if only_unreported or origins[row.message_id] not in deferred_senders]
     for row in to_fail:
-        fail_message(transaction, row, code, told_of=told_of)
+        fail_message(transaction, row, code, event_numbers=event_numbers)
     return len(to_fail)
 
 
@@ -244,7 +249,7 @@ CLAIMED_BY_ENDED_ATTEMPT = and_(agent_messages.c.run_id.is_not(None), ~CLAIMED_B
 """Matches messages claimed by an attempt that is no longer active."""
 
 
-def release_ended_claims(transaction: Transaction, session_id: SessionId, *, told_of: EventNumbers) -> int:
+def release_ended_claims(transaction: Transaction, session_id: SessionId, *, event_numbers: EventNumbers) -> int:
     """Release messages claimed by ended attempts and return how many went from delivered back to queued.
 
     A delivered steer message is acknowledged when its turn ends, unless the attempt was lost with its worker. All other
@@ -260,11 +265,11 @@ def release_ended_claims(transaction: Transaction, session_id: SessionId, *, tol
     for row in transaction.connection.execute(select(agent_messages).where(*conditions).order_by(c.seq)).all():
         steered, delivered = row.mode == MessageMode.STEER.value, row.state == MessageState.DELIVERED.value
         if steered and delivered and not _was_attempt_lost(transaction, row):
-            transition_message(transaction, row, MessageState.ACKED, told_of=told_of, by="turn")
+            transition_message(transaction, row, MessageState.ACKED, event_numbers=event_numbers, by="turn")
             continue
         values: dict[str, Any] = {"run_id": None, "attempt": 0}
         if delivered:
-            transition_message(transaction, row, MessageState.QUEUED, told_of=told_of)
+            transition_message(transaction, row, MessageState.QUEUED, event_numbers=event_numbers)
             values["redelivered"] = True
             returned += 1
         elif steered and _was_command_taken(transaction, row):
@@ -303,13 +308,13 @@ def record_steer_result(
     event_numbers = EventNumbers()
     if delivery in (InputDelivery.DELIVERED, InputDelivery.UNVERIFIED):
         outcome = InjectionOutcome.CONFIRMED if delivery is InputDelivery.DELIVERED else InjectionOutcome.UNVERIFIED
-        transition_message(transaction, row, MessageState.DELIVERED, told_of=event_numbers, outcome=outcome.value)
+        transition_message(transaction, row, MessageState.DELIVERED, event_numbers=event_numbers, outcome=outcome.value)
         if row.run_id is None:  # released and not claimed again, so its turn has ended
             transition_message(
                 transaction,
                 _read_row(transaction, row.message_id),
                 MessageState.ACKED,
-                told_of=event_numbers,
+                event_numbers=event_numbers,
                 by="turn",
             )
         return None
@@ -335,7 +340,7 @@ def withdraw_for_agent(transaction: Transaction, session_id: SessionId, message_
     ).first()
     if row is None:
         return False
-    transition_message(transaction, row, MessageState.DEAD, told_of=EventNumbers(), reason="withdrawn")
+    transition_message(transaction, row, MessageState.DEAD, event_numbers=EventNumbers(), reason="withdrawn")
     return True
 
 
@@ -350,7 +355,7 @@ def redrive_for_agent(transaction: Transaction, message_id: str, *, by: str) -> 
     if not MessageState(row.state).settled or row.state == MessageState.ACKED.value:
         raise Conflict(f"message {message_id} is {row.state}", code="already_redriven")
     event_numbers = EventNumbers()
-    requeue_message(transaction, row, told_of=event_numbers, by=by)
+    requeue_message(transaction, row, event_numbers=event_numbers, by=by)
     payload = transaction.connection.execute(select(messages.c.payload).where(messages.c.id == message_id)).scalar_one()
     return _route_message(
         transaction,

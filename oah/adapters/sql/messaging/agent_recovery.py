@@ -63,7 +63,7 @@ _RUN_STARTED_OR_ENDED = exists().where(
 class _SweepTotals:
     """Running totals of one sweep."""
 
-    told: EventNumbers = field(default_factory=dict)
+    event_numbers: EventNumbers = field(default_factory=dict)
     wakes: list[AcceptedRun] = field(default_factory=list)
     stopped: list[SessionId] = field(default_factory=list)
     expired: int = 0
@@ -93,7 +93,7 @@ class MessageRecoveryRepository(Repository):
             acked=totals.acked,
             wakes=tuple(totals.wakes),
             stopped=tuple(totals.stopped),
-            told=tuple(sorted(totals.told.items())),
+            event_numbers=tuple(sorted(totals.event_numbers.items())),
         )
 
     def flag_overdue_messages(self, *, longer_than: timedelta, limit: int = 100) -> list[OverdueMessages]:
@@ -119,7 +119,7 @@ class MessageRecoveryRepository(Repository):
         unreported = or_(message_columns.reason.is_(None), message_columns.reason != OVERDUE_REPORTED)
         with self._transaction([session_id]) as transaction:
             for row in transaction.connection.execute(select(agent_messages).where(*conditions, unreported)).all():
-                append_message_event(transaction, row, EventType.MESSAGE_OVERDUE, told_of={})
+                append_message_event(transaction, row, EventType.MESSAGE_OVERDUE, event_numbers={})
                 transaction.connection.execute(
                     update(agent_messages)
                     .where(message_columns.message_id == row.message_id)
@@ -228,7 +228,7 @@ def _sweep_session(transaction: Transaction, session_id: SessionId, rules: Rules
         unsettled.where(message_columns.mode == MessageMode.RUN.value, message_columns.run_id.is_not(None))
     ).all():
         _sync_with_run(transaction, row, done)
-    done.returned += release_ended_claims(transaction, session_id, told_of=done.told)
+    done.returned += release_ended_claims(transaction, session_id, event_numbers=done.event_numbers)
     late = unsettled.where(
         message_columns.expires_at <= now(),
         message_columns.state == QUEUED,
@@ -236,17 +236,19 @@ def _sweep_session(transaction: Transaction, session_id: SessionId, rules: Rules
         ~CLAIMED_BY_ACTIVE_ATTEMPT,
     )
     for row in connection.execute(late).all():
-        fail_message(transaction, row, "expired", told_of=done.told)
+        fail_message(transaction, row, "expired", event_numbers=done.event_numbers)
         done.expired += 1
     for row in connection.execute(
         unsettled.where(message_columns.state == QUEUED, _SENDER_VOIDED, ~CLAIMED_BY_ACTIVE_ATTEMPT)
     ).all():
-        transition_message(transaction, row, MessageState.DEAD, told_of=done.told, reason="sender_rolled_back")
+        transition_message(
+            transaction, row, MessageState.DEAD, event_numbers=done.event_numbers, reason="sender_rolled_back"
+        )
         done.dead += 1
     _clear_ended_wake(transaction, session_id, rules, done)
     session = reload_session(transaction, session_id)
     before = session.unsettled
-    accepted = wake_or_fail_pending(transaction, session, done.told, pause=rules.pause, repeated=True)
+    accepted = wake_or_fail_pending(transaction, session, done.event_numbers, pause=rules.pause, repeated=True)
     done.dead += before - reload_session(transaction, session_id).unsettled
     if accepted is not None:
         done.wakes.append(accepted)
@@ -258,17 +260,24 @@ def _sync_with_run(transaction: Transaction, row: Any, done: _SweepTotals) -> No
     ended = run is None or run.status not in LIVE
     if run is not None and run.attempt > 0 and row.state == QUEUED:
         transition_message(
-            transaction, row, MessageState.DELIVERED, told_of=done.told, attempt=run.attempt, outcome="confirmed"
+            transaction,
+            row,
+            MessageState.DELIVERED,
+            event_numbers=done.event_numbers,
+            attempt=run.attempt,
+            outcome="confirmed",
         )
         row = _reload_row(transaction, row)
     if not ended:
         return
     if row.state == DELIVERED:
         status = None if run is None else run.status
-        transition_message(transaction, row, MessageState.ACKED, told_of=done.told, by="run", run_status=status)
+        transition_message(
+            transaction, row, MessageState.ACKED, event_numbers=done.event_numbers, by="run", run_status=status
+        )
         done.acked += 1
     else:
-        fail_message(transaction, row, "run_not_started", told_of=done.told)
+        fail_message(transaction, row, "run_not_started", event_numbers=done.event_numbers)
         done.dead += 1
 
 
@@ -295,7 +304,7 @@ def _clear_ended_wake(transaction: Transaction, session_id: SessionId, rules: Ru
         )
         data = {"failures": failures, "code": run.error_code, "run_id": session.wake_run_id}
         number = transaction.append_event(session_id, EventType.WAKE_STOPPED, data=data)
-        done.told[session_id] = max(number, done.told.get(session_id, 0))
+        done.event_numbers[session_id] = max(number, done.event_numbers.get(session_id, 0))
         done.stopped.append(session_id)
     transaction.connection.execute(update(sessions).where(sessions.c.id == session_id).values(**values))
 

@@ -44,7 +44,7 @@ def track_event_number(numbers: EventNumbers, session_id: SessionId, number: int
 
 
 def transition_message(
-    transaction: Transaction, row: Any, state: MessageState, *, told_of: EventNumbers, **details: Any
+    transaction: Transaction, row: Any, state: MessageState, *, event_numbers: EventNumbers, **details: Any
 ) -> None:
     """Move a message to `state` if its lifecycle allows it.
 
@@ -63,11 +63,11 @@ def transition_message(
         update(agent_messages).where(agent_messages.c.message_id == row.message_id).values(**values, **columns)
     )
     kind = EventType.MESSAGE_RETURNED if state is MessageState.QUEUED else EventType(f"message.{state.value}")
-    append_message_event(transaction, row, kind, told_of=told_of, **details)
+    append_message_event(transaction, row, kind, event_numbers=event_numbers, **details)
 
 
 def append_message_event(
-    transaction: Transaction, row: Any, kind: EventType, *, told_of: EventNumbers, **details: Any
+    transaction: Transaction, row: Any, kind: EventType, *, event_numbers: EventNumbers, **details: Any
 ) -> int:
     """Append a message event, enqueue any callback and return the event number."""
     data = {"message_id": row.message_id, "seq": row.seq, "mode": row.mode}
@@ -75,7 +75,7 @@ def append_message_event(
     run_id, attempt = details.get("run_id", row.run_id), details.get("attempt", row.attempt)
     run = None if run_id is None else RunId(run_id)
     number = transaction.append_event(row.session_id, kind, run_id=run, attempt=attempt or 0, data=data)
-    track_event_number(told_of, row.session_id, number)
+    track_event_number(event_numbers, row.session_id, number)
     if row.callback is not None and kind is not EventType.MESSAGE_QUEUED:
         _enqueue_callback(transaction, row, number, kind, run)
     return number
@@ -102,11 +102,11 @@ def _enqueue_callback(transaction: Transaction, row: Any, number: int, kind: Eve
     )
 
 
-def fail_message(transaction: Transaction, row: Any, code: str, *, told_of: EventNumbers) -> None:
+def fail_message(transaction: Transaction, row: Any, code: str, *, event_numbers: EventNumbers) -> None:
     """Mark a message expired or dead, write its dead letter and notify the sender's session."""
     reason = REASONS.get(code, code)
     state = MessageState.EXPIRED if code == "expired" else MessageState.DEAD
-    transition_message(transaction, row, state, told_of=told_of, reason=code, attempts=row.attempts)
+    transition_message(transaction, row, state, event_numbers=event_numbers, reason=code, attempts=row.attempts)
     content = transaction.connection.execute(
         select(messages.c.payload, messages.c.headers, messages.c.priority).where(messages.c.id == row.message_id)
     ).first()
@@ -137,17 +137,17 @@ def fail_message(transaction: Transaction, row: Any, code: str, *, told_of: Even
     upsert_dead_letter(transaction, letter, first_at=row.created_at)
     data = {"dead_letter_id": letter["id"], "kind": "message", "code": code, "attempts": row.attempts}
     number = transaction.append_event(row.session_id, EventType.DEAD_LETTER_ADDED, data=data)
-    track_event_number(told_of, row.session_id, number)
+    track_event_number(event_numbers, row.session_id, number)
     origin = sender.get("session_id")
     if origin is not None and origin in transaction.sessions:
         data = {"message_id": row.message_id, "to": row.session_id, "code": code, "reason": reason}
         number = transaction.append_event(
             SessionId(origin), EventType.MESSAGE_FAILED, run_id=sender.get("run_id"), data=data
         )
-        track_event_number(told_of, SessionId(origin), number)
+        track_event_number(event_numbers, SessionId(origin), number)
 
 
-def requeue_message(transaction: Transaction, row: Any, *, told_of: EventNumbers, by: str) -> None:
+def requeue_message(transaction: Transaction, row: Any, *, event_numbers: EventNumbers, by: str) -> None:
     """Requeue a redriven message with a new delivery ID, a reset attempt count and no expiry."""
     MESSAGE.require(MessageState(row.state), MessageState.QUEUED)
     values = {
@@ -167,7 +167,7 @@ def requeue_message(transaction: Transaction, row: Any, *, told_of: EventNumbers
     connection.execute(update(messages).where(messages.c.id == row.message_id).values(settled_at=None, expires_at=None))
     _adjust_unsettled_count(transaction, row.session_id, 1)
     append_message_event(
-        transaction, row, EventType.MESSAGE_QUEUED, told_of=told_of, redriven_by=by, run_id=None, attempt=0
+        transaction, row, EventType.MESSAGE_QUEUED, event_numbers=event_numbers, redriven_by=by, run_id=None, attempt=0
     )
 
 

@@ -275,7 +275,7 @@ def _assign_sequence_numbers(transaction: Transaction, box: Mailbox, rows: Seque
                 session_id=box.session_id,
                 event_number=queued.event_number,
                 wake=queued.wake,
-                look=queued.look,
+                notify_worker=queued.notify_worker,
             )
         )
     connection.execute(update(mailboxes).where(mailboxes.c.id == box.id).values(last_seq=seq))

@@ -97,7 +97,7 @@ MAX_CREATE_ATTEMPTS = 5
 class MailboxRepository(Repository):
     """Repository for mailboxes."""
 
-    def create_mailbox(self, new: NewMailbox, *, most: int | None = None) -> CreateMailboxResult:
+    def create_mailbox(self, new: NewMailbox, *, limit: int | None = None) -> CreateMailboxResult:
         """Create a mailbox or return the existing one.
 
         Among concurrent callers, only the one that inserts it gets `new=True`.
@@ -122,7 +122,7 @@ class MailboxRepository(Repository):
                 transaction.insert_or_ignore(mailboxes, **_build_mailbox_row(new))
                 inserted = connection.execute(select(*MAILBOX_COLUMNS).where(mailboxes.c.id == new.id)).first()
                 if inserted is not None:
-                    reserve_mailbox_quota(transaction, new.workspace_id, change, most)
+                    reserve_mailbox_quota(transaction, new.workspace_id, change, limit)
                     return CreateMailboxResult(mailbox_from_row(inserted), new=True)
         raise Broken(f"cannot create mailbox {new.address}: too many concurrent creates and deletes")
 

@@ -71,7 +71,7 @@ class QueueGroupRepository(Repository):
         lease: timedelta,
         most_attempts: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MAX_READ_BYTES,
+        max_bytes: int = MAX_READ_BYTES,
     ) -> list[LeasedMessage]:
         """Lease available messages to a group member. An unlocked read comes first, so idle polling does not write."""
         if limit < 1:
@@ -87,7 +87,7 @@ class QueueGroupRepository(Repository):
                 candidates = _find_candidates(
                     connection, mailbox_id, group, _cursor_positions(cursors, priorities), at, limit=limit
                 )
-                chosen = take_within_limits(candidates, limit=limit, most_bytes=most_bytes)
+                chosen = take_within_limits(candidates, limit=limit, max_bytes=max_bytes)
                 exhausted = [candidate for candidate in chosen if candidate.attempts >= most_attempts]
                 for candidate in exhausted:
                     dead_letter_lease(

@@ -41,7 +41,7 @@ def adjust_mailbox_count(transaction: Transaction, workspace_id: str, change: in
     return int(transaction.connection.execute(added.returning(mailbox_counters.c.mailboxes)).scalar_one())
 
 
-def reserve_mailbox_quota(transaction: Transaction, workspace_id: str, change: int, most: int | None) -> None:
+def reserve_mailbox_quota(transaction: Transaction, workspace_id: str, change: int, limit: int | None) -> None:
     """Count a new mailbox against the limit.
 
     `change` is the net change after subtracting any mailbox it replaces. Expired mailboxes do not use quota even before
@@ -52,17 +52,17 @@ def reserve_mailbox_quota(transaction: Transaction, workspace_id: str, change: i
         LimitReached: With code `mailboxes_full`, if the workspace is at its limit.
     """
     counted = adjust_mailbox_count(transaction, workspace_id, change)
-    if most is None or counted <= most:
+    if limit is None or counted <= limit:
         return
     connection = transaction.connection
-    excess = counted - most
+    excess = counted - limit
     expired_query = select(mailboxes.c.id).where(
         mailboxes.c.workspace_id == workspace_id, IS_COUNTED, mailboxes.c.expires_at <= read_database_time(connection)
     )
     ids = connection.execute(expired_query.order_by(mailboxes.c.expires_at).limit(excess)).scalars().all()
     if len(ids) < excess:
         raise LimitReached(
-            f"workspace {workspace_id} has reached its limit of {most} mailboxes",
+            f"workspace {workspace_id} has reached its limit of {limit} mailboxes",
             code="mailboxes_full",
             hint="delete unused mailboxes or wait for some to expire",
         )

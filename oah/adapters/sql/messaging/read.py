@@ -52,11 +52,11 @@ class MessageReadRepository(Repository):
     def read_messages(
         self,
         mailbox_id: MailboxId,
-        had: Watermarks,
+        watermarks: Watermarks,
         *,
         limit: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MAX_READ_BYTES,
+        max_bytes: int = MAX_READ_BYTES,
     ) -> list[Message]:
         """Return the messages after the given watermarks.
 
@@ -66,14 +66,14 @@ class MessageReadRepository(Repository):
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
         while True:
-            candidates, found = self._read_batch(mailbox_id, had, limit, priorities, most_bytes)
+            candidates, found = self._read_batch(mailbox_id, watermarks, limit, priorities, max_bytes)
             if found or not candidates:
                 return found
 
     def _read_batch(
-        self, mailbox_id: MailboxId, had: Watermarks, limit: int, priorities: Sequence[Priority], most_bytes: int
+        self, mailbox_id: MailboxId, watermarks: Watermarks, limit: int, priorities: Sequence[Priority], max_bytes: int
     ) -> tuple[list[MessageCandidate], list[Message]]:
-        after = {priority: had.had.get(priority, 0) for priority in priorities}
+        after = {priority: watermarks.watermarks.get(priority, 0) for priority in priorities}
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             mailbox_probe = select(literal_column("-1"), literal_column("0"), mailboxes.c.id, literal_column("0"))
@@ -85,7 +85,7 @@ class MessageReadRepository(Repository):
             if not any(row.priority < 0 for row in rows):
                 raise mailbox_gone_error(mailbox_id)
             candidates = take_within_limits(
-                (row for row in rows if row.priority >= 0), limit=limit, most_bytes=most_bytes
+                (row for row in rows if row.priority >= 0), limit=limit, max_bytes=max_bytes
             )
             found = load_messages(connection, [candidate.id for candidate in candidates])
         return candidates, [found[candidate.id] for candidate in candidates if candidate.id in found]
@@ -183,15 +183,13 @@ def select_new_messages(mailbox_id: str, after: Mapping[Priority, int], limit: i
     return arms
 
 
-def take_within_limits(
-    candidates: Iterable[MessageCandidate], *, limit: int, most_bytes: int
-) -> list[MessageCandidate]:
+def take_within_limits(candidates: Iterable[MessageCandidate], *, limit: int, max_bytes: int) -> list[MessageCandidate]:
     """Take candidates in delivery order up to the count and byte limits. The first is taken regardless of its size."""
     chosen: list[MessageCandidate] = []
     total_bytes = 0
     for candidate in sorted(candidates, key=lambda each: (-each.priority, each.seq)):
         total_bytes += candidate.size
-        if len(chosen) == limit or (chosen and total_bytes > most_bytes):
+        if len(chosen) == limit or (chosen and total_bytes > max_bytes):
             break
         chosen.append(candidate)
     return chosen

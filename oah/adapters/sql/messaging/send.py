@@ -200,7 +200,7 @@ def _send(
     except RequestError as error:
         return error
     if message.dedup_key is not None:
-        box.known[message.dedup_key] = replace(sent, duplicate=True, wake=None, event_number=0, look=None)
+        box.known[message.dedup_key] = replace(sent, duplicate=True, wake=None, event_number=0, notify_worker=None)
         until = writes.at + message.dedup_window
         key = {"mailbox_id": box.mailbox.id, "dedup_key": message.dedup_key, "message_id": message.id}
         writes.keys.append({**key, "seq": sent.seq, "until": until})
@@ -224,7 +224,7 @@ def _send_to_agent(
         raise
     savepoint.commit()
     return _build_send_result(
-        box, message.id, seq, event_number=queued.event_number, wake=queued.wake, look=queued.look
+        box, message.id, seq, event_number=queued.event_number, wake=queued.wake, notify_worker=queued.notify_worker
     )
 
 

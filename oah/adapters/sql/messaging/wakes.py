@@ -164,7 +164,7 @@ def insert_queued_run(
         "id": run_id,
         "session_id": session.id,
         "workspace_id": session.workspace_id,
-        "position": transaction.allocate_position(session.id),
+        "position": transaction.allocate_positions([session.id])[0],
         "class": run_class.value,
         "class_rank": CLASS_RANKS[run_class],
         "input": text,

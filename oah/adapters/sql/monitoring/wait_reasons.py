@@ -141,7 +141,7 @@ def _count_running(connection: Connection, names: set[str]) -> dict[str, int]:
 
 
 @row_decoder
-def _wait_state_from_row(row: Any, active: dict[str, int], governed: PausesAndCaps) -> WaitDetails:
+def _wait_state_from_row(row: Any, active: dict[str, int], restrictions: PausesAndCaps) -> WaitDetails:
     before: BlockingRun | None = None
     if row.ahead is not None:
         before = BlockingRun(RunId(row.ahead), RunStatus.QUEUED)
@@ -159,12 +159,12 @@ def _wait_state_from_row(row: Any, active: dict[str, int], governed: PausesAndCa
         holds=decode_holds(row.holds),
         before=before,
         over_budget_until=to_optional_datetime(row.over_budget_until),
-        caps=(*of_workspace, *governed.find_caps(lane)),
-        pause=governed.find_pause(lane, WorkspaceId(row.workspace_id)),
+        caps=(*of_workspace, *restrictions.find_caps(lane)),
+        pause=restrictions.find_pause(lane, WorkspaceId(row.workspace_id)),
     )
 
 
-def _select_stale_owners(lease: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
+def _select_stale_owners(lease: timedelta, conditions: list[ColumnElement[bool]], limit: int) -> Any:
     age = age_us(session_owners.c.seen_at)
     active = and_(runs.c.session_id == session_owners.c.session_id, runs.c.status.in_(ACTIVE))
     return (
@@ -172,24 +172,24 @@ def _select_stale_owners(lease: timedelta, ours: list[ColumnElement[bool]], limi
         .select_from(
             session_owners.join(sessions, sessions.c.id == session_owners.c.session_id).outerjoin(runs, active)
         )
-        .where(age > lease // MICROSECOND, *ours)
+        .where(age > lease // MICROSECOND, *conditions)
         .order_by(age.desc())
         .limit(limit)
     )
 
 
-def _select_overdue_stops(min_age: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
+def _select_overdue_stops(min_age: timedelta, conditions: list[ColumnElement[bool]], limit: int) -> Any:
     age = age_us(runs.c.cancel_requested_at)
     return (
         select(runs.c.session_id, runs.c.id.label("run_id"), runs.c.worker_id, age.label("age"))
         .join(sessions, sessions.c.id == runs.c.session_id)
-        .where(text("runs.status IN ('running', 'waiting_tool')"), age > min_age // MICROSECOND, *ours)
+        .where(text("runs.status IN ('running', 'waiting_tool')"), age > min_age // MICROSECOND, *conditions)
         .order_by(age.desc())
         .limit(limit)
     )
 
 
-def _select_unkillable(dialect: str, ours: list[ColumnElement[bool]], limit: int) -> Any:
+def _select_unkillable(dialect: str, conditions: list[ColumnElement[bool]], limit: int) -> Any:
     """Build a query for sessions with an unkillable hold. Their age is 0 because a hold's start time is not stored."""
     has = "jsonb_exists(sessions.holds, :held_for)" if dialect == "postgresql" else _SQLITE_HAS_HOLD
     present = text(f"sessions.held = 1 AND {has}").bindparams(held_for=HoldReason.UNKILLABLE.value)
@@ -201,15 +201,15 @@ def _select_unkillable(dialect: str, ours: list[ColumnElement[bool]], limit: int
             null_text.label("worker_id"),
             unknown.label("age"),
         )
-        .where(present, *ours)
+        .where(present, *conditions)
         .order_by(sessions.c.id)
         .limit(limit)
     )
 
 
-def _select_undelivered(min_age: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
+def _select_undelivered(min_age: timedelta, conditions: list[ColumnElement[bool]], limit: int) -> Any:
     null_text = literal(None, Text)
-    statement = select_overdue_sessions(min_age, stopped=True).where(*ours).limit(limit)
+    statement = select_overdue_sessions(min_age, stopped=True).where(*conditions).limit(limit)
     return statement.add_columns(null_text.label("run_id"), null_text.label("worker_id"))
 
 

@@ -217,28 +217,28 @@ def _select_queue_heads() -> Any:
 
 @row_decoder
 def _queued_session_from_row(
-    row: Any, look: SessionQueueState, owner: OwnerRow | None, epoch: EpochId
+    row: Any, queue_state: SessionQueueState, owner: OwnerRow | None, epoch: EpochId
 ) -> QueuedSession:
     enqueued_epoch = row.epoch if row.first_run is not None else row.other_epoch
     return QueuedSession(
         session_id=SessionId(row.id),
         lane=Lane(row.pool, row.agent),
         workspace_id=WorkspaceId(row.workspace_id),
-        ready_class=look.waiting,
+        ready_class=queue_state.waiting,
         first_run_id=None if row.first_run is None else RunId(row.first_run),
-        holds=look.reasons,
-        until_in=look.until_in,
+        holds=queue_state.reasons,
+        until_in=queue_state.until_in,
         owner=owner,
         oldest_age=timedelta(microseconds=max(0, row.age or 0)),
         wrong_epoch=enqueued_epoch is not None and enqueued_epoch != epoch,
-        priority=look.priority,
+        priority=queue_state.priority,
     )
 
 
 @row_decoder
 def _deferred_run_from_row(row: Any) -> DeferredRun:
     return DeferredRun(
-        hear_session=SessionId(row.session_id),
+        session_id=SessionId(row.session_id),
         run_id=RunId(row.id),
         lane=Lane(row.pool, row.agent),
         workspace_id=WorkspaceId(row.workspace_id),
@@ -248,10 +248,12 @@ def _deferred_run_from_row(row: Any) -> DeferredRun:
 
 
 @row_decoder
-def _pending_run_from_row(row: Any, look: SessionQueueState) -> AcceptedRun:
+def _pending_run_from_row(row: Any, queue_state: SessionQueueState) -> AcceptedRun:
     run = run_from_row(row[: len(RUN_COLUMNS)])
     due_in = timedelta(microseconds=max(0, -(row.age or 0))) if run.deferred else None
-    waiting = look.waiting if look.waiting is not None and not run.deferred else ReadyClass(run.run_class.value)
+    waiting = (
+        queue_state.waiting if queue_state.waiting is not None and not run.deferred else ReadyClass(run.run_class.value)
+    )
     return AcceptedRun(run, Lane(row.pool, row.agent), waiting, due_in, 0)
 
 

@@ -251,9 +251,9 @@ class AttemptRepository(Repository):
             tuple(_stop_from_signal(signal) for signal in marked.signals if signal.stop),
             frozenset(SessionId(session) for session in marked.unread),
             {
-                SessionId(signal.session): timedelta(microseconds=max(0, signal.heard_us))
+                SessionId(signal.session): timedelta(microseconds=max(0, signal.idle_us))
                 for signal in marked.signals
-                if signal.heard_us is not None
+                if signal.idle_us is not None
             },
         )
 
@@ -305,7 +305,11 @@ def _find_remote_home_lane(session: Sequence[Any], claim: StartClaim) -> Lane | 
 
 @row_decoder
 def _build_start_reply(
-    session: Sequence[Any], claim: StartClaim, row: StartRow, look: SessionQueueState | None, elsewhere: Lane | None
+    session: Sequence[Any],
+    claim: StartClaim,
+    row: StartRow,
+    queue_state: SessionQueueState | None,
+    elsewhere: Lane | None,
 ) -> StartReply:
     """Convert a start row to a reply.
 
@@ -322,8 +326,8 @@ def _build_start_reply(
             row.owner_parked,
             timedelta(microseconds=row.owner_age_us or 0),
         )
-    if look is not None:
-        return SessionHeld(claim.session_id, look.reasons, look.until_in)
+    if queue_state is not None:
+        return SessionHeld(claim.session_id, queue_state.reasons, queue_state.until_in)
     if row.first_run is None:
         return NothingEligible(claim.session_id)
     return SessionSuspect(claim.session_id) if elsewhere is None else SessionOnOtherHost(claim.session_id, elsewhere)

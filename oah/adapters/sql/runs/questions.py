@@ -40,15 +40,15 @@ from oah.ports.store.types import RunFence
 class QuestionRepository(StepRepository):
     """Repository for agent questions and their answers."""
 
-    def record_questions(self, asked: Sequence[NewQuestion]) -> list[RecordedQuestion]:
+    def record_questions(self, questions: Sequence[NewQuestion]) -> list[RecordedQuestion]:
         """Record questions in one transaction, deduplicating repeated calls by key."""
-        if not asked:
+        if not questions:
             return []
-        with self._transaction(each.fence.session_id for each in asked) as transaction:
-            return [self._record_question(transaction, each) for each in asked]
+        with self._transaction(each.fence.session_id for each in questions) as transaction:
+            return [self._record_question(transaction, each) for each in questions]
 
-    def _record_question(self, transaction: Transaction, asked: NewQuestion) -> RecordedQuestion:
-        fence = asked.fence
+    def _record_question(self, transaction: Transaction, request: NewQuestion) -> RecordedQuestion:
+        fence = request.fence
         run = find_fenced_run(transaction, fence)
         if run is None:
             self._telemetry.count("oah_writes_refused_total", write="wait")
@@ -56,26 +56,26 @@ class QuestionRepository(StepRepository):
                 fence.session_id, MISSING_SESSION_STATE
             )
             return RecordedQuestion(build_write_result(queue_state, applied=False))
-        number, event = _open_question(transaction, run, asked)
+        number, event = _open_question(transaction, run, request)
         queue_state = transaction.read_queue_state(fence.session_id)
         return RecordedQuestion(
             build_write_result(queue_state, applied=True, status=RunStatus.WAITING_TOOL, number=event), number
         )
 
-    def get_open_question(self, inside: RunCaller) -> Step | None:
+    def get_open_question(self, caller: RunCaller) -> Step | None:
         """Return the run's latest open wait step if it is a question."""
-        with self._fenced_run(inside, active=False):
+        with self._fenced_run(caller, active=False):
             pass
-        step = self.get_open_waits([inside.run_id]).get(inside.run_id)
+        step = self.get_open_waits([caller.run_id]).get(caller.run_id)
         return step if step is not None and "question" in step.data else None
 
-    def answer_question(self, inside: RunCaller, number: int, answer: str) -> WorkerId | None:
+    def answer_question(self, caller: RunCaller, number: int, answer: str) -> WorkerId | None:
         """Store an answer and return the run's worker.
 
         This clears the question's deadline, so it cannot time out while the run waits to resume.
         """
         require_storable(answer=answer)
-        with self._fenced_run(inside, active=False) as (transaction, run):
+        with self._fenced_run(caller, active=False) as (transaction, run):
             step = _find_open_question(transaction, run)
             if run.status is not RunStatus.WAITING_TOOL or step is None:
                 raise Conflict(f"the run is {run.status} and is not waiting for an answer", code="run_not_waiting")
@@ -85,7 +85,7 @@ class QuestionRepository(StepRepository):
                 )
             if "answer" in step.data:
                 raise Conflict(_format_already_answered(number, step.data["answer"]), code="already_answered")
-            answer_data = {"text": answer, "by": inside.by, "at": transaction.now_iso()}
+            answer_data = {"text": answer, "by": caller.by, "at": transaction.now_iso()}
             update_step(
                 transaction, run.id, number, {"data": {**step.data, "answer": answer_data}, "deadline_at": None}
             )
@@ -124,17 +124,17 @@ class QuestionRepository(StepRepository):
             return 0 if run is None else append_run_event(transaction, run, EventType.RUN_ANSWERED, data)
 
 
-def _open_question(transaction: Transaction, run: Run, asked: NewQuestion) -> tuple[int, int]:
+def _open_question(transaction: Transaction, run: Run, request: NewQuestion) -> tuple[int, int]:
     """Record a question and return its step and event numbers. The event number is 0 for a duplicate."""
     before = _find_open_question(transaction, run)
-    if before is not None and before.data.get("key") == asked.key:
+    if before is not None and before.data.get("key") == request.key:
         return before.number, 0
-    question = dict(asked.question)
-    reason = sanitize_text(asked.reason)
-    wait = NewStep(StepKind.WAIT, reason, data={"question": question, "key": asked.key})
+    question = dict(request.question)
+    reason = sanitize_text(request.reason)
+    wait = NewStep(StepKind.WAIT, reason, data={"question": question, "key": request.key})
     # Skip the step limit: a run that has used up its steps must not fail the worker's whole batch.
-    step = insert_step(transaction, run, wait, asked.timeout, bounded=False)
-    set_parked(transaction, asked.fence, parked=True)
+    step = insert_step(transaction, run, wait, request.timeout, bounded=False)
+    set_parked(transaction, request.fence, parked=True)
     deadline = None if step.deadline_at is None else step.deadline_at.isoformat()
     data = {"reason": reason, "question": {**question, "number": step.number, "deadline": deadline}}
     return step.number, transitions.wait(transaction, run, data)

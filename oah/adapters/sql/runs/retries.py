@@ -61,7 +61,7 @@ def find_deferred_run(transaction: Transaction, session_id: str, run_id: str) ->
     if row is None:
         return None
     return DeferredRun(
-        hear_session=SessionId(session_id),
+        session_id=SessionId(session_id),
         run_id=RunId(run_id),
         lane=session_from_row(transaction.sessions[session_id]).lane,
         workspace_id=WorkspaceId(row.workspace_id),

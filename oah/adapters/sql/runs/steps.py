@@ -50,16 +50,16 @@ class StepRepository(Repository):
                 for row in connection.execute(active)
             }
 
-    def begin_step(self, inside: RunCaller, step: NewStep) -> Step:
+    def begin_step(self, caller: RunCaller, step: NewStep) -> Step:
         """Start a step. Step numbers continue across attempts and include system steps."""
         require_storable(name=step.name)
-        with self._fenced_run(inside) as (transaction, run):
+        with self._fenced_run(caller) as (transaction, run):
             record_activity(transaction, run)
             return insert_step(transaction, run, step, step.timeout or run.step_timeout)
 
-    def end_step(self, inside: RunCaller, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
+    def end_step(self, caller: RunCaller, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
         """Finish a step. A step that has already ended keeps its outcome."""
-        with self._fenced_run(inside) as (transaction, run):
+        with self._fenced_run(caller) as (transaction, run):
             record_activity(transaction, run)
             step = _get_step(transaction, run.id, number)
             if step.kind not in set(StepKind) or step.attempt != run.attempt:
@@ -69,9 +69,9 @@ class StepRepository(Repository):
                 update_step(transaction, run.id, number, values)
             return _get_step(transaction, run.id, number)
 
-    def record_progress(self, inside: RunCaller, data: Mapping[str, Any]) -> RunUpdateResult:
+    def record_progress(self, caller: RunCaller, data: Mapping[str, Any]) -> RunUpdateResult:
         """Append a progress event, unless the owner row shows that the run reported activity very recently."""
-        with self._fenced_run(inside) as (transaction, run):
+        with self._fenced_run(caller) as (transaction, run):
             last = select(age_us(session_owners.c.heard_at)).where(session_owners.c.session_id == run.session_id)
             age = transaction.connection.execute(last).scalar()
             if age is not None and 0 <= age < MIN_PROGRESS_INTERVAL // MICROSECOND:
@@ -80,11 +80,11 @@ class StepRepository(Repository):
             return RunUpdateResult(run, append_run_event(transaction, run, EventType.RUN_PROGRESS, data))
 
     def wait_run(
-        self, inside: RunCaller, reason: str, *, timeout: timedelta | None, children: bool = False
+        self, caller: RunCaller, reason: str, *, timeout: timedelta | None, children: bool = False
     ) -> RunUpdateResult:
         """Put a run into the waiting state, recording the start time and reason as a wait step."""
         require_storable(reason=reason)
-        with self._fenced_run(inside, write="wait") as (transaction, run):
+        with self._fenced_run(caller, write="wait") as (transaction, run):
             if run.status is RunStatus.WAITING_TOOL:
                 return RunUpdateResult(run)
             if children and not find_runs_with_live_children(transaction.connection, [run.id]):
@@ -92,17 +92,17 @@ class StepRepository(Repository):
             data = {"children": True} if children else {}
             step = insert_step(transaction, run, NewStep(StepKind.WAIT, reason, data=data), timeout)
             if children:
-                _lend_slot(transaction, run, step, by=inside.by)
+                _lend_slot(transaction, run, step, by=caller.by)
             number = transitions.wait(transaction, run, {"reason": reason, **data})
             return RunUpdateResult(read_run(transaction, run.id), number)
 
-    def resume_run(self, inside: RunCaller) -> RunUpdateResult:
+    def resume_run(self, caller: RunCaller) -> RunUpdateResult:
         """End a run's wait. A run that waits for children resumes only when its worker has a free slot."""
-        with self._fenced_run(inside, write="resume") as (transaction, run):
-            if _answer_child_wait(transaction, run, by=inside.by):
+        with self._fenced_run(caller, write="resume") as (transaction, run):
+            if _answer_child_wait(transaction, run, by=caller.by):
                 return RunUpdateResult(run)
             _require_unparked(transaction, run)
-            return _resume(transaction, run, {"by": inside.by} if inside.by else {})
+            return _resume(transaction, run, {"by": caller.by} if caller.by else {})
 
     def get_open_waits(self, runs: Sequence[RunId]) -> Mapping[RunId, Step]:
         """Return the latest open wait step of each run."""
@@ -114,12 +114,12 @@ class StepRepository(Repository):
         with self._database.read() as connection:
             return {step.run_id: step for step in map(step_from_row, connection.execute(statement))}
 
-    def send_input_command(self, inside: RunCaller, text: str, *, request_id: RunId) -> WorkerId | None:
+    def send_input_command(self, caller: RunCaller, text: str, *, request_id: RunId) -> WorkerId | None:
         """Queue an input command for a waiting run and return its worker.
 
         The session lock ensures that the command targets the waiting attempt.
         """
-        with self._fenced_run(inside, active=False) as (transaction, run):
+        with self._fenced_run(caller, active=False) as (transaction, run):
             if run.status is not RunStatus.WAITING_TOOL:
                 raise Conflict(
                     f"the run is {run.status} and is not waiting for input",
@@ -133,7 +133,7 @@ class StepRepository(Repository):
                 insert(worker_commands).values(
                     worker_id=run.worker_id,
                     kind=CommandKind.INPUT.value,
-                    given_by=inside.by,
+                    given_by=caller.by,
                     at=now(),
                     run_id=run.id,
                     attempt=run.attempt,
@@ -144,14 +144,14 @@ class StepRepository(Repository):
             return run.worker_id
 
     def complete_input_command(
-        self, inside: RunCaller, command_id: int, delivery: InputDelivery, *, resumed: bool
+        self, caller: RunCaller, command_id: int, delivery: InputDelivery, *, resumed: bool
     ) -> RunUpdateResult:
         """Record the result of an input command.
 
         If the command resumed the run but its text was not typed, the run waits again. A run resumed by other input
         keeps running.
         """
-        with self._fenced_run(inside, active=False) as (transaction, run):
+        with self._fenced_run(caller, active=False) as (transaction, run):
             answered = (
                 update(worker_commands)
                 .where(worker_commands.c.id == command_id, worker_commands.c.answered_at.is_(None))
@@ -159,7 +159,7 @@ class StepRepository(Repository):
             )
             first = transaction.connection.execute(answered).rowcount
             typed = delivery in (InputDelivery.DELIVERED, InputDelivery.UNVERIFIED)
-            is_current_attempt = run.status is RunStatus.RUNNING and matches_fence(run, inside.fence)
+            is_current_attempt = run.status is RunStatus.RUNNING and matches_fence(run, caller.fence)
             return (
                 _reopen_wait(transaction, run)
                 if first and resumed and not typed and is_current_attempt
@@ -176,20 +176,20 @@ class StepRepository(Repository):
 
     @contextmanager
     def _fenced_run(
-        self, inside: RunCaller, *, active: bool = True, write: str = "step"
+        self, caller: RunCaller, *, active: bool = True, write: str = "step"
     ) -> Iterator[tuple[Transaction, Run]]:
         """Lock the run's session, reread the run and yield the transaction and run.
 
         If `active` is set, check the fence first.
         """
-        where = (runs.c.id == inside.run_id,)
+        where = (runs.c.id == caller.run_id,)
         with self._database.read() as connection:
             row = connection.execute(select(runs.c.session_id, runs.c.workspace_id).where(*where)).first()
-        if row is None or (inside.workspace_id is not None and row.workspace_id != inside.workspace_id):
-            raise NotFound(f"run {inside.run_id} not found")
+        if row is None or (caller.workspace_id is not None and row.workspace_id != caller.workspace_id):
+            raise NotFound(f"run {caller.run_id} not found")
         with self._transaction([SessionId(row.session_id)]) as transaction:
-            run = read_run(transaction, inside.run_id)
-            if active and not matches_fence(run, inside.fence):
+            run = read_run(transaction, caller.run_id)
+            if active and not matches_fence(run, caller.fence):
                 self._telemetry.count("oah_writes_refused_total", write=write)
                 if run.status.active:
                     raise Conflict("this attempt of the run has ended", code="attempt_over")

@@ -423,7 +423,7 @@ class SubmissionRepository(Repository):
                 sql.mark_enqueued(sorted(set(runs)), epoch)
 
 
-def _build_run(new: NewRun, row: RunRow, made: InsertedRun) -> Run:
+def _build_run(new: NewRun, row: RunRow, inserted: InsertedRun) -> Run:
     return Run(
         id=new.id,
         session_id=new.session_id,
@@ -432,10 +432,10 @@ def _build_run(new: NewRun, row: RunRow, made: InsertedRun) -> Run:
         run_class=new.run_class,
         status=RunStatus.QUEUED,
         input=new.input,
-        created_at=made.created_at,
-        queued_at=made.created_at,
-        deferred=made.due_in is not None,
-        due_at=made.due_at,
+        created_at=inserted.created_at,
+        queued_at=inserted.created_at,
+        deferred=inserted.due_in is not None,
+        due_at=inserted.due_at,
         max_retries=new.max_retries,
         timeout=new.timeout,
         deadline_at=new.deadline_at,
@@ -443,7 +443,7 @@ def _build_run(new: NewRun, row: RunRow, made: InsertedRun) -> Run:
         metadata=dict(new.metadata),
         priority=new.priority,
         order_mode=new.order_mode,
-        start_by=made.start_by,
+        start_by=inserted.start_by,
         idle_timeout=new.idle_timeout,
         step_timeout=new.step_timeout,
         retry=new.retry,

@@ -17,7 +17,7 @@ from oah.adapters.sql.columns import from_us, now
 from oah.adapters.sql.db.transaction import NewEvent, Transaction
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.event import EventType
-from oah.core.model.ids import RunId, SessionId
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import OrderMode, Run, RunStatus, StartReason, StopReason
 from oah.core.model.session import HoldReason, SessionState
 
@@ -124,15 +124,12 @@ def _apply(
         update(runs).where(runs.c.id == bindparam("run_id")).values(status=status, **values),
         [{"run_id": change.run.id, **change.columns} for change in changes],
     )
-    queued: Counter[SessionId] = Counter()
+    deltas: Counter[tuple[SessionId, WorkspaceId]] = Counter()
     for run in (change.run for change in changes):
-        if delta := (status is RunStatus.QUEUED) - (run.status is RunStatus.QUEUED):
-            queued[run.session_id] += delta
-            transaction.queued_deltas[run.workspace_id] += delta
-    for session_id, delta in queued.items():
-        transaction.connection.execute(
-            update(sessions).where(sessions.c.id == session_id).values(queued_count=sessions.c.queued_count + delta)
-        )
+        deltas[run.session_id, run.workspace_id] += (status is RunStatus.QUEUED) - (run.status is RunStatus.QUEUED)
+    for (session_id, workspace_id), delta in deltas.items():
+        if delta:
+            transaction.adjust_queued_count(session_id, workspace_id, delta)
     return transaction.append_events(
         [NewEvent(each.run.session_id, kind, each.run.id, each.run.attempt, each.data) for each in changes]
     )

@@ -30,7 +30,7 @@ UPDATABLE_FIELDS = frozenset({"name", "cron", "timezone", "overlap", "session_id
 class ScheduleRepository(Repository):
     """Repository for schedule definitions."""
 
-    def create_schedule(self, schedule: NewSchedule, *, most: int = 1_000) -> Schedule:
+    def create_schedule(self, schedule: NewSchedule, *, limit: int = 1_000) -> Schedule:
         """Create a schedule.
 
         Concurrent creates can slightly exceed the workspace's limit, which only serves to bound the leader's work.
@@ -44,9 +44,9 @@ class ScheduleRepository(Repository):
                 raise NotFound(f"workspace '{schedule.workspace_id}' not found")
             _require_unused_name(connection, schedule.workspace_id, schedule.name)
             count_query = select(func.count()).where(schedules.c.workspace_id == schedule.workspace_id)
-            if connection.execute(count_query).scalar_one() >= most:
+            if connection.execute(count_query).scalar_one() >= limit:
                 raise Conflict(
-                    f"workspace '{schedule.workspace_id}' has reached its limit of {most} schedules",
+                    f"workspace '{schedule.workspace_id}' has reached its limit of {limit} schedules",
                     code="too_many_schedules",
                     hint="delete an unused schedule",
                 )

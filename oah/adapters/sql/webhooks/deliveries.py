@@ -176,7 +176,7 @@ class DeliveryRepository(Repository):
                 .with_for_update(skip_locked=True)
             ).all()
             until = now_plus_us((webhook.timeout + hold) // MICROSECOND)
-            sendings = tuple(_begin_attempt(connection, row, timestamp, until) for row in rows)
+            claimed = tuple(_begin_attempt(connection, row, timestamp, until) for row in rows)
             unexpired = case((webhooks.c.previous_secret_until > now(), webhooks.c.previous_secret))
             secret, previous = connection.execute(
                 select(webhooks.c.secret, unexpired).where(webhooks.c.id == webhook_id)
@@ -188,8 +188,8 @@ class DeliveryRepository(Repository):
             previous_secret=previous,
             timeout=webhook.timeout,
             failures=webhook.failures,
-            sendings=sendings,
-            wait=None if sendings else timedelta(seconds=1),
+            claimed=claimed,
+            wait=None if claimed else timedelta(seconds=1),
         )
 
     def settle_deliveries(
@@ -200,9 +200,9 @@ class DeliveryRepository(Repository):
         A result is ignored if the delivery's attempt count has changed since it was claimed.
         """
         dead = [
-            each.sending.id
+            each.claimed.id
             for each in tried
-            if isinstance(each.verdict, AbandonDelivery) and each.sending.type != TEST_EVENT
+            if isinstance(each.verdict, AbandonDelivery) and each.claimed.type != TEST_EVENT
         ]
         with self._transaction(self._find_delivery_sessions(dead)) as transaction:
             connection = transaction.connection
@@ -293,13 +293,13 @@ def _mark_if_interrupted(entry: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _record_result(transaction: Transaction, webhook: Webhook, tried: DeliveryAttemptResult) -> None:
-    connection, sending = transaction.connection, tried.sending
+    connection, claimed = transaction.connection, tried.claimed
     row = connection.execute(
         select(*pick_columns(webhook_deliveries, (*COLUMNS, "body")))
         .where(
-            webhook_deliveries.c.id == sending.id,
+            webhook_deliveries.c.id == claimed.id,
             PENDING,
-            webhook_deliveries.c.attempts == sending.tries,
+            webhook_deliveries.c.attempts == claimed.tries,
         )
         .with_for_update()
     ).first()
@@ -321,9 +321,9 @@ def _record_result(transaction: Transaction, webhook: Webhook, tried: DeliveryAt
             values.update(state=DeliveryState.FAILED.value, ended_at=now())
     log[-1].update(tried.entry)
     connection.execute(
-        update(webhook_deliveries).where(webhook_deliveries.c.id == sending.id).values(log=log, **values)
+        update(webhook_deliveries).where(webhook_deliveries.c.id == claimed.id).values(log=log, **values)
     )
-    if isinstance(tried.verdict, AbandonDelivery) and sending.type != TEST_EVENT:
+    if isinstance(tried.verdict, AbandonDelivery) and claimed.type != TEST_EVENT:
         _dead_letter_delivery(transaction, webhook, row, tried.verdict, log[-1])
 
 
@@ -383,7 +383,7 @@ def _update_health(
             connection.execute(update(webhooks).where(webhooks.c.id == webhook.id).values(**values))
         return False
     gone = any(isinstance(each.verdict, AbandonDelivery) and each.verdict.gone for each in tried)
-    if all(each.sending.type == TEST_EVENT for each in tried) and not gone:
+    if all(each.claimed.type == TEST_EVENT for each in tried) and not gone:
         return False
     failures = webhook.failures + 1
     off = webhook.active and (gone or failures >= off_after)

@@ -25,7 +25,7 @@ def audited(store_driver: StoreDriver) -> list[str]:
 
 def test_cordon_persists_until_uncordon(store_driver: StoreDriver) -> None:
     store = store_driver.store
-    store.cordons.cordon_workers([W1, V1], lasting=None, by="op")
+    store.cordons.cordon_workers([W1, V1], duration=None, by="op")
     kept = store.cordons.get_cordon("ant", "w")
     assert kept is not None and (kept.worker_id, kept.by, kept.until, kept.left) == ("w.1", "op", None, None)
     assert store.cordons.get_cordon("bee", "w") is None, "the same name on another host is another worker"
@@ -38,7 +38,7 @@ def test_cordon_persists_until_uncordon(store_driver: StoreDriver) -> None:
     )
     [command] = store.commands.take_commands(W1.id)
     assert (command.kind, dict(command.data)) == (CommandKind.CORDON, {"kept": True})
-    store.cordons.cordon_workers([replace(W1, id=WorkerId("w.2"))], lasting=HOUR, by="other")
+    store.cordons.cordon_workers([replace(W1, id=WorkerId("w.2"))], duration=HOUR, by="other")
     again = store.cordons.get_cordon("ant", "w")
     assert again is not None and again.until is not None and again.left is not None
     assert (again.worker_id, again.by) == ("w.2", "other") and HOUR - again.left < timedelta(minutes=1)
@@ -59,17 +59,17 @@ def test_cordon_persists_until_uncordon(store_driver: StoreDriver) -> None:
 
 
 def test_expired_cordon_is_ignored_and_deleted(store_driver: StoreDriver) -> None:
-    store_driver.store.cordons.cordon_workers([W1], lasting=HOUR, by="op")
-    store_driver.store.cordons.cordon_workers([V1], lasting=timedelta(0), by="op")
+    store_driver.store.cordons.cordon_workers([W1], duration=HOUR, by="op")
+    store_driver.store.cordons.cordon_workers([V1], duration=timedelta(0), by="op")
     assert store_driver.store.cordons.get_cordon("ant", "v") is None
     assert [each.name for each in store_driver.store.cordons.list_cordons()] == ["w"]
-    store_driver.store.cordons.cordon_workers([ELSEWHERE], lasting=None, by="op")
+    store_driver.store.cordons.cordon_workers([ELSEWHERE], duration=None, by="op")
     assert len(store_driver.behind.query("SELECT name FROM worker_cordons")) == 2
 
 
 def test_worker_commands_do_not_change_stored_cordons(store_driver: StoreDriver) -> None:
     """Commands from rollouts and scaling neither create nor remove persistent cordons."""
-    store_driver.store.cordons.cordon_workers([W1], lasting=None, by="op")
+    store_driver.store.cordons.cordon_workers([W1], duration=None, by="op")
     for kind in (CommandKind.CORDON, CommandKind.DRAIN, CommandKind.UNCORDON):
         store_driver.store.commands.send_worker_command(V1.id, kind, by="rollout:ro_1")
     store_driver.store.commands.send_worker_command(W1.id, CommandKind.UNCORDON, by="scale")

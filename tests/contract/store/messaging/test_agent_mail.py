@@ -339,9 +339,9 @@ def test_steer_message_reaches_active_turn(mail: AgentMail) -> None:
     mail.store_driver.submit(mail.session)
     _, fence = mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
-    assert sent.look == "w.1"
+    assert sent.notify_worker == "w.1"
     assert mail.take(fence) is None
-    [command] = mail.store.commands.take_commands(sent.look)
+    [command] = mail.store.commands.take_commands(sent.notify_worker)
     assert (command.data["text"], command.data["message_id"]) == ("listen", sent.message_id)
     assert mail.store.commands.complete_command(command.id, InputDelivery.UNVERIFIED)
     assert (mail.one(sent.message_id).state, mail.one(sent.message_id).outcome) == ("delivered", "unverified")
@@ -355,7 +355,7 @@ def test_steer_message_is_redelivered_after_recovery(mail: AgentMail) -> None:
     mail.resumable().store_driver.submit(mail.session)
     mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
-    [command] = mail.store.commands.take_commands(sent.look)
+    [command] = mail.store.commands.take_commands(sent.notify_worker)
     mail.store.commands.complete_command(command.id, InputDelivery.DELIVERED)
     mail.store_driver.recover(mail.store_driver.owner(mail.session))  # The turn is lost with its worker.
     _, again = mail.start()
@@ -368,16 +368,16 @@ def test_steer_message_is_redelivered_after_recovery(mail: AgentMail) -> None:
 
 def test_steer_message_that_misses_turn_stays_queued(mail: AgentMail) -> None:
     [early] = mail.send("nobody works", mode=MessageMode.STEER)
-    assert early.look is None
+    assert early.notify_worker is None
     mail.store_driver.submit(mail.session)
     _, fence = mail.start()
     assert mail.deliver_all(fence) == ["nobody works"]
     [late] = mail.send("missed", mode=MessageMode.STEER)
-    [command] = mail.store.commands.take_commands(late.look)
+    [command] = mail.store.commands.take_commands(late.notify_worker)
     mail.store.commands.complete_command(command.id, InputDelivery.MISSED)
     assert mail.deliver_all(fence) == ["missed"]
     [lost] = mail.send("its worker dies", mode=MessageMode.STEER)
-    mail.store.commands.take_commands(lost.look)
+    mail.store.commands.take_commands(lost.notify_worker)
     mail.end(fence)
     mail.sweep()
     assert mail.one(lost.message_id).redelivered
@@ -403,7 +403,7 @@ def test_late_steer_confirmation_acks_message(mail: AgentMail) -> None:
     mail.resumable().store_driver.submit(mail.session)
     _, fence = mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
-    [command] = mail.store.commands.take_commands(sent.look)
+    [command] = mail.store.commands.take_commands(sent.notify_worker)
     mail.end(fence)
     mail.sweep()
     assert mail.states() == ["queued"]

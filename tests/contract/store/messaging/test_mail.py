@@ -34,8 +34,8 @@ def code(answer: object) -> str:
 
 
 def test_create_mailbox_is_idempotent(mail: MailDriver) -> None:
-    first = mail.store.mailboxes.create_mailbox(mail.new_box("a.b", ttl=MINUTE, most=5))
-    second = mail.store.mailboxes.create_mailbox(mail.new_box("a.b", ttl=9 * MINUTE, most=7))
+    first = mail.store.mailboxes.create_mailbox(mail.new_box("a.b", ttl=MINUTE, limit=5))
+    second = mail.store.mailboxes.create_mailbox(mail.new_box("a.b", ttl=9 * MINUTE, limit=7))
     assert first.new
     assert not second.new
     assert second.mailbox == first.mailbox
@@ -50,7 +50,7 @@ def test_of_concurrent_creates_exactly_one_is_new(mail: MailDriver) -> None:
         with ThreadPoolExecutor(len(stores)) as pool:
             made = list(
                 pool.map(
-                    lambda pair: pair[0].mailboxes.create_mailbox(pair[1], most=100), zip(stores, new, strict=True)
+                    lambda pair: pair[0].mailboxes.create_mailbox(pair[1], limit=100), zip(stores, new, strict=True)
                 )
             )
         assert [each.new for each in made].count(True) == 1
@@ -134,11 +134,11 @@ def test_listing_mailboxes_pages_by_address_and_hides_private_ones(mail: MailDri
 
 def test_mailbox_count_is_limited_per_workspace(mail: MailDriver) -> None:
     for name in ("a", "b"):
-        mail.store.mailboxes.create_mailbox(mail.new_box(name), most=2)
+        mail.store.mailboxes.create_mailbox(mail.new_box(name), limit=2)
     with pytest.raises(LimitReached) as refused:
-        mail.store.mailboxes.create_mailbox(mail.new_box("c"), most=2)
+        mail.store.mailboxes.create_mailbox(mail.new_box("c"), limit=2)
     assert refused.value.code == "mailboxes_full"
-    assert not mail.store.mailboxes.create_mailbox(mail.new_box("a"), most=2).new
+    assert not mail.store.mailboxes.create_mailbox(mail.new_box("a"), limit=2).new
 
 
 # Expiry boundaries
@@ -263,8 +263,8 @@ def test_byte_limit_returns_at_least_one_message(mail: MailDriver) -> None:
     box = mail.box()
     for _ in range(4):
         mail.send(b"\0" * 1_000)
-    assert len(mail.ready(box, most_bytes=2_500)) == 2
-    assert len(mail.ready(box, most_bytes=10)) == 1
+    assert len(mail.ready(box, max_bytes=2_500)) == 2
+    assert len(mail.ready(box, max_bytes=10)) == 1
     assert len(mail.lease(box, max_bytes=2_500)) == 2
 
 

@@ -44,14 +44,14 @@ def test_readers_see_backlog_and_new_messages_once(mail: MailDriver) -> None:
     sending.set()
 
     def read(store: Store) -> list[tuple[Priority, int, bytes]]:
-        had, seen = Watermarks(), []
+        watermarks, seen = Watermarks(), []
         while True:
             last = not sending.is_set()
-            found = store.messages.read_messages(boxes["a"], had, limit=5)
+            found = store.messages.read_messages(boxes["a"], watermarks, limit=5)
             for message in found:
-                assert message.seq > had.had.get(message.priority, 0)
+                assert message.seq > watermarks.watermarks.get(message.priority, 0)
                 seen.append((message.priority, message.seq, message.payload))
-                had = had.advance(message)
+                watermarks = watermarks.advance(message)
             if last and not found:
                 return seen
 

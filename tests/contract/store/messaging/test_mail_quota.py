@@ -19,7 +19,7 @@ from tests.support.store_driver import StoreDriver
 def fits(mail: MailDriver, address: str, *, most: int, store: Store | None = None, **more: object) -> bool:
     """Try to create a mailbox and return whether it was created."""
     try:
-        return (store or mail.store).mailboxes.create_mailbox(mail.new_box(address, **more), most=most).new  # type: ignore[arg-type]
+        return (store or mail.store).mailboxes.create_mailbox(mail.new_box(address, **more), limit=most).new  # type: ignore[arg-type]
     except LimitReached:
         return False
 
@@ -48,7 +48,7 @@ def test_a_name_that_is_taken_again_counts_once(mail: MailDriver) -> None:
         assert fits(mail, "a", most=2, ttl=MINUTE)
         assert fits(mail, "b", most=2, ttl=MINUTE)
         assert not fits(mail, "c", most=2)
-    assert not mail.store.mailboxes.create_mailbox(mail.new_box("a"), most=2).new
+    assert not mail.store.mailboxes.create_mailbox(mail.new_box("a"), limit=2).new
     assert counted(mail) == 2
 
 
@@ -77,7 +77,7 @@ def test_quota_excludes_sessions_and_other_workspaces(mail: MailDriver) -> None:
     mail.send("to an agent", to=session)
     other = WorkspaceId("ws_other")
     mail.store.access.create_workspace(other, "other", weight=1, max_active_runs=None, max_queued_runs=None)
-    assert mail.store.mailboxes.create_mailbox(mail.new_box("theirs", workspace=other), most=1).new
+    assert mail.store.mailboxes.create_mailbox(mail.new_box("theirs", workspace=other), limit=1).new
     assert fits(mail, "a", most=1)
     assert not fits(mail, "b", most=1)
 

@@ -243,15 +243,15 @@ def test_a_waiting_run_ends_like_any_other(store_driver: StoreDriver, inside: Ru
 def test_progress_records_activity_and_throttles_events(store_driver: StoreDriver, inside: RunCaller) -> None:
     assert inside.fence is not None
     view = [(S1, inside.fence.token)]
-    assert store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).heard == {}
+    assert store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).idle_for == {}
     assert store_driver.store.steps.record_progress(inside, {"text": "half"}).event_number > 0
     said = [store_driver.store.steps.record_progress(inside, {"text": str(n)}).event_number for n in range(3)]
     assert 0 in said
     eventually(lambda: store_driver.store.steps.record_progress(inside, {"percent": 50}).event_number)
-    heard = store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).heard
+    heard = store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).idle_for
     assert timedelta(0) <= heard[S1] < timedelta(seconds=20)
     store_driver.store.steps.wait_run(inside, "x", timeout=None)
-    assert store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).heard == {S1: timedelta(0)}
+    assert store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).idle_for == {S1: timedelta(0)}
     assert store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).stops == ()
 
 

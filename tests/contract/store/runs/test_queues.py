@@ -120,7 +120,7 @@ def test_deferred_runs_come_with_their_remaining_time(store_driver: StoreDriver)
     store_driver.submit(run_id="c", delay=HOUR, run_class=RunClass.BACKGROUND)
     store_driver.behind.query("UPDATE runs SET due_at = created_at WHERE id = 'a'")
     first, second = store_driver.store.queues.list_deferred_runs(after=None, limit=10)
-    assert (first.run_id, first.due_in, first.hear_session, first.lane) == ("a", NOW, "s1", LANE)
+    assert (first.run_id, first.due_in, first.session_id, first.lane) == ("a", NOW, "s1", LANE)
     assert second.ready_class is ReadyClass.BACKGROUND and second.due_in > timedelta(minutes=59)
     assert [run.run_id for run in store_driver.store.queues.list_deferred_runs(after=RunId("a"), limit=10)] == ["c"]
     assert [run.run_id for run in store_driver.store.queues.list_deferred_runs(after=None, limit=1)] == ["a"]

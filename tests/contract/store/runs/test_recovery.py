@@ -6,14 +6,13 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any
 
 import pytest
 
 from oah.adapters.sql.recovery import recover as recoveries
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
-from oah.core.model.run import ReadyClass, RecoveryState, Run, RunError, RunStatus, StopReason
+from oah.core.model.run import ReadyClass, RecoveryState, RunError, RunStatus, StopReason
 from oah.core.model.session import SessionState
 from oah.core.policy.recovery import Override, Strategy
 from oah.ports.store.protocol import MarkReply, RecoveryAction, RecoveryWrite
@@ -305,12 +304,14 @@ def test_database_error_fails_only_one_recovery(store_driver: StoreDriver, monke
         store_driver.session(name)
         store_driver.submit(name)
         store_driver.start(name)
-    real = recoveries._build_run_changes
+    real = recoveries.transitions.requeue
 
-    def poisoned(run: Run, *rest: Any) -> dict[str, Any]:
-        return {**real(run, *rest), **({"session_id": "nowhere"} if run.session_id == "b" else {})}
+    def poisoned(transaction, changes, reason, **columns):
+        if changes[0].run.session_id == "b":
+            columns["session_id"] = "nowhere"
+        return real(transaction, changes, reason, **columns)
 
-    monkeypatch.setattr(recoveries, "_build_run_changes", poisoned)
+    monkeypatch.setattr(recoveries.transitions, "requeue", poisoned)
     writes = [
         RecoveryWrite(o, RecoveryAction.REQUEUE, "x", 3, "y", "z") for o in store_driver.store.owners.list_owners()
     ]

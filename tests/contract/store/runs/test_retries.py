@@ -77,7 +77,7 @@ def test_skip_failed_lets_later_runs_proceed(store_driver: StoreDriver) -> None:
     after = fail(store_driver, store_driver.start())
     assert (after.held, after.waiting) == ((), ReadyClass.INTERACTIVE)
     assert after.due is not None
-    assert (after.due.run_id, after.due.hear_session, after.due.ready_class) == ("a", S1, ReadyClass.BACKGROUND)
+    assert (after.due.run_id, after.due.session_id, after.due.ready_class) == ("a", S1, ReadyClass.BACKGROUND)
     assert timedelta(seconds=55) < after.due.due_in <= MINUTE
     assert [run.run_id for run in store_driver.store.queues.list_deferred_runs(after=None, limit=9)] == ["a"]
     assert [
