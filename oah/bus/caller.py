@@ -6,8 +6,9 @@ import math
 import secrets
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
+from typing import Any
 
 from oah.adapters.sql.bus.application import ApplicationEngine, ApplicationTransaction
 from oah.adapters.sql.bus.outbox import SentRequest
@@ -25,6 +26,9 @@ from oah.core.model.bus import (
     to_microseconds,
 )
 from oah.core.policy.bus import Signer, build_response, extract_trace_id, validate_envelope
+from oah.core.specs.base import Body
+from oah.core.specs.run import BusRun
+from oah.core.specs.session import BusSession
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.bus import Arrival
 from oah.services.bus.consumer import Delivery
@@ -65,6 +69,8 @@ class Caller(Participant):
         idempotency_key: str | None = None,
         deadline: datetime | timedelta | float | None = None,
         trace_id: str | None = None,
+        session: Mapping[str, Any] | None = None,
+        run: Mapping[str, Any] | None = None,
     ) -> Request:
         """Add a request to the outbox. It is sent if, and only if, the transaction commits.
 
@@ -76,6 +82,9 @@ class Caller(Participant):
             idempotency_key: Repeating a key returns the first request and sends nothing.
             deadline: A datetime with a time zone, or seconds or a timedelta from now.
             trace_id: A W3C trace id or `traceparent` header. Generated if omitted.
+            session: Fields of the route's session, as in the HTTP API, such as `{"env": {"KEY": {"secret": "NAME"}}}`.
+                If the route has an open session with other settings, the response is `session_conflict`.
+            run: Fields of the run, as in the HTTP API, such as `{"timeout_seconds": 600}`.
 
         Returns:
             The request. Pass its `id` to `wait`.
@@ -83,7 +92,7 @@ class Caller(Participant):
         Raises:
             InvalidRequest: If an argument is invalid.
             PayloadTooLarge: If the payload exceeds the limit.
-            Conflict: If the idempotency key was used with another route, capability or payload.
+            Conflict: If the idempotency key was used with another route, capability, payload, session or run.
         """
         item = SendItem(
             route=route,
@@ -92,6 +101,8 @@ class Caller(Participant):
             idempotency_key=idempotency_key,
             deadline=deadline,
             trace_id=trace_id,
+            session=session,
+            run=run,
         )
         return self.send_many(connection, [item])[0]
 
@@ -128,7 +139,9 @@ class Caller(Participant):
             return
         # The request may or may not have arrived. Sending it ahead of the cancellation covers both cases.
         self._operations.redrive_in(transaction, request_id)
-        cancel = request.envelope._replace(id=f"{request_id}.cancel", kind=MessageKind.CANCEL, payload="")
+        cancel = request.envelope._replace(
+            id=f"{request_id}.cancel", kind=MessageKind.CANCEL, payload="", session=None, run=None
+        )
         self._outbox.add(transaction, [self._sign(REQUEST_STREAM, cancel)], self._now())
         self._wake()
 
@@ -194,6 +207,8 @@ class Caller(Participant):
         idempotency_key: str | None = None,
         deadline: datetime | timedelta | float | None = None,
         trace_id: str | None = None,
+        session: Mapping[str, Any] | None = None,
+        run: Mapping[str, Any] | None = None,
     ) -> Envelope:
         request_id = self._new_id(address, idempotency_key)
         envelope = Envelope(
@@ -209,6 +224,8 @@ class Caller(Participant):
             payload=payload,
             workspace=self._workspace,
             deadline=None if deadline is None else _resolve_deadline(deadline, now),
+            session=_dump_spec(BusSession, session, "session"),
+            run=_dump_spec(BusRun, run, "run"),
         )
         return validate_envelope(envelope)
 
@@ -243,8 +260,20 @@ class Caller(Participant):
         arrival.set()
 
 
+def _dump_spec(model: type[Body], fields: Mapping[str, Any] | None, name: str) -> dict[str, Any] | None:
+    if fields is None:
+        return None
+    spec = model.parse(fields, name)
+    try:
+        return spec.model_dump(mode="json", by_alias=True, exclude_unset=True) or None
+    except ValueError as error:
+        raise InvalidRequest(f"{name} cannot be encoded as JSON: {error}") from None
+
+
 def _match_repeat(repeat: Envelope, stored: Envelope) -> Envelope:
-    if (repeat.route, repeat.capability, repeat.payload) != (stored.route, stored.capability, stored.payload):
+    if any(
+        getattr(repeat, name) != getattr(stored, name) for name in ("route", "capability", "payload", "session", "run")
+    ):
         message = f"idempotency key '{repeat.idempotency_key}' was used for a different request"
         raise Conflict(message, code="idempotency_conflict")
     return stored

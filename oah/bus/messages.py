@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Required, TypedDict
+from typing import Any, Required, TypedDict
 
 from oah.core.model.bus import Envelope, ResponseStatus, from_microseconds
 
@@ -19,6 +19,8 @@ class SendItem(TypedDict, total=False):
     idempotency_key: str | None
     deadline: datetime | timedelta | float | None
     trace_id: str | None
+    session: Mapping[str, Any] | None
+    run: Mapping[str, Any] | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import ExitStack, suppress
 from datetime import datetime, timedelta
 from inspect import signature
 from pathlib import Path
 from types import TracebackType
-from typing import Any, TypedDict
+from typing import Any, Unpack
 
 import httpx
 
@@ -41,6 +41,7 @@ from oah.client.transport import Json, Transport
 from oah.client.webhooks import WebhookCalls
 from oah.client.workers import WorkerCalls
 from oah.core import documents
+from oah.core.options import RunOptions, SessionOptions
 from oah.errors import AgentError, InvalidRequest, NotFound, OahError
 
 __all__ = ["Client", "Event", "SubmitItem", "TERMINAL"]
@@ -50,7 +51,7 @@ _LONG_POLL_SECONDS = 1.0
 """A run that finishes within this time costs `wait` one request and no event stream."""
 
 
-class SubmitItem(TypedDict, total=False):
+class SubmitItem(RunOptions, total=False):
     """One run for `Client.submit_many`.
 
     `session_id` and `input` are required. An idempotency key is generated if omitted.
@@ -62,6 +63,18 @@ class SubmitItem(TypedDict, total=False):
     run_class: str
     delay_seconds: float
     timeout_seconds: float
+    run_at: datetime
+    deadline: datetime
+    start_timeout_seconds: float
+    idle_timeout_seconds: float
+    step_timeout_seconds: float
+    max_retries: int
+    retry: Mapping[str, Any]
+    recovery: Mapping[str, Any]
+    order: str
+    on_busy: str
+    parent_run_id: Ref
+    command: bool
     priority: int
     metadata: Mapping[str, Any]
 
@@ -132,6 +145,7 @@ class Client(
         metadata: Mapping[str, Any] | None = None,
         wake: str | None = None,
         idempotency_key: str | None = None,
+        **options: Unpack[SessionOptions],
     ) -> documents.Session:
         """Create a session.
 
@@ -149,6 +163,7 @@ class Client(
             metadata: JSON data to store with the session.
             wake: `eager` to start the agent when a message arrives, or `lazy` (default).
             idempotency_key: Key that makes repeated requests return the first session.
+            **options: Further session fields, named as in the HTTP API.
 
         Returns:
             The session.
@@ -156,8 +171,9 @@ class Client(
         Raises:
             InvalidRequest: `unknown_agent` if the profile does not exist.
         """
+        _reject_unknown(options, _SESSION_ARGUMENTS)
         body = omit_none(agent=agent, pool=pool, workspace=workspace, title=title, cwd=cwd, worktree=worktree, env=env)
-        body |= omit_none(labels=labels, metadata=metadata, wake=wake)
+        body |= omit_none(labels=labels, metadata=metadata, wake=wake, **options)
         headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
         return self._fetch(documents.Session, "POST", "/v1/sessions", body=body, headers=headers, once=headers is None)
 
@@ -291,6 +307,7 @@ class Client(
         command: bool = False,
         metadata: Mapping[str, Any] | None = None,
         idempotency_key: str | None = None,
+        **options: Unpack[RunOptions],
     ) -> documents.SubmitReceipt:
         """Submit a run to a session.
 
@@ -320,6 +337,7 @@ class Client(
                 `command_refused` or is sent as plain text.
             metadata: JSON data to store with the run.
             idempotency_key: Key that makes repeated requests return the first result. Generated if omitted.
+            **options: Further run fields, named as in the HTTP API.
 
         Returns:
             The run's `id`, `session_id`, `status` and `position`, and whether the request was `replayed`.
@@ -331,6 +349,7 @@ class Client(
             InvalidRequest: If an argument is invalid.
             PayloadTooLarge: If the input is too large.
         """
+        _reject_unknown(options, _RUN_ARGUMENTS)
         fields: Json = {"class": run_class, "delay_seconds": to_seconds(delay), "run_at": format_timestamp(run_at)}
         body = omit_none(
             input=read_text(input),
@@ -349,6 +368,7 @@ class Client(
             command=command or None,
             metadata=metadata,
             **fields,
+            **options,
         )
         headers = {"idempotency-key": idempotency_key or new_idempotency_key()}
         response = self._api.call("POST", f"/v1/sessions/{quote_id(session_id)}/runs", body=body, headers=headers)
@@ -377,7 +397,8 @@ class Client(
             session: Existing session to use instead. It stays open.
             timeout: Maximum total wait, as seconds or a timedelta. Defaults to no limit.
             check: Raise an error unless the run completes successfully.
-            **options: Options of `submit`, and for a new session also those of `create_session`.
+            **options: Options of `submit`, and for a new session also those of `create_session`. Pass the
+                session's metadata as `session_metadata`.
 
         Returns:
             The run's `id`, `status`, `output`, `exit_code` and `error`.
@@ -391,7 +412,7 @@ class Client(
             raise InvalidRequest("exactly one of agent and session is required")
         with ExitStack() as cleanup:
             if session is None:
-                settings = {name: options.pop(name) for name in _SESSION_OPTIONS & options.keys()}
+                settings = pop_session_arguments(options)
                 session = self.create_session(agent, idempotency_key=options.get("idempotency_key"), **settings)
                 cleanup.callback(_try_cleanup, self.close_session, session, cancel=True)
             run = self.submit(session, prompt, **options)
@@ -685,7 +706,23 @@ class Client(
         return self._api.call("GET", "/metrics").text
 
 
-_SESSION_OPTIONS = signature(Client.create_session).parameters.keys() - signature(Client.submit).parameters.keys()
+_RUN_ARGUMENTS = signature(Client.submit).parameters.keys() - {"options"} | RunOptions.__optional_keys__
+_SESSION_ARGUMENTS = signature(Client.create_session).parameters.keys() - {"options"} | SessionOptions.__optional_keys__
+SESSION_ONLY_ARGUMENTS = _SESSION_ARGUMENTS - _RUN_ARGUMENTS
+
+
+def pop_session_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
+    """Remove and return the arguments of `create_session`. Raises TypeError unless the rest belong to `submit`."""
+    session = {name: arguments.pop(name) for name in SESSION_ONLY_ARGUMENTS & arguments.keys()}
+    if "session_metadata" in arguments:
+        session["metadata"] = arguments.pop("session_metadata")
+    _reject_unknown(arguments, _RUN_ARGUMENTS)
+    return session
+
+
+def _reject_unknown(arguments: Mapping[str, object], known: Set[str]) -> None:
+    if unknown := arguments.keys() - known:
+        raise TypeError(f"unexpected keyword argument '{min(unknown)}'")
 
 
 def _try_cleanup(action: Callable[..., object], *args: Any, **kwargs: Any) -> None:

@@ -5,16 +5,16 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from types import TracebackType
 from typing import Any
 
-from oah.client.client import Client
+from oah.client.client import Client, pop_session_arguments
 from oah.client.encoding import Ref
 from oah.client.mailboxes import MailboxCalls
 from oah.core import documents
-from oah.errors import InvalidRequest
+from oah.errors import InvalidRequest, OahError, RequestError
 
 POLL_SECONDS = 0.5
 """Interval between checks of whether the run is still waiting for its children."""
@@ -128,7 +128,8 @@ class OwnRun:
             text: Input for the child.
             session_id: A session created with `run.client.create_session`. Defaults to a new session.
             idempotency_key: Lets a later attempt find the child that an earlier attempt submitted.
-            **more: `agent`, `pool`, `cwd`, `env` and `title` for a new session, and options of `Client.submit`.
+            **more: Options of `Client.submit`, and for a new session also those of `Client.create_session`. Pass the
+                session's metadata as `session_metadata`.
 
         Returns:
             The accepted run, as from `Client.submit`.
@@ -139,12 +140,21 @@ class OwnRun:
             LimitReached: `too_many_live_children`.
             InvalidRequest: If session options are combined with `session_id`.
         """
-        session_options = {name: more.pop(name) for name in ("agent", "pool", "cwd", "env", "title") if name in more}
-        if session_id is None:
-            session_id = self.client.create_session(**session_options, idempotency_key=idempotency_key)["id"]
-        elif session_options:
-            raise InvalidRequest(f"session_id cannot be combined with {', '.join(session_options)}")
-        return self.client.submit(session_id, text, idempotency_key=idempotency_key, **more)
+        session_options = pop_session_arguments(more)
+        if session_id is not None and session_options:
+            raise InvalidRequest(f"session_id cannot be combined with {', '.join(sorted(session_options))}")
+        session = (
+            self.client.create_session(**session_options, idempotency_key=idempotency_key)
+            if session_id is None
+            else session_id
+        )
+        try:
+            return self.client.submit(session, text, idempotency_key=idempotency_key, **more)
+        except RequestError:
+            if session_id is None and idempotency_key is None:  # With a key, a repeated call reuses the session.
+                with suppress(OahError):
+                    self.client.close_session(session)
+            raise
 
     def children(self) -> list[documents.ListedRun]:
         """List this run's children.

@@ -10,9 +10,9 @@ from starlette.responses import RedirectResponse, Response
 from starlette.staticfiles import StaticFiles
 from starlette.types import Scope
 
-from oah.api.schemas.requests import Body
 from oah.api.schemas.responses import json_response
 from oah.api.state import ApiStateDep
+from oah.core.specs.base import Body
 from oah.services.access import logins
 
 STATIC_DIR = Path(__file__).parent / "static"

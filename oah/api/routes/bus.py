@@ -10,11 +10,12 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import Body, PathId
+from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import format_timestamp, json_response, page_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.model.workspace import Scope
+from oah.core.specs.base import Body
 from oah.errors import NotFound
 
 router = APIRouter(prefix="/v1/bus", tags=["bus"])

@@ -12,12 +12,13 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import Body, Cursor, Filter, Limit, PathId
+from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.ids import SessionId
 from oah.core.model.workspace import Scope
+from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
 from oah.ports.store.dead_letters import (
     NO_WORKSPACE,

@@ -23,7 +23,7 @@ from oah.api.dependencies.mailbox_access import (
 from oah.api.openapi.responses import returns, returns_media
 from oah.api.schemas.message_requests import to_timedelta
 from oah.api.schemas.message_responses import OCTET_STREAM, leased_document, parse_position, payload_response
-from oah.api.schemas.requests import Body, Number, PathId
+from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response, to_seconds
 from oah.api.state import ApiState, ApiStateDep
 from oah.api.streaming.mailbox_subscriptions import LongPollReceive, MailboxReadOptions
@@ -31,6 +31,7 @@ from oah.core import documents
 from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Priority, parse_priority
 from oah.core.model.workspace import Scope
+from oah.core.specs.base import Body, Number
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.mailboxes import LeasedMessage, Watermarks
 from oah.services.messaging.mailboxes import MAX_IDENTIFIER_LENGTH

@@ -27,11 +27,12 @@ from oah.api.schemas.message_responses import (
     payload_response,
     sent_document,
 )
-from oah.api.schemas.requests import Body, Cursor, Limit, Number
+from oah.api.schemas.requests import Cursor, Limit
 from oah.api.schemas.responses import json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.workspace import Scope
+from oah.core.specs.base import Body, Number
 from oah.errors import NotFound, RequestError
 from oah.ports.store.mailboxes import OutgoingMessage, SendReceipt
 from oah.services.messaging.mailboxes import MAX_IDENTIFIER_LENGTH

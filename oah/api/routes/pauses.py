@@ -11,12 +11,12 @@ from starlette.responses import Response
 from oah.api.auth import Caller, Principal, needs_scope
 from oah.api.middleware.warnings import warn_if_unknown
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import Body
 from oah.api.schemas.responses import format_timestamp, json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.group import Cap, Group, GroupKind, Pause
 from oah.core.model.workspace import Scope
+from oah.core.specs.base import Body
 from oah.services.fleet.pauses import PauseService, resolve_group
 
 router = APIRouter(prefix="/v1", tags=["pauses and caps"])

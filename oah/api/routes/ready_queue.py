@@ -11,12 +11,13 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns
-from oah.api.schemas.requests import Body, Cursor, Limit, PathId
+from oah.api.schemas.requests import Cursor, Limit, PathId
 from oah.api.schemas.responses import Document, json_response, to_seconds
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.ids import SessionId
 from oah.core.model.workspace import Scope
+from oah.core.specs.base import Body
 from oah.services.recovery.queue_repair import QueueRepair, ScanPage, get_session_ownership
 
 router = APIRouter(prefix="/v1/queue", tags=["fleet"])

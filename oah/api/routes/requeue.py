@@ -11,7 +11,7 @@ from starlette.responses import Response
 from oah.api.auth import Caller, Principal, needs_scope
 from oah.api.openapi.responses import returns
 from oah.api.routes.jobs import job_document
-from oah.api.schemas.requests import Body, PathId
+from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import Document, json_response, receipt_document, run_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
@@ -19,6 +19,7 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, RunStatus
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
+from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
 from oah.ports.store.jobs import Job
 from oah.ports.store.requeue import RequeueFilter, RequeueOutcome, RequeueResult

@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import Body, Cursor, Filter, Limit, Number, PathId
+from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response, to_seconds
 from oah.api.state import ApiStateDep
 from oah.core import documents
@@ -19,6 +19,7 @@ from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.core.model.rollout import Member, Rollout, RolloutRules, Stage
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
+from oah.core.specs.base import Body, Number
 from oah.services.fleet import rollouts as service
 
 router = APIRouter(prefix="/v1", tags=["fleet"])

@@ -10,49 +10,20 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import Body, Cursor, Filter, Limit, Number, PathId, RecoveryBody, RetryBody, SecretRef
+from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import Document, format_timestamp, json_response, offset_page, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.ids import SessionId
-from oah.core.model.run import RunClass
 from oah.core.model.schedule import Firing, Overlap, Schedule
 from oah.core.model.workspace import Scope
+from oah.core.specs.base import Body
+from oah.core.specs.run import ScheduledRun
+from oah.core.specs.session import ScheduledSession
 from oah.services.access import workspaces
 from oah.services.schedules.definitions import ScheduleRequest, ScheduleService
 
 router = APIRouter(prefix="/v1", tags=["schedules"])
-
-
-class ScheduledRun(Body):
-    """Template for scheduled runs. Fields are as in POST /sessions/{id}/runs."""
-
-    input: str = Field(description="Text to send to the agent.")
-    run_class: RunClass = Field(default=RunClass.BACKGROUND, alias="class", description="Scheduling class.")
-    timeout_seconds: Number | None = Field(default=None, description="Maximum duration of one attempt.")
-    start_timeout_seconds: Number | None = Field(default=None, description="Maximum wait before the first attempt.")
-    idle_timeout_seconds: Number | None = Field(default=None, description="Maximum time without progress.")
-    step_timeout_seconds: Number | None = Field(default=None, description="Default maximum duration of a step.")
-    max_retries: int | None = Field(default=None, description="Retry limit. Defaults to the profile's.")
-    retry: RetryBody | None = Field(default=None, description="Backoff, and the errors to retry.")
-    recovery: RecoveryBody | None = Field(default=None, description="Policy to apply if the worker is lost.")
-    priority: int = Field(
-        default=0, description="From -100 to 100. Higher values start first within a class and workspace."
-    )
-    command: bool = Field(default=False, description="Allow the input to be a command of the agent program.")
-    metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
-
-
-class ScheduledSession(Body):
-    """Template for each run's own session. Fields are as in POST /sessions; refer to secrets by name."""
-
-    agent: str = Field(description="Name of the agent profile.")
-    pool: str = Field(default="default", description="Name of the worker pool.")
-    title: str | None = Field(default=None, description="Display title.")
-    cwd: str | None = Field(default=None, description="Absolute path of the working directory on the worker.")
-    env: dict[str, str | SecretRef] = Field(default_factory=dict, description="Environment variables for the agent.")
-    labels: dict[str, str] = Field(default_factory=dict, description="Labels to filter by.")
-    metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
 
 
 class ScheduleBody(Body):

@@ -12,7 +12,7 @@ from oah.api.auth import Caller, Principal, needs_mailbox_access, needs_scope, r
 from oah.api.dependencies.mailbox_access import build_sender, resolve_caller_workspace
 from oah.api.openapi.responses import returns
 from oah.api.schemas.message_requests import to_timedelta
-from oah.api.schemas.requests import Body, Cursor, Limit, Number, PathId
+from oah.api.schemas.requests import Cursor, Limit, PathId
 from oah.api.schemas.responses import Document, format_timestamp, json_bytes, json_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
@@ -21,6 +21,7 @@ from oah.core.model.ids import MessageId, SessionId
 from oah.core.model.message import AgentMessage, MessageMode, MessageState, parse_priority
 from oah.core.model.session import Session
 from oah.core.model.workspace import Scope
+from oah.core.specs.base import Body, Number
 from oah.errors import InvalidRequest, NotFound, RequestError
 from oah.ports.store.agent_messages import MessageFilter
 from oah.ports.store.mailboxes import AgentDeliveryOptions, OutgoingMessage, SendReceipt

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Annotated
 
 from fastapi import APIRouter, Header, Query
@@ -13,15 +12,13 @@ from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
 from oah.api.middleware.warnings import warn_if_unknown
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import Cursor, Filter, Limit, PathId, SecretRef, SessionBody, SessionChanges
+from oah.api.schemas.requests import Cursor, Filter, Limit, PathId, SessionBody, SessionChanges
 from oah.api.schemas.responses import json_response, offset_page, page_response, run_document, session_document
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.home import Worktree
-from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.session import EnvValue, Session, SessionState
+from oah.core.model.ids import SessionId
+from oah.core.model.session import Session, SessionState
 from oah.core.model.workspace import Scope
-from oah.errors import InvalidRequest
 from oah.services.access import workspaces
 from oah.services.monitoring import wait_reasons
 from oah.services.runs import sessions
@@ -41,18 +38,20 @@ def create_session(body: SessionBody, api_state: ApiStateDep, caller: Caller, ke
     context, agents = api_state.context, api_state.known_agents
     if caller.fence is not None:
         run_lineage = get_run_lineage(api_state, caller.fence)
-        request = _build_session_request(
-            body, workspaces.resolve(context.store.access, body.workspace, run_lineage.workspace_id), run_lineage.own
-        )
+        workspaces.resolve(context.store.access, body.workspace, run_lineage.workspace_id)  # Refuses any other.
         session, replayed = run_lineage.create_session(
-            request, key, clock=context.clock, ids=context.ids, agents=agents, rules=context.rules
+            body, key, clock=context.clock, ids=context.ids, agents=agents, rules=context.rules
         )
         return _created_response(session, replayed=replayed)
-    request = _build_session_request(
-        body, workspaces.resolve(context.store.access, body.workspace, caller.workspace_id), None
-    )
+    workspace_id = workspaces.resolve(context.store.access, body.workspace, caller.workspace_id)
     session = sessions.prepare(
-        context.store.access, context.clock, context.ids, request, agents=agents, rules=context.rules
+        context.store.access,
+        context.clock,
+        context.ids,
+        body,
+        workspace_id=workspace_id,
+        agents=agents,
+        rules=context.rules,
     )
     stored = sessions.save(context.store.sessions, session, key, body.model_dump(exclude_defaults=True))
     api_state.cache_workspace(stored.id, stored.workspace_id)
@@ -64,34 +63,6 @@ def _created_response(session: Session, *, replayed: bool) -> Response:
     if replayed:
         headers["idempotent-replayed"] = "true"
     return json_response(session_document(session), 201, headers)
-
-
-def _build_session_request(
-    body: SessionBody, workspace_id: WorkspaceId, own: Session | None
-) -> sessions.SessionRequest:
-    """Build a session request. The agent and pool default to those of the caller's session `own`, if given."""
-    agent, pool = body.agent, body.pool
-    if own is not None:
-        agent, pool = agent or own.lane.profile, pool or own.lane.pool
-    if agent is None:
-        raise InvalidRequest("'agent' is required", hint="GET /v1/agents lists the available profiles")
-    return sessions.SessionRequest(
-        agent=agent,
-        pool=pool or sessions.DEFAULT_POOL,
-        workspace_id=workspace_id,
-        title=body.title,
-        cwd=body.cwd,
-        worktree=None if body.worktree is None else Worktree(repo=body.worktree.repo, ref=body.worktree.ref),
-        env=_convert_env(body.env),
-        labels=body.labels,
-        metadata=body.metadata,
-        wake=body.wake,
-    )
-
-
-def _convert_env(env: Mapping[str, str | SecretRef]) -> dict[str, EnvValue]:
-    """Convert the request's environment, keeping secrets as references by name."""
-    return {name: {"secret": value.secret} if isinstance(value, SecretRef) else value for name, value in env.items()}
 
 
 @router.get("", **returns_page(documents.Session), **needs_scope(Scope.READ))

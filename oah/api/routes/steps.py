@@ -15,7 +15,7 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_run_access, needs_scope
 from oah.api.openapi.responses import returns
-from oah.api.schemas.requests import Body, InputBody, Number, PathId
+from oah.api.schemas.requests import InputBody, PathId
 from oah.api.schemas.responses import Document, json_response, step_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
@@ -23,6 +23,7 @@ from oah.core.model.ids import RunId
 from oah.core.model.run import Run
 from oah.core.model.step import StepKind
 from oah.core.model.workspace import Scope
+from oah.core.specs.base import Body, Number
 from oah.errors import InvalidRequest
 from oah.ports.store.steps import RunCaller
 from oah.services.runs.input import InputService

@@ -5,14 +5,13 @@ from __future__ import annotations
 from typing import Annotated, Any
 
 from fastapi import APIRouter, Header, Request
-from pydantic import ValidationError
 from starlette.responses import Response
 
 from oah.api import problems
 from oah.api.auth import Caller, Principal, needs_scope_or_parent
 from oah.api.dependencies.run_scope import get_run_lineage
 from oah.api.openapi.responses import returns
-from oah.api.schemas.requests import BatchBody, BatchItem, PathId, RunBody
+from oah.api.schemas.requests import BatchBody, BatchItem, PathId, RunBody, validate_id
 from oah.api.schemas.requests import session_id as parse_session_id
 from oah.api.schemas.responses import Document, json_response, receipt_document
 from oah.api.state import ApiState, ApiStateDep, get_state_and_caller
@@ -20,6 +19,7 @@ from oah.core import documents
 from oah.core.model.ids import SessionId
 from oah.core.model.run import OnBusy
 from oah.core.model.workspace import Scope
+from oah.core.specs.run import RunSpec
 from oah.errors import InvalidRequest, PayloadTooLarge, RequestError
 from oah.ports.store.protocol import AcceptedRun, NewRun
 from oah.ports.store.short_ids import IdKind
@@ -38,7 +38,7 @@ def submit_run(session_id: PathId, body: RunBody, request: Request, key: Idempot
     a child of that run and must use a session that the run created.
     """
     state, caller = get_state_and_caller(request)
-    new_run = _prepare(state, caller, body, session_id, key)
+    new_run = _prepare(state, caller, body, SessionId(session_id), key)
     if new_run.on_busy is OnBusy.STEER:
         with state.reserve_steer():
             accepted, delivery = state.submitter.steer(new_run)
@@ -53,21 +53,23 @@ def _accepted_response(accepted: AcceptedRun, extra: Document) -> Response:
     return json_response({**receipt_document(accepted), "replayed": accepted.replayed, **extra}, 202, headers)
 
 
-def _prepare(state: ApiState, caller: Principal, body: RunBody, session_id: str, key: str | None) -> NewRun:
+def _prepare(state: ApiState, caller: Principal, spec: RunSpec, session_id: SessionId, key: str | None) -> NewRun:
     context = state.context
+    if spec.parent_run_id:
+        validate_id(spec.parent_run_id)
     if caller.fence is None:
-        request, parent = body.to_request(session_id, key), None
-        workspace_id = caller.workspace_id or state.get_session_workspace(request.session_id)
+        workspace_id, parent = caller.workspace_id or state.get_session_workspace(session_id), None
     else:
         run_lineage = get_run_lineage(state, caller.fence)
-        child_body = body.model_copy(update={"parent_run_id": body.parent_run_id or caller.fence.run_id})
-        request = run_lineage.prepare_submit(child_body.to_request(session_id, key))
+        spec, key = run_lineage.prepare_submit(spec, session_id, key)
         workspace_id, parent = run_lineage.workspace_id, run_lineage.parent
     return prepare(
         context.store.runs,
         context.clock,
         context.ids,
-        request,
+        spec,
+        session_id=session_id,
+        idempotency_key=key,
         workspace_id=workspace_id,
         rules=context.rules,
         by=caller.actor,
@@ -92,14 +94,11 @@ def submit_batch(body: BatchBody, state: ApiStateDep, caller: Caller) -> Respons
 
 def _prepare_batch_item(state: ApiState, caller: Principal, item: dict[str, Any]) -> NewRun | RequestError:
     try:
-        parsed = BatchItem.model_validate(item)
+        parsed = BatchItem.parse(item)
         if parsed.on_busy is OnBusy.STEER:
             return InvalidRequest("on_busy=steer is not supported in a batch", code="on_busy_unsupported")
         session_id = state.expand_id(caller, IdKind.SESSION, parse_session_id(parsed.session_id))
-        return _prepare(state, caller, parsed, session_id, parsed.idempotency_key)
-    except ValidationError as error:
-        fault = error.errors(include_input=False, include_url=False)[0]
-        return InvalidRequest(f"{'.'.join(map(str, fault['loc']))}: {fault['msg']}")
+        return _prepare(state, caller, parsed, SessionId(session_id), parsed.idempotency_key)
     except RequestError as error:
         return error
 

@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
 from oah.api.openapi.responses import returns
-from oah.api.schemas.requests import Body, PathId
+from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response
 from oah.api.schemas.results import budget_document, usage_document
 from oah.api.state import ApiState, ApiStateDep
@@ -19,6 +19,7 @@ from oah.core import documents
 from oah.core.model.budget import Budget, BudgetPeriod
 from oah.core.model.usage import UNKNOWN_USAGE
 from oah.core.model.workspace import Scope
+from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
 from oah.services.access import workspaces
 from oah.services.dispatch.caps import try_sync_limits

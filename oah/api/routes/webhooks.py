@@ -10,11 +10,12 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import Body, Cursor, Filter, Limit, Number, PathId
+from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response, to_seconds
 from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.model.workspace import Scope
+from oah.core.specs.base import Body, Number
 from oah.ports.store.webhooks import DeliveryState, Webhook, WebhookDelivery
 from oah.services.access import workspaces
 from oah.services.webhooks import endpoints as webhooks

@@ -17,10 +17,10 @@ from fastapi import Request
 from fastapi.exceptions import RequestValidationError
 from pydantic import Field, ValidationError
 
-from oah.api.schemas.requests import Body, Number
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.mailbox import SESSION_PREFIX
 from oah.core.model.message import MessageMode, Sender, parse_priority
+from oah.core.specs.base import Body, Number
 from oah.errors import InvalidRequest
 from oah.ports.store.mailboxes import AgentDeliveryOptions, OutgoingMessage
 

@@ -4,26 +4,27 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
-from typing import Annotated, Any, get_args
+from typing import Annotated, Any
 
 from fastapi import Path, Query
-from pydantic import AfterValidator, AwareDatetime, BaseModel, ConfigDict, Field, ValidationInfo, field_validator
+from pydantic import AfterValidator, AwareDatetime, Field
 
 from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.core.model.ids import KeyId, SessionId
 from oah.core.model.message import WakeMode
-from oah.core.model.run import OnBusy, OrderMode, RunClass
 from oah.core.model.workspace import Scope
 from oah.core.parsing.names import normalize_name
 from oah.core.policy.recovery import Strategy
+from oah.core.specs.base import Body, Number
+from oah.core.specs.run import RunSpec
+from oah.core.specs.session import SessionSpec, WorktreeBody
 from oah.errors import InvalidRequest, NotFound
-from oah.services.runs.submit import SubmitRequest
 
 _ID = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}\Z")
 _CURSOR = re.compile(r"^[\x21-\x7e]{1,512}\Z")
 
 
-def _validate_id(text: str) -> str:
+def validate_id(text: str) -> str:
     """Validate an ID, reporting a malformed one as not found."""
     if not _ID.match(text):
         raise NotFound(f"{text[:80]!r} is not a valid ID or name")
@@ -49,56 +50,16 @@ def split_names(values: list[str] | None) -> list[str]:
     return [normalize_name(name) for value in values or () for name in value.split(",")]
 
 
-PathId = Annotated[str, Path(), AfterValidator(_validate_id)]
+PathId = Annotated[str, Path(), AfterValidator(validate_id)]
 Cursor = Annotated[str | None, Query(), AfterValidator(_validate_cursor)]
 Filter = Annotated[str | None, Query(), AfterValidator(_validate_filter)]
 Limit = Annotated[int, Query(ge=1, le=500)]
-Number = Annotated[float, Field(allow_inf_nan=False)]
 
 
-class Body(BaseModel):
-    """Base class for request bodies. Unknown fields are rejected, to catch typos."""
-
-    model_config = ConfigDict(extra="forbid", populate_by_name=False)
-
-    @field_validator("*", mode="before")
-    @classmethod
-    def _reject_stray_boolean(cls, value: object, info: ValidationInfo) -> object:
-        """Reject a boolean in any other kind of field. pydantic would read `true` as the number 1."""
-        if isinstance(value, bool) and info.field_name is not None:
-            annotation = cls.model_fields[info.field_name].annotation
-            if {bool, Any}.isdisjoint((annotation, *get_args(annotation))):
-                raise ValueError("true and false are not valid here")
-        return value
-
-
-class SecretRef(BaseModel):
-    """A reference to a secret, resolved when the agent starts."""
-
-    model_config = ConfigDict(extra="forbid")
-    secret: str = Field(description="Name of a secret that the worker has.")
-
-
-class WorktreeBody(Body):
-    """A git worktree to use as the working directory. The repository must exist on the workers."""
-
-    repo: str = Field(description="Location of the repository.")
-    ref: str | None = Field(default=None, description="Branch, tag or commit to start from.")
-
-
-class SessionBody(Body):
+class SessionBody(SessionSpec):
     """A session to create. With a run key, `agent` and `pool` default to those of the run's session."""
 
-    agent: str | None = Field(default=None, description="Name of the agent profile.")
-    pool: str | None = Field(default=None, description="Name of the worker pool.")
     workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
-    title: str | None = Field(default=None, description="Display title.")
-    wake: WakeMode = Field(default=WakeMode.LAZY, description="`eager` starts the agent when a message arrives.")
-    cwd: str | None = Field(default=None, description="Absolute path of the working directory on the worker.")
-    worktree: WorktreeBody | None = Field(default=None, description="Git worktree to work in.")
-    env: dict[str, str | SecretRef] = Field(default_factory=dict, description="Environment variables for the agent.")
-    labels: dict[str, str] = Field(default_factory=dict, description="Labels to filter by.")
-    metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
 
 
 class SessionChanges(Body):
@@ -110,63 +71,8 @@ class SessionChanges(Body):
     wake: WakeMode = Field(default=WakeMode.LAZY, description="`eager` starts the agent when a message arrives.")
 
 
-class RetryBody(Body):
-    """Retry policy for failed attempts. Omitted fields come from the profile."""
-
-    initial_seconds: Number | None = Field(default=None, gt=0, description="Delay before the first retry.")
-    factor: Number | None = Field(default=None, ge=1, description="Multiplier for each further delay.")
-    max_seconds: Number | None = Field(default=None, gt=0, description="Longest delay.")
-    jitter: Number | None = Field(default=None, ge=0, le=1, description="Fraction by which delays vary at random.")
-    on: list[str] | None = Field(default=None, description="Error codes to retry.")
-
-
-class RecoveryBody(Body):
-    """Recovery policy for a run. Omitted fields come from the profile, workspace or deployment."""
-
-    strategy: Strategy | None = Field(default=None, description="Action for a run that loses its worker.")
-    max_attempts: int | None = Field(default=None, ge=0, le=1_000, description="Limit on recoveries.")
-
-
-class RunBody(Body):
+class RunBody(RunSpec):
     """A run to submit."""
-
-    input: str = Field(description="Text to send to the agent.")
-    run_class: RunClass | None = Field(
-        default=None, alias="class", description="Defaults to `interactive`, or to `subagent` for a child run."
-    )
-    delay_seconds: Number | None = Field(default=None, description="Time before the run becomes eligible.")
-    run_at: AwareDatetime | None = Field(default=None, description="Earliest start time.")
-    timeout_seconds: Number | None = Field(default=None, description="Maximum duration of one attempt.")
-    deadline: AwareDatetime | None = Field(
-        default=None, description="Time by which the run must finish, including retries."
-    )
-    start_timeout_seconds: Number | None = Field(default=None, description="Maximum wait before the first attempt.")
-    idle_timeout_seconds: Number | None = Field(default=None, description="Maximum time without progress.")
-    step_timeout_seconds: Number | None = Field(default=None, description="Default maximum duration of a step.")
-    max_retries: int | None = Field(default=None, description="Retry limit. Defaults to the profile's.")
-    retry: RetryBody | None = Field(default=None, description="Backoff, and the errors to retry.")
-    recovery: RecoveryBody | None = Field(default=None, description="Policy to apply if the worker is lost.")
-    order: OrderMode = Field(default=OrderMode.STRICT, description="Whether later runs wait for a retry.")
-    priority: int = Field(
-        default=0, description="From -100 to 100. Higher values start first within a class and workspace."
-    )
-    on_busy: OnBusy = Field(default=OnBusy.ENQUEUE, description="Action if the session already has work.")
-    parent_run_id: str | None = Field(default=None, description="ID of the parent run.")
-    command: bool = Field(default=False, description="Allow the input to be a command of the agent program.")
-    metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
-
-    def to_request(self, session_id: str, key: str | None) -> SubmitRequest:
-        """Convert to a submit request. Raises `NotFound` if the parent run ID is malformed."""
-        given = {name: getattr(self, name) for name in self.model_fields_set}
-        if retry := given.get("retry"):
-            given["retry"] = retry.model_dump(exclude_none=True)
-        if recovery := given.pop("recovery", None):
-            given.update(recovery_strategy=recovery.strategy, recovery_max_attempts=recovery.max_attempts)
-        if (parent := given.get("parent_run_id")) is not None:
-            _validate_id(parent)
-        run_class = given.get("run_class") or (RunClass.INTERACTIVE if parent is None else RunClass.SUBAGENT)
-        given.update(session_id=session_id, idempotency_key=key, run_class=run_class)
-        return SubmitRequest(**given)
 
 
 class BatchItem(RunBody):
@@ -278,7 +184,7 @@ class KeyBody(Body):
 
 def session_id(text: str) -> SessionId:
     """Parse a session ID from a request body. Raises `NotFound` if it is malformed."""
-    return SessionId(_validate_id(text))
+    return SessionId(validate_id(text))
 
 
 def key_id(text: str) -> KeyId:

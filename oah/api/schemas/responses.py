@@ -91,6 +91,7 @@ def to_seconds(value: timedelta | None) -> float | None:
 def session_document(session: Session) -> Document:
     """Serialize a session. Environment values are omitted because they may be secrets."""
     return {
+        **session.options,
         "id": session.id,
         "workspace_id": session.workspace_id,
         "agent": session.lane.profile,
@@ -202,6 +203,7 @@ def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bo
         "voided": run.voided,
         "exit_code": run.exit_code,
         "error": error_document(run),
+        **run.options,
         **report_fields(run.report),
         "recovery": recovery_document(run),
         "note": run.note,

@@ -12,11 +12,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.arguments import (
-    DIRECTORY,
-    DURATION,
-    PAIR,
-    SECRET,
-    WORKTREE,
     file_option,
     omit_unset,
     read_input,
@@ -28,6 +23,13 @@ from oah.cli.commands.usage import describe_usage
 from oah.cli.connection import Connection, is_inside_run, is_local, pass_connection
 from oah.cli.errors import Exit, print_error, print_warning
 from oah.cli.output import Document, emit_json, json_option, write_text
+from oah.cli.spec_options import (
+    Spec,
+    reject_session_options,
+    run_options,
+    session_options,
+    to_submit_arguments,
+)
 from oah.cli.waiting import report_waiting
 from oah.errors import NotFound, OahError
 
@@ -35,32 +37,31 @@ if TYPE_CHECKING:
     from oah.client import Client
 
 _MAX_PATCH_LINES = 200
-_RUN_OPTIONS = ("timeout", "idle_timeout", "step_timeout", "max_retries")
 
 
 @click.command("exec")
 @click.argument("text", metavar="[TEXT|-]", required=False)
 @file_option
-@click.option("--agent", help="Agent profile. See `oah agent list`.")
 @click.option("--session", help="Continue this session instead of creating one.")
 @click.option("--keep", is_flag=True, help="Leave the new session open for further prompts.")
-@click.option("--cwd", type=DIRECTORY, help="Working directory. Default: the current one, if the API is local.")
 @click.option("--no-cwd", is_flag=True, help="Let the worker provide the directory, as for a remote API.")
-@click.option("--worktree", type=WORKTREE, help="Work in a new git worktree of this repository on the worker.")
-@click.option("--env", type=PAIR, multiple=True, help="Environment variable for the agent. Repeatable.")
-@click.option("--secret", type=SECRET, multiple=True, help="Set VARIABLE from a secret on the worker. Repeatable.")
-@click.option("--pool", help="Worker pool that serves the session.")
-@workspace_option
 @click.option("--yes", "-y", "approve", is_flag=True, help="Approve each permission request of the agent.")
-@click.option("--timeout", type=DURATION, help="Maximum duration of an attempt.")
-@click.option("--idle-timeout", type=DURATION, help="Maximum time without progress.")
-@click.option("--step-timeout", type=DURATION, help="Maximum duration of a tool or model call.")
-@click.option("--max-retries", type=click.IntRange(0, 100), help="Number of retries after a failed attempt.")
 @click.option("--quiet", "-q", is_flag=True, help="Show no live output, diff or token count.")
+@session_options()
+@run_options()
+@workspace_option
 @json_option
 @pass_connection
 def execute(
-    connection: Connection, /, text: str | None, *, approve: bool, quiet: bool, as_json: bool, **options: Any
+    connection: Connection,
+    /,
+    text: str | None,
+    *,
+    run_spec: Spec,
+    approve: bool,
+    quiet: bool,
+    as_json: bool,
+    **options: Any,
 ) -> None:
     """Run one prompt in the current directory.
 
@@ -70,10 +71,9 @@ def execute(
     prompt = read_input(text, options.pop("file"))
     if not prompt.strip():
         raise click.UsageError("the prompt is empty")
-    limits = omit_unset(**{name: options.pop(name) for name in _RUN_OPTIONS})
     client = connection.client
     with _terminate_as_interrupt(), _open_session(connection, **options) as session_id:
-        run_id = client.submit(session_id, prompt, **limits)["id"]
+        run_id = client.submit(session_id, prompt, **to_submit_arguments(run_spec))["id"]
         follower = RunFollower(client, run_id, approve=approve, quiet=quiet or as_json)
         interrupted = _follow_or_cancel(client, run_id, follower)
         run = _collect_result(client, run_id)
@@ -102,8 +102,7 @@ def _terminate_as_interrupt() -> Iterator[None]:
 @contextlib.contextmanager
 def _open_session(connection: Connection, *, session: str | None, keep: bool, **options: Any) -> Iterator[str]:
     if session is not None:
-        if given := [f"--{name.replace('_', '-')}" for name, value in options.items() if value]:
-            raise click.UsageError(f"{', '.join(given)} cannot be combined with --session")
+        reject_session_options("--no-cwd", "--workspace")
         yield session
         return
     session_id = _create_session(connection, **options)
@@ -119,19 +118,18 @@ def _open_session(connection: Connection, *, session: str | None, keep: bool, **
                 print_warning(f"session {session_id} was not closed: {error.message}")
 
 
-def _create_session(connection: Connection, *, agent: str | None, no_cwd: bool, **options: Any) -> str:
-    if not agent:
+def _create_session(connection: Connection, *, session_spec: Spec, no_cwd: bool, workspace: str | None) -> str:
+    if not session_spec.get("agent"):
         raise click.UsageError("pass --agent NAME (see `oah agent list`) or --session ID")
-    directories = sum(map(bool, (no_cwd, options["cwd"], options["worktree"])))
+    directories = no_cwd + len(session_spec.keys() & {"cwd", "worktree"})
     if directories > 1:
         raise click.UsageError("pass only one of --cwd, --no-cwd and --worktree")
     if not directories and not is_inside_run():
         if is_local(connection.url):
-            options["cwd"] = os.getcwd()
+            session_spec["cwd"] = os.getcwd()
         else:
             click.echo("the API is remote, so the agent works in a directory on the worker", err=True)
-    options["env"] = dict(options["env"]) | {variable: {"secret": name} for variable, name in options.pop("secret")}
-    return str(connection.client.create_session(agent, **omit_unset(**options))["id"])
+    return str(connection.client.create_session(**session_spec, **omit_unset(workspace=workspace))["id"])
 
 
 def _follow_or_cancel(client: Client, run_id: str, follower: RunFollower) -> bool:

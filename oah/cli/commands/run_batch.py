@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Iterator, Sequence
 from time import monotonic
@@ -10,10 +11,17 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from oah.cli.arguments import DURATION, INPUT_FILE, PAIR, omit_unset, read_file, workspace_option
+from oah.cli.arguments import DURATION, INPUT_FILE, omit_unset, read_file, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error
 from oah.cli.output import Document, emit_json, json_option
+from oah.cli.spec_options import (
+    Spec,
+    merge_specs,
+    reject_session_options,
+    run_options,
+    session_options,
+)
 from oah.cli.waiting import describe_state, progress_bar
 from oah.core.parsing.names import normalize_name
 from oah.core.parsing.values import parse_duration
@@ -34,12 +42,11 @@ Entry = tuple[int, dict[str, Any]]
 @click.command()
 @click.argument("file", type=INPUT_FILE)
 @click.option("--session", "session_id", help="Session for lines that name none. Its runs execute in order.")
-@click.option("--agent", help="Create a session with this agent for each line that names none, to run in parallel.")
-@click.option("--pool", help="Pool of the sessions created with --agent.")
-@click.option("--label", type=PAIR, multiple=True, help="Label for the sessions created with --agent. Repeatable.")
 @click.option("--idempotency-key", help="Key that lets an interrupted batch be repeated without duplicating runs.")
 @click.option("--wait", is_flag=True, help="Wait for all runs. Exits with 1 unless all complete.")
 @click.option("--wait-timeout", type=DURATION, help="Wait at most this long. The runs continue.")
+@session_options()
+@run_options()
 @workspace_option
 @json_option
 @pass_connection
@@ -51,41 +58,61 @@ def batch(
     file: str,
     *,
     session_id: str | None,
-    label: tuple[tuple[str, str], ...],
+    session_spec: Spec,
+    run_spec: Spec,
+    workspace: str | None,
     idempotency_key: str | None,
     wait: bool,
     wait_timeout: float | None,
     as_json: bool,
-    **options: Any,
 ) -> None:
     """Submit runs from a JSON Lines file and print their IDs.
 
     Each line is an object such as {"session_id": "ses_...", "input": "make test"} with any field of the API's run
     request, or a JSON string with the input alone. Pass - to read standard input.
 
+    A line without a session gets a new one, so that the lines run in parallel. It may have session fields such as
+    "cwd", at the top level or in a "session" object. A line's fields take precedence over the options.
+
     Nothing is submitted if the file is malformed. If the API refuses a run, the others are still submitted and the
     command exits with 1.
     """
-    new_session = omit_unset(labels=dict(label), **options)
-    if new_session and (session_id or "agent" not in new_session):
-        raise click.UsageError("pass either --session, or --agent with optional --pool, --label and --workspace")
-    entries = parse_batch(read_file(file), source=file)
+    if session_id:
+        reject_session_options("--workspace")
+    session_spec |= omit_unset(workspace=workspace)
+    entries = [(line, merge_specs(run_spec, request)) for line, request in parse_batch(read_file(file), source=file)]
     for number, (line, request) in enumerate(entries):
-        request["session_id"] = request.get("session_id") or session_id
-        if not (request["session_id"] or new_session):
-            raise InvalidRequest(f"{file}, line {line}: missing session_id", hint="or pass --session or --agent")
+        request["session_id"] = _pop_session(request, session_id, session_spec, f"{file}, line {line}")
         if idempotency_key:
             request.setdefault("idempotency_key", f"{idempotency_key}-{number}")
     items: list[dict[str, Any]] = []
     wait = wait or wait_timeout is not None
     try:
-        items.extend(_submit_all(connection.client, entries, new_session))
+        items.extend(_submit_all(connection.client, entries))
         if wait:
             _wait_for_all(connection.client, [item for item in items if "id" in item], wait_timeout)
     finally:
         # Also after a failure or Ctrl-C, so that the user knows which runs exist.
         code = _report(items, waited=wait, as_json=as_json)
     ctx.exit(code)
+
+
+def _pop_session(request: Spec, default_id: str | None, defaults: Spec, location: str) -> object:
+    """Remove a line's session fields, and return its session ID or the fields of its new session."""
+    from oah.client.client import SESSION_ONLY_ARGUMENTS
+    from oah.core.specs.session import SessionSpec
+
+    session = request.pop("session_id", None) or default_id or {}
+    fields = {name: request.pop(name) for name in SESSION_ONLY_ARGUMENTS & request.keys()}
+    if not isinstance(session, dict):
+        if fields:
+            raise InvalidRequest(f"{location}: {', '.join(sorted(fields))} cannot be set on an existing session")
+        return session
+    spec = merge_specs(defaults, session, fields)
+    if "agent" not in spec:
+        raise InvalidRequest(f"{location}: missing session_id", hint="or pass --session or --agent")
+    SessionSpec.parse({name: value for name, value in spec.items() if name != "workspace"}, f"{location}: session")
+    return spec
 
 
 def parse_batch(text: str, *, source: str) -> list[Entry]:
@@ -121,6 +148,8 @@ def _parse_request(value: object) -> dict[str, Any]:
 
 
 def _parse_text_field(name: str, text: str) -> object:
+    if name == "cwd":
+        return os.path.abspath(os.path.expanduser(text))
     if name.endswith("_seconds"):
         return parse_duration(text)
     if name in ("priority", "max_retries") and re.fullmatch(r"\s*[+-]?\d+\s*", text):
@@ -128,7 +157,7 @@ def _parse_text_field(name: str, text: str) -> object:
     return normalize_name(text) if name in ("class", "run_class", "on_busy", "order") else text
 
 
-def _submit_all(client: Client, entries: Sequence[Entry], new_session: Document) -> Iterator[dict[str, Any]]:
+def _submit_all(client: Client, entries: Sequence[Entry]) -> Iterator[dict[str, Any]]:
     # A batch request needs full IDs, and the file may have short ones.
     short_ids = {name for _, request in entries if _is_short_id(name := request["session_id"])}
     full_ids = {name: client.session(name.strip())["id"] for name in short_ids}
@@ -137,9 +166,9 @@ def _submit_all(client: Client, entries: Sequence[Entry], new_session: Document)
             advance(start, len(entries))
             chunk = entries[start : start + _CHUNK_RUNS]
             for _, request in chunk:
-                if request["session_id"] is None:
+                if isinstance(request["session_id"], dict):
                     key = omit_unset(idempotency_key=request.get("idempotency_key"))
-                    request["session_id"] = client.create_session(**new_session, **key)["id"]
+                    request["session_id"] = client.create_session(**request["session_id"], **key)["id"]
                 request["session_id"] = full_ids.get(str(request["session_id"]), request["session_id"])
             yield from _submit_chunk(client, chunk)
 

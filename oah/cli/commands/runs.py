@@ -10,7 +10,6 @@ import click
 
 from oah.cli.arguments import (
     DURATION,
-    FUTURE_TIME,
     file_option,
     limit_option,
     omit_unset,
@@ -36,6 +35,12 @@ from oah.cli.output import (
     print_list,
     write_text,
 )
+from oah.cli.spec_options import (
+    CLASSES,
+    Spec,
+    run_options,
+    to_submit_arguments,
+)
 from oah.cli.waiting import report_waiting
 
 if TYPE_CHECKING:
@@ -43,11 +48,6 @@ if TYPE_CHECKING:
 
 STATUSES = ("queued", "running", "waiting_tool", "completed", "failed", "cancelled", "timed_out")
 TERMINAL = frozenset({"completed", "failed", "cancelled", "timed_out"})
-STRATEGIES = ("fail", "requeue_running", "requeue_all")
-CLASSES = ("interactive", "subagent", "background")
-ORDERS = ("strict", "skip_failed")
-
-ON_BUSY = ("enqueue", "reject", "interrupt", "rollback", "steer")
 
 _LOG_READ_SECONDS = 1.0
 """How long `logs` reads from an unfinished run when `--follow` is not set."""
@@ -87,38 +87,8 @@ run.add_command(attach_run)
 @click.option("--wait", is_flag=True, help="Wait for the run and print its result. Exits with 1 unless it completes.")
 @click.option("--follow", is_flag=True, help="Stream the run's output. Exits with 1 unless it completes.")
 @click.option("--wait-timeout", type=DURATION, help="Wait at most this long, then exit with 1. The run continues.")
-@click.option("--at", "run_at", type=FUTURE_TIME, help="Earliest start, such as 2026-01-31T09:00 in local time.")
-@click.option("--class", "run_class", type=click.Choice(CLASSES), help="Scheduling class. Default: interactive.")
-@click.option("--delay", type=DURATION, help="Wait this long before starting the run.")
 @click.option("--idempotency-key", help="Key that makes a repeated submit return the original run.")
-@click.option("--on-busy", type=click.Choice(ON_BUSY), help="Action if the session is busy. Default: enqueue.")
-@click.option("--timeout", type=DURATION, help="Maximum duration of one attempt.")
-@click.option("--start-timeout", type=DURATION, help="Maximum wait before the first attempt starts.")
-@click.option("--idle-timeout", type=DURATION, help="End an attempt that makes no progress for this long.")
-@click.option("--step-timeout", type=DURATION, help="Maximum duration of one step.")
-@click.option("--max-retries", type=click.IntRange(0, 100), help="Number of retries after a failed attempt.")
-@click.option("--retry-initial", type=DURATION, help="Delay before the first retry.")
-@click.option(
-    "--retry-factor",
-    type=click.FloatRange(1, 1_000),
-    help="Multiplier applied to the delay after each retry. Default: 2.",
-)
-@click.option("--retry-max", type=DURATION, help="Maximum delay between retries.")
-@click.option("--retry-on", multiple=True, metavar="CODE", help="Retry only after this error code. Repeatable.")
-@click.option("--parent", "parent_run_id", metavar="RUN", help="Submit as a child of this run, in the subagent class.")
-@click.option(
-    "--priority", type=click.IntRange(-100, 100), help="Higher priorities start first within a class and workspace."
-)
-@click.option(
-    "--order",
-    type=click.Choice(ORDERS),
-    help="Whether later runs in the session wait for a retry (strict) or overtake it.",
-)
-@click.option("--command", is_flag=True, help="Allow TEXT to be a command for the agent program, such as /compact.")
-@click.option("--recovery-strategy", type=click.Choice(STRATEGIES), help="Action if the run's worker is lost.")
-@click.option(
-    "--recovery-max-attempts", type=click.IntRange(0, 1_000), help="Maximum number of requeues after losing a worker."
-)
+@run_options()
 @json_option
 @pass_connection
 @click.pass_context
@@ -129,6 +99,7 @@ def submit(
     session_id: str,
     text: str | None,
     *,
+    run_spec: Spec,
     file: str | None,
     wait_timeout: float | None,
     wait: bool,
@@ -144,8 +115,9 @@ def submit(
     if follow and as_json:
         raise click.UsageError("--follow and --json cannot be used together; use --wait --json")
     client = connection.client
-    policies = {"retry": _pop_retry_options(options) or None, "recovery": _pop_recovery_options(options) or None}
-    accepted = client.submit(session_id, read_input(text, file), **omit_unset(**options, **policies))
+    accepted = client.submit(
+        session_id, read_input(text, file), **to_submit_arguments(run_spec), **omit_unset(**options)
+    )
     if not (wait or follow or wait_timeout is not None):
         if as_json:
             emit_json(accepted)
@@ -162,19 +134,6 @@ def submit(
     elif not follow:
         write_text(_ensure_newline(str(result.get("output") or "")))
     ctx.exit(_report_outcome(ended))
-
-
-def _pop_retry_options(options: dict[str, Any]) -> Document:
-    """Pop the retry options and return them in the API's format."""
-    names = {"initial_seconds": "retry_initial", "factor": "retry_factor", "max_seconds": "retry_max"}
-    on = list(options.pop("retry_on"))
-    return omit_unset(**{field: options.pop(option) for field, option in names.items()}, on=on or None)
-
-
-def _pop_recovery_options(options: dict[str, Any]) -> Document:
-    """Pop the recovery options and return them in the API's format."""
-    strategy, attempts = options.pop("recovery_strategy"), options.pop("recovery_max_attempts")
-    return omit_unset(strategy=strategy, max_attempts=attempts)
 
 
 def _ensure_newline(text: str) -> str:

@@ -6,9 +6,16 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import DIRECTORY, DURATION, TIMEZONE, limit_option, omit_unset, read_text, workspace_option
+from oah.cli.arguments import TIMEZONE, limit_option, omit_unset, read_text, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
+from oah.cli.spec_options import (
+    Spec,
+    merge_specs,
+    reject_session_options,
+    run_options,
+    session_options,
+)
 
 _COLUMNS = (
     ("SCHEDULE", field("name")),
@@ -26,7 +33,7 @@ _FIRING_COLUMNS = (
     ("DETAIL", field("detail")),
 )
 _OVERLAPS = click.Choice(["skip", "queue", "cancel_previous"])
-_CLASSES = click.Choice(["interactive", "subagent", "background"])
+_scheduled_run_options = run_options(without=("run_at", "delay_seconds", "deadline", "on_busy", "parent_run_id"))
 
 
 @click.group()
@@ -39,15 +46,11 @@ def schedule() -> None:
 @click.argument("cron")
 @click.argument("text", metavar="INPUT")
 @click.option("--session", "session_id", metavar="SESSION", help="Submit every run to this session.")
-@click.option("--agent", help="Create a new session with this agent for each run.")
-@click.option("--pool", help="Pool of the sessions created with --agent.")
-@click.option("--cwd", type=DIRECTORY, help="Working directory of the sessions created with --agent.")
 @click.option("--timezone", "-z", type=TIMEZONE, help="Time zone, such as Europe/Berlin. Default: UTC.")
 @click.option("--overlap", type=_OVERLAPS, help="Action if the previous run has not finished. Default: skip.")
-@click.option("--class", "run_class", type=_CLASSES, help="Scheduling class. Default: background.")
-@click.option("--priority", type=click.IntRange(-100, 100), help="Higher priorities start first. Default: 0.")
-@click.option("--timeout", type=DURATION, help="Maximum duration of one attempt.")
 @click.option("--paused", is_flag=True, help="Create the schedule paused. Start it with `oah schedule resume`.")
+@session_options()
+@_scheduled_run_options
 @workspace_option
 @json_option
 @pass_connection
@@ -59,12 +62,8 @@ def create(
     text: str,
     *,
     session_id: str | None,
-    agent: str | None,
-    pool: str | None,
-    cwd: str | None,
-    run_class: str | None,
-    priority: int | None,
-    timeout: float | None,
+    session_spec: Spec,
+    run_spec: Spec,
     paused: bool,
     as_json: bool,
     **options: Any,
@@ -72,15 +71,12 @@ def create(
     """Create a schedule that submits INPUT at CRON times.
 
     Pass - as INPUT to read standard input. CRON has five fields, as in "*/5 9-17 * * MON-FRI", or six with seconds
-    first. @hourly, @daily, @weekly and @monthly are also accepted.
+    first. @hourly, @daily, @weekly and @monthly are also accepted. Without --session, each run gets a new session.
     """
-    if (session_id is None) == (agent is None):
-        raise click.UsageError("pass either --session SESSION, or --agent AGENT to create a session for each run")
-    run = {
-        "input": read_text(text),
-        **omit_unset(**{"class": run_class, "priority": priority, "timeout_seconds": timeout}),
-    }
-    session = None if agent is None else {"agent": agent, **omit_unset(pool=pool, cwd=cwd)}
+    if session_id is not None:
+        reject_session_options()
+    run = {"input": read_text(text), **run_spec}
+    session = session_spec if session_id is None else None
     created = connection.client.create_schedule(
         name, cron, run=run, session_id=session_id, session=session, paused=paused or None, **omit_unset(**options)
     )
@@ -124,15 +120,33 @@ def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @click.option("--name", "renamed", help="New name.")
 @click.option("--session", "session_id", metavar="SESSION", help="Submit every run to this session.")
 @click.option("--input", "text", help="New input, or - to read standard input.")
+@session_options()
+@_scheduled_run_options
 @json_option
 @pass_connection
 def update(
-    connection: Connection, /, name: str, *, renamed: str | None, text: str | None, as_json: bool, **options: Any
+    connection: Connection,
+    /,
+    name: str,
+    *,
+    session_spec: Spec,
+    run_spec: Spec,
+    renamed: str | None,
+    text: str | None,
+    as_json: bool,
+    **options: Any,
 ) -> None:
-    """Update a schedule."""
+    """Update a schedule.
+
+    Fields that no option names keep their values.
+    """
     changes = omit_unset(name=renamed, **options)
     if text is not None:
-        changes["run"] = {**connection.client.schedule(name)["run"], "input": read_text(text)}
+        run_spec["input"] = read_text(text)
+    if run_spec:
+        changes["run"] = merge_specs(connection.client.schedule(name)["run"], run_spec)
+    if session_spec:
+        changes["session"] = merge_specs(connection.client.schedule(name)["session"] or {}, session_spec)
     if not changes:
         raise click.UsageError("nothing to change: pass at least one option")
     print_item(connection.client.update_schedule(name, **changes), as_json=as_json)

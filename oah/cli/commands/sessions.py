@@ -7,10 +7,6 @@ from typing import Any
 import click
 
 from oah.cli.arguments import (
-    DIRECTORY,
-    PAIR,
-    SECRET,
-    WORKTREE,
     limit_option,
     omit_unset,
     selection_options,
@@ -21,6 +17,10 @@ from oah.cli.commands.files import discard_uploads, download, files, upload
 from oah.cli.commands.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import Document, emit_json, field, format_age, json_option, print_item, print_list
+from oah.cli.spec_options import (
+    Spec,
+    session_options,
+)
 
 _COLUMNS = (
     ("SESSION", field("id")),
@@ -45,47 +45,17 @@ for command in (send, messages, wake, files, upload, download, discard_uploads):
 
 
 @session.command()
-@click.option("--agent", required=True, help="Agent profile, such as shell or python. See `oah agent list`.")
-@click.option("--pool", help="Worker pool that serves the session.")
-@click.option("--title", help="Title to show in listings.")
-@click.option(
-    "--wake",
-    type=click.Choice(["eager", "lazy"]),
-    help="Whether a message starts the agent (eager) or waits for the next run (lazy).",
-)
-@click.option("--cwd", type=DIRECTORY, help="Working directory of the agent.")
-@click.option("--worktree", type=WORKTREE, help="Work in a new git worktree of this repository on the worker.")
-@click.option("--env", type=PAIR, multiple=True, help="Environment variable for the agent. Repeatable.")
-@click.option(
-    "--secret",
-    type=SECRET,
-    multiple=True,
-    help="Set VARIABLE from a secret stored on the worker. Pass the secret's name, not its value. Repeatable.",
-)
-@click.option("--label", type=PAIR, multiple=True, help="Label that sessions and runs can be filtered by. Repeatable.")
+@session_options()
 @click.option("--idempotency-key", help="Key that makes a repeated request return the original session.")
 @workspace_option
 @json_option
 @pass_connection
-def create(
-    connection: Connection,
-    /,
-    *,
-    agent: str,
-    env: tuple[tuple[str, str], ...],
-    secret: tuple[tuple[str, str], ...],
-    label: tuple[tuple[str, str], ...],
-    worktree: dict[str, str] | None,
-    as_json: bool,
-    **options: Any,
-) -> None:
+def create(connection: Connection, /, *, session_spec: Spec, as_json: bool, **options: Any) -> None:
     """Create a session and print its ID.
 
     Inside a run, the session is for that run's children.
     """
-    values = {**dict(env), **{variable: {"secret": name} for variable, name in secret}}
-    options["worktree"] = worktree
-    created = connection.client.create_session(agent, **omit_unset(env=values, labels=dict(label), **options))
+    created = connection.client.create_session(session_spec.pop("agent", None), **session_spec, **omit_unset(**options))
     if as_json:
         emit_json(created)
     else:

@@ -5,6 +5,7 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 from oah.core.documents.results import RunReport
 from oah.core.documents.scalars import RunStatus, Timestamp
 from oah.core.documents.system import Problem
+from oah.core.options import RunOptions
 
 
 class RunError(TypedDict):
@@ -103,7 +104,7 @@ _RunClass = TypedDict(
 )
 
 
-class Run(RunReceipt, _RunClass, RunReport):
+class Run(RunReceipt, _RunClass, RunReport, RunOptions):
     """One input to an agent, and the state of its execution."""
 
     workspace_id: Annotated[str, "ID of the workspace."]

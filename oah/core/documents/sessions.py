@@ -4,6 +4,7 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 from oah.core.documents.results import Usage
 from oah.core.documents.scalars import Timestamp
+from oah.core.options import SessionOptions
 
 
 class Worktree(TypedDict):
@@ -37,7 +38,7 @@ class WakeState(TypedDict):
     stopped: Annotated[str | None, "Why automatic wakes are disabled."]
 
 
-class Session(TypedDict):
+class Session(SessionOptions):
     """A conversation with one agent. Its runs execute one at a time."""
 
     id: Annotated[str, "ID of the session."]

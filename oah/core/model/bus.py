@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 ENVELOPE_VERSION = 1
 MAX_PAYLOAD_BYTES = 128 * 1024
@@ -105,6 +105,10 @@ class Envelope(NamedTuple):
     error_message: str | None = None
     truncated: bool = False
     version: int = ENVELOPE_VERSION
+    session: dict[str, Any] | None = None
+    """Fields of the session that a request to an agent opens."""
+    run: dict[str, Any] | None = None
+    """Fields of the run that a request to an agent starts."""
 
     def is_expired(self, now: int) -> bool:
         """Return whether the deadline has passed."""

@@ -12,6 +12,7 @@ from oah.core.model.home import SessionHome
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.record import record
 from oah.core.model.report import EMPTY_REPORT, RunReport
+from oah.core.options import RunOptions
 
 
 class RunStatus(StrEnum):
@@ -206,6 +207,7 @@ class Run:
     heartbeat_at: datetime | None = None
     """The owner row's ``seen_at`` while the run is active."""
     report: RunReport = EMPTY_REPORT
+    options: RunOptions = field(default_factory=RunOptions)
 
     @property
     def allows_command(self) -> bool:

@@ -15,6 +15,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 from oah.core.model.record import record
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.options import SessionOptions
 
 EnvValue = str | Mapping[str, str]
 """A literal environment value, or a `{"secret": NAME}` reference that only workers resolve."""
@@ -97,3 +98,4 @@ class Session:
     """Total usage of the session's runs."""
     has_uploads: bool = False
     """Whether SQL holds uploaded files for the session."""
+    options: SessionOptions = field(default_factory=SessionOptions)

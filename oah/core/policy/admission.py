@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -101,6 +101,12 @@ def validate_document(value: Mapping[str, Any], *, field_name: str, rules: Rules
     if size > rules.document_bytes:
         raise PayloadTooLarge(f"{field_name} has about {size} bytes, the limit is {rules.document_bytes}")
     return value
+
+
+def validate_options(options: Mapping[str, Any], rules: Rules) -> None:
+    """Check that each option of a session or run can be stored. Raises `InvalidRequest` or `PayloadTooLarge`."""
+    for name, value in options.items():
+        validate_document(value, field_name=name, rules=replace(rules, document_bytes=rules.input_bytes))
 
 
 def _validate_and_measure(value: Any, field_name: str, depth: int) -> int:

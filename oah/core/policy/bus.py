@@ -2,6 +2,9 @@
 
 A frame is one line: an optional `SIGNER.SIGNATURE ` prefix, then the envelope as JSON. A broker entry holds up to
 `BATCH_SIZE` frames, so that a batch is published atomically and in order.
+
+Receivers ignore unknown fields, so a 0.2.0 relay would run a request without its `session` and `run`. Such a request
+therefore nests these with its capability and payload under `agent_request`, which makes that relay reject it.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from oah.core.model.bus import BATCH_SIZE, ENVELOPE_VERSION, MAX_PAYLOAD_BYTES, Envelope, MessageKind, ResponseStatus
-from oah.core.policy.admission import validate_text
+from oah.core.policy.admission import Rules, validate_options, validate_text
 from oah.errors import InvalidRequest
 
 SIGNER_ID_LENGTH = 16
@@ -36,6 +39,7 @@ _FORMATS = {
     "error_code": _TOKEN,
 }
 _OPTIONAL = frozenset({"workspace", "run_id", "error_code", "error_message", "deadline"})
+_AGENT_REQUEST_FIELDS = ("capability", "payload", "session", "run")
 _SIGNATURE = re.compile(rb"([0-9a-f]{16})\.([0-9a-f]{64}) ")
 _TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}")
 _encode_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
@@ -99,7 +103,17 @@ def validate_envelope(envelope: Envelope) -> Envelope:
         value = getattr(envelope, name)
         if not (0 <= value <= MAX_TIMESTAMP if type(value) is int else value is None and name in _OPTIONAL):
             raise InvalidRequest(f"{name} must be a timestamp between 1970 and 9999", code="invalid_envelope")
+    if envelope.session is not None or envelope.run is not None:
+        _validate_specs(envelope)
     return envelope
+
+
+def _validate_specs(envelope: Envelope) -> None:
+    specs = (envelope.session, envelope.run)
+    if not all(isinstance(spec, dict | None) for spec in specs):
+        raise InvalidRequest("session and run must be objects", code="invalid_envelope")
+    validate_options({"session": envelope.session, "run": envelope.run}, Rules())
+    validate_text(_encode_json(specs), field_name="the JSON of session and run", limit=MAX_PAYLOAD_BYTES)
 
 
 def extract_trace_id(value: str) -> str:
@@ -110,7 +124,11 @@ def extract_trace_id(value: str) -> str:
 
 def encode_frame(envelope: Envelope, signer: Signer | None = None) -> bytes:
     """Serialize an envelope, signed if there is a signer."""
-    body = _encode_json({name: value for name, value in envelope._asdict().items() if value is not None}).encode()
+    fields = {name: value for name, value in envelope._asdict().items() if value is not None}
+    if envelope.session or envelope.run:
+        nested = {name: fields.pop(name) for name in _AGENT_REQUEST_FIELDS if name in fields}
+        fields.update(capability="upgrade-the-relay", agent_request=nested)
+    body = _encode_json(fields).encode()
     return body if signer is None else f"{signer.id}.{signer.sign(body)} ".encode() + body
 
 
@@ -137,6 +155,10 @@ def _parse_envelope(body: bytes) -> Envelope:
     if (version := fields.get("version")) != ENVELOPE_VERSION:
         message = f"unsupported envelope version {version!a:.20}: expected {ENVELOPE_VERSION}"
         raise InvalidRequest(message, code="unsupported_version")
+    nested = fields.get("agent_request")
+    fields.update(session=None, run=None)
+    if isinstance(nested, dict):
+        fields.update({name: nested[name] for name in _AGENT_REQUEST_FIELDS if name in nested})
     kind = MessageKind(fields.get("kind", ""))
     status = ResponseStatus(fields.get("status", "")) if kind is MessageKind.RESPONSE else None
     fields.update(kind=kind, status=status, truncated=fields.get("truncated") is True)
@@ -167,6 +189,8 @@ def build_response(
         kind=MessageKind.RESPONSE,
         source=source,
         deadline=None,
+        session=None,
+        run=None,
         status=status,
         payload=payload,
         truncated=truncated or len(payload) < len(output),

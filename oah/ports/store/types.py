@@ -24,6 +24,7 @@ from oah.core.model.run import (
     StopReason,
 )
 from oah.core.model.session import HoldReason, Session
+from oah.core.options import RunOptions
 from oah.ports.store.children import ParentAttempt
 from oah.ports.store.pauses import SessionPaused
 
@@ -69,6 +70,7 @@ class NewRun:
     by: str = ""
     """The submitting actor, also recorded on any resulting stop request."""
     parent: ParentAttempt | None = None  # set when an agent submits a child run
+    options: RunOptions = field(default_factory=RunOptions)
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -22,7 +23,9 @@ from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.session import Session
 from oah.core.policy import admission
 from oah.core.policy.bus import Signer, build_expiry, build_response, encode_frame
-from oah.errors import LeaseError, NotFound, OahError, RequestError, Unauthorized, Unavailable
+from oah.core.specs.run import BusRun
+from oah.core.specs.session import BusSession
+from oah.errors import Conflict, LeaseError, NotFound, OahError, RequestError, Unauthorized, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.bus import Arrival, Completion, EndedRun, Inbox, InboxMessage, Outgoing, RouteKey
@@ -37,6 +40,7 @@ ACTOR = "bus"
 SCAN_PAUSE_FACTOR = 20
 """After a scan for ended runs that did not fill a batch, wait this many times its duration."""
 MAX_SCAN_PAUSE_SECONDS = 1.0
+_NO_SESSION = SessionId("")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -93,59 +97,98 @@ class AgentRuntime:
     def _start(self, requests: Sequence[InboxMessage]) -> None:
         now = to_microseconds(self.clock.now())
         cancelled = {message.key for message in self._find_related(requests, MessageKind.CANCEL)}
-        session_ids = self._open_sessions({_route_key(request) for request in requests})
-        runs, answers = [], []
+        live, answers = [], []
         for request in requests:
             if request.key in cancelled:
                 answers.append(self._answer_cancelled(request))
             elif request.envelope.is_expired(now):
                 answers.append(self._answer(request, build_expiry(request.envelope, source=AGENTS)))
             else:
-                try:
-                    runs.append((request, self._prepare_run(request, session_ids[_route_key(request)])))
-                except RequestError as error:
-                    answers.append(self._reject(request, error))
+                live.append(request)
+        runs, rejections = self._prepare_runs(live)
+        answers += rejections
         accepted, refused = self.store.bus.start_runs(runs, self.limits)
         with suppress(Unavailable, LeaseError):  # The controller enqueues committed runs that Redis has missed.
             if epoch := submit.enqueue_accepted(self.broker, self.store, self.epoch(), accepted):
                 self.store.submissions.mark_enqueued([each.run.id for each in accepted if not each.replayed], epoch)
         self.inbox.complete([*answers, *(self._reject(request, error) for request, error in refused)])
 
-    def _open_sessions(self, routes: set[RouteKey]) -> dict[RouteKey, SessionId]:
-        found = self.store.bus.find_sessions(routes)
-        if missing := routes - found.keys():
-            found |= self.store.bus.create_sessions({key: self._prepare_session(key) for key in missing})
-        return found
+    def _prepare_runs(
+        self, requests: Sequence[InboxMessage]
+    ) -> tuple[list[tuple[InboxMessage, NewRun]], list[Completion]]:
+        """Return the runs of valid requests and the answers to the others. Only a valid request opens a session."""
+        session_ids = self.store.bus.find_sessions({_route_key(request) for request in requests})
+        proposed: dict[RouteKey, Session] = {}
+        valid, runs, rejections = [], [], []
+        for request in requests:
+            key, session = _route_key(request), None
+            try:
+                run = self._prepare_run(request, session_ids.get(key, _NO_SESSION))
+                if request.envelope.session or not (key in session_ids or key in proposed):
+                    session = self._prepare_session(request)
+            except RequestError as error:
+                rejections.append(self._reject(request, error))
+                continue
+            if session is not None and key not in session_ids:
+                proposed.setdefault(key, session)
+            valid.append((request, session, run))
+        if proposed:
+            session_ids |= self.store.bus.create_sessions(proposed)
+        for request, session, run in valid:
+            session_id = session_ids[_route_key(request)]
+            if session is not None and (conflict := self._find_conflict(request.envelope, session, session_id)):
+                rejections.append(self._reject(request, conflict))
+            else:
+                runs.append((request, run if run.session_id == session_id else replace(run, session_id=session_id)))
+        return runs, rejections
 
-    def _prepare_session(self, key: RouteKey) -> Session:
-        request = sessions.SessionRequest(
-            agent=key.capability,
-            workspace_id=WorkspaceId(key.workspace),
-            pool=self.pool,
-            title=key.route[: self.rules.title_bytes // 4],
-            labels={"bus.route": key.route},
-        )
-        known = frozenset({key.capability})  # The relay has checked it.
+    def _find_conflict(self, envelope: Envelope, requested: Session, session_id: SessionId) -> Conflict | None:
+        """Return an error if the route's session would execute the request with other settings than it names."""
+        if requested.id == session_id or not envelope.session:
+            return None
+        wanted, actual = _settings(requested), _settings(self.store.sessions.get_session(session_id, None))
+        if names := [name for name in envelope.session if wanted.get(name) != actual.get(name)]:
+            message = f"the route's session {session_id} differs in {', '.join(names)}: close it or use another route"
+            return Conflict(message, code="session_conflict")
+        return None
+
+    def _prepare_session(self, message: InboxMessage) -> Session:
+        envelope = message.envelope
+        spec = BusSession.parse(envelope.session or {}, "session")
+        fields = {
+            "agent": envelope.capability,  # The relay has checked it.
+            "pool": spec.pool or self.pool,
+            "title": spec.title or envelope.route[: self.rules.title_bytes // 4],
+            "labels": {**spec.labels, "bus.route": envelope.route},
+        }
+        spec, workspace = spec.model_copy(update=fields), WorkspaceId(message.workspace)
         return sessions.prepare(
-            self.store.access, self.clock, self.ids, request, agents=lambda: known, rules=self.rules
+            self.store.access, self.clock, self.ids, spec, workspace_id=workspace, agents=None, rules=self.rules
         )
 
     def _prepare_run(self, message: InboxMessage, session_id: SessionId) -> NewRun:
         envelope = message.envelope
-        request = submit.SubmitRequest(
-            session_id=session_id,
-            input=envelope.payload,
-            deadline=None if envelope.deadline is None else from_microseconds(envelope.deadline),
-            metadata={"bus_request_id": envelope.correlation_id, "trace_id": envelope.trace_id},
-        )
-        workspace = WorkspaceId(message.workspace)
+        spec = BusRun.parse(envelope.run or {}, "run")
+        fields = {
+            "input": envelope.payload,
+            "deadline": None if envelope.deadline is None else from_microseconds(envelope.deadline),
+            "metadata": {**spec.metadata, "bus_request_id": envelope.correlation_id, "trace_id": envelope.trace_id},
+        }
         run = submit.prepare(
-            self.store.runs, self.clock, self.ids, request, workspace_id=workspace, rules=self.rules, by=ACTOR
+            self.store.runs,
+            self.clock,
+            self.ids,
+            spec.model_copy(update=fields),
+            session_id=session_id,
+            workspace_id=WorkspaceId(message.workspace),
+            rules=self.rules,
+            by=ACTOR,
         )
         if envelope.idempotency_key == envelope.correlation_id:
             return run
         # An explicit key also matches a request from another caller of the workspace, which has another id.
-        request_hash = hashlib.sha256(envelope.payload.encode()).hexdigest()
+        content = envelope.payload + (f"\0{json.dumps(envelope.run, sort_keys=True)}" if envelope.run else "")
+        request_hash = hashlib.sha256(content.encode()).hexdigest()
         return replace(run, idempotency_key=f"bus {envelope.idempotency_key}", request_hash=request_hash)
 
     def _answer_ended(self) -> bool:
@@ -169,6 +212,12 @@ class AgentRuntime:
 
     def _answer(self, request: InboxMessage, response: Envelope) -> Completion:
         return Completion(request, Outgoing(RESPONSE_STREAM, response, encode_frame(response, self.signer())))
+
+
+def _settings(session: Session) -> dict[str, object]:
+    """Return the fields that affect execution, unlike the title, labels and metadata."""
+    columns = {name: getattr(session, name) for name in ("cwd", "worktree", "env", "wake")}
+    return {**session.options, **columns, "pool": session.lane.pool}
 
 
 def _route_key(request: InboxMessage) -> RouteKey:

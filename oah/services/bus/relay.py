@@ -114,6 +114,9 @@ class _Batch:
                 f"capability '{envelope.capability}' is neither an agent profile nor served by a registered runtime"
             )
             return _refuse(delivery, workspace, NotFound(reason, code="unknown_capability"))
+        if target != AGENTS and (envelope.session or envelope.run):
+            reason = f"session and run apply only to agents, and '{envelope.capability}' is served by a custom runtime"
+            return _refuse(delivery, workspace, InvalidRequest(reason))
         # The built-in runtime passes the deadline on to the run.
         deadline = None if target == AGENTS else envelope.deadline
         return self._forward(delivery, workspace, target)._replace(open=True, deadline=deadline)

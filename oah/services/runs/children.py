@@ -14,12 +14,13 @@ from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Run
 from oah.core.model.session import Session
 from oah.core.policy import admission, children
+from oah.core.specs.run import RunSpec
+from oah.core.specs.session import SessionSpec
 from oah.errors import NotFound
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import RunFence, RunStore, Store
 from oah.services.runs import sessions
-from oah.services.runs.submit import SubmitRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,20 +64,21 @@ class ParentScope:
             raise NotFound(f"session {session_id} not found")
         return session
 
-    def prepare_submit(self, asked: SubmitRequest) -> SubmitRequest:
-        """Validate a child submit and scope its idempotency key to this run.
+    def prepare_submit(self, spec: RunSpec, session_id: SessionId, key: str | None) -> tuple[RunSpec, str | None]:
+        """Validate a child submit. Return it with this run as its parent, and a key scoped to this run.
 
         Raises `Forbidden`, `NotFound`, `InvalidRequest` or `Conflict` (`own_session`).
         """
-        children.resolve_parent(asked.parent_run_id, self.fence.run_id)
-        children.validate_child_run(asked.run_class, asked.on_busy)
-        self._get_accessible_session(asked.session_id)
-        key = admission.validate_idempotency_key(asked.idempotency_key)
-        return replace(asked, idempotency_key=None if key is None else _scope_idempotency_key(self.fence.run_id, key))
+        parent = children.resolve_parent(RunId(spec.parent_run_id) if spec.parent_run_id else None, self.fence.run_id)
+        spec = spec.model_copy(update={"parent_run_id": parent})
+        children.validate_child_run(spec.effective_class, spec.on_busy)
+        self._get_accessible_session(session_id)
+        key = admission.validate_idempotency_key(key)
+        return spec, None if key is None else _scope_idempotency_key(parent, key)
 
     def create_session(
         self,
-        asked: sessions.SessionRequest,
+        spec: SessionSpec,
         key: str | None,
         *,
         clock: Clock,
@@ -88,11 +90,14 @@ class ParentScope:
 
         Raises `Forbidden`, or any error from validating and storing the session.
         """
-        if asked.workspace_id != self.workspace_id:
-            raise NotFound(f"workspace '{asked.workspace_id[:80]}' not found")
-        session = sessions.prepare(self.store.access, clock, ids, asked, agents=agents, rules=rules)
-        self.rules.reach.check(session.lane, self.own.lane)
-        children.validate_child_session(asked.env, asked.worktree, self.own, wake=asked.wake)
+        lane = self.own.lane
+        spec = spec.model_copy(update={"agent": spec.agent or lane.profile, "pool": spec.pool or lane.pool})
+        session = sessions.prepare(
+            self.store.access, clock, ids, spec, workspace_id=self.workspace_id, agents=agents, rules=rules
+        )
+        self.rules.reach.check(session.lane, lane)
+        worktree = None if spec.worktree is None else session.worktree
+        children.validate_child_session(session.env, worktree, self.own, wake=spec.wake)
         if session.worktree is not None and not children.has_repository(session.worktree, self.own):
             session = replace(session, worktree=None)  # drop the workspace's default worktree
         session = replace(session, parent_run_id=self.fence.run_id)

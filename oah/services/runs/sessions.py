@@ -6,15 +6,15 @@ import contextlib
 import hashlib
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
 from typing import Any
 
 from oah.core.model.home import Worktree, is_valid_git_ref
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
-from oah.core.model.session import EnvValue, HoldReason, Session, SessionState
+from oah.core.model.session import HoldReason, Session, SessionState
 from oah.core.policy import admission
+from oah.core.specs.session import SessionSpec
 from oah.errors import InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker, HoldRequest
 from oah.ports.clock import Clock, Ids
@@ -24,22 +24,6 @@ from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unh
 from oah.services.runs.cancel import announce
 
 DEFAULT_POOL = "default"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SessionRequest:
-    """An unvalidated request to create a session."""
-
-    agent: str
-    workspace_id: WorkspaceId
-    pool: str = DEFAULT_POOL
-    title: str | None = None
-    cwd: str | None = None
-    worktree: Worktree | None = None
-    env: Mapping[str, EnvValue] = field(default_factory=dict)
-    labels: Mapping[str, str] = field(default_factory=dict)
-    metadata: Mapping[str, Any] = field(default_factory=dict)
-    wake: WakeMode = WakeMode.LAZY
 
 
 def save(store: SessionStore, session: Session, key: str | None, request: Mapping[str, Any]) -> Session:
@@ -58,55 +42,50 @@ def prepare(
     store: AccessStore,
     clock: Clock,
     ids: Ids,
-    asked: SessionRequest,
+    spec: SessionSpec,
     *,
-    agents: Callable[[], frozenset[str]],
+    workspace_id: WorkspaceId,
+    agents: Callable[[], frozenset[str]] | None,
     rules: admission.Rules,
 ) -> Session:
-    """Validate a request and build an unsaved session.
+    """Validate a specification and build an unsaved session. `agents` returns the known profiles; None allows any.
 
-    Reads SQL only for the workspace's default worktree. Raises `InvalidRequest` (`unknown_agent`), `PayloadTooLarge`,
-    or `NotFound` for an unknown workspace.
+    Raises `InvalidRequest` (`unknown_agent`), `PayloadTooLarge`, or `NotFound` for an unknown workspace.
     """
-    lane, changes = validate_request(asked, agents=agents, rules=rules)
-    worktree = asked.worktree
-    if worktree is None and asked.cwd is None:
-        worktree = store.get_workspace(asked.workspace_id).worktree
+    lane = _resolve_lane(spec, agents)
+    fields = {"title": spec.title, "cwd": spec.cwd, "labels": spec.labels, "metadata": spec.metadata}
+    options = spec.options
+    admission.validate_options(options, rules)
+    worktree = None
+    if spec.worktree is not None:
+        if spec.cwd is not None:
+            raise InvalidRequest("specify either cwd or worktree, not both")
+        worktree = Worktree(repo=spec.worktree.repo, ref=spec.worktree.ref)
+        check_worktree(worktree)
+    elif spec.cwd is None:
+        worktree = store.get_workspace(workspace_id).worktree
     return Session(
         id=SessionId(ids.new("ses")),
-        workspace_id=asked.workspace_id,
+        workspace_id=workspace_id,
         lane=lane,
         state=SessionState.OPEN,
         created_at=clock.now(),
-        wake=asked.wake,
+        wake=spec.wake,
         worktree=worktree,
-        **changes,
+        options=options,
+        **validate_fields({**fields, "env": spec.environment}, rules),
     )
 
 
-def validate_request(
-    asked: SessionRequest, *, agents: Callable[[], frozenset[str]], rules: admission.Rules
-) -> tuple[Lane, dict[str, Any]]:
-    """Validate a request and return its lane and user-supplied fields. Raises the same errors as `prepare`."""
-    lane = Lane(
-        admission.validate_name(asked.pool, field_name="pool"), admission.validate_name(asked.agent, field_name="agent")
-    )
-    known = agents()
-    if lane.profile not in known:
-        raise InvalidRequest(
-            f"unknown agent '{lane.profile}'",
-            code="unknown_agent",
-            hint=f"known: {', '.join(sorted(known)) or '-'}",
-        )
-    changes = validate_fields(
-        {"title": asked.title, "cwd": asked.cwd, "env": asked.env, "labels": asked.labels, "metadata": asked.metadata},
-        rules,
-    )
-    if asked.worktree is not None:
-        if asked.cwd is not None:
-            raise InvalidRequest("specify either cwd or worktree, not both")
-        check_worktree(asked.worktree)
-    return lane, changes
+def _resolve_lane(spec: SessionSpec, agents: Callable[[], frozenset[str]] | None) -> Lane:
+    if spec.agent is None:
+        raise InvalidRequest("'agent' is required", hint="GET /v1/agents lists the available profiles")
+    pool = admission.validate_name(spec.pool or DEFAULT_POOL, field_name="pool")
+    agent = admission.validate_name(spec.agent, field_name="agent")
+    if agents is not None and agent not in (known := agents()):
+        hint = f"known: {', '.join(sorted(known)) or '-'}"
+        raise InvalidRequest(f"unknown agent '{agent}'", code="unknown_agent", hint=hint)
+    return Lane(pool, agent)
 
 
 def check_worktree(worktree: Worktree) -> None:

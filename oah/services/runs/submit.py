@@ -8,15 +8,13 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import KW_ONLY, field
-from datetime import datetime
 from typing import Any
 
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
-from oah.core.model.record import record
 from oah.core.model.retry_schema import parse_retry_options
-from oah.core.model.run import COMMAND_METADATA_KEY, OnBusy, OrderMode, RunClass
+from oah.core.model.run import COMMAND_METADATA_KEY, OnBusy
 from oah.core.policy import admission
+from oah.core.specs.run import RecoveryBody, RunSpec
 from oah.errors import EpochMismatch, InvalidRequest, RequestError
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
@@ -26,45 +24,19 @@ from oah.services.dispatch.placement import SessionPlacement
 from oah.services.dispatch.relay import build_enqueue_entry
 
 _CANONICAL_JSON = json.JSONEncoder(sort_keys=True, separators=(",", ":"))
-
-
-@record
-class SubmitRequest:
-    """An unvalidated request to submit a run."""
-
-    _: KW_ONLY
-    session_id: SessionId
-    input: str
-    run_class: RunClass = RunClass.INTERACTIVE
-    delay_seconds: float | None = None
-    run_at: datetime | None = None
-    timeout_seconds: float | None = None
-    deadline: datetime | None = None
-    start_timeout_seconds: float | None = None
-    idle_timeout_seconds: float | None = None
-    step_timeout_seconds: float | None = None
-    max_retries: int | None = None
-    retry: Mapping[str, Any] | None = None
-    recovery_strategy: str | None = None
-    recovery_max_attempts: int | None = None
-    order: OrderMode = OrderMode.STRICT
-    priority: int = 0
-    on_busy: OnBusy = OnBusy.ENQUEUE
-    parent_run_id: RunId | None = None
-    command: bool = False
-    """Whether the agent may interpret the input as one of its own commands."""
-    metadata: Mapping[str, Any] = field(default_factory=dict)
-    idempotency_key: str | None = None
+_NO_RECOVERY = RecoveryBody()
 
 
 def prepare(
     store: RunStore,
     clock: Clock,
     ids: Ids,
-    asked: SubmitRequest,
+    spec: RunSpec,
     *,
+    session_id: SessionId,
     workspace_id: WorkspaceId,
     rules: admission.Rules,
+    idempotency_key: str | None = None,
     by: str = "",
     parent: ParentAttempt | None = None,
 ) -> NewRun:
@@ -73,98 +45,109 @@ def prepare(
     `parent` identifies the submitting attempt for a child run. SQL is read only to check that a parent run is in the
     same workspace. Raises `InvalidRequest`, `PayloadTooLarge` or `NotFound`.
     """
-    _validate_on_busy(asked)
-    delay = admission.validate_duration(asked.delay_seconds, field_name="delay_seconds", rules=rules, zero=True)
-    if delay is not None and asked.run_at is not None:
+    _validate_on_busy(spec)
+    delay = admission.validate_duration(spec.delay_seconds, field_name="delay_seconds", rules=rules, zero=True)
+    if delay is not None and spec.run_at is not None:
         raise InvalidRequest("delay_seconds and run_at are mutually exclusive")
-    if asked.max_retries is not None and not 0 <= asked.max_retries <= rules.retries:
+    if spec.max_retries is not None and not 0 <= spec.max_retries <= rules.retries:
         raise InvalidRequest(f"max_retries must be 0 to {rules.retries}")
-    if asked.retry:
-        parse_retry_options(asked.retry)
-    text = admission.validate_run_input(asked.input, rules)
+    retry, recovery, options = _dump_retry(spec), spec.recovery or _NO_RECOVERY, spec.options
+    if retry:
+        parse_retry_options(retry)
+    admission.validate_options(options, rules)
+    text = admission.validate_run_input(spec.input, rules)
     now = clock.now()
-    if asked.parent_run_id is not None:
-        store.get_run(asked.parent_run_id, workspace_id)
-    key = admission.validate_idempotency_key(asked.idempotency_key)
+    parent_run_id = None
+    if spec.parent_run_id is not None:
+        admission.validate_text(spec.parent_run_id, field_name="parent_run_id", limit=rules.title_bytes)
+        parent_run_id = store.get_run(RunId(spec.parent_run_id), workspace_id).id
+    key = admission.validate_idempotency_key(idempotency_key)
     return NewRun(
         id=RunId(ids.new("run")),
         workspace_id=workspace_id,
-        session_id=asked.session_id,
+        session_id=session_id,
         input=text,
-        run_class=asked.run_class,
+        run_class=spec.effective_class,
         delay=delay or None,
-        due_at=admission.validate_timestamp(asked.run_at, field_name="run_at", now=now, rules=rules),
-        timeout=admission.validate_duration(asked.timeout_seconds, field_name="timeout_seconds", rules=rules),
-        deadline_at=admission.validate_timestamp(asked.deadline, field_name="deadline", now=now, rules=rules),
-        max_retries=asked.max_retries,
-        parent_run_id=asked.parent_run_id,
-        order_mode=asked.order,
-        priority=admission.validate_priority(asked.priority),
+        due_at=admission.validate_timestamp(spec.run_at, field_name="run_at", now=now, rules=rules),
+        timeout=admission.validate_duration(spec.timeout_seconds, field_name="timeout_seconds", rules=rules),
+        deadline_at=admission.validate_timestamp(spec.deadline, field_name="deadline", now=now, rules=rules),
+        max_retries=spec.max_retries,
+        parent_run_id=parent_run_id,
+        order_mode=spec.order,
+        priority=admission.validate_priority(spec.priority),
         start_timeout=admission.validate_duration(
-            asked.start_timeout_seconds, field_name="start_timeout_seconds", rules=rules
+            spec.start_timeout_seconds, field_name="start_timeout_seconds", rules=rules
         ),
         idle_timeout=admission.validate_duration(
-            asked.idle_timeout_seconds, field_name="idle_timeout_seconds", rules=rules
+            spec.idle_timeout_seconds, field_name="idle_timeout_seconds", rules=rules
         ),
         step_timeout=admission.validate_duration(
-            asked.step_timeout_seconds, field_name="step_timeout_seconds", rules=rules
+            spec.step_timeout_seconds, field_name="step_timeout_seconds", rules=rules
         ),
-        retry=asked.retry,
-        recovery_strategy=asked.recovery_strategy,
-        recovery_max_attempts=asked.recovery_max_attempts,
-        metadata=_build_metadata(asked, rules),
+        retry=retry,
+        options=options,
+        recovery_strategy=recovery.strategy,
+        recovery_max_attempts=recovery.max_attempts,
+        metadata=_build_metadata(spec, rules),
         idempotency_key=key,
-        request_hash=fingerprint(asked) if key else None,
-        on_busy=asked.on_busy,
+        request_hash=fingerprint(spec, session_id) if key else None,
+        on_busy=spec.on_busy,
         by=by,
         parent=parent,
     )
 
 
-def _build_metadata(asked: SubmitRequest, rules: admission.Rules) -> Mapping[str, Any]:
+def _dump_retry(spec: RunSpec) -> dict[str, Any] | None:
+    return None if spec.retry is None else spec.retry.model_dump(exclude_none=True)
+
+
+def _build_metadata(spec: RunSpec, rules: admission.Rules) -> Mapping[str, Any]:
     """Validate metadata, rejecting the reserved key so that forwarded metadata cannot enable commands."""
-    if not (asked.metadata or asked.command):
+    if not (spec.metadata or spec.command):
         return {}
-    if COMMAND_METADATA_KEY in asked.metadata:
+    if COMMAND_METADATA_KEY in spec.metadata:
         raise InvalidRequest(f"metadata key {COMMAND_METADATA_KEY!r} is reserved", hint="set command: true instead")
-    own = {COMMAND_METADATA_KEY: True} if asked.command else {}
-    return admission.validate_document({**asked.metadata, **own}, field_name="metadata", rules=rules)
+    own = {COMMAND_METADATA_KEY: True} if spec.command else {}
+    return admission.validate_document({**spec.metadata, **own}, field_name="metadata", rules=rules)
 
 
-def _validate_on_busy(asked: SubmitRequest) -> None:
-    if asked.command and asked.on_busy is OnBusy.STEER:
+def _validate_on_busy(spec: RunSpec) -> None:
+    if spec.command and spec.on_busy is OnBusy.STEER:
         raise InvalidRequest("on_busy=steer cannot be combined with command")
-    immediate = asked.on_busy.stops_active_run or asked.on_busy is OnBusy.STEER
-    if immediate and (asked.delay_seconds is not None or asked.run_at is not None):
+    immediate = spec.on_busy.stops_active_run or spec.on_busy is OnBusy.STEER
+    if immediate and (spec.delay_seconds is not None or spec.run_at is not None):
         raise InvalidRequest(
-            f"on_busy={asked.on_busy} takes effect immediately and cannot be combined with delay_seconds or run_at"
+            f"on_busy={spec.on_busy} takes effect immediately and cannot be combined with delay_seconds or run_at"
         )
-    if asked.on_busy is OnBusy.STEER:
-        admission.validate_typed_text(asked.input)
+    if spec.on_busy is OnBusy.STEER:
+        admission.validate_typed_text(spec.input)
 
 
-def fingerprint(asked: SubmitRequest) -> str:
-    """Hash a request for idempotency checks. Equal requests give the same hash in any process."""
+def fingerprint(spec: RunSpec, session_id: SessionId) -> str:
+    """Hash a request for idempotency checks. Equal requests give the same hash in any process and release."""
+    recovery = spec.recovery or _NO_RECOVERY
     body = {
-        "session": asked.session_id,
-        "input": asked.input,
-        "class": asked.run_class,
-        "delay": asked.delay_seconds,
-        "run_at": asked.run_at and asked.run_at.isoformat(),
-        "timeout": asked.timeout_seconds,
-        "deadline": asked.deadline and asked.deadline.isoformat(),
-        "start_timeout": asked.start_timeout_seconds,
-        "idle_timeout": asked.idle_timeout_seconds,
-        "step_timeout": asked.step_timeout_seconds,
-        "max_retries": asked.max_retries,
-        "retry": asked.retry,
-        "recovery": [asked.recovery_strategy, asked.recovery_max_attempts],
-        "order": asked.order,
-        "on_busy": asked.on_busy,
-        "parent": asked.parent_run_id,
-        "metadata": asked.metadata,
-        **({"command": True} if asked.command else {}),
-        **({"priority": asked.priority} if asked.priority else {}),
+        **spec.options,
+        "session": session_id,
+        "input": spec.input,
+        "class": spec.effective_class,
+        "delay": spec.delay_seconds,
+        "run_at": spec.run_at and spec.run_at.isoformat(),
+        "timeout": spec.timeout_seconds,
+        "deadline": spec.deadline and spec.deadline.isoformat(),
+        "start_timeout": spec.start_timeout_seconds,
+        "idle_timeout": spec.idle_timeout_seconds,
+        "step_timeout": spec.step_timeout_seconds,
+        "max_retries": spec.max_retries,
+        "retry": _dump_retry(spec),
+        "recovery": [recovery.strategy, recovery.max_attempts],
+        "order": spec.order,
+        "on_busy": spec.on_busy,
+        "parent": spec.parent_run_id,
+        "metadata": spec.metadata,
+        **({"command": True} if spec.command else {}),
+        **({"priority": spec.priority} if spec.priority else {}),
     }
     return hashlib.sha256(_CANONICAL_JSON.encode(body).encode()).hexdigest()
 

@@ -10,27 +10,20 @@ from itertools import count
 from typing import Any
 
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
-from oah.core.model.run import OnBusy, RunClass
 from oah.core.model.schedule import Firing, FiringOutcome, Overlap, Schedule
 from oah.core.model.session import Session, SessionState
 from oah.core.policy import admission
+from oah.core.specs.run import ScheduledRun
+from oah.core.specs.session import ScheduledSession
 from oah.errors import Conflict, InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.protocol import AcceptedRun, Store, SubmitLimits
+from oah.ports.store.protocol import AcceptedRun, NewRun, Store, SubmitLimits
 from oah.ports.store.schedules import CronTimes, DueRun, NewSchedule
 from oah.services.runs import sessions, submit
 
-RUN_FIELDS = frozenset(
-    {
-        "input", "class", "priority", "timeout_seconds", "start_timeout_seconds", "idle_timeout_seconds",
-        "step_timeout_seconds", "max_retries", "retry", "recovery", "command", "metadata",
-    }
-)  # fmt: skip
-SESSION_FIELDS = frozenset({"agent", "pool", "title", "cwd", "env", "labels", "metadata"})
 MAX_UPDATE_ATTEMPTS = 5
 """Maximum update attempts when the schedule changes concurrently."""
-_FIELD_ALIASES = {"class": "run_class"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,25 +55,25 @@ class ScheduleService:
     limits: SubmitLimits = field(default_factory=SubmitLimits)
     agents: Callable[[], frozenset[str]] | None = None
 
-    def create(self, asked: ScheduleRequest, *, by: str) -> Schedule:
+    def create(self, request: ScheduleRequest, *, by: str) -> Schedule:
         """Validate and store a schedule.
 
         Raises `InvalidRequest` (`invalid_cron`, `unknown_timezone`, `unknown_agent`), `PayloadTooLarge`, `NotFound` or
         `Conflict` (`name_taken`).
         """
-        self.times.validate(asked.cron, asked.timezone)
+        self.times.validate(request.cron, request.timezone)
         return self.store.schedules.create_schedule(
             NewSchedule(
                 id=self.ids.new("sch"),
-                workspace_id=asked.workspace_id,
-                name=admission.validate_name(asked.name, field_name="schedule"),
-                cron=asked.cron,
-                timezone=asked.timezone,
-                overlap=asked.overlap,
-                session_id=asked.session_id,
-                template=self._build_template(asked.workspace_id, asked.session_id, asked.session, asked.run),
-                paused=asked.paused,
-                next_at=self.times.next(asked.cron, asked.timezone, after=self.database_now()),
+                workspace_id=request.workspace_id,
+                name=admission.validate_name(request.name, field_name="schedule"),
+                cron=request.cron,
+                timezone=request.timezone,
+                overlap=request.overlap,
+                session_id=request.session_id,
+                template=self._build_template(request.workspace_id, request.session_id, request.session, request.run),
+                paused=request.paused,
+                next_at=self.times.next(request.cron, request.timezone, after=self.database_now()),
                 by=by,
             )
         )
@@ -122,21 +115,7 @@ class ScheduleService:
 
     def prepare_run(self, schedule: Schedule, fire_at: datetime, *, by: str) -> DueRun:
         """Prepare the run and any new session for a fire time. Raises `InvalidRequest` or `PayloadTooLarge`."""
-        try:
-            session = None if schedule.session_id is not None else self._prepare_session(schedule)
-            session_id = schedule.session_id if session is None else session.id
-            assert session_id is not None  # either stored or newly generated
-            run = submit.prepare(
-                self.store.runs,
-                self.clock,
-                self.ids,
-                _build_submit_request(schedule.template.get("run") or {}, session_id),
-                workspace_id=schedule.workspace_id,
-                rules=self.rules,
-                by=by,
-            )
-        except (TypeError, ValueError, LookupError, AttributeError) as error:  # saved by another release
-            raise InvalidRequest(f"the schedule's run or session is invalid: {error}") from error
+        session, run = self._prepare(schedule.template, schedule.workspace_id, schedule.session_id, by=by)
         return DueRun(fire_at=fire_at, run=run, session=session)
 
     def enqueue(self, accepted: AcceptedRun) -> None:
@@ -170,10 +149,34 @@ class ScheduleService:
         """Return the database's current time."""
         return datetime.fromtimestamp(self.store.now(), UTC)
 
-    def _prepare_session(self, schedule: Schedule) -> Session:
-        request = _build_session_request(schedule.template.get("session") or {}, schedule.workspace_id)
-        known = self.agents or (lambda: frozenset({request.agent}))
-        return sessions.prepare(self.store.access, self.clock, self.ids, request, agents=known, rules=self.rules)
+    def _prepare(
+        self, template: Mapping[str, Any], workspace_id: WorkspaceId, session_id: SessionId | None, *, by: str = ""
+    ) -> tuple[Session | None, NewRun]:
+        """Build the run of a template, and a session for it unless `session_id` names one."""
+        session = None
+        if session_id is None:
+            session_spec = ScheduledSession.parse(template.get("session"), "session")
+            session = sessions.prepare(
+                self.store.access,
+                self.clock,
+                self.ids,
+                session_spec,
+                workspace_id=workspace_id,
+                agents=self.agents,
+                rules=self.rules,
+            )
+            session_id = session.id
+        spec = ScheduledRun.parse(template.get("run"), "run")
+        return session, submit.prepare(
+            self.store.runs,
+            self.clock,
+            self.ids,
+            spec,
+            session_id=session_id,
+            workspace_id=workspace_id,
+            rules=self.rules,
+            by=by,
+        )
 
     def _build_template(
         self,
@@ -185,50 +188,11 @@ class ScheduleService:
         """Build the run and session template, validating it as if the schedule fired now."""
         if (session_id is None) == (session is None):
             raise InvalidRequest("a schedule needs exactly one of session_id and session (a template for new sessions)")
-        if unknown := (set(run) - RUN_FIELDS) | (set(session or {}) - SESSION_FIELDS):
-            raise InvalidRequest(f"unknown fields in the schedule's run or session: {', '.join(sorted(unknown))}")
-        if session_id is not None:
-            if self.store.sessions.get_session(session_id, workspace_id).state is not SessionState.OPEN:
-                raise Conflict(f"session {session_id} is closed and does not accept runs", code="session_closed")
-        else:
-            request = _build_session_request(session or {}, workspace_id)
-            sessions.validate_request(
-                request, agents=self.agents or (lambda: frozenset({request.agent})), rules=self.rules
-            )
-        submit.prepare(
-            self.store.runs,
-            self.clock,
-            self.ids,
-            _build_submit_request(run, session_id or SessionId("ses_none")),
-            workspace_id=workspace_id,
-            rules=self.rules,
-        )
-        return {"run": dict(run), **({} if session is None else {"session": dict(session)})}
-
-
-def _build_submit_request(run: Mapping[str, Any], session_id: SessionId) -> submit.SubmitRequest:
-    if "input" not in run:
-        raise InvalidRequest("a schedule's run needs an input")
-    values = {_FIELD_ALIASES.get(name, name): value for name, value in run.items() if name != "recovery"}
-    recovery = run.get("recovery") or {}
-    try:
-        if "run_class" in values:
-            values["run_class"] = RunClass(values["run_class"])
-        return submit.SubmitRequest(
-            session_id=session_id,
-            on_busy=OnBusy.ENQUEUE,
-            recovery_strategy=recovery.get("strategy"),
-            recovery_max_attempts=recovery.get("max_attempts"),
-            **values,
-        )
-    except (TypeError, ValueError) as error:
-        raise InvalidRequest(f"the schedule's run is invalid: {error}") from error
-
-
-def _build_session_request(session: Mapping[str, Any], workspace_id: WorkspaceId) -> sessions.SessionRequest:
-    if not session.get("agent"):
-        raise InvalidRequest("a schedule's session needs an agent")
-    try:
-        return sessions.SessionRequest(workspace_id=workspace_id, **session)
-    except TypeError as error:  # fields saved by a newer release
-        raise InvalidRequest(f"the schedule's session is invalid: {error}") from error
+        if (
+            session_id is not None
+            and self.store.sessions.get_session(session_id, workspace_id).state is not SessionState.OPEN
+        ):
+            raise Conflict(f"session {session_id} is closed and does not accept runs", code="session_closed")
+        template = {"run": dict(run), **({} if session is None else {"session": dict(session)})}
+        self._prepare(template, workspace_id, session_id)
+        return template

@@ -156,7 +156,12 @@ class BusRepository:
         with self._bus.locked(AGENTS) as (connection, timestamp):
             waiting = inbox.filter_unchanged(connection, [message for message, _ in requests])
             requests = [request for request in requests if request[0].row in waiting]
-            items = [BatchItem(run, encode_json("metadata", run.metadata)) for _, run in requests]
+            items = [
+                BatchItem(
+                    run, encode_json("metadata", run.metadata), encode_json("retry", run.retry) if run.retry else None
+                )
+                for _, run in requests
+            ]
             results = SubmitBatch(self._database.statements(connection), items, limits).run() if items else []
             for (message, _), result in zip(requests, results, strict=True):
                 if isinstance(result, AcceptedRun):

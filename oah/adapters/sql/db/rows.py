@@ -41,12 +41,12 @@ RUN_COLUMNS = (
     "parent_run_id", "worker_id", "claim_token", "cancel_requested_at", "cancel_requested_by", "result", "result_blob",
     "exit_code", "error_code", "error_message", "recovery", "recovery_state", "note", "metadata", "started_at",
     "ended_at", "order_mode", "start_by", "idle_timeout_ms", "step_timeout_ms", "retry", "recovery_strategy",
-    "recovery_max_attempts", "stop_reason", "voided", "kind", "priority", "report",
+    "recovery_max_attempts", "stop_reason", "voided", "kind", "priority", "report", "options",
 )  # fmt: skip
 SESSION_COLUMNS = (
     "id", "workspace_id", "pool", "agent", "state", "created_at", "queued_count", "event_seq", "holds", "session_ref",
     "home", "cwd", "env", "title", "labels", "metadata", "closed_at", "worktree", "wake", "wake_failures", "wake_after",
-    "wake_stopped", "wake_run_id", "unsettled", "parent_run_id", "usage", "has_uploads",
+    "wake_stopped", "wake_run_id", "unsettled", "parent_run_id", "usage", "has_uploads", "options",
 )  # fmt: skip
 WORKSPACE_COLUMNS = (
     "id", "name", "created_at", "weight", "max_active_runs", "max_queued_runs", "recovery_strategy",
@@ -113,7 +113,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         recoveries, failures, retries, timeout_ms, deadline, parent, worker, token, cancel_at, cancel_by, result, blob,
         exit_code, error_code, error_message, recovery, recovery_state, note, metadata, started, ended,
         order_mode, start_by, idle_ms, step_ms, retry, strategy, max_attempts, stop_reason, voided, kind, priority,
-        report,
+        report, options,
     ) = row  # fmt: skip
     return Run(
         id=RunId(run_id),
@@ -147,6 +147,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         note=note,
         metadata=decode_json(metadata),
         priority=priority,
+        options=decode_json(options or "{}"),
         report=report_from_dict(decode_json(report)),
         order_mode=OrderMode(order_mode),
         start_by=to_optional_datetime(start_by),
@@ -170,7 +171,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
     (
         session_id, workspace_id, pool, agent, state, created, queued_count, event_seq, holds, session_ref, home, cwd,
         env, title, labels, metadata, closed, worktree, wake, wake_failures, wake_after, wake_stopped, wake_run,
-        unsettled, parent, usage, has_uploads,
+        unsettled, parent, usage, has_uploads, options,
     ) = row  # fmt: skip
     return Session(
         id=SessionId(session_id),
@@ -198,6 +199,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
         unsettled=unsettled,
         usage=usage_from_dict(decode_json(usage)),
         has_uploads=bool(has_uploads),
+        options=decode_json(options or "{}"),
         parent_run_id=None if parent is None else RunId(parent),
     )
 

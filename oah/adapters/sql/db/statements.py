@@ -120,6 +120,7 @@ class RunRow(NamedTuple):
     data: str
     priority: int = 0
     front: bool = False
+    options: str | None = None
 
 
 class InsertedRun(NamedTuple):

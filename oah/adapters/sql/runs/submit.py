@@ -283,6 +283,7 @@ class SubmitBatch:
             data=json.dumps(data),
             priority=new.priority,
             front=new.on_busy.stops_active_run,
+            options=json.dumps(new.options) if len(new.options) else None,
         )
         if new.on_busy.stops_active_run:
             state.front -= 1
@@ -447,6 +448,7 @@ def _build_run(new: NewRun, row: RunRow, inserted: InsertedRun) -> Run:
         idle_timeout=new.idle_timeout,
         step_timeout=new.step_timeout,
         retry=new.retry,
+        options=new.options,
         recovery_strategy=new.recovery_strategy,
         recovery_max_attempts=new.recovery_max_attempts,
     )

@@ -123,6 +123,7 @@ sessions = Table(
     Column("usage", Json),
     # Whether session_uploads has rows for the session. Saves a query on every start.
     Column("has_uploads", Boolean, nullable=False, server_default=text("false")),
+    Column("options", Json),
     Index("ix_sessions_workspace_id_created_at", "workspace_id", "created_at"),
     # Used by retention.
     Index("ix_sessions_closed_at", "closed_at", postgresql_where=text(CLOSED), sqlite_where=text(CLOSED)),
@@ -192,6 +193,7 @@ runs = Table(
     Column("priority", SmallInteger, nullable=False, server_default="0"),
     # Usage, diff summary and result source. See `oah/core/model/report.py`.
     Column("report", Json),
+    Column("options", Json),
 )
 Index("ux_runs_active", runs.c.session_id, unique=True, postgresql_where=text(ACTIVE), sqlite_where=text(ACTIVE))
 Index(

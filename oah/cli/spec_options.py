@@ -1,0 +1,197 @@
+"""The options of a new session and a new run, shared by all commands that create one."""
+
+from __future__ import annotations
+
+import functools
+import json
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any
+
+import click
+
+from oah.cli.arguments import DIRECTORY, DURATION, FUTURE_TIME, IDENTIFIER, PAIR, SECRET, WORKTREE, Parsed
+
+Spec = dict[str, Any]
+"""The fields of a session or run, named as in the HTTP API."""
+
+_Callback = Callable[..., Any]
+
+CLASSES = ("interactive", "subagent", "background")
+STRATEGIES = ("fail", "requeue_running", "requeue_all")
+
+
+class SpecOption:
+    """An option that sets one field. Options that set the same object are merged.
+
+    Args:
+        flag: Name of the option.
+        field: Name of the field, with dots for a nested one.
+        description: Help text.
+        convert: Turns the parsed value into the field's value.
+        **attributes: Arguments of `click.option`.
+    """
+
+    def __init__(
+        self, flag: str, field: str, description: str, convert: Callable[[Any], Any] | None = None, **attributes: Any
+    ) -> None:
+        self.flag = flag
+        self.path = field.split(".")
+        self.parameter = "spec_" + flag.removeprefix("--").replace("-", "_")
+        self.decorate = click.option(flag, self.parameter, help=description, **attributes)
+        self._convert = convert
+
+    def to_spec(self, value: Any) -> Spec:
+        """Return the fields that the parsed value sets, which are none if the option was not given."""
+        if value is None or value is False or value == ():
+            return {}
+        spec = {self.path[-1]: self._convert(value) if self._convert else value}
+        for name in reversed(self.path[:-1]):
+            spec = {name: spec}
+        return spec
+
+
+def _parse_object(text: str) -> Spec:
+    value = json.loads(text)
+    if not isinstance(value, dict):
+        raise ValueError("expected a JSON object")
+    return value
+
+
+def _to_secret_references(pairs: Sequence[tuple[str, str]]) -> Spec:
+    return {variable: {"secret": name} for variable, name in pairs}
+
+
+_OBJECT = Parsed("json", _parse_object)
+
+SESSION_OPTIONS = (
+    SpecOption("--agent", "agent", "Agent profile. See `oah agent list`.", type=IDENTIFIER),
+    SpecOption("--pool", "pool", "Worker pool that serves the session.", type=IDENTIFIER),
+    SpecOption("--cwd", "cwd", "Working directory of the agent.", type=DIRECTORY),
+    SpecOption("--worktree", "worktree", "Work in a new git worktree of this repository on the worker.", type=WORKTREE),
+    SpecOption("--env", "env", "Environment variable for the agent. Repeatable.", dict, type=PAIR, multiple=True),
+    SpecOption(
+        "--secret",
+        "env",
+        "Set VARIABLE from a stored secret. Pass the secret's name, not its value. Repeatable.",
+        _to_secret_references,
+        type=SECRET,
+        multiple=True,
+    ),
+    SpecOption("--title", "title", "Title to show in listings."),
+    SpecOption(
+        "--label", "labels", "Label to filter sessions and runs by. Repeatable.", dict, type=PAIR, multiple=True
+    ),
+    SpecOption("--session-metadata", "metadata", "JSON object to store with the session.", type=_OBJECT),
+    SpecOption(
+        "--wake",
+        "wake",
+        "Whether a message starts the agent (eager) or waits for the next run (lazy).",
+        type=click.Choice(["eager", "lazy"]),
+    ),
+)
+
+RUN_OPTIONS = (
+    SpecOption("--timeout", "timeout_seconds", "Maximum duration of one attempt.", type=DURATION),
+    SpecOption("--start-timeout", "start_timeout_seconds", "Maximum wait before the first attempt.", type=DURATION),
+    SpecOption("--idle-timeout", "idle_timeout_seconds", "Maximum time without progress.", type=DURATION),
+    SpecOption("--step-timeout", "step_timeout_seconds", "Maximum duration of a tool or model call.", type=DURATION),
+    SpecOption("--deadline", "deadline", "Time by which the run must finish, including retries.", type=FUTURE_TIME),
+    SpecOption("--at", "run_at", "Earliest start, such as 2026-01-31T09:00 in local time.", type=FUTURE_TIME),
+    SpecOption("--delay", "delay_seconds", "Wait this long before starting the run.", type=DURATION),
+    SpecOption(
+        "--class",
+        "class",
+        "Scheduling class. Default: interactive, or background for a schedule.",
+        type=click.Choice(CLASSES),
+    ),
+    SpecOption(
+        "--priority",
+        "priority",
+        "Higher priorities start first within a class and workspace.",
+        type=click.IntRange(-100, 100),
+    ),
+    SpecOption(
+        "--on-busy",
+        "on_busy",
+        "Action if the session is busy. Default: enqueue.",
+        type=click.Choice(["enqueue", "reject", "interrupt", "rollback", "steer"]),
+    ),
+    SpecOption(
+        "--max-retries", "max_retries", "Number of retries after a failed attempt.", type=click.IntRange(0, 100)
+    ),
+    SpecOption("--retry-initial", "retry.initial_seconds", "Delay before the first retry.", type=DURATION),
+    SpecOption("--retry-factor", "retry.factor", "Multiplier for each further delay.", type=click.FloatRange(1, 1_000)),
+    SpecOption("--retry-max", "retry.max_seconds", "Maximum delay between retries.", type=DURATION),
+    SpecOption("--retry-jitter", "retry.jitter", "Fraction by which delays vary.", type=click.FloatRange(0, 1)),
+    SpecOption(
+        "--retry-on", "retry.on", "Retry only this error code. Repeatable.", list, multiple=True, metavar="CODE"
+    ),
+    SpecOption(
+        "--order",
+        "order",
+        "Whether later runs in the session wait for a retry (strict) or overtake it.",
+        type=click.Choice(["strict", "skip_failed"]),
+    ),
+    SpecOption(
+        "--recovery-strategy", "recovery.strategy", "Action if the run's worker is lost.", type=click.Choice(STRATEGIES)
+    ),
+    SpecOption(
+        "--recovery-max-attempts",
+        "recovery.max_attempts",
+        "Maximum number of requeues after losing a worker.",
+        type=click.IntRange(0, 1_000),
+    ),
+    SpecOption("--parent", "parent_run_id", "Submit as a child of this run.", type=IDENTIFIER, metavar="RUN"),
+    SpecOption("--command", "command", "Allow the input to be an agent command, such as /compact.", is_flag=True),
+    SpecOption("--metadata", "metadata", "JSON object to store with the run.", type=_OBJECT),
+)
+
+
+def session_options(*, without: Collection[str] = ()) -> Callable[[_Callback], _Callback]:
+    """Add the session options, except for the fields in `without`. The command receives them as `session_spec`."""
+    return _option_group("session_spec", [option for option in SESSION_OPTIONS if option.path[0] not in without])
+
+
+def run_options(*, without: Collection[str] = ()) -> Callable[[_Callback], _Callback]:
+    """Add the run options, except for the fields in `without`. The command receives them as `run_spec`."""
+    return _option_group("run_spec", [option for option in RUN_OPTIONS if option.path[0] not in without])
+
+
+def _option_group(argument: str, options: Sequence[SpecOption]) -> Callable[[_Callback], _Callback]:
+    def decorate(callback: _Callback) -> _Callback:
+        @functools.wraps(callback)
+        def collect(*args: Any, **values: Any) -> Any:
+            spec = merge_specs(*(option.to_spec(values.pop(option.parameter)) for option in options))
+            return callback(*args, **values, **{argument: spec})
+
+        for option in reversed(options):
+            option.decorate(collect)
+        return collect
+
+    return decorate
+
+
+def merge_specs(*specs: Mapping[str, Any]) -> Spec:
+    """Combine fields, with later values taking precedence. Objects such as `env` are combined by key."""
+    merged: Spec = {}
+    for spec in specs:
+        for name, value in spec.items():
+            earlier = merged.get(name)
+            merged[name] = earlier | value if isinstance(earlier, dict) and isinstance(value, dict) else value
+    return merged
+
+
+def reject_session_options(*other_flags: str) -> None:
+    """Raise a usage error if the command, which uses an existing session, has options for a new one."""
+    values = click.get_current_context().params
+    flags = [option.flag for option in SESSION_OPTIONS if option.to_spec(values.get(option.parameter))]
+    flags += [flag for flag in other_flags if values[flag.removeprefix("--").replace("-", "_")]]
+    if flags:
+        raise click.UsageError(f"{', '.join(flags)} cannot be combined with --session")
+
+
+def to_submit_arguments(run_spec: Spec) -> dict[str, Any]:
+    """Rename run fields to the arguments of `Client.submit`."""
+    return {
+        "run_class" if name == "class" else name.removesuffix("_seconds"): value for name, value in run_spec.items()
+    }

@@ -1,0 +1,66 @@
+"""Base classes for specifications and other request bodies."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Any, ClassVar, Self, get_args
+
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, ValidationInfo, field_validator, model_validator
+
+from oah.errors import InvalidRequest
+
+Number = Annotated[float, Field(allow_inf_nan=False)]
+
+
+class Body(BaseModel):
+    """Base class for request bodies. Unknown fields are rejected, to catch typos."""
+
+    model_config = ConfigDict(extra="forbid", populate_by_name=False)
+
+    @field_validator("*", mode="before")
+    @classmethod
+    def _reject_stray_boolean(cls, value: object, info: ValidationInfo) -> object:
+        """Reject a boolean in any other kind of field. pydantic would read `true` as the number 1."""
+        if isinstance(value, bool) and info.field_name is not None:
+            annotation = cls.model_fields[info.field_name].annotation
+            if {bool, Any}.isdisjoint((annotation, *get_args(annotation))):
+                raise ValueError("true and false are not valid here")
+        return value
+
+    @classmethod
+    def parse(cls, data: object, *location: str) -> Self:
+        """Validate decoded JSON. Raises `InvalidRequest`, which names the field below `location`."""
+        try:
+            return cls.model_validate(data)
+        except ValidationError as error:
+            fault = error.errors(include_input=False, include_url=False)[0]
+            path = ".".join(map(str, (*location, *fault["loc"])))
+            raise InvalidRequest(f"{path}: {fault['msg'].removeprefix('Value error, ')}") from None
+
+    def dump_fields(self, names: frozenset[str]) -> Any:
+        """Return those of the named fields that differ from their defaults, as JSON data."""
+        if given := self.model_fields_set & names:
+            return self.model_dump(mode="json", by_alias=True, include=given, exclude_defaults=True)
+        return {}
+
+
+def _hide_excluded(schema: dict[str, Any], model: type[Restricted]) -> None:
+    for name in model.excluded:
+        del schema["properties"][name]
+
+
+class Restricted(Body):
+    """A specification for an entry point where some fields have no meaning."""
+
+    model_config = ConfigDict(json_schema_extra=_hide_excluded)
+
+    excluded: ClassVar[Mapping[str, str]] = {}
+    """The reason for refusing each of these fields."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _reject_excluded(cls, data: object) -> object:
+        for name, reason in cls.excluded.items():
+            if isinstance(data, Mapping) and name in data:
+                raise ValueError(f"{name} cannot be set here, because {reason}")
+        return data

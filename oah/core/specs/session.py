@@ -1,0 +1,62 @@
+"""The fields of a new session."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, ClassVar
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from oah.core.model.message import WakeMode
+from oah.core.model.session import EnvValue
+from oah.core.options import SessionOptions
+from oah.core.specs.base import Body, Restricted
+
+
+class SecretRef(BaseModel):
+    """A reference to a secret, resolved when the agent starts."""
+
+    model_config = ConfigDict(extra="forbid")
+    secret: str = Field(description="Name of a secret that the worker has.")
+
+
+class WorktreeBody(Body):
+    """A git worktree to use as the working directory. The repository must exist on the workers."""
+
+    repo: str = Field(description="Location of the repository.")
+    ref: str | None = Field(default=None, description="Branch, tag or commit to start from.")
+
+
+class SessionSpec(Body):
+    """A session to create."""
+
+    agent: str | None = Field(default=None, description="Name of the agent profile.")
+    pool: str | None = Field(default=None, description="Name of the worker pool.")
+    title: str | None = Field(default=None, description="Display title.")
+    wake: WakeMode = Field(default=WakeMode.LAZY, description="`eager` starts the agent when a message arrives.")
+    cwd: str | None = Field(default=None, description="Absolute path of the working directory on the worker.")
+    worktree: WorktreeBody | None = Field(default=None, description="Git worktree to work in.")
+    env: dict[str, str | SecretRef] = Field(default_factory=dict, description="Environment variables for the agent.")
+    labels: dict[str, str] = Field(default_factory=dict, description="Labels to filter by.")
+    metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
+
+    @property
+    def environment(self) -> dict[str, EnvValue]:
+        """The variables in their stored form, with secrets as references by name."""
+        return {name: value if isinstance(value, str) else value.model_dump() for name, value in self.env.items()}
+
+    @property
+    def options(self) -> SessionOptions:
+        """The fields that have no column of their own."""
+        options: SessionOptions = self.dump_fields(SessionOptions.__optional_keys__)
+        return options
+
+
+class ScheduledSession(SessionSpec):
+    """Template for each scheduled run's own session. Refer to secrets by name."""
+
+
+class BusSession(SessionSpec, Restricted):
+    """The session that a bus request opens for its route."""
+
+    excluded: ClassVar[Mapping[str, str]] = {"agent": "the capability names the agent"}
