@@ -8,37 +8,37 @@ from __future__ import annotations
 import click
 
 from oah import __version__
-from oah.cli.commands.agents import agent
-from oah.cli.commands.audit import audit
-from oah.cli.commands.blobs import blobs
-from oah.cli.commands.bus import bus, relay_run
+from oah.cli.commands.admin.audit import audit
+from oah.cli.commands.admin.blobs import blobs
+from oah.cli.commands.admin.controllers import controller as controller_group
+from oah.cli.commands.admin.database import db
+from oah.cli.commands.admin.keys import key
+from oah.cli.commands.admin.workspaces import workspace
 from oah.cli.commands.completion import completion
-from oah.cli.commands.console import console
-from oah.cli.commands.controllers import controller as controller_group
-from oah.cli.commands.database import db
-from oah.cli.commands.dead_letters import dead_letter, quarantine
-from oah.cli.commands.execute import execute
-from oah.cli.commands.gateways import gateway as gateway_group
-from oah.cli.commands.jobs import job
-from oah.cli.commands.keys import key
-from oah.cli.commands.mailboxes import mailbox
-from oah.cli.commands.messages import message
-from oah.cli.commands.pauses import cap, pause, pauses, resume
-from oah.cli.commands.pools import pool
-from oah.cli.commands.queue import queue
-from oah.cli.commands.recovery import recovery
-from oah.cli.commands.requeue import requeue
-from oah.cli.commands.rollouts import rollout
-from oah.cli.commands.runs import run
-from oah.cli.commands.schedules import schedule
+from oah.cli.commands.failures.dead_letters import dead_letter, quarantine
+from oah.cli.commands.failures.jobs import job
+from oah.cli.commands.failures.recovery import recovery
+from oah.cli.commands.failures.requeue import requeue
+from oah.cli.commands.fleet.pauses import cap, pause, pauses, resume
+from oah.cli.commands.fleet.pools import pool
+from oah.cli.commands.fleet.queue import queue
+from oah.cli.commands.fleet.rollouts import rollout
+from oah.cli.commands.fleet.workers import worker as worker_group
+from oah.cli.commands.messaging.bus import bus, relay_run
+from oah.cli.commands.messaging.gateways import gateway as gateway_group
+from oah.cli.commands.messaging.mailboxes import mailbox
+from oah.cli.commands.messaging.messages import message
+from oah.cli.commands.messaging.webhooks import webhook
 from oah.cli.commands.serve import api_run, controller_run, gateway_run, worker_run
-from oah.cli.commands.sessions import session
-from oah.cli.commands.top import top
-from oah.cli.commands.up import up
-from oah.cli.commands.usage import usage
-from oah.cli.commands.webhooks import webhook
-from oah.cli.commands.workers import worker as worker_group
-from oah.cli.commands.workspaces import workspace
+from oah.cli.commands.start.console import console
+from oah.cli.commands.start.execute import execute
+from oah.cli.commands.start.top import top
+from oah.cli.commands.start.up import up
+from oah.cli.commands.work.agents import agent
+from oah.cli.commands.work.runs import run
+from oah.cli.commands.work.schedules import schedule
+from oah.cli.commands.work.sessions import session
+from oah.cli.commands.work.usage import usage
 from oah.cli.configuration import config
 from oah.cli.connection import Connection
 from oah.cli.conventions import apply_conventions

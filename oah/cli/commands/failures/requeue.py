@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.arguments import PAST_TIME, omit_unset, workspace_option
-from oah.cli.commands.jobs import follow_job, job_progress_bar, report_job_result
+from oah.cli.commands.failures.jobs import follow_job, job_progress_bar, report_job_result
 from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_option, direct_store
 from oah.cli.errors import Exit, print_error

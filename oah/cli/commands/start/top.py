@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.arguments import DURATION
-from oah.cli.commands.pools import POOL_COLUMNS
+from oah.cli.commands.fleet.pools import POOL_COLUMNS
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import STATUS_COLOURS, Document, format_age, format_cell, pressure_cell, slots_cell
 from oah.core.model.ids import WorkerId, worker_name

@@ -17,9 +17,9 @@ from oah.cli.arguments import (
     read_input,
     workspace_option,
 )
-from oah.cli.commands.files import describe_diff
-from oah.cli.commands.run_follower import RunFollower
-from oah.cli.commands.usage import describe_usage
+from oah.cli.commands.start.run_follower import RunFollower
+from oah.cli.commands.work.files import describe_diff
+from oah.cli.commands.work.usage import describe_usage
 from oah.cli.connection import Connection, is_inside_run, is_local, pass_connection
 from oah.cli.errors import Exit, print_error, print_warning
 from oah.cli.output import Document, emit_json, json_option, write_text

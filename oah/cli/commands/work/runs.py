@@ -17,11 +17,11 @@ from oah.cli.arguments import (
     selection_options,
     workspace_option,
 )
-from oah.cli.commands.attach import attach_run
-from oah.cli.commands.files import diff
-from oah.cli.commands.run_batch import batch
-from oah.cli.commands.run_control import cancel, steer
-from oah.cli.commands.run_steps import format_question, give_input, steps, wait_children
+from oah.cli.commands.work.attach import attach_run
+from oah.cli.commands.work.files import diff
+from oah.cli.commands.work.run_batch import batch
+from oah.cli.commands.work.run_control import cancel, steer
+from oah.cli.commands.work.run_steps import format_question, give_input, steps, wait_children
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_warning
 from oah.cli.output import (

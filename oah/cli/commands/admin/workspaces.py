@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from oah.cli.arguments import INPUT_FILE, WORKTREE, Choice, omit_unset, read_file
-from oah.cli.commands.usage import budget
+from oah.cli.commands.work.usage import budget
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
 

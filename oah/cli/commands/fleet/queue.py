@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.commands.pools import POOL_COLUMNS
+from oah.cli.commands.fleet.pools import POOL_COLUMNS
 from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
 from oah.cli.errors import Exit

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from oah.cli.arguments import DURATION, limit_option, omit_unset
-from oah.cli.commands.workers import drain_options
+from oah.cli.commands.fleet.workers import drain_options
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error
 from oah.cli.output import Document, emit_json, field, format_age, json_option, print_fields, print_list

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.commands.run_steps import format_question
+from oah.cli.commands.work.run_steps import format_question
 from oah.cli.errors import print_error
 from oah.cli.output import Document, format_cell
 from oah.core.model.question import DialogKind, question_from_dict

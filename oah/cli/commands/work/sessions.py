@@ -12,9 +12,9 @@ from oah.cli.arguments import (
     selection_options,
     workspace_option,
 )
-from oah.cli.commands.attach import attach_session
-from oah.cli.commands.files import discard_uploads, download, files, upload
-from oah.cli.commands.session_messages import messages, send, wake
+from oah.cli.commands.work.attach import attach_session
+from oah.cli.commands.work.files import discard_uploads, download, files, upload
+from oah.cli.commands.work.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import Document, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.spec_options import (

@@ -1,0 +1,1 @@
+"""The commands that `oah --help` lists under "Administer"."""
