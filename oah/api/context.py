@@ -33,7 +33,7 @@ class ApiContext:
         epoch: Returns the process's current epoch. Before the first, returns None or raises `LeaseError`.
         profiles: Returns the names of the installed agent profiles.
         exposition: Returns the body and content type for `/metrics`.
-        post: The mailbox service.
+        mailboxes: The mailbox service.
         watch: Reports changes to the mailboxes that this process reads.
         ready: Readiness checks by name. Each raises an `OahError` while its dependency is unavailable.
         local_workers: Returns the IDs of the embedded workers.
@@ -52,7 +52,7 @@ class ApiContext:
     epoch: Callable[[], EpochId | None]
     profiles: Callable[[], tuple[str, ...]]
     exposition: Callable[[], tuple[bytes, str]]
-    post: MailboxService
+    mailboxes: MailboxService
     watch: MailboxWatcher
     times: CronTimes
     lease: timedelta
@@ -72,7 +72,7 @@ class ApiContext:
     """Validates auto-answer rules, raising `InvalidRequest` if a worker could not parse them."""
     stuck: Callable[[], Sequence[str]] = list
     """Returns reasons to restart the process, such as an embedded worker's stalled claim loop."""
-    weigh: Callable[[str], int] = lambda profile: 1
+    profile_weight: Callable[[str], int] = lambda profile: 1
     """Returns the number of slots that a run of the profile occupies."""
     children: ChildRunRules = field(default_factory=ChildRunRules)
     """Limits on the child runs and sessions that agents may create."""

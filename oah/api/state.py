@@ -52,7 +52,7 @@ class ApiState:
         self.fanouts = FanoutRegistry(context)
         self.enqueuer = Enqueuer(context.store, context.broker, context.clock, context.epoch)
         self.mailbox_notifier = MailboxNotifier(context.watch, context.telemetry)
-        self.subscriptions = MailboxSubscriptions(context.post, context.clock, self.mailbox_notifier)
+        self.subscriptions = MailboxSubscriptions(context.mailboxes, context.clock, self.mailbox_notifier)
         self.components: tuple[ThreadComponent, ...] = (self.enqueuer, self.streams.tailer, self._build_mailbox_loop())
         """Background threads. The readiness check fails if any of them has failed."""
         self.batcher = SubmitBatcher(self._commit, committed=self._on_committed, telemetry=context.telemetry)

@@ -119,10 +119,10 @@ def _check_deadline(deadline: float | None) -> None:
 
 
 def _read(
-    api: Transport, path: str, last: str | None, deadline: float | None, asked: Mapping[str, Any]
+    api: Transport, path: str, last: str | None, deadline: float | None, query: Mapping[str, Any]
 ) -> Iterator[SseFrame]:
     """Yield the frames of one connection."""
-    timeout, params = READ_TIMEOUT, dict(asked)
+    timeout, params = READ_TIMEOUT, dict(query)
     if deadline is not None:  # Request frequent keep-alives so that an idle stream meets the deadline.
         timeout, params["keep_alive"] = min(READ_TIMEOUT, max(0.05, deadline - time.monotonic())), 1
     with api.stream_lines(path, params=params, last_event_id=last, read_timeout=timeout) as lines:

@@ -204,7 +204,7 @@ class Transport:
                 wait = parse_retry_after(response)
             if tries > self._retries:
                 raise failure
-            self.sleep(compute_retry_delay(tries, asked=wait))
+            self.sleep(compute_retry_delay(tries, retry_after=wait))
 
     def _build_request(
         self, method: str, path: str, body: Any, params: Mapping[str, Any], headers: Mapping[str, str], timeout: float
@@ -282,8 +282,8 @@ def _issue_warnings(response: httpx.Response) -> None:
         warnings.warn(message, ApiWarning, stacklevel=level)
 
 
-def compute_retry_delay(tries: int, *, asked: float | None = None) -> float:
+def compute_retry_delay(tries: int, *, retry_after: float | None = None) -> float:
     """Return a jittered retry delay in seconds, from the server's `Retry-After` or exponential backoff."""
-    if asked is not None:
-        return min(asked, MAX_RETRY_AFTER_SECONDS) * random.uniform(1.0, 1.25)
+    if retry_after is not None:
+        return min(retry_after, MAX_RETRY_AFTER_SECONDS) * random.uniform(1.0, 1.25)
     return float(min(MAX_BACKOFF_SECONDS, INITIAL_BACKOFF_SECONDS * 2 ** (tries - 1)) * random.uniform(0.5, 1.0))

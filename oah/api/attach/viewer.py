@@ -72,14 +72,14 @@ class TerminalViewer:
         fanouts: FanoutRegistry,
         fanout: TerminalFanout,
         wakeup: asyncio.Event,
-        wish: ViewerOptions,
+        options: ViewerOptions,
     ) -> None:
         self._socket = socket
         self._context = context
         self._fanouts = fanouts
         self._fanout = fanout
         self._wakeup = wakeup
-        self._options = wish
+        self._options = options
         self._send_lock = asyncio.Lock()
         self._offset: int | None = None
         self._generation = -1

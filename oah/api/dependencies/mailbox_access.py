@@ -46,7 +46,7 @@ def resolve_caller_workspace(state: ApiState, caller: Principal, named: str | No
 
 def get_readable_mailbox(state: ApiState, caller: Principal, named: str | None, address: str) -> Mailbox:
     """Return a mailbox that the caller may read, or raise `NotFound`."""
-    mailbox = state.context.post.mailbox(resolve_caller_workspace(state, caller, named), address)
+    mailbox = state.context.mailboxes.mailbox(resolve_caller_workspace(state, caller, named), address)
     fence = caller.fence
     if fence is not None and mailbox.session_id is not None and mailbox.session_id != fence.session_id:
         raise NotFound(f"mailbox {address} not found", code="mailbox_not_found")

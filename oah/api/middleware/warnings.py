@@ -18,15 +18,15 @@ PAGING = frozenset({"cursor", "limit"})
 """Clients send these to every list, including the short ones that have a single page."""
 
 
-def warn_if_unknown(response: Response, what: str, name: str, known: Collection[str]) -> None:
+def warn_if_unknown(response: Response, kind: str, name: str, known: Collection[str]) -> None:
     """Add a warning with the nearest known name, unless `name` is known."""
     if name not in known:
-        response.raw_headers.append(_warning(what, name, known))
+        response.raw_headers.append(_warning(kind, name, known))
 
 
-def _warning(what: str, name: str, known: Collection[str]) -> tuple[bytes, bytes]:
+def _warning(kind: str, name: str, known: Collection[str]) -> tuple[bytes, bytes]:
     name = name[:MAX_NAME_LENGTH]
-    return HEADER, f"unknown {what} {name!a}{did_you_mean(name, known)}".encode()
+    return HEADER, f"unknown {kind} {name!a}{did_you_mean(name, known)}".encode()
 
 
 class UnknownParameterWarnings:

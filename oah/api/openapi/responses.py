@@ -17,18 +17,18 @@ JSON = "application/json"
 
 
 def returns(
-    document: type, status: int = 200, *, also: Mapping[int, str] | None = None, or_media: str | None = None
+    document: type, status: int = 200, *, other_statuses: Mapping[int, str] | None = None, or_media: str | None = None
 ) -> dict[str, Any]:
     """Declare a JSON response.
 
     Args:
         document: A type from `oah.core.documents`.
         status: The usual status code.
-        also: Other statuses with the same body (or none, for 204), and what they mean.
+        other_statuses: Other statuses with the same body (or none, for 204), and what they mean.
         or_media: A media type that the client can request instead of JSON.
     """
     content = {JSON: schema_of(document)} | ({or_media: _media_schema(or_media)} if or_media else {})
-    return _declare(content, status, inspect.getdoc(document) or "", also)
+    return _declare(content, status, inspect.getdoc(document) or "", other_statuses)
 
 
 def returns_page(item: type) -> dict[str, Any]:
@@ -46,10 +46,12 @@ def returns_page(item: type) -> dict[str, Any]:
 
 
 def returns_media(
-    *media_types: str, description: str = "The requested content.", also: Mapping[int, str] | None = None
+    *media_types: str, description: str = "The requested content.", other_statuses: Mapping[int, str] | None = None
 ) -> dict[str, Any]:
     """Declare a response that is text, bytes or an event stream."""
-    return _declare({media_type: _media_schema(media_type) for media_type in media_types}, 200, description, also)
+    return _declare(
+        {media_type: _media_schema(media_type) for media_type in media_types}, 200, description, other_statuses
+    )
 
 
 def _media_schema(media_type: str) -> Schema:
@@ -57,11 +59,11 @@ def _media_schema(media_type: str) -> Schema:
 
 
 def _declare(
-    schemas: Mapping[str, Schema], status: int, description: str, also: Mapping[int, str] | None
+    schemas: Mapping[str, Schema], status: int, description: str, other_statuses: Mapping[int, str] | None
 ) -> dict[str, Any]:
     body = {"content": {media_type: {"schema": schema} for media_type, schema in schemas.items()}}
     responses = {
         code: {"description": meaning, **({} if code == 204 else body)}
-        for code, meaning in {status: description, **(also or {})}.items()
+        for code, meaning in {status: description, **(other_statuses or {})}.items()
     }
     return {"status_code": status, "response_class": Response, "responses": responses}

@@ -99,7 +99,7 @@ def get_dead_letter(dead_letter: PathId, api_state: ApiStateDep, caller: Caller)
 
 @router.post(
     "/dead-letters/redrive",
-    **returns(documents.DeadLetterResult, also={202: "A job was started."}),
+    **returns(documents.DeadLetterResult, other_statuses={202: "A job was started."}),
     **needs_scope(Scope.OPERATE),
 )
 def redrive_dead_letters(body: RedriveBody, api_state: ApiStateDep, caller: Caller) -> Response:
@@ -121,7 +121,7 @@ def redrive_dead_letters(body: RedriveBody, api_state: ApiStateDep, caller: Call
 
 @router.delete(
     "/dead-letters",
-    **returns(documents.DeadLetterResult, also={202: "A job was started."}),
+    **returns(documents.DeadLetterResult, other_statuses={202: "A job was started."}),
     **needs_scope(Scope.OPERATE),
 )
 def purge_dead_letters(
@@ -149,19 +149,19 @@ def purge_dead_letters(
     return _apply_action(api_state, caller, DeadLetterAction.PURGE, selection, dry_run=dry_run)
 
 
-def _build_filter(api_state: ApiState, caller: Principal, asked: LetterFilterBody) -> DeadLetterFilter:
+def _build_filter(api_state: ApiState, caller: Principal, body: LetterFilterBody) -> DeadLetterFilter:
     store = api_state.context.store
     return DeadLetterFilter(
         workspace_id=caller.workspace_id
-        if asked.workspace is None
-        else workspaces.resolve(store.access, asked.workspace, caller.workspace_id),
-        kind=asked.kind,
+        if body.workspace is None
+        else workspaces.resolve(store.access, body.workspace, caller.workspace_id),
+        kind=body.kind,
         session_id=None
-        if asked.session is None
-        else SessionId(api_state.expand_id(caller, IdKind.SESSION, asked.session)),
-        code=asked.code,
-        since=asked.since,
-        state=asked.state,
+        if body.session is None
+        else SessionId(api_state.expand_id(caller, IdKind.SESSION, body.session)),
+        code=body.code,
+        since=body.since,
+        state=body.state,
     )
 
 
@@ -169,13 +169,13 @@ def _apply_action(
     api_state: ApiState,
     caller: Principal,
     action: DeadLetterAction,
-    which: list[str] | DeadLetterFilter,
+    selection: list[str] | DeadLetterFilter,
     *,
     dry_run: bool,
 ) -> Response:
     context = api_state.context
     manage = DeadLetterService(context.store, context.broker, context.jobs, context.ids)
-    result = manage(action, which, caller.workspace_id, epoch=api_state.epoch, by=caller.actor, dry_run=dry_run)
+    result = manage(action, selection, caller.workspace_id, epoch=api_state.epoch, by=caller.actor, dry_run=dry_run)
     return json_response(_result_document(action, result, dry_run=dry_run), 200 if result.job is None else 202)
 
 

@@ -61,7 +61,7 @@ async def stream_session_events(
     **returns_media(
         "text/event-stream",
         description="Events whose data is a `SessionEvent`.",
-        also={204: "The client already has the last event."},
+        other_statuses={204: "The client already has the last event."},
     ),
     **needs_scope_or_parent(Scope.READ),
 )

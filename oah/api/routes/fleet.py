@@ -65,12 +65,12 @@ def _get_cordon_duration(body: CordonBody | None) -> timedelta | None:
     return None if body is None or body.for_seconds is None else timedelta(seconds=body.for_seconds)
 
 
-def _cordon_response(told: cordons.CordonResult, kind: CommandKind) -> Response:
-    return json_response({"id": told.worker_id, "name": told.name, "command": kind, "alive": told.alive}, 202)
+def _cordon_response(outcome: cordons.CordonResult, kind: CommandKind) -> Response:
+    return json_response({"id": outcome.worker_id, "name": outcome.name, "command": kind, "alive": outcome.alive}, 202)
 
 
-def _pool_cordon_response(pool: str, told: Sequence[cordons.CordonResult], kind: CommandKind) -> Response:
-    alive, gone = ([each for each in told if each.alive is there] for there in (True, False))
+def _pool_cordon_response(pool: str, outcome: Sequence[cordons.CordonResult], kind: CommandKind) -> Response:
+    alive, gone = ([each for each in outcome if each.alive is is_alive] for is_alive in (True, False))
     return json_response(
         {
             "pool": pool,

@@ -14,7 +14,7 @@ from oah.errors import OahError
 router = APIRouter(tags=["system"])
 
 
-@router.get("/healthz", **returns(documents.Health, also={503: "The process is stuck."}))
+@router.get("/healthz", **returns(documents.Health, other_statuses={503: "The process is stuck."}))
 async def check_health(api_state: ApiStateDep) -> Response:
     """Check liveness. Returns 503 if an embedded worker is stuck."""
     stuck = list(api_state.context.stuck())
@@ -23,7 +23,7 @@ async def check_health(api_state: ApiStateDep) -> Response:
     return json_response({"status": "ok", "version": api_state.context.version})
 
 
-@router.get("/readyz", **returns(documents.Readiness, also={503: "The process is not ready."}))
+@router.get("/readyz", **returns(documents.Readiness, other_statuses={503: "The process is not ready."}))
 def check_readiness(api_state: ApiStateDep) -> Response:
     """Check readiness. Returns 503 if a dependency or background thread has failed, or during shutdown."""
     checks: dict[str, str] = {}

@@ -108,14 +108,14 @@ async def subscribe_to_mailbox(
     options = _build_read_options(
         state, caller, mailbox, watermarks=watermarks, priorities=_parse_priorities(priority), keep_alive=interval
     )
-    state.mailbox_notifier.check_capacity(options.by, most=options.most)
+    state.mailbox_notifier.check_capacity(options.by, limit=options.limit)
     headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
     return StreamingResponse(state.subscriptions.open(options), media_type="text/event-stream", headers=headers)
 
 
 @router.post(
     "/{address}/receive",
-    **returns(documents.ReceivedMessages, or_media=OCTET_STREAM, also={204: "No raw message is available."}),
+    **returns(documents.ReceivedMessages, or_media=OCTET_STREAM, other_statuses={204: "No raw message is available."}),
     **needs_mailbox_access(Scope.RUN),
 )
 async def receive_messages(
@@ -146,7 +146,7 @@ async def receive_messages(
     )
 
     def take() -> list[LeasedMessage]:
-        return context.post.receive(mailbox.id, body.group, holder, limit=body.limit, priorities=priorities)
+        return context.mailboxes.receive(mailbox.id, body.group, holder, limit=body.limit, priorities=priorities)
 
     if not body.wait_seconds:
         taken = await run_in_threadpool(take)
@@ -161,7 +161,7 @@ async def receive_messages(
     document = {
         "items": [leased_document(one) for one in taken],
         "group": body.group,
-        "lease_seconds": to_seconds(context.post.rules.lease),
+        "lease_seconds": to_seconds(context.mailboxes.rules.lease),
     }
     return json_response(document, headers={"cache-control": "no-store"})
 
@@ -170,7 +170,7 @@ async def receive_messages(
 def extend_leases(body: HolderBody, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
     """Renew all of a holder's leases. `extended` is the number renewed, or 0 if all had expired."""
     holder = qualify_holder(resolve_caller_workspace(state, caller, workspace), body.holder)
-    service = state.context.post
+    service = state.context.mailboxes
     return json_response({"extended": service.extend(holder), "lease_seconds": to_seconds(service.rules.lease)})
 
 
@@ -193,11 +193,11 @@ def nack_message(lease_id: PathId, state: ApiStateDep, caller: Caller, body: Nac
 def _settle_lease(
     state: ApiState, caller: Principal, lease_id: str, *, ack: bool, delay: timedelta = timedelta(0)
 ) -> Response:
-    mailbox = state.context.post.leased_mailbox(lease_id)
+    mailbox = state.context.mailboxes.leased_mailbox(lease_id)
     own = caller.workspace_id if caller.fence is None else resolve_caller_workspace(state, caller, None)
     if own is not None and mailbox.workspace_id != own:
         raise NotFound("the lease does not exist or has ended", code="lease_not_found")
-    if not state.context.post.settle(mailbox.id, lease_id, ack=ack, delay=delay):
+    if not state.context.mailboxes.settle(mailbox.id, lease_id, ack=ack, delay=delay):
         raise Conflict(
             "the lease has ended: another member may have the message", code="lease_over", hint="receive it again"
         )
@@ -206,7 +206,7 @@ def _settle_lease(
 
 def _release_leases(state: ApiState, mailbox: Mailbox, taken: list[LeasedMessage]) -> None:
     for leased in taken:
-        state.context.post.settle(mailbox.id, leased.lease_id, ack=False, untried=True)
+        state.context.mailboxes.settle(mailbox.id, leased.lease_id, ack=False, untried=True)
 
 
 async def _wait_for_disconnect(request: Request) -> None:
@@ -230,7 +230,7 @@ def _build_read_options(
     return MailboxReadOptions(
         mailbox=mailbox,
         by=caller.actor,
-        most=get_reader_limit(caller),
+        limit=get_reader_limit(caller),
         watermarks=watermarks,
         priorities=priorities,
         keep_alive=keep_alive,

@@ -64,12 +64,12 @@ class MailboxBody(Body):
 
 @router.post(
     "",
-    **returns(documents.CreatedMailbox, 201, also={200: "The mailbox already existed."}),
+    **returns(documents.CreatedMailbox, 201, other_statuses={200: "The mailbox already existed."}),
     **needs_mailbox_access(Scope.RUN),
 )
 def create_mailbox(body: MailboxBody, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
     """Create a public or private mailbox. An existing one is returned unchanged, with 200 and `new` false."""
-    created = state.context.post.create(
+    created = state.context.mailboxes.create(
         resolve_caller_workspace(state, caller, workspace),
         address=body.address,
         public=body.address is not None,
@@ -95,7 +95,7 @@ def list_mailboxes(
     """List public mailboxes by address. `private=true` includes private ones and requires the `operate` scope."""
     if private:
         require_scope(caller, Scope.OPERATE)
-    found = state.context.post.mailboxes(
+    found = state.context.mailboxes.mailboxes(
         resolve_caller_workspace(state, caller, workspace), cursor=cursor, limit=limit, public=not private
     )
     return page_response(map(mailbox_document, found.items), found.next_cursor)
@@ -111,14 +111,14 @@ def get_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspace:
 def delete_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
     """Delete a mailbox and its messages, and notify its readers. Returns 409 for a session mailbox."""
     workspace_id = resolve_caller_workspace(state, caller, workspace)
-    if not state.context.post.delete_mailbox(workspace_id, address):
+    if not state.context.mailboxes.delete_mailbox(workspace_id, address):
         raise NotFound(f"mailbox {address} not found", code="mailbox_not_found")
     return json_response({"address": address, "deleted": True})
 
 
 @router.post(
     "/{address}/messages",
-    **returns(documents.SendReceipt, 201, also={200: "The message was already sent."}),
+    **returns(documents.SendReceipt, 201, other_statuses={200: "The message was already sent."}),
     **SEND_ROUTE_OPTIONS,
 )
 async def send_message(
@@ -145,7 +145,7 @@ async def send_message(
 
 
 def _send_one(state: ApiState, message: OutgoingMessage) -> SendReceipt:
-    [found] = state.context.post.send([message])
+    [found] = state.context.mailboxes.send([message])
     if isinstance(found, RequestError):
         raise found
     return found
@@ -166,7 +166,7 @@ def list_messages(
 ) -> Response:
     """List messages in delivery order, without their payloads and without consuming them."""
     mailbox = get_readable_mailbox(state, caller, workspace, address)
-    found = state.context.post.list_messages(mailbox.id, cursor=cursor, limit=limit, key=key, tag=tag, since=since)
+    found = state.context.mailboxes.list_messages(mailbox.id, cursor=cursor, limit=limit, key=key, tag=tag, since=since)
     return page_response(map(message_metadata_document, found.items), found.next_cursor)
 
 
@@ -174,7 +174,7 @@ def list_messages(
 def purge_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
     """Delete all messages, including delayed ones, but keep the mailbox. Returns 409 for a session mailbox."""
     mailbox = get_readable_mailbox(state, caller, workspace, address)
-    return json_response({"address": address, "deleted": state.context.post.purge(mailbox.id)})
+    return json_response({"address": address, "deleted": state.context.mailboxes.purge(mailbox.id)})
 
 
 @router.get(
@@ -190,7 +190,7 @@ def get_message(
     With `Accept: application/octet-stream`, returns the raw payload with the metadata in headers.
     """
     mailbox = get_readable_mailbox(state, caller, workspace, address)
-    message = state.context.post.peek(mailbox.id, seq)
+    message = state.context.mailboxes.peek(mailbox.id, seq)
     if OCTET_STREAM in request.headers.get("accept", ""):
         return payload_response(message)
     return json_response(message_document(message))
@@ -202,4 +202,4 @@ def delete_message(
 ) -> Response:
     """Delete a message for all readers. `deleted` reports whether it existed."""
     mailbox = get_readable_mailbox(state, caller, workspace, address)
-    return json_response({"address": address, "seq": seq, "deleted": state.context.post.delete(mailbox.id, seq)})
+    return json_response({"address": address, "seq": seq, "deleted": state.context.mailboxes.delete(mailbox.id, seq)})

@@ -23,7 +23,7 @@ router = APIRouter(prefix="/v1", tags=["fleet"])
 
 def _build_pool_service(state: ApiState) -> PoolQueries:
     context = state.context
-    return PoolQueries(context.store, context.broker, context.clock, context.lease, context.weigh)
+    return PoolQueries(context.store, context.broker, context.clock, context.lease, context.profile_weight)
 
 
 @router.get("/queue", **returns(documents.QueueHealth), **needs_scope(Scope.OPERATE))

@@ -75,7 +75,9 @@ def requeue_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: Reason
 
 
 @router.post(
-    "/runs/requeue", **returns(documents.RequeueResult, also={202: "A job was started."}), **needs_scope(Scope.OPERATE)
+    "/runs/requeue",
+    **returns(documents.RequeueResult, other_statuses={202: "A job was started."}),
+    **needs_scope(Scope.OPERATE),
 )
 def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Response:
     """Requeue runs by ID or by filter.
@@ -117,22 +119,24 @@ def _expand_run_ids(state: ApiState, caller: Principal, given: list[str]) -> lis
     return [RunId(text) for text in given]
 
 
-def _build_filter(state: ApiState, caller: Principal, which: RequeueFilterBody) -> RequeueFilter:
+def _build_filter(state: ApiState, caller: Principal, selection: RequeueFilterBody) -> RequeueFilter:
     fields: dict[str, Any] = {}
-    if which.status is not None:
-        fields["status"] = tuple(which.status) if isinstance(which.status, list) else (which.status,)
+    if selection.status is not None:
+        fields["status"] = tuple(selection.status) if isinstance(selection.status, list) else (selection.status,)
     workspace_id = caller.workspace_id
-    if which.workspace is not None:
-        workspace_id = workspaces.resolve(state.context.store.access, which.workspace, caller.workspace_id)
+    if selection.workspace is not None:
+        workspace_id = workspaces.resolve(state.context.store.access, selection.workspace, caller.workspace_id)
     return RequeueFilter(
         workspace_id=workspace_id,
-        session_id=None if which.session is None else SessionId(state.expand_id(caller, IdKind.SESSION, which.session)),
-        agent=which.agent,
-        error_code=which.error_code,
-        recovery_state=which.recovery_state,
-        created_after=which.created_after,
-        since=which.since,
-        until=which.until,
+        session_id=None
+        if selection.session is None
+        else SessionId(state.expand_id(caller, IdKind.SESSION, selection.session)),
+        agent=selection.agent,
+        error_code=selection.error_code,
+        recovery_state=selection.recovery_state,
+        created_after=selection.created_after,
+        since=selection.since,
+        until=selection.until,
         **fields,
     )
 

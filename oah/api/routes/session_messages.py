@@ -77,7 +77,7 @@ def send_session_message(
         delay=to_timedelta(body.delay_seconds, "delay_seconds"),
         for_agent=AgentDeliveryOptions(mode=body.mode, sender=sender, callback=body.callback),
     )
-    [sent] = api_state.context.post.send([message])
+    [sent] = api_state.context.mailboxes.send([message])
     if isinstance(sent, RequestError):
         raise sent
     headers = {"location": f"/v1/sessions/{session.id}/messages/{sent.message_id}"}

@@ -51,7 +51,7 @@ async def get_session_screen(session_id: PathId, state: ApiStateDep, caller: Cal
     return json_response(await _fetch_screen(state, session.id, f"session {session.id}"))
 
 
-async def _fetch_screen(state: ApiState, session_id: SessionId, what: str) -> dict[str, object]:
+async def _fetch_screen(state: ApiState, session_id: SessionId, subject: str) -> dict[str, object]:
     context = state.context
 
     def find() -> TerminalLocation | None:
@@ -59,7 +59,7 @@ async def _fetch_screen(state: ApiState, session_id: SessionId, what: str) -> di
 
     endpoint = await run_in_threadpool(find)
     if endpoint is None:
-        raise no_terminal_error(what)
+        raise no_terminal_error(subject)
     return {"session_id": session_id, "worker_id": endpoint.worker_id, **await context.lines.fetch_screen(endpoint)}
 
 

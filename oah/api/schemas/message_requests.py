@@ -95,14 +95,14 @@ async def parse_message_request(
     )
 
 
-def to_timedelta(value: float | None, what: str) -> timedelta | None:
+def to_timedelta(value: float | None, field_name: str) -> timedelta | None:
     """Convert seconds to a timedelta. Raises `InvalidRequest` if the value is out of range."""
     if value is None:
         return None
     try:
         return timedelta(seconds=value)
     except (OverflowError, ValueError):
-        raise InvalidRequest(f"{what} is out of range") from None
+        raise InvalidRequest(f"{field_name} is out of range") from None
 
 
 def encode_header_lines(values: Mapping[str, str | list[str]]) -> bytes:

@@ -126,8 +126,8 @@ class EventTailer(ThreadComponent):
         self._advance(events)
         self._deliver(events)
         share = max(1, EVENTS_PER_QUERY // len(cursors))
-        got = Counter(event.session_id for event in events)
-        full = [session_id for session_id, count in got.items() if count >= share or len(events) >= EVENTS_PER_QUERY]
+        counts = Counter(event.session_id for event in events)
+        full = [session_id for session_id, count in counts.items() if count >= share or len(events) >= EVENTS_PER_QUERY]
         with self._lock:
             return {session_id: self._cursors[session_id] for session_id in full if session_id in self._cursors}
 

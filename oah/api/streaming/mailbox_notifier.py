@@ -104,10 +104,10 @@ class MailboxNotifier:
 
     @contextmanager
     def register_reader(
-        self, mailbox_id: MailboxId, by: str, *, most: int
+        self, mailbox_id: MailboxId, by: str, *, limit: int
     ) -> Iterator[tuple[WatchedMailbox, ReaderSignal]]:
         """Register a reader for the duration of the block. Raises the same errors as `check_capacity`."""
-        self.check_capacity(by, most=most)
+        self.check_capacity(by, limit=limit)
         self._readers[by] = self._readers.get(by, 0) + 1
         signal = ReaderSignal()
         watched = self._mailboxes.get(mailbox_id)
@@ -128,7 +128,7 @@ class MailboxNotifier:
                 del self._readers[by]
             self._update_gauge()
 
-    def check_capacity(self, by: str, *, most: int) -> None:
+    def check_capacity(self, by: str, *, limit: int) -> None:
         """Check that the caller may open another reader.
 
         Raises:
@@ -139,9 +139,9 @@ class MailboxNotifier:
             raise Unavailable("the API process is shutting down", hint="connect again")
         if sum(self._readers.values()) >= MAX_READERS:
             raise Unavailable("this API process has too many mailbox readers", code="too_many_readers")
-        if self._readers.get(by, 0) >= most:
+        if self._readers.get(by, 0) >= limit:
             raise LimitReached(
-                f"this key already has {most} mailbox readers", code="too_many_readers", hint="close one of them first"
+                f"this key already has {limit} mailbox readers", code="too_many_readers", hint="close one of them first"
             )
 
     def _update_gauge(self) -> None:

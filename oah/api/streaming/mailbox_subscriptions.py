@@ -50,7 +50,7 @@ class MailboxReadOptions:
 
     mailbox: Mailbox
     by: str
-    most: int
+    limit: int
     """The caller's limit on concurrent readers."""
     watermarks: Watermarks
     priorities: tuple[Priority, ...]
@@ -61,8 +61,8 @@ class MailboxReadOptions:
 class MailboxSubscriptions:
     """The process's mailbox subscriptions. Use only from the event loop."""
 
-    def __init__(self, post: MailboxService, clock: Clock, notifier: MailboxNotifier) -> None:
-        self._mailboxes = post
+    def __init__(self, mailboxes: MailboxService, clock: Clock, notifier: MailboxNotifier) -> None:
+        self._mailboxes = mailboxes
         self.clock = clock
         self.notifier = notifier
         self._reads: dict[SharedReadKey, asyncio.Task[list[Message]]] = {}
@@ -115,7 +115,7 @@ class _Stream:
         yield b"retry: 1000\n: connected\n\n"
         options, notifier = self._options, self._subscriptions.notifier
         try:
-            with notifier.register_reader(self._id, options.by, most=options.most) as (watched, signal):
+            with notifier.register_reader(self._id, options.by, limit=options.limit) as (watched, signal):
                 while not notifier.closing:
                     sent = False
                     async for part in self._stream_batch(watched, signal):
@@ -184,7 +184,7 @@ class LongPollReceive:
         """
         options, notifier = self._options, self._notifier
         end = self._clock.monotonic() + wait.total_seconds()
-        with notifier.register_reader(options.mailbox.id, options.by, most=options.most) as (watched, signal):
+        with notifier.register_reader(options.mailbox.id, options.by, limit=options.limit) as (watched, signal):
             group_state = watched.groups.setdefault((self._group, options.priorities), GroupPollState())
             disconnected = asyncio.ensure_future(hung_up())
             disconnected.add_done_callback(lambda _: signal.notify())
@@ -192,7 +192,7 @@ class LongPollReceive:
                 notified = False
                 while True:
                     signal.clear()
-                    taken = await self._poll(take, watched, group_state, disconnected, believe=notified)
+                    taken = await self._poll(take, watched, group_state, disconnected, trust_hint=notified)
                     remaining = end - self._clock.monotonic()
                     if taken or remaining <= 0 or notifier.closing or disconnected.done():
                         return taken
@@ -207,12 +207,12 @@ class LongPollReceive:
         share: GroupPollState,
         gone: asyncio.Future[object],
         *,
-        believe: bool,
+        trust_hint: bool,
     ) -> list[LeasedMessage]:
         """Try to lease messages, optionally trusting another member's empty result for this mailbox version."""
         async with share.lock:
             version = box.version
-            if gone.done() or (believe and share.empty_at_version == version):
+            if gone.done() or (trust_hint and share.empty_at_version == version):
                 return []
             if self._options.allowed is not allow_always:
                 await run_in_threadpool(self._options.allowed)
@@ -226,11 +226,11 @@ def allow_always() -> None:
     """Allow access unconditionally. Used when authentication is off."""
 
 
-def allow_while_active(still: Callable[[], bool]) -> AccessCheck:
+def allow_while_active(is_active: Callable[[], bool]) -> AccessCheck:
     """Return an access check that passes while the agent's attempt is active."""
 
     def allowed() -> None:
-        if not still():
+        if not is_active():
             raise Unauthorized("the run key is unknown, or its attempt has ended")
 
     return allowed

@@ -25,12 +25,14 @@ class SubmitBatcher:
         *,
         committed: Callable[[Sequence[AcceptedRun]], None],
         telemetry: Telemetry,
-        most: int = 256,
+        max_size: int = 256,
     ) -> None:
         self._commit = commit
         self._on_committed = committed
         self._telemetry = telemetry
-        self._batches: GroupCommit[NewRun, AcceptedRun | RequestError] = GroupCommit(self._commit_batch, max_batch=most)
+        self._batches: GroupCommit[NewRun, AcceptedRun | RequestError] = GroupCommit(
+            self._commit_batch, max_batch=max_size
+        )
 
     @property
     def waiting(self) -> int:

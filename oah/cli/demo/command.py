@@ -77,11 +77,11 @@ class FileLogSink:
             self._file.flush()
 
 
-def _wait(probe: Callable[[], bool], *, within: float, what: str) -> None:
+def _wait(probe: Callable[[], bool], *, within: float, description: str) -> None:
     deadline = time.monotonic() + within
     while not probe():
         if time.monotonic() > deadline:
-            raise Unavailable(f"timed out after {within:g} s waiting for {what}")
+            raise Unavailable(f"timed out after {within:g} s waiting for {description}")
         time.sleep(POLL_SECONDS)
 
 
@@ -112,23 +112,23 @@ def refresh_runs(client: Client, state: DemoState) -> None:
             state.seen[run["id"]] = run
 
 
-def advance_scenario(stack: LocalStack, client: Client, state: DemoState, say: MessageSink) -> None:
+def advance_scenario(stack: LocalStack, client: Client, state: DemoState, report: MessageSink) -> None:
     """Kill the worker that executes the target run, and restart it once the run is recovered."""
     victim = state.seen.get(state.victim)
     if victim is None:
         return
     if state.killed_worker is None:
-        _kill_worker(stack, client, state, victim, say)
+        _kill_worker(stack, client, state, victim, report)
     elif state.recovered_after is None and victim["attempt"] > 1:
         state.recovered_after = time.monotonic() - state.killed_at
-        say(f"recovered: attempt {victim['attempt']} of the run began {state.recovered_after:.1f} s after the kill")
+        report(f"recovered: attempt {victim['attempt']} of the run began {state.recovered_after:.1f} s after the kill")
     elif state.recovered_after is not None and not state.restarted:
         state.restarted = True
         stack.start_one(state.killed_worker)
-        say(f"{state.killed_worker} restarted")
+        report(f"{state.killed_worker} restarted")
 
 
-def _kill_worker(stack: LocalStack, client: Client, state: DemoState, victim: Json, say: MessageSink) -> None:
+def _kill_worker(stack: LocalStack, client: Client, state: DemoState, victim: Json, report: MessageSink) -> None:
     """Kill the worker once the run has been running for a second, so that it is past startup."""
     if victim["status"] != "running" or not victim.get("worker_id"):
         return
@@ -141,7 +141,7 @@ def _kill_worker(stack: LocalStack, client: Client, state: DemoState, victim: Js
         pid = stack.kill(name)
         state.killed_at = time.monotonic()
         state.killed_worker, state.killed_id = name, victim["worker_id"]
-        say(f"kill -9 {pid}: {name} is killed while executing {state.victim}")
+        report(f"kill -9 {pid}: {name} is killed while executing {state.victim}")
 
 
 def find_failures(client: Client, state: DemoState) -> list[str]:
@@ -172,7 +172,7 @@ def run_demo(stack: LocalStack, state: DemoState, show: Callable[[DemoState, str
     stack.start()
     stack.wait_ready(within=START_SECONDS)
     with Client(stack.plan.url, read_admin_key(state.data_dir)) as client:
-        _wait(lambda: len(client.workers()) == WORKERS, within=START_SECONDS, what="both workers to start")
+        _wait(lambda: len(client.workers()) == WORKERS, within=START_SECONDS, description="both workers to start")
         show(state, f"ready: {stack.plan.url}, {WORKERS} workers with {SLOTS} slots each")
         submit_all(client, state)
         show(state, f"submitted {len(state.runs)} runs to {len(state.sessions)} sessions")
@@ -215,7 +215,7 @@ def demo(ctx: click.Context, /, *, data_dir: Path | None) -> None:
             failures = run_demo(stack, state, display.show)
     finally:
         stack.stop(grace=8)
-    for line in format_summary(state, took=time.monotonic() - started_at):
+    for line in format_summary(state, elapsed=time.monotonic() - started_at):
         click.echo(line)
     for line in failures:
         print_error(line, hint=f"the process logs are in {log_path}")

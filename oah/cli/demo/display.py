@@ -94,7 +94,7 @@ class DemoDisplay:
         return Group(table, Text("\n".join(self._messages)))
 
 
-def format_summary(state: DemoState, *, took: float) -> Iterator[str]:
+def format_summary(state: DemoState, *, elapsed: float) -> Iterator[str]:
     """Yield summary lines with run counts, wait times and the location of the recordings."""
     counts = state.counts()
     yield ""
@@ -114,7 +114,7 @@ def format_summary(state: DemoState, *, took: float) -> Iterator[str]:
     if best:
         yield f"play one:   asciinema play {best[-1]}"
     yield f"kept:       {state.data_dir}"
-    yield f"took {took:.0f} s"
+    yield f"took {elapsed:.0f} s"
 
 
 def _wait_seconds(run: Any) -> float:

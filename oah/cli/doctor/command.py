@@ -157,11 +157,13 @@ def check_cordons(cordons: Sequence[Document]) -> Iterator[Finding]:
         names = [f"{each['name']} on {each['host']}" for each in cordons if bool(each.get("alive")) is alive]
         if not names:
             continue
-        some = ", ".join(names[:5]) + (", …" if len(names) > 5 else "")
+        examples = ", ".join(names[:5]) + (", …" if len(names) > 5 else "")
         if alive:
-            yield ok("cordons", f"{len(names)} worker(s) cordoned by an operator: {some}")
+            yield ok("cordons", f"{len(names)} worker(s) cordoned by an operator: {examples}")
         else:
-            message = f"{len(names)} cordoned worker(s) have exited, and their replacements will take no runs: {some}"
+            message = (
+                f"{len(names)} cordoned worker(s) have exited, and their replacements will take no runs: {examples}"
+            )
             yield warn("cordons", message, "oah worker cordons, oah worker uncordon NAME")
 
 
@@ -241,16 +243,18 @@ def examine_cluster(settings: Settings) -> list[Finding]:
 
 def _check_schema(store: Store) -> Iterator[Finding]:
     facts = store.server_info()
-    has, wants = facts.get("schema"), facts.get("schema_wanted")
-    if has == wants:
-        yield ok("schema", str(has))
+    actual, expected = facts.get("schema"), facts.get("schema_wanted")
+    if actual == expected:
+        yield ok("schema", str(actual))
     elif required := facts.get("schema_needs_release"):
-        yield fail("schema", f"schema {has} needs OAH {required} or newer", "upgrade OAH")
-    elif has and wants and has > wants:
-        yield ok("schema", f"{has}, from a newer release that is compatible with this one")
+        yield fail("schema", f"schema {actual} needs OAH {required} or newer", "upgrade OAH")
+    elif actual and expected and actual > expected:
+        yield ok("schema", f"{actual}, from a newer release that is compatible with this one")
     else:
         yield fail(
-            "schema", f"the schema version is {has or 'missing'}, but this release requires {wants}", "oah db upgrade"
+            "schema",
+            f"the schema version is {actual or 'missing'}, but this release requires {expected}",
+            "oah db upgrade",
         )
 
 

@@ -29,13 +29,13 @@ if TYPE_CHECKING:
 class WorkerRange:
     """Minimum and maximum number of workers."""
 
-    least: int
-    most: int
+    minimum: int
+    maximum: int
 
     @property
     def elastic(self) -> bool:
         """Whether the range leaves room for autoscaling."""
-        return self.least != self.most
+        return self.minimum != self.maximum
 
 
 class WorkerRangeParam(click.ParamType[WorkerRange]):
@@ -43,19 +43,19 @@ class WorkerRangeParam(click.ParamType[WorkerRange]):
 
     name = "N|MIN..MAX"
 
-    def __init__(self, *, most: int) -> None:
-        self._maximum = most
+    def __init__(self, *, maximum: int) -> None:
+        self._maximum = maximum
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> WorkerRange:
         """Parse and validate the range."""
         if isinstance(value, WorkerRange):
             return value
-        least, dots, most = str(value).partition("..")
+        minimum, dots, maximum = str(value).partition("..")
         try:
-            found = WorkerRange(int(least), int(most) if dots else int(least))
+            found = WorkerRange(int(minimum), int(maximum) if dots else int(minimum))
         except ValueError:
             self.fail(f"'{value}' is neither N nor MIN..MAX", param, ctx)
-        if not 0 <= found.least <= found.most <= self._maximum:
+        if not 0 <= found.minimum <= found.maximum <= self._maximum:
             self.fail(f"'{value}' must be between 0 and {self._maximum}, with MIN no greater than MAX", param, ctx)
         return found
 
@@ -65,8 +65,8 @@ def build_scaling_env(workers: WorkerRange, settings: Settings) -> dict[str, str
     return {
         "OAH_SCALE__TARGET": "processes",
         "OAH_SCALE__POOL": settings.worker.pool,
-        "OAH_SCALE__MINIMUM": str(workers.least),
-        "OAH_SCALE__MAXIMUM": str(workers.most),
+        "OAH_SCALE__MINIMUM": str(workers.minimum),
+        "OAH_SCALE__MAXIMUM": str(workers.maximum),
     }
 
 
@@ -77,23 +77,23 @@ class LocalWorkerPool:
     """
 
     def __init__(
-        self, stack: LocalStack, state_file: PoolStateFile, say: Callable[[str], None], *, count: int, prefix: str
+        self, stack: LocalStack, state_file: PoolStateFile, report: Callable[[str], None], *, count: int, prefix: str
     ) -> None:
         self._stack = stack
         self._state_file = state_file
-        self._log = say
+        self._log = report
         self._desired = state_file.supervise(count, prefix=prefix, host=socket.gethostname()).members
         self._recorded_pids: dict[str, int] = {}
 
     def __call__(self) -> None:
         """Start or stop workers to match the state file, and record their process IDs."""
         before, self._desired = self._desired, self._state_file.read().members
-        for how, names in (
+        for action, names in (
             ("more", [name for name in self._desired if name not in before]),
             ("fewer", [name for name in before if name not in self._desired]),
         ):
             if names:
-                self._log(f"{len(names)} {how}, {len(self._desired)} workers now: {', '.join(names)}")
+                self._log(f"{len(names)} {action}, {len(self._desired)} workers now: {', '.join(names)}")
         self._stack.want_workers(self._desired)
         pids = self._stack.worker_pids()
         if pids != self._recorded_pids:

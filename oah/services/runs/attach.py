@@ -44,10 +44,10 @@ def get_attachable_run(store: RunStore, run_id: RunId, workspace_id: WorkspaceId
     return run
 
 
-def no_terminal_error(what: str) -> NotFound:
+def no_terminal_error(subject: str) -> NotFound:
     """Build the error for a run or session that currently has no terminal."""
     return NotFound(
-        f"{what} has no terminal at the moment",
+        f"{subject} has no terminal at the moment",
         code="no_terminal",
         hint="a terminal exists only while the agent is running; earlier output is in the run's transcript",
     )

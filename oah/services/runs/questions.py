@@ -32,22 +32,24 @@ class QuestionService:
         """Return the agent's open question, if any. Raises `NotFound`."""
         return self.question_store.get_open_question(self.inside)
 
-    def answer(self, asked: Step, text: str, *, number: int | None) -> Run:
+    def answer(self, question_step: Step, text: str, *, number: int | None) -> Run:
         """Store an answer and return the run, which now waits for a slot.
 
         `number` identifies the question; None means the current one. Raises `InvalidRequest` (`answer_unfit`) or
         `Conflict` (`question_over`, `already_answered`, `run_not_waiting`).
         """
-        question = question_from_dict(asked.data["question"])
+        question = question_from_dict(question_step.data["question"])
         admission.validate_run_input(text, self.rules)
         admission.validate_typed_text(text)
-        if number in (None, asked.number) and not question.accepts(text):
+        if number in (None, question_step.number) and not question.accepts(text):
             raise InvalidRequest(
                 "the answer is not valid for the agent's question", code="answer_unfit", hint=_format_choices(question)
             )
         chosen = question.match_choice(text)
         given = text if chosen is None else chosen.key
-        owner = self.question_store.answer_question(self.inside, asked.number if number is None else number, given)
+        owner = self.question_store.answer_question(
+            self.inside, question_step.number if number is None else number, given
+        )
         if owner is not None:
             with contextlib.suppress(Unavailable):
                 self.broker.notify_workers([owner])

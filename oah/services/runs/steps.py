@@ -112,11 +112,11 @@ class StepService:
             pause()
         return steer.finalize_delivery(self.store.commands, request)
 
-    def _publish_event(self, told: RunUpdateResult) -> RunUpdateResult:
-        if told.event_number:
+    def _publish_event(self, update: RunUpdateResult) -> RunUpdateResult:
+        if update.event_number:
             with contextlib.suppress(Unavailable):
-                self.broker.publish_event_hints([(told.run.session_id, told.event_number)])
-        return told
+                self.broker.publish_event_hints([(update.run.session_id, update.event_number)])
+        return update
 
     def _validate_data(self, data: Mapping[str, Any]) -> Mapping[str, Any]:
         return admission.validate_document(data, field_name="data", rules=self.rules)

@@ -49,18 +49,18 @@ class Backlog:
 class CronScheduler:
     """Fires due schedules. If several passes run concurrently, only one records each firing."""
 
-    clerk: ScheduleService
+    service: ScheduleService
     telemetry: Telemetry
     rules: Rules = field(default_factory=Rules)
     backlog: Backlog = field(default_factory=Backlog)
 
-    def __call__(self, going_on: Callable[[], bool] = lambda: True) -> bool:
+    def __call__(self, should_continue: Callable[[], bool] = lambda: True) -> bool:
         """Fire one batch and return whether more may be due. Raises `Unavailable`."""
-        now, due = self.clerk.store.firings.list_due_schedules(limit=BATCH_SIZE)
+        now, due = self.service.store.firings.list_due_schedules(limit=BATCH_SIZE)
         since = self.backlog.since(now, self.rules.catch_up)
         more = len(due) == BATCH_SIZE
         for each in due:
-            if not going_on():
+            if not should_continue():
                 more = False
                 break
             self._fire(each, now, since)
@@ -70,7 +70,7 @@ class CronScheduler:
 
     def _fire(self, found: DueSchedule, now: datetime, since: datetime) -> None:
         """Fire one schedule. Lateness is measured at `since`, so a backlog does not cause missed firings."""
-        schedule, times = found.schedule, self.clerk.times
+        schedule, times = found.schedule, self.service.times
         assert schedule.next_at is not None  # due schedules have a fire time
         try:
             latest = times.latest(schedule.cron, schedule.timezone, at=now) or schedule.next_at
@@ -94,9 +94,9 @@ class CronScheduler:
             by = f"schedule:{schedule.name}"
             if decision.cancel and found.previous is not None:
                 with contextlib.suppress(NotFound):  # deleted concurrently
-                    cancel(self.clerk.store, self.clerk.broker, self.clerk.epoch(), found.previous, None, by=by)
+                    cancel(self.service.store, self.service.broker, self.service.epoch(), found.previous, None, by=by)
             try:
-                due = self.clerk.prepare_run(schedule, decision.fire, by=by)
+                due = self.service.prepare_run(schedule, decision.fire, by=by)
             except RequestError as error:
                 firings.append(build_refused_firing(schedule, decision.fire, error))
         self._record_firings(schedule, firings, due, following=following)
@@ -104,13 +104,13 @@ class CronScheduler:
     def _record_firings(
         self, schedule: Schedule, firings: Sequence[Firing], due: DueRun | None, *, following: datetime | None
     ) -> None:
-        fired = self.clerk.store.firings.fire(
-            schedule, firings, due=due, next_at=following, limits=self.clerk.limits, keep=MAX_STORED_FIRINGS
+        fired = self.service.store.firings.fire(
+            schedule, firings, due=due, next_at=following, limits=self.service.limits, keep=MAX_STORED_FIRINGS
         )
         if fired is None:
             return
         if fired.accepted is not None:
-            self.clerk.enqueue(fired.accepted)
+            self.service.enqueue(fired.accepted)
         for firing in fired.firings:
             self.telemetry.count("oah_schedule_firings_total", outcome=str(firing.outcome))
             log.info("schedule %s at %s: %s", schedule.name, firing.fire_at.isoformat(), firing.outcome)
@@ -119,7 +119,7 @@ class CronScheduler:
         if found.previous is None:
             return None
         try:
-            return self.clerk.store.runs.get_run(found.previous, None).status
+            return self.service.store.runs.get_run(found.previous, None).status
         except NotFound:
             return None
 
@@ -129,7 +129,7 @@ class CronScheduler:
         last = view.latest if decision.fire is None and decision.skip is None else None
         missed, at, reached_end = 0, decision.missed, False
         for missed in count(1):
-            following = self.clerk.times.next(schedule.cron, schedule.timezone, after=at)
+            following = self.service.times.next(schedule.cron, schedule.timezone, after=at)
             reached_end = following is None or following > view.latest or (last is None and following == view.latest)
             if reached_end or missed == MAX_COUNTED_MISSES:
                 break

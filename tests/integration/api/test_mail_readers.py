@@ -284,16 +284,16 @@ def test_deleting_leased_message_ends_lease(client: Client, box: str) -> None:
 
 
 def test_lease_expires_unless_extended(apis: Deployment) -> None:
-    apis.context.post.rules = MailRules(lease=timedelta(seconds=3), max_attempts=3)
+    apis.context.mailboxes.rules = MailRules(lease=timedelta(seconds=3), max_attempts=3)
     client = apis.client("runner")
     box = client.create_mailbox()["address"]
     client.send_message(box, "kept")
     begun = time.monotonic()
     [leased] = client.receive_messages(box, holder="me")
-    apis.context.post.rules = MailRules(lease=timedelta(seconds=60), max_attempts=3)
+    apis.context.mailboxes.rules = MailRules(lease=timedelta(seconds=60), max_attempts=3)
     assert client.extend_leases("me") == 1
     assert client.extend_leases("nobody") == 0
-    apis.context.post.rules = MailRules(lease=timedelta(seconds=0.3), max_attempts=3)
+    apis.context.mailboxes.rules = MailRules(lease=timedelta(seconds=0.3), max_attempts=3)
     client.send_message(box, "lost")
     [lost] = client.receive_messages(box)
     assert lost["payload"] == b"lost"

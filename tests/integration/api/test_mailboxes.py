@@ -285,7 +285,7 @@ def test_malformed_json_is_rejected(http: httpx.Client, client: Client, box: str
 
 
 def test_exceeded_limits_raise_typed_errors(apis: Deployment) -> None:
-    post: MailboxService = apis.context.post
+    post: MailboxService = apis.context.mailboxes
     post.rules = MailRules(max_payload_bytes=1_000, max_messages=3, max_mailboxes=2)
     client = apis.client("runner")
     box = client.create_mailbox("small")["address"]
@@ -479,7 +479,7 @@ def test_a_trace_of_a_message_in_a_mailbox(shared_api: Deployment, client: Clien
 
 
 def test_trace_includes_dead_letter(apis: Deployment) -> None:
-    apis.context.post.rules = MailRules(max_attempts=1)
+    apis.context.mailboxes.rules = MailRules(max_attempts=1)
     client = apis.client("runner")
     box = client.create_mailbox()["address"]
     sent = client.send_message(box, "poison")

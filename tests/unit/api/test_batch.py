@@ -54,9 +54,9 @@ class Gate:
         return [RequestError("bad") if run.id.startswith("bad") else accept(run) for run in runs]
 
 
-def batches(gate, heard=None, most=256) -> SubmitBatcher:
+def batches(gate, heard=None, max_size=256) -> SubmitBatcher:
     return SubmitBatcher(
-        gate, committed=(heard if heard is not None else []).extend, telemetry=NullTelemetry(), most=most
+        gate, committed=(heard if heard is not None else []).extend, telemetry=NullTelemetry(), max_size=max_size
     )
 
 
@@ -91,7 +91,7 @@ def test_callers_during_commit_share_next_transaction():
 
 def test_leadership_is_handed_over_between_batches():
     gate = Gate()
-    these = batches(gate, most=2)
+    these = batches(gate, max_size=2)
     with ThreadPoolExecutor(8) as pool:
         first = pool.submit(these.submit, [new("a")])
         assert gate.entered.acquire(timeout=10)

@@ -266,14 +266,14 @@ def test_group_receivers_avoid_thundering_herd() -> None:
 
 def test_reader_limit_is_per_caller() -> None:
     async def scenario(world: MailboxHarness) -> None:
-        with world.bells.register_reader(BOX, "me", most=1):
+        with world.bells.register_reader(BOX, "me", limit=1):
             with pytest.raises(LimitReached):
-                world.bells.check_capacity("me", most=1)
-            world.bells.check_capacity("others", most=1)
-        world.bells.check_capacity("me", most=1)
+                world.bells.check_capacity("me", limit=1)
+            world.bells.check_capacity("others", limit=1)
+        world.bells.check_capacity("me", limit=1)
         world.bells.close()
         with pytest.raises(Unavailable):
-            world.bells.check_capacity("me", most=1)
+            world.bells.check_capacity("me", limit=1)
 
     run_scenario(scenario)
 

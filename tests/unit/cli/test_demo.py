@@ -127,7 +127,7 @@ def test_busy_worker_is_killed_once_and_restarted_after_recovery(
 
 
 def test_summary_reports_counts_and_timings() -> None:
-    text = "\n".join(format_summary(_story(**KILLED, recovered_after=6.4), took=19.4))
+    text = "\n".join(format_summary(_story(**KILLED, recovered_after=6.4), elapsed=19.4))
     assert "2 runs in 1 sessions: 2 completed" in text
     assert "median 1.00 s" in text
     assert "worker-1 was killed; 1 run(s) recovered, the target run after 6.4 s" in text

@@ -55,14 +55,14 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalStack:
     [("3", WorkerRange(3, 3)), ("0..4", WorkerRange(0, 4)), ("2..2", WorkerRange(2, 2)), ("0", WorkerRange(0, 0))],
 )
 def test_worker_count_accepts_number_or_range(said: str, found: WorkerRange) -> None:
-    assert WorkerRangeParam(most=64).convert(said, None, None) == found
+    assert WorkerRangeParam(maximum=64).convert(said, None, None) == found
     assert found.elastic is (said == "0..4")
 
 
 @pytest.mark.parametrize("said", ["", "x", "4..1", "-1", "1..", "..3", "1..65", "1...3", "65"])
 def test_invalid_worker_count_is_usage_error(said: str) -> None:
     with pytest.raises(click.BadParameter):
-        WorkerRangeParam(most=64).convert(said, None, None)
+        WorkerRangeParam(maximum=64).convert(said, None, None)
     result = CliRunner().invoke(oah, ["up", "--workers", said])
     assert result.exit_code == 2
 

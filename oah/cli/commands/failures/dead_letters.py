@@ -195,10 +195,10 @@ def _report(done: Document, *, as_json: bool) -> Exit:
 
 
 def _print_results(done: Document) -> None:
-    would = "would be " if done["dry_run"] else ""
+    conditional = "would be " if done["dry_run"] else ""
     for item in done["items"]:
         if item["error"] is None:
-            click.echo(f"{format_cell(item['id'])} {would}{item['outcome']}")
+            click.echo(f"{format_cell(item['id'])} {conditional}{item['outcome']}")
         else:
             print_error(f"{format_cell(item['id'])}: {item['error']['message']}", hint=item["error"].get("hint"))
     if done["job"] is not None:

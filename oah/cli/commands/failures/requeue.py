@@ -128,8 +128,8 @@ def _requeue_by_id(
     else:
         for item in response["items"]:
             at = f" at {item['position']}" if item["position"] is not None else ""
-            was = f" ({item['status']})" if item["outcome"] == "invalid_status" else ""
-            click.echo(format_cell(f"{item['id']} {item['outcome']}{was}{at}"))
+            status_note = f" ({item['status']})" if item["outcome"] == "invalid_status" else ""
+            click.echo(format_cell(f"{item['id']} {item['outcome']}{status_note}{at}"))
     return Exit.DONE if response["total"] == len(response["items"]) else Exit.FAILED
 
 
@@ -165,24 +165,24 @@ class _ApiBackend:
         """Requeue runs by ID and return individual results or a job."""
         return self._client.requeue_many(run_ids, dry_run=dry_run, reason=reason)
 
-    def preview(self, which: dict[str, Any]) -> Document:
+    def preview(self, selection: dict[str, Any]) -> Document:
         """Return the number of matching runs and a sample."""
-        return self._client.requeue_many(filter=which, dry_run=True)
+        return self._client.requeue_many(filter=selection, dry_run=True)
 
-    def requeue_matching(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
+    def requeue_matching(self, selection: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
         """Start a job that requeues the matching runs."""
-        started: Document = self._client.requeue_many(filter=which, reason=reason)
+        started: Document = self._client.requeue_many(filter=selection, reason=reason)
         return self.report_job(started["job"], wait=wait, as_json=as_json)
 
-    def report_job(self, asked: Document, *, wait: bool, as_json: bool) -> Exit:
+    def report_job(self, receipt: Document, *, wait: bool, as_json: bool) -> Exit:
         """Wait for the job or print its ID."""
         if wait:
-            return follow_job(self._connection, asked["id"], as_json=as_json)
+            return follow_job(self._connection, receipt["id"], as_json=as_json)
         if as_json:
-            emit_json(asked)
+            emit_json(receipt)
         else:
-            click.echo(asked["id"])
-            click.echo(f"requeuing in the background; follow with: oah job wait {asked['id']}", err=True)
+            click.echo(receipt["id"])
+            click.echo(f"requeuing in the background; follow with: oah job wait {receipt['id']}", err=True)
         return Exit.DONE
 
 
@@ -228,10 +228,10 @@ class _DirectBackend:
         total = sum(each.outcome is RequeueOutcome.REQUEUED for each in done)
         return {"dry_run": dry_run, "total": total, "items": items, "job": None}
 
-    def preview(self, which: dict[str, Any]) -> Document:
+    def preview(self, selection: dict[str, Any]) -> Document:
         """Return the number of matching runs and a sample."""
         with direct_store(self._settings) as store:
-            found = store.requeues.count_requeue(_build_store_filter(store, which))
+            found = store.requeues.count_requeue(_build_store_filter(store, selection))
         return {
             "dry_run": True,
             "total": found.total,
@@ -239,14 +239,14 @@ class _DirectBackend:
             "sample": [to_jsonable(run) for run in found.sample],
         }
 
-    def requeue_matching(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
+    def requeue_matching(self, selection: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
         """Requeue the matching runs synchronously, regardless of `wait`."""
         from oah.bootstrap.jobs import run_requeue_directly
 
         with direct_store(self._settings) as store, job_progress_bar("requeue") as advance:
             ended = run_requeue_directly(
                 store,
-                _build_store_filter(store, which),
+                _build_store_filter(store, selection),
                 by=get_cli_actor(),
                 reason=reason,
                 seen=lambda job: advance(_job_document(job)),
@@ -255,20 +255,20 @@ class _DirectBackend:
         return report_job_result({**_job_document(ended), "outcomes": outcomes}, as_json=as_json)
 
 
-def _build_store_filter(store: Store, which: dict[str, Any]) -> Any:
+def _build_store_filter(store: Store, selection: dict[str, Any]) -> Any:
     from oah.core.model.ids import SessionId
     from oah.core.model.run import RecoveryState, RunStatus
     from oah.ports.store.requeue import RequeueFilter
 
-    workspace, session, state = which.get("workspace"), which.get("session"), which.get("recovery_state")
+    workspace, session, state = selection.get("workspace"), selection.get("session"), selection.get("recovery_state")
     fields = omit_unset(
         workspace_id=None if workspace is None else store.access.get_workspace(workspace).id,
         session_id=None if session is None else SessionId(session),
         recovery_state=None if state is None else RecoveryState(state),
-        status=tuple(RunStatus(status) for status in which.get("status", ())),
-        agent=which.get("agent"),
-        error_code=which.get("error_code"),
-        since=which.get("since"),
+        status=tuple(RunStatus(status) for status in selection.get("status", ())),
+        agent=selection.get("agent"),
+        error_code=selection.get("error_code"),
+        since=selection.get("since"),
     )
     return RequeueFilter(**fields)
 

@@ -154,10 +154,10 @@ def _build_progress_printer() -> Callable[[Document], None]:
 
     def print_progress(found: Document) -> None:
         for member in found["members"]:
-            who, stage = f"{member['name']} on {member['host']}", str(member["stage"])
+            worker, stage = f"{member['name']} on {member['host']}", str(member["stage"])
             if last.get(member["worker_id"]) != stage and stage != "pending":
                 reason = f": {member['reason']}" if member.get("reason") else ""
-                click.echo(f"{who} {stage}{reason}", err=True)
+                click.echo(f"{worker} {stage}{reason}", err=True)
             last[member["worker_id"]] = stage
 
     return print_progress

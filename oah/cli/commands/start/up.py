@@ -35,7 +35,7 @@ _GATEWAY_HINT = "choose another port with --gateway-port, or pass --no-gateway"
 @click.command(cls=ServeCommand)
 @click.option(
     "--workers",
-    type=WorkerRangeParam(most=64),
+    type=WorkerRangeParam(maximum=64),
     default="2",
     show_default=True,
     help="Number of worker processes, or MIN..MAX to scale with the load.",
@@ -68,7 +68,7 @@ def _configure(settings: Settings, *, workers: WorkerRange, slots: int | None, g
     require_port(settings.api_host, settings.api_port)
     if gateway:
         require_port(settings.gateway.host, settings.gateway_listens_at, hint=_GATEWAY_HINT)
-    plan = plan_from_settings(settings, workers=workers.least, slots=slots, gateway=gateway)
+    plan = plan_from_settings(settings, workers=workers.minimum, slots=slots, gateway=gateway)
     plan = replace(plan, env={**plan.env, "OAH_BUS__IN_CONTROLLER": str(_runs_relay(settings))})
     bus_url = mask_url(resolve_bus_url(settings, redis_url=plan.redis_url)) if _runs_relay(settings) else "off"
     if workers.elastic:

@@ -104,15 +104,15 @@ def attach_session(
     ctx.exit(_attach(connection.client, target, write=write, takeover=takeover, once=once, as_json=as_json))
 
 
-def _attach(client: Client, what: dict[str, str], *, write: bool, takeover: bool, once: bool, as_json: bool) -> Exit:
+def _attach(client: Client, target: dict[str, str], *, write: bool, takeover: bool, once: bool, as_json: bool) -> Exit:
     if takeover and not write:
         raise click.UsageError("--takeover requires --write")
     if as_json or once or not sys.stdout.isatty():
         if write:
             raise click.UsageError("--write requires a terminal and cannot be used with --once or --json")
-        _print_screen(client.screen(**what), as_json=as_json)
+        _print_screen(client.screen(**target), as_json=as_json)
         return Exit.DONE
-    viewer = Viewer(client, what, write=write, takeover=takeover)
+    viewer = Viewer(client, target, write=write, takeover=takeover)
     with _raw_terminal():
         code, reason = viewer.run()
     return _report_close(code, reason, viewer.status)
@@ -171,9 +171,9 @@ def _raise_interrupt(number: int, frame: object) -> None:
 class Viewer:
     """Display a remote terminal in the local one."""
 
-    def __init__(self, client: Client, what: dict[str, str], *, write: bool, takeover: bool) -> None:
+    def __init__(self, client: Client, target: dict[str, str], *, write: bool, takeover: bool) -> None:
         self._client = client
-        self._target = what
+        self._target = target
         self._write, self._takeover = write, takeover
         self.status: str | None = None
         """The run's final status, if it ended while attached."""

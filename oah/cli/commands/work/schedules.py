@@ -225,8 +225,8 @@ def preview(connection: Connection, /, cron: str, *, timezone: str | None, count
         click.echo(fire_time)
 
 
-def _print_result(document: Any, what: str, *, as_json: bool) -> None:
+def _print_result(document: Any, outcome: str, *, as_json: bool) -> None:
     if as_json:
         emit_json(document)
     else:
-        click.echo(f"{document['name']} {what}")
+        click.echo(f"{document['name']} {outcome}")
