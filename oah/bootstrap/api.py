@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
+from oah import __version__
 from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.pty.profiles import load_profiles
 from oah.adapters.pty.terminal.transcript import render_transcript
@@ -22,7 +23,6 @@ from oah.bootstrap.messaging import build_messaging
 from oah.bootstrap.resources import (
     PROFILES_DIR,
     ProcessResources,
-    oah_version,
     open_resources,
     require_redis_server,
     run_process,
@@ -142,7 +142,7 @@ def _build_api_context(
         profile_weight=resources.slot_weights(),
         children=_build_child_rules(settings.children),
         subagent_reserve=settings.scale.subagent_reserve,
-        version=oah_version(),
+        version=__version__,
     )
 
 

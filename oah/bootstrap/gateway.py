@@ -8,8 +8,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
 
+from oah import __version__
 from oah.bootstrap.messaging import build_messaging
-from oah.bootstrap.resources import ProcessResources, oah_version, open_resources, require_redis_server, run_process
+from oah.bootstrap.resources import ProcessResources, open_resources, require_redis_server, run_process
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.core.model.ids import WorkspaceId
 from oah.core.policy.egress import is_loopback
@@ -87,7 +88,7 @@ def build_gateway_config(settings: Settings) -> GatewayConfig:
     local = settings.auth is AuthMode.OFF or is_loopback(section.host)
     return GatewayConfig(
         name="oah",
-        version=_to_semver(oah_version()),
+        version=_to_semver(__version__),
         host=section.host,
         port=settings.gateway_listens_at,
         workspace=WorkspaceId(section.workspace),

@@ -8,9 +8,9 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
+from oah import __version__
 from oah.adapters.embedded.open import open_server
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.pty.profiles import load_profiles
@@ -47,14 +47,6 @@ from oah.settings.sources import find_ignored
 log = logging.getLogger(__name__)
 PROFILES_DIR = "agents.d"
 """Subdirectory of the data directory that holds additional TOML profiles."""
-
-
-def oah_version() -> str:
-    """Return the installed version, or "0" if the package is not installed."""
-    try:
-        return version("oah")
-    except PackageNotFoundError:
-        return "0"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,7 +168,7 @@ def prepare_process(settings: Settings, *, process: str) -> dict[str, str]:
 
 def open_adapters(settings: Settings, env_secrets: dict[str, str], *, process: str) -> ProcessResources:
     """Open the adapters of one service, after `prepare_process`."""
-    telemetry = PrometheusTelemetry(process=process, version=oah_version())
+    telemetry = PrometheusTelemetry(process=process, version=__version__)
     clock, ids = SystemClock(), SystemIds()
     store = open_store(
         settings.database,

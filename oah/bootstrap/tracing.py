@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from oah.bootstrap.resources import oah_version
+from oah import __version__
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import Store
 from oah.services.monitoring.traces import TraceExporter
@@ -21,5 +21,5 @@ def build_trace_exporter(settings: TracingSettings, store: Store) -> TraceExport
             code="invalid_settings",
             hint='install OAH with the otel extra: pip install ".[otel]"',
         ) from error
-    sink = OtlpSink(settings.endpoint, version=oah_version())
+    sink = OtlpSink(settings.endpoint, version=__version__)
     return TraceExporter(store.run_history, sink, store.now, settings.sample_ratio)

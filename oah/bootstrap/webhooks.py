@@ -6,7 +6,8 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import cached_property
 
-from oah.bootstrap.resources import ProcessResources, oah_version
+from oah import __version__
+from oah.bootstrap.resources import ProcessResources
 from oah.core.policy import egress, webhooks
 from oah.ports.http import HttpFailure, HttpRequest, HttpResponse, HttpSender
 from oah.services.webhooks.deliver import DeliverWebhook
@@ -65,6 +66,6 @@ def build_webhook_handler(resources: ProcessResources, *, should_continue: Calla
         resources.ids,
         resources.telemetry,
         rules,
-        version=oah_version(),
+        version=__version__,
         should_continue=should_continue,
     )

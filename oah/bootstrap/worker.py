@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
 
+from oah import __version__
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
@@ -33,7 +34,6 @@ from oah.bootstrap.program_gate import ProgramGate
 from oah.bootstrap.resources import (
     PROFILES_DIR,
     ProcessResources,
-    oah_version,
     open_resources,
     require_redis_server,
     run_process,
@@ -102,7 +102,7 @@ def build_worker(
         worker_id=worker_id,
         name=identity.name,
         host=socket.gethostname(),
-        version=oah_version(),
+        version=__version__,
         pid=os.getpid(),
         pool=section.pool,
         lanes=tuple(Lane(section.pool, profile) for profile in profiles if profile not in withdrawn),
