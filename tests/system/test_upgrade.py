@@ -1,5 +1,6 @@
-"""Upgrade from release 0.1.0 under load, one process at a time."""
+"""Upgrade from each release: the package, a running deployment, and the scripts that were written for it."""
 
+import os
 import signal
 import subprocess
 import sys
@@ -8,16 +9,28 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from oah import __version__
 from oah.adapters.sql.migrate import list_revisions
 from oah.cli.supervisor.process import spawn_child
 from oah.testing.fleet import Fleet
+from tests.compatibility.deployment import COMMITS, RELEASES, short_directory
 from tests.support.traffic import under_load
 from tests.support.waiting import eventually
 from tests.support.warm import warm
 
 pytestmark = pytest.mark.timeout(600)
 
-RELEASE = "66030c2"
+ROOT = Path(__file__).parents[2]
+
+
+@pytest.fixture(scope="module", params=COMMITS)
+def release(request, tmp_path_factory):
+    """Provide the source tree of a release, in a directory that is named after its version."""
+    directory = tmp_path_factory.mktemp("release") / request.param
+    directory.mkdir()
+    archive = subprocess.check_output(["git", "archive", COMMITS[request.param]], cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
+    return directory
 
 
 class Releases:
@@ -26,9 +39,6 @@ class Releases:
     def __init__(self, directory):
         self.old = True
         self._directory = directory
-        directory.mkdir()
-        archive = subprocess.check_output(["git", "archive", RELEASE, "oah"], cwd=Path(__file__).parents[2])
-        subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
 
     def __call__(self, words, *, lifeline, env, cwd):
         if not self.old:
@@ -37,10 +47,10 @@ class Releases:
         return spawn_child(words, lifeline=lifeline, env=old_env, cwd=self._directory)
 
 
-def test_rolling_upgrade_loses_and_doubles_no_run(postgres_server, redis7_server, tmp_path):
+def test_rolling_upgrade_and_rollback_lose_and_double_no_run(release, postgres_server, redis7_server, tmp_path):
     redis7_server.reset()
     url = postgres_server.url(postgres_server.create(template="template0"))
-    releases = Releases(tmp_path / "release")
+    releases = Releases(release)
     fleet = Fleet(
         tmp_path / "d",
         slots=2,
@@ -67,7 +77,7 @@ def test_rolling_upgrade_loses_and_doubles_no_run(postgres_server, redis7_server
         eventually(lambda: len(query(recent, now)) == 2, within=40, every=0.5, what="both workers complete runs")
 
     with fleet, under_load(fleet) as traffic:
-        assert query("SELECT version_num FROM alembic_version") == [("0005",)], "the release created the schema"
+        assert query("SELECT to_regclass('oah_schema_revision')") == [(None,)], "the release created the schema"
         subprocess.run(
             [sys.executable, "-c", "from oah.cli.main import main; main()", "db", "upgrade"],
             env=fleet.plan.env,
@@ -84,3 +94,50 @@ def test_rolling_upgrade_loses_and_doubles_no_run(postgres_server, redis7_server
         both_workers_complete_runs()
         replace("worker-2")
         both_workers_complete_runs()
+        for name in ("worker-1", "controller", "api", "worker-2"):
+            replace(name, old=True)
+        traffic.advance()
+        both_workers_complete_runs()
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("wheel")
+    subprocess.run([sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", directory, ROOT], check=True)
+    return next(directory.glob("*.whl"))
+
+
+def test_pip_upgrade_replaces_the_released_code(release, wheel, tmp_path):
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path], check=True)
+    python = tmp_path / "bin/python"
+    install = [
+        sys.executable,
+        "-m",
+        "pip",
+        "--python",
+        python,
+        "install",
+        "-q",
+        "--no-deps",
+        "--no-compile",
+        "--upgrade",
+    ]
+    for source, version in ((release, "0.1.0"), (wheel, __version__)):
+        subprocess.run([*install, source], check=True)
+        assert (
+            subprocess.check_output([python, "-Ic", "import oah; print(oah.__version__)"], text=True) == version + "\n"
+        )
+
+
+@pytest.mark.parametrize("server", ["released", "current"])
+def test_script_for_a_release_keeps_working(release, server):
+    """The released server proves that the script is right. The current one serves both the old and the new client."""
+    starter = Releases(release)
+    starter.old = server == "released"
+    with short_directory() as directory, Fleet(directory, workers=1, lease_seconds=30, starter=starter) as fleet:
+        for client in (release,) if starter.old else (release, ROOT):
+            env = {"PATH": os.environ["PATH"], "PYTHONPATH": client, "OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
+            script = [sys.executable, RELEASES / release.name / "script.py"]
+            with short_directory() as cwd:
+                done = subprocess.run(script, cwd=cwd, env=env, capture_output=True, text=True)
+            assert done.returncode == 0, f"with the client in {client}: {done.stderr}"
