@@ -67,12 +67,15 @@ def test_agent_reaches_its_project_but_not_oah_or_another_workspace(worker, shor
     project = create_repository(short_tmp / "p", {"a.txt": b"one\n"})
     if env == AGENT_USER:
         subprocess.run(["chown", "-R", "10002:10002", project], check=True)
+    # An older Landlock cannot hide the Redis socket, so a worker that requires isolation refuses to start.
+    hides_sockets = worker != "landlock" or landlock.abi_version() >= landlock.SOCKETS_ABI
+    isolation = {"OAH_WORKER__ISOLATION": "required"} if hides_sockets else {}
     fleet = start_fleet(
         name="d" if worker == "landlock" else "p/.oah",
         api_with_workers=True,
         lease_seconds=30,
         ready_within=120,
-        env={**env, "OAH_WORKER__ISOLATION": "required", "OAH_WORKER__REPOSITORIES": str(project)},
+        env={**env, **isolation, "OAH_WORKER__REPOSITORIES": str(project)},
         starter=starter(prefix),
     )
     client, data = fleet.client, fleet.data_dir
@@ -99,7 +102,7 @@ def test_agent_reaches_its_project_but_not_oah_or_another_workspace(worker, shor
     }
     if landlock.abi_version() >= landlock.SIGNALS_ABI:
         refused["signal"] = f"kill -0 {pid}"
-    refused["redis"] = f"{CONNECT} {data}/redis/redis.sock"
+    (refused if hides_sockets else allowed)["redis"] = f"{CONNECT} {data}/redis/redis.sock"
     assert (data / "redis/redis.sock").is_socket()
     assert Path(f"/proc/{pid}/cwd/f").exists()
 

@@ -172,7 +172,8 @@ def test_bulk_redrive_job_survives_worker_loss(apis: Deployment) -> None:
     for session in sessions:
         assert [run["status"] for run in client.runs(session=session)] == ["queued"]
     purged = client.purge(kind="message")
-    assert purged["job"] is None or purged["job"]["total"] == redrive.MAX_INLINE_DEAD_LETTERS
+    assert len(purged["items"]) == redrive.MAX_INLINE_DEAD_LETTERS
+    assert client.dead_letters(kind="message") == []
 
 
 def _once() -> Any:
