@@ -14,7 +14,7 @@ import httpx
 
 from benchmarks.deployment import Deployment, deploy, runs_per_second, seconds, timestamp, wait_until
 from benchmarks.peers.environment import ROOT, Peers
-from benchmarks.report import PLOT_NAME, Report, at_least, at_most, bar_chart, describe_machine, progress, table
+from benchmarks.report import PLOT_NAME, Report, bar_chart, describe_machine, progress, table
 from benchmarks.workload import BATCH_SIZE, IDLE_GAP_SECONDS, PAYLOAD, RUNS_PER_SESSION
 from benchmarks.world import BenchmarkEnv
 from oah.cli.probe_client import responds_ok
@@ -25,14 +25,14 @@ Results = dict[str, float]
 RUNS = 8_000
 ROUNDS = 3
 ROWS = (
-    # The measure, its label, and the target: a bound on its ratio to a peer's measure.
-    ("drain16", "Runs/s, 16 slots", at_least, 1.0, "Dramatiq", "drain16"),
-    ("drain64", "Runs/s, 64 slots", at_least, 0.6, "BullMQ", "drain16"),
-    ("drain1", "Runs/s, 1 slot", at_least, 1.0, "Procrastinate", "drain1"),
-    ("submit", "Submits/s, one at a time", at_least, 0.5, "Bare route", "submit"),
-    ("batch", f"Submits/s, batches of {BATCH_SIZE}", at_least, 0.5, "BullMQ", "batch"),
-    ("start", "Idle, queued to started, median ms", at_most, 1.0, "Procrastinate", "start"),
-    ("wait", "Idle, `submit` until `wait` returns, median ms", at_most, 3.0, "Procrastinate", "start"),
+    # The measure, its label, and the peer's measure that it is compared with.
+    ("drain16", "Runs/s, 16 slots", "Dramatiq", "drain16"),
+    ("drain64", "Runs/s, 64 slots", "BullMQ", "drain16"),
+    ("drain1", "Runs/s, 1 slot", "Procrastinate", "drain1"),
+    ("submit", "Submits/s, one at a time", "Bare route", "submit"),
+    ("batch", f"Submits/s, batches of {BATCH_SIZE}", "BullMQ", "batch"),
+    ("start", "Idle, queued to started, median ms", "Procrastinate", "start"),
+    ("wait", "Idle, `submit` until `wait` returns, median ms", "Procrastinate", "start"),
 )
 
 
@@ -123,13 +123,13 @@ def _measure_bare_route(env: BenchmarkEnv, count: int) -> float:
 def render(results: Mapping[str, Results], cpu: Mapping[str, Results], versions: str) -> Report:
     """Format the comparison, its plot and OAH's CPU costs."""
     rows = []
-    for key, label, bound, target, peer, peer_key in ROWS:
-        verdict = bound(results["OAH"][key] / results[peer][peer_key], target, f"× {peer}")
-        rows.append([label, *(system.get(key) for system in results.values()), verdict])
+    for key, label, peer, peer_key in ROWS:
+        ratio = f"{results['OAH'][key] / results[peer][peer_key]:.2f} × {peer}"
+        rows.append([label, *(system.get(key) for system in results.values()), ratio])
     components = ("API", "Worker", "Controller", "PostgreSQL", "Valkey")
     bars = {f"{name}, 16 slots": system["drain16"] for name, system in results.items() if "drain16" in system}
     sections = (
-        table(["Measure", *results, "Ratio and target"], rows),
+        table(["Measure", *results, "Ratio"], rows),
         f"![No-op runs per second]({PLOT_NAME})",
         table(["CPU µs per run", *components], ([phase, *map(cpu[phase].get, components)] for phase in sorted(cpu))),
         f"{describe_machine()}\n{versions}",

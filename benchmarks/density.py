@@ -14,7 +14,7 @@ import pexpect
 import psutil
 
 from benchmarks.deployment import Deployment, deploy, runs_per_second, seconds, wait_until
-from benchmarks.report import Report, at_least, at_most, describe_machine, progress, table
+from benchmarks.report import Report, describe_machine, progress, table
 from oah.cli.probe_client import responds_ok
 from oah.cli.supervisor.stack import free_port
 
@@ -49,7 +49,7 @@ def _idle_shells(deployment: Deployment, count: int, hold: int) -> list[Row]:
         lost = sum(run["status"] != "completed" for run in deployment.client.runs(limit=count))
     return [
         ("Worker and PTY host without agents, MiB", before / MIB),
-        (f"{count} idle shells: worker memory per agent", at_most(per_agent / 1e6, 1, "MB")),
+        (f"{count} idle shells: worker memory per agent", f"{per_agent / 1e6:.2f} MB"),
         (f"{count} idle shells: worker CPU, % of a core", cpu),
         (f"{count} idle shells: lost within {hold} s", lost),
     ]
@@ -89,7 +89,7 @@ def _cold_commands(deployment: Deployment, count: int) -> list[Row]:
         ("Cold `exec` runs/s, 8 slots", rate),
         ("Cold `exec`: worker CPU per run, ms", cpu["Worker"] / 1e3),
         ("Bare pexpect spawns/s, one at a time", bare),
-        ("Cold `exec` ratio", at_least(rate / bare, 0.7, "× pexpect")),
+        ("Cold `exec` ratio", f"{rate / bare:.2f} × pexpect"),
     ]
 
 
@@ -116,7 +116,7 @@ def _idle_stack() -> list[Row]:
             processes = {up, *up.children(recursive=True), *detached}
             return [
                 ("Idle `oah up`: processes", len(processes)),
-                ("Idle `oah up`: sum of resident memory", at_most(_resident(processes) / MIB, 350, "MiB")),
+                ("Idle `oah up`: sum of resident memory", f"{_resident(processes) / MIB:.2f} MiB"),
             ]
         finally:
             up.terminate()

@@ -10,7 +10,7 @@ import httpx
 import psycopg
 
 from benchmarks.deployment import Deployment, deploy, seconds, wait_until
-from benchmarks.report import Report, at_most, describe_machine, progress, table
+from benchmarks.report import Report, describe_machine, progress, table
 from benchmarks.workload import PAYLOAD
 from oah.adapters.redis.keys import QUEUE
 
@@ -36,9 +36,9 @@ def measure(*, quick: bool) -> Report:
             other_client.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM workspaces")
             deployment.submit(sessions, small)
             with_snapshot = _execution_ms(deployment, small)
-    rows = [(name, before[name], after[name], at_most(after[name] / before[name], 1.5, "×")) for name in before]
+    rows = [(name, before[name], after[name], f"{after[name] / before[name]:.2f} ×") for name in before]
     sections = (
-        table(["Milliseconds", f"{small:,} queued", f"{large:,} queued", "Ratio and target"], rows),
+        table(["Milliseconds", f"{small:,} queued", f"{large:,} queued", "Ratio"], rows),
         f"A queued run took {stored:,.0f} bytes in PostgreSQL.",
         f"While another client held an old snapshot, claim, start and settle took {with_snapshot:.2f} ms per run.",
         describe_machine(),

@@ -43,16 +43,6 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str | float | None]]) -
     return "\n".join(f"| {' | '.join(map(format_value, line))} |" for line in lines)
 
 
-def at_least(value: float, target: float, unit: str) -> str:
-    """Describe a value against its lower bound."""
-    return f"{value:.2f} {unit} (≥ {target:g}: {'met' if value >= target else 'missed'})"
-
-
-def at_most(value: float, target: float, unit: str) -> str:
-    """Describe a value against its upper bound."""
-    return f"{value:.2f} {unit} (≤ {target:g}: {'met' if value <= target else 'missed'})"
-
-
 def describe_machine() -> str:
     """Describe the hardware, and how busy it was before the benchmark."""
     model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
