@@ -22,7 +22,7 @@ RUN_OK := $(VENV)/.installed-run
 DEV_OK := $(VENV)/.installed-dev
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test system-packages test-system test-full agents test-agents chaos lint format reference bench clean
+.PHONY: help setup demo test system-packages test-system test-full agents test-agents chaos lint format reference docs coverage hooks bench clean
 
 help: ## List the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 20
@@ -42,6 +42,9 @@ $(DEV_OK): pyproject.toml constraints.txt | $(VENV)/bin/python
 	@echo "installing OAH and its test tools into $(VENV)"
 	@$(PIP) --editable '.[dev]'
 	@touch $(RUN_OK) $@
+
+$(VENV)/bin/mkdocs: | $(VENV)/bin/python
+	@$(PIP) mkdocs-material
 
 setup: $(DEV_OK) ## Create the environment with everything that tests and lint need
 	@:
@@ -88,6 +91,17 @@ reference: $(DEV_OK) ## Regenerate the reference pages from the code
 	@$(VENV)/bin/python -m tests.support.release_version
 	@cp -r deploy/prometheus/rules.yml grafana/dashboards deploy/helm/oah/files/
 	@$(VENV)/bin/python -m tests.support.conformance
+
+docs: $(VENV)/bin/mkdocs ## Build the searchable manual in build/site; a broken link is an error
+	@$(VENV)/bin/mkdocs build --config-file docs/site/mkdocs.yml
+
+coverage: $(DEV_OK) ## Run `make test` and write its coverage to htmlcov (child processes are not measured)
+	@$(PIP) pytest-cov
+	@$(PYTEST) -m "not system" --cov --cov-report=html --cov-report=term:skip-covered $(ARGS)
+
+hooks: $(DEV_OK) ## Install the pre-commit hooks
+	@$(PIP) pre-commit
+	@$(VENV)/bin/pre-commit install
 
 bench: $(DEV_OK) ## Compare OAH with other queues and write the results into docs/explanation/performance.md
 	@$(BENCH)

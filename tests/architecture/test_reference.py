@@ -53,3 +53,9 @@ def _code(text: str) -> str:
     others = r"^\$ (?:kubectl|helm|docker) (?:.* -- |(?!.* -- ).*)"
     blocks = [re.sub(others, "", block, flags=re.M) for block in blocks]
     return "\n".join([*blocks, *re.findall(r"`([^`\n]+)`", re.sub(r"```.*?```", "", text, flags=re.S))])
+
+
+def test_every_released_error_code_is_documented() -> None:
+    pages = (REFERENCE / "errors.md").read_text() + (ROOT / "docs/how-to/find-what-waits.md").read_text()
+    for path in ROOT.glob("tests/compatibility/releases/*/error_codes.txt"):
+        assert not [code for code in path.read_text().split() if f"`{code}`" not in pages]

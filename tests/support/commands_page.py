@@ -38,8 +38,8 @@ def row(path: str, command: click.Command) -> str:
     words = " ".join((command.help or "").split("\n\n")[0].split())
     assert words, f"{path} has no help"
     more = f" Options: {', '.join(options)}." if options else ""
-    usage = " ".join([path, *arguments])
-    return f"| `{usage}` | {words}{more} |".replace("TEXT|-", "TEXT\\|-") + "\n"
+    usage = " ".join([path, *arguments]).replace("|", "\\|")
+    return f"| `{usage}` | {words}{more} |\n"
 
 
 def table() -> str:

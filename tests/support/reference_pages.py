@@ -15,6 +15,8 @@ from oah.adapters.redis.scripts import load
 from oah.api.app import ROUTERS
 from oah.api.openapi.document import build_openapi
 from oah.client import Client
+from oah.core.model.event import EventType
+from tests.support.error_codes import error_codes
 from tests.support.settings_page import settings
 from tests.support.source import PACKAGE, ROOT
 
@@ -95,9 +97,17 @@ def agents() -> str:
     return _table("agent | kind | program | tested versions", rows)
 
 
+def events() -> str:
+    """Render the event types with their docstrings."""
+    meanings = dict(re.findall(r'= "([\w.]+)"\n +"""(.*?)"""', inspect.getsource(EventType), re.DOTALL))
+    return _table("Event type | Meaning", [[f"`{kind}`", " ".join(meanings[kind].split())] for kind in EventType])
+
+
 TABLES: dict[str, tuple[Path, Callable[[], str]]] = {
     "settings": (REFERENCE / "settings.md", settings),
     "metrics": (REFERENCE / "metrics.md", metrics),
+    "errors": (REFERENCE / "errors.md", lambda: _table("Code | HTTP | Example message", error_codes())),
+    "events": (REFERENCE / "events.md", events),
     "sdk": (REFERENCE / "sdk.md", sdk),
     "routes": (REFERENCE / "http.md", routes),
     "agents": (REFERENCE / "agents.md", agents),

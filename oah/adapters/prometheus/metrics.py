@@ -194,7 +194,7 @@ _RUNS = (
         when=of(*("before_run", "after_run", "on_cancel", "on_completed", "on_failed", "on_cancelled", "on_timed_out")),
         outcome=of("ok", "failed", "timeout", "dropped"),
     ),
-    counter("oah_runs_quarantined_total", "Runs quarantined after exhausting their recovery attempts"),
+    counter("oah_runs_quarantined_total", "Runs quarantined after too many recoveries, or lost while waiting"),
     counter(
         "oah_writes_refused_total",
         "SQL writes rejected by the fencing check",
