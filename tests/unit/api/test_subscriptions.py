@@ -83,7 +83,7 @@ class MailboxHarness:
         fields: dict[str, Any] = {
             "mailbox": mailbox,
             "by": "me",
-            "most": 50,
+            "limit": 50,
             "watermarks": Watermarks(),
             "priorities": ALL,
             "keep_alive": timedelta(seconds=30),
