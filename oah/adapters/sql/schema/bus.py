@@ -26,4 +26,7 @@ bus_handlers = Table(
     Column("capability", Text, primary_key=True),
     Column("address", Text, nullable=False),
     Column("registered_at", BigInteger, nullable=False),
+    # The registration's API key. It is current only if both times match, because a 0.2.0 relay does not update it.
+    Column("signer_id", Text),
+    Column("signed_at", BigInteger),
 )

@@ -38,6 +38,7 @@ mailboxes = Table(
     Column("created_at", Timestamp, nullable=False),
     Column("expires_at", Timestamp),
     Column("counted", Boolean, nullable=False, server_default=text("false")),
+    Column("auto_ack", Boolean, nullable=False, server_default=text("false")),
     Index("ux_mailboxes_workspace_id_address", "workspace_id", "address", unique=True),
     Index("ix_mailboxes_expires_at", "expires_at"),
     Index("ix_mailboxes_session_id", "session_id"),
