@@ -18,6 +18,7 @@ from oah.ports.store.protocol import Store, SubmitLimits
 from oah.ports.store.schedules import CronTimes
 from oah.ports.telemetry import Telemetry
 from oah.runtime.mailbox_watcher import MailboxWatcher
+from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.messaging.mailboxes import MailboxService
 from oah.services.runs.children import ChildRunRules
 from oah.services.runs.files import SessionFiles
@@ -49,6 +50,7 @@ class ApiContext:
     telemetry: Telemetry
     blobs: Blobs
     files: SessionFiles
+    secrets: WorkspaceSecrets
     epoch: Callable[[], EpochId | None]
     profiles: Callable[[], tuple[str, ...]]
     exposition: Callable[[], tuple[bytes, str]]

@@ -11,6 +11,7 @@ from oah import __version__
 from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.pty.profiles import load_profiles
 from oah.adapters.pty.terminal.transcript import render_transcript
+from oah.adapters.system.cipher import create_key_file
 from oah.adapters.websocket.client import WebSocketWorkerClient
 from oah.api.admin_key import ensure_admin_key
 from oah.api.app import create_app
@@ -96,6 +97,9 @@ def _build_child_rules(settings: ChildSettings) -> children.ChildRunRules:
 
 def _prepare_api(resources: ProcessResources) -> None:
     resources.store.migrate()
+    settings = resources.settings
+    if settings.secrets_key is None and settings.database.startswith("sqlite"):
+        create_key_file(settings.data_dir)  # With a database server, the data directory may be temporary.
     ensure_admin_key(resources.store.access, resources.clock, resources.ids, resources.settings.data_dir)
 
 
@@ -113,6 +117,7 @@ def _build_api_context(
         ids=resources.ids,
         telemetry=resources.telemetry,
         blobs=resources.blobs,
+        secrets=resources.secrets,
         files=build_session_files(resources.store, resources.broker, resources.blobs, limit=limits.download_bytes),
         epoch=resources.epoch_or_none,
         profiles=lambda: profiles,

@@ -33,7 +33,14 @@ def secure_data_dir(settings: Settings) -> None:
             os.fchmod(file.fileno(), 0o644)  # git may run as the agents' user
 
 
-SECRET_ENV_VARS = ("OAH_DATABASE_URL", "OAH_REDIS_URL", "OAH_JOBS_REDIS_URL", "OAH_BUS__URL", "OAH_API_KEY")
+SECRET_ENV_VARS = (
+    "OAH_DATABASE_URL",
+    "OAH_REDIS_URL",
+    "OAH_JOBS_REDIS_URL",
+    "OAH_BUS__URL",
+    "OAH_API_KEY",
+    "OAH_SECRETS_KEY",
+)
 """Variables that hold credentials. They are removed once read so that child processes do not inherit them."""
 
 

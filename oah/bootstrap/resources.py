@@ -16,6 +16,7 @@ from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.pty.profiles import load_profiles
 from oah.adapters.redis.factory import open_broker as connect_broker
 from oah.adapters.sql.store import open_store
+from oah.adapters.system.cipher import AesCipher
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.adapters.system.secrets import WorkerSecrets
@@ -28,12 +29,12 @@ from oah.errors import InvalidRequest, OahError
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker, BrokerOptions
 from oah.ports.clock import Ids
-from oah.ports.secrets import Secrets
 from oah.ports.store.protocol import Store
 from oah.runtime.gc_tuning import freeze_gc
 from oah.runtime.group import ComponentGroup
 from oah.runtime.logging import configure
 from oah.runtime.process import serve
+from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.decision_log import DecisionLog
 from oah.services.dispatch.epoch import EpochTracker
 from oah.services.dispatch.host_affinity import HostAffinity
@@ -65,7 +66,7 @@ class ProcessResources:
     reservation: PrefixReservation
     decisions: DecisionLog
     holder: str
-    secrets: Secrets
+    secrets: WorkspaceSecrets
 
     @property
     def placement(self) -> SessionPlacement:
@@ -189,11 +190,17 @@ def open_adapters(settings: Settings, env_secrets: dict[str, str], *, process: s
         epochs=EpochTracker(store.recovery, broker, ids, telemetry),
         reservation=PrefixReservation(store.recovery, broker, clock, ttl=settings.lease / 2),
         decisions=DecisionLog(clock),
-        secrets=WorkerSecrets(
-            settings.secrets_dir, env_secrets, workspace_name=lambda id_: store.access.get_workspace(id_).name
-        ),
+        secrets=_build_secrets(settings, store, env_secrets),
         holder=f"{socket.gethostname()}.{os.getpid()}.{ids.nonce()[:8]}",
     )
+
+
+def _build_secrets(settings: Settings, store: Store, env_secrets: dict[str, str]) -> WorkspaceSecrets:
+    keys = None if settings.secrets_key is None else settings.secrets_key.get_secret_value()
+    local = WorkerSecrets(
+        settings.secrets_dir, env_secrets, workspace_name=lambda id_: store.access.get_workspace(id_).name
+    )
+    return WorkspaceSecrets(store.secrets, AesCipher(keys, settings.data_dir), local)
 
 
 def _create_brokers(settings: Settings, telemetry: PrometheusTelemetry | None) -> tuple[Broker, Broker]:

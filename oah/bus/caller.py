@@ -265,7 +265,7 @@ def _dump_spec(model: type[Body], fields: Mapping[str, Any] | None, name: str) -
         return None
     spec = model.parse(fields, name)
     try:
-        return spec.model_dump(mode="json", by_alias=True, exclude_unset=True) or None
+        return spec.dump_given() or None
     except ValueError as error:
         raise InvalidRequest(f"{name} cannot be encoded as JSON: {error}") from None
 

@@ -79,7 +79,7 @@ def _parse_secret(text: str) -> tuple[str, str]:
     variable, name = _parse_pair(text if "=" in text else f"{text}={text}")
     name = name.strip()
     if _CREDENTIAL_PREFIX.match(name):
-        advice = "pass the name of a secret that the worker has as OAH_SECRET_NAME or as a file in OAH_SECRETS_DIR"
+        advice = "store it with `oah secret set NAME` or as OAH_SECRET_NAME on the worker, and pass that name"
         if _CREDENTIAL_BODY.search(name):
             raise ValueError(f"this looks like a credential, which would be stored in plain text; {advice}")
         print_warning(f"the value of --secret looks like a credential; {advice}")
@@ -159,6 +159,12 @@ def read_file(path: str | Path) -> str:
     if path == "-":
         return decode_text(sys.stdin.buffer.read(), source="standard input")
     return decode_text(Path(path).read_bytes(), source=str(path))
+
+
+def read_credential(label: str) -> str:
+    """Read a credential from a hidden prompt or standard input. A single line loses its surrounding whitespace."""
+    value: str = click.prompt(label, hide_input=True, err=True) if sys.stdin.isatty() else read_file("-")
+    return value if "\n" in value.strip() else value.strip()
 
 
 def read_text(text: str) -> str:

@@ -24,6 +24,7 @@ from oah.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from oah.client import Client
+    from oah.core import documents
     from oah.settings import Settings
 
 ADMIN_KEY_FILE = "admin.key"
@@ -121,6 +122,10 @@ class Connection:
         if context is not None:
             context.find_root().call_on_close(client.close)
         return client
+
+    def get_workspace(self, name: str | None) -> documents.Workspace:
+        """Return the named workspace, or the one that the key uses by default."""
+        return self.client.workspace(name or self.client.identity()["workspace_id"] or "default")
 
 
 def _is_http_url(url: str) -> bool:

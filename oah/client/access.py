@@ -1,4 +1,4 @@
-"""Manage workspaces and API keys."""
+"""Manage workspaces, API keys and secrets."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from datetime import datetime
 from typing import Any
 
 from oah.client.base import ClientBase, format_timestamp, omit_none, quote_id
-from oah.client.encoding import Ref
+from oah.client.encoding import Ref, id_of
 from oah.core import documents
 
 
 class AccessCalls(ClientBase):
-    """Client methods for workspaces and API keys."""
+    """Client methods for workspaces, API keys and secrets."""
 
     def workspaces(self) -> list[documents.Workspace]:
         """List workspaces.
@@ -83,7 +83,8 @@ class AccessCalls(ClientBase):
 
         Args:
             id_or_name: ID or name of the workspace.
-            **changes: Any keyword option of `create_workspace`, `answers` or `worktree`. None clears a setting.
+            **changes: Any keyword option of `create_workspace`, `answers`, `worktree`, or `defaults` with the fields of
+                new sessions. None clears a setting.
 
         Returns:
             The updated workspace.
@@ -114,7 +115,7 @@ class AccessCalls(ClientBase):
         Args:
             name: Label for the key.
             workspace: Name or ID of the workspace to bind the key to.
-            scopes: Any of `read`, `run`, `operate` and `admin`.
+            scopes: Any of `read`, `run`, `operate`, `manage` and `admin`.
             expires_at: Expiry time. By default, the key never expires.
 
         Returns:
@@ -133,6 +134,79 @@ class AccessCalls(ClientBase):
             The revoked key.
         """
         return self._fetch(documents.ApiKey, "DELETE", f"/v1/keys/{quote_id(key_id)}")
+
+    def set_secret(self, name: str, value: str, *, workspace: Ref | None = None) -> documents.Secret:
+        """Create or replace a secret. Sessions that refer to it get the value with their next run.
+
+        Args:
+            name: Name by which sessions refer to the secret.
+            value: Text of up to 64 KiB. It cannot be read back.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            The secret without its value.
+
+        Raises:
+            Conflict: `secrets_key_missing` or `secrets_key_wrong` if the API lacks the encryption key.
+        """
+        path = f"/v1/secrets/{quote_id(name)}"
+        return self._fetch(documents.Secret, "PUT", path, body={"value": value}, params=omit_none(workspace=workspace))
+
+    def secrets(self, *, workspace: Ref | None = None) -> list[documents.Secret]:
+        """List a workspace's stored secrets.
+
+        Args:
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            The secrets without their values, by name.
+        """
+        return self._list("/v1/secrets", {"workspace": workspace})
+
+    def delete_secret(self, name: str, *, workspace: Ref | None = None) -> documents.Secret:
+        """Delete a secret.
+
+        Args:
+            name: Name of the secret.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            The deleted secret without its value.
+        """
+        path = f"/v1/secrets/{quote_id(name)}"
+        return self._fetch(documents.Secret, "DELETE", path, params=omit_none(workspace=workspace))
+
+    def reencrypt_secrets(self) -> documents.Reencryption:
+        """Encrypt the secrets of all workspaces with the first configured key.
+
+        Returns:
+            The number of secrets.
+        """
+        return self._fetch(documents.Reencryption, "POST", "/v1/secrets:reencrypt")
+
+    def reserve_pool(self, pool: str, workspaces: Iterable[Ref]) -> documents.PoolReservation:
+        """Let only some workspaces create sessions in a pool.
+
+        Args:
+            pool: Name of the pool.
+            workspaces: Workspace names or IDs. An empty list opens the pool to all.
+
+        Returns:
+            The reservation.
+        """
+        body = {"workspaces": [workspaces] if isinstance(workspaces, str) else list(map(id_of, workspaces))}
+        return self._fetch(documents.PoolReservation, "PUT", f"/v1/pools/{quote_id(pool)}/reservation", body=body)
+
+    def pool_reservation(self, pool: str) -> documents.PoolReservation:
+        """Get the workspaces that a pool is reserved for.
+
+        Args:
+            pool: Name of the pool.
+
+        Returns:
+            The reservation, which lists no workspaces if the pool is open to all.
+        """
+        return self._fetch(documents.PoolReservation, "GET", f"/v1/pools/{quote_id(pool)}/reservation")
 
     def identity(self) -> documents.Identity:
         """Describe this client's key.

@@ -93,6 +93,12 @@ class AsyncClient:
     keys = awaitable(Client.keys)
     create_key = awaitable(Client.create_key)
     revoke_key = awaitable(Client.revoke_key)
+    set_secret = awaitable(Client.set_secret)
+    secrets = awaitable(Client.secrets)
+    delete_secret = awaitable(Client.delete_secret)
+    reencrypt_secrets = awaitable(Client.reencrypt_secrets)
+    reserve_pool = awaitable(Client.reserve_pool)
+    pool_reservation = awaitable(Client.pool_reservation)
     identity = awaitable(Client.identity)
     create_login_code = awaitable(Client.create_login_code)
 

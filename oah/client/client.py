@@ -405,11 +405,11 @@ class Client(
 
         Raises:
             AgentError: With `check`, if the run did not complete. Its `code` is the run's error code.
-            InvalidRequest: If both or neither of `agent` and `session` are given.
+            InvalidRequest: If both `agent` and `session` are given, or neither and there is no default agent.
             TimeoutError: If the timeout expires.
         """
-        if (agent is None) == (session is None):
-            raise InvalidRequest("exactly one of agent and session is required")
+        if agent is not None and session is not None:
+            raise InvalidRequest("pass either agent or session, not both")
         with ExitStack() as cleanup:
             if session is None:
                 settings = pop_session_arguments(options)

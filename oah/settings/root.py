@@ -94,6 +94,11 @@ class Settings(BaseSettings, Section):
     """Home mode for profiles that do not set one."""
     home_wait_seconds: float = Field(default=60, gt=0)
     """How long a session waits for a worker on the host of its local home before it starts fresh elsewhere."""
+    secrets_key: SecretStr | None = None
+    """Random key of at least 32 characters that encrypts stored secrets. The API and the workers need it.
+
+    Of several keys separated by commas, the first encrypts. Defaults to the file `secrets.key` in the data directory.
+    """
     secrets_dir: AbsolutePath | None = None
     """Directory with one file per secret, for agent environments.
 

@@ -21,6 +21,7 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.sql.store import open_store
+from oah.adapters.system.cipher import AesCipher, create_key_file
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.api.app import create_app
@@ -34,10 +35,12 @@ from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
 from oah.core.policy.admission import Rules
 from oah.errors import Unavailable
+from oah.ports.secrets import NullSecrets
 from oah.ports.store.protocol import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
 from oah.runtime.group_commit import GroupCommit
 from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.access import api_keys, workspaces
+from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.messaging.mailboxes import MailboxService, MailRules
 from tests.support.response_checker import ResponseChecker
 from tests.support.servers_redis import FakeServer
@@ -171,7 +174,8 @@ SECRETS = {
     "reader": (DEFAULT_WORKSPACE, {Scope.READ}),
     "runner": (DEFAULT_WORKSPACE, {Scope.READ, Scope.RUN}),
     "operator": (DEFAULT_WORKSPACE, {Scope.OPERATE}),
-    "foreigner": ("foreign", {Scope.OPERATE}),
+    "manager": (DEFAULT_WORKSPACE, {Scope.MANAGE}),
+    "foreigner": ("foreign", {Scope.MANAGE}),
 }
 """Workspace and scopes of each non-admin API key, by name."""
 
@@ -192,6 +196,7 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
         secrets[name] = api_keys.create(
             store.access, ids, name=name, workspace_id=bound, scopes=frozenset(scopes)
         ).secret
+    create_key_file(tmp)
     watch = MailboxWatcher(store.mailboxes, switched, clock)
     fields: dict[str, Any] = {
         "store": store,
@@ -203,8 +208,11 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
         "epoch": lambda: EPOCH,
         "profiles": lambda: ("exec", "noop", "python", "shell"),
         "exposition": telemetry.exposition,
-        "post": MailboxService(store, switched, ids, MailRules(), telemetry, watch=watch, batch_commits=GroupCommit),
+        "mailboxes": MailboxService(
+            store, switched, ids, MailRules(), telemetry, watch=watch, batch_commits=GroupCommit
+        ),
         "watch": watch,
+        "secrets": WorkspaceSecrets(store.secrets, AesCipher(None, tmp), NullSecrets()),
         "lease": timedelta(seconds=6),
         "rules": Rules(),
         "times": CronSimTimes(),

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Connection, delete, insert, or_, select, update
+from sqlalchemy import Connection, delete, func, insert, or_, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
@@ -14,8 +14,9 @@ from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import KEY_COLUMNS, WORKSPACE_COLUMNS, api_key_from_row, workspace_from_row
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, pick_columns
+from oah.adapters.sql.schema.access import pool_reservations
 from oah.adapters.sql.schema.fleet import workspace_rates
-from oah.adapters.sql.schema.runs import api_keys, workspaces
+from oah.adapters.sql.schema.runs import api_keys, sessions, workspaces
 from oah.core.model.ids import KeyId, WorkspaceId
 from oah.core.model.run import RecoveryStrategy
 from oah.core.model.workspace import ApiKey, Scope, Workspace
@@ -33,6 +34,7 @@ WORKSPACE_CHANGES = frozenset(
         "runs_per_minute",
         "runs_burst",
         "worktree",
+        "defaults",
     }
 )
 
@@ -126,6 +128,26 @@ class AccessRepository(Repository):
             if tuple(rate) != (found.runs_per_minute, found.runs_burst):  # reset usage counted at the old rate
                 connection.execute(delete(workspace_rates).where(workspace_rates.c.workspace_id == found.id))
             return _get_workspace(connection, found.id)
+
+    def get_pool_workspaces(self, pool: str) -> list[WorkspaceId]:
+        """Return the workspaces that a pool is reserved for. The list is empty if the pool is open to all."""
+        with self._database.read() as connection:
+            return sorted(connection.scalars(select(pool_reservations.c.workspace_id).filter_by(pool=pool)))
+
+    def reserve_pool(self, pool: str, workspace_ids: Collection[WorkspaceId], *, by: str) -> None:
+        """Replace the workspaces that a pool is reserved for."""
+        with self._transaction() as transaction:
+            transaction.connection.execute(delete(pool_reservations).filter_by(pool=pool))
+            for workspace_id in sorted(workspace_ids):
+                transaction.insert_or_ignore(pool_reservations, pool=pool, workspace_id=workspace_id)
+            entry = build_audit_entry(by, "pool.reserved", pool, {"workspaces": sorted(workspace_ids)})
+            write_audit_entries(transaction.connection, [entry])
+
+    def count_sessions_outside(self, pool: str, workspace_ids: Collection[WorkspaceId]) -> int:
+        """Count the pool's open sessions that belong to other workspaces."""
+        query = select(func.count()).select_from(sessions).filter_by(pool=pool, state="open")
+        with self._database.read() as connection:
+            return connection.execute(query.where(sessions.c.workspace_id.not_in(workspace_ids))).scalar_one()
 
     def create_key(
         self,

@@ -53,6 +53,7 @@ from oah.adapters.sql.runs.uploads import UploadRepository
 from oah.adapters.sql.scaling import ScalingRepository
 from oah.adapters.sql.schedules.definitions import ScheduleRepository
 from oah.adapters.sql.schedules.firings import FiringRepository
+from oah.adapters.sql.secrets import SecretRepository
 from oah.adapters.sql.short_ids import ShortIdRepository
 from oah.adapters.sql.sqlite.database import SqliteDatabase
 from oah.adapters.sql.usage import UsageRepository
@@ -89,6 +90,7 @@ class SqlStore:
         self.queues = QueueRepository(database, telemetry)
         self.recovery = RecoveryRepository(database, telemetry)
         self.access = AccessRepository(database, telemetry)
+        self.secrets = SecretRepository(database, telemetry)
         self.logins = LoginRepository(database, telemetry)
         self.audit_log = AuditRepository(database, telemetry)
         self.terminal_audit = TerminalAuditRepository(database, telemetry)

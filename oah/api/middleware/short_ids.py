@@ -20,7 +20,7 @@ _COLLECTIONS = {
     "jobs": (IdKind.JOB, KeyScope.OPERATE),
     "webhooks": (IdKind.WEBHOOK, KeyScope.OPERATE),
     "rollouts": (IdKind.ROLLOUT, KeyScope.OPERATE),
-    "keys": (IdKind.KEY, KeyScope.ADMIN),
+    "keys": (IdKind.KEY, KeyScope.MANAGE),
 }
 """The scope is the one needed to list the collection, because expanding an ID reveals as much as a list."""
 _PATH = re.compile(rf"/v1/({'|'.join(_COLLECTIONS)})/([^/]+)(.*)")

@@ -1,4 +1,4 @@
-"""Routes for workspaces and API keys."""
+"""Routes for workspaces, their API keys and their reserved pools."""
 
 from __future__ import annotations
 
@@ -7,15 +7,30 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from starlette.responses import Response
 
-from oah.api.auth import Caller, needs_scope
+from oah.api.auth import Caller, needs_scope, require_scope
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import Cursor, Filter, KeyBody, PathId, WorkspaceBody, WorkspaceChanges, key_id
+from oah.api.schemas.requests import (
+    Cursor,
+    Filter,
+    KeyBody,
+    PathId,
+    ReservationBody,
+    WorkspaceBody,
+    WorkspaceChanges,
+    key_id,
+    validate_id,
+)
 from oah.api.schemas.responses import json_response, key_document, offset_page, page_response, workspace_document
-from oah.api.state import ApiStateDep
+from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.model.ids import WorkspaceId
 from oah.core.model.workspace import Scope
+from oah.core.policy import admission
+from oah.core.specs.session import SessionDefaults
+from oah.errors import Forbidden, NotFound
 from oah.services.access import api_keys, workspaces
 from oah.services.dispatch.caps import try_sync_limits
+from oah.services.runs import sessions
 
 router = APIRouter(prefix="/v1", tags=["workspaces and keys"])
 
@@ -59,23 +74,65 @@ def get_workspace(workspace: PathId, state: ApiStateDep, caller: Caller) -> Resp
     )
 
 
-@router.patch("/workspaces/{workspace}", **returns(documents.Workspace), **needs_scope(Scope.ADMIN))
+@router.patch("/workspaces/{workspace}", **returns(documents.Workspace), **needs_scope(Scope.MANAGE))
 def update_workspace(workspace: PathId, body: WorkspaceChanges, state: ApiStateDep, caller: Caller) -> Response:
-    """Update a workspace's weight, limits, recovery policy, auto-answer rules or worktree."""
+    """Update a workspace's session defaults, rules or quotas. Its weight and quotas require the `admin` scope."""
     store = state.context.store
     found = workspaces.resolve(store.access, workspace, caller.workspace_id)
     changes = body.model_dump(exclude_unset=True)
+    if not caller.admin and (quotas := sorted(changes.keys() - workspaces.SELF_MANAGED)):
+        raise Forbidden(f"changing {', '.join(quotas)} requires the scope 'admin'", hint="ask the fleet's operator")
+    if body.defaults is not None:
+        _validate_defaults(state, body.defaults, found)
+        changes["defaults"] = body.defaults.dump_given()
     state.context.answer_rules(changes.get("answers") or ())
     changed = workspaces.update(store.access, found, changes, by=caller.actor)
     try_sync_limits(store.pauses, store.access, state.context.broker, state.epoch())
     return json_response(workspace_document(changed))
 
 
-@router.post("/keys", **returns(documents.NewApiKey, 201), **needs_scope(Scope.ADMIN))
+def _validate_defaults(state: ApiState, defaults: SessionDefaults, workspace_id: WorkspaceId) -> None:
+    """Prepare a session from the defaults, so that a mistake is reported now and not to every developer later."""
+    context, agents = state.context, state.known_agents if defaults.agent else None
+    spec = defaults.model_copy(update={"agent": defaults.agent or "any"})
+    sessions.prepare(
+        context.store.access,
+        context.clock,
+        context.ids,
+        spec,
+        workspace_id=workspace_id,
+        agents=agents,
+        rules=context.rules,
+        use_defaults=False,
+    )
+
+
+@router.put("/pools/{pool}/reservation", **returns(documents.PoolReservation), **needs_scope(Scope.ADMIN))
+def reserve_pool(pool: PathId, body: ReservationBody, state: ApiStateDep, caller: Caller) -> Response:
+    """Let only these workspaces create sessions in a pool. An empty list opens the pool to all."""
+    access = state.context.store.access
+    workspace_ids = {access.get_workspace(validate_id(name)).id for name in body.workspaces}
+    access.reserve_pool(admission.validate_name(pool, field_name="pool"), workspace_ids, by=caller.actor)
+    return get_pool_reservation(pool, state)
+
+
+@router.get("/pools/{pool}/reservation", **returns(documents.PoolReservation), **needs_scope(Scope.ADMIN))
+def get_pool_reservation(pool: PathId, state: ApiStateDep) -> Response:
+    """Get the workspaces that a pool is reserved for."""
+    access = state.context.store.access
+    workspace_ids = access.get_pool_workspaces(pool)
+    names = sorted(access.get_workspace(workspace_id).name for workspace_id in workspace_ids)
+    others = access.count_sessions_outside(pool, workspace_ids) if workspace_ids else 0
+    return json_response(documents.PoolReservation(pool=pool, workspaces=names, other_sessions=others))
+
+
+@router.post("/keys", **returns(documents.NewApiKey, 201), **needs_scope(Scope.MANAGE))
 def create_key(body: KeyBody, state: ApiStateDep, caller: Caller) -> Response:
     """Create an API key. Its secret is returned only in this response."""
     store = state.context.store
     scopes = frozenset(body.scopes)
+    if Scope.ADMIN in scopes:
+        require_scope(caller, Scope.ADMIN)
     requested = body.workspace
     workspace_id = (
         None
@@ -94,7 +151,7 @@ def create_key(body: KeyBody, state: ApiStateDep, caller: Caller) -> Response:
     return json_response({**key_document(created.key), "secret": created.secret}, 201, {"cache-control": "no-store"})
 
 
-@router.get("/keys", **returns_page(documents.ApiKey), **needs_scope(Scope.ADMIN))
+@router.get("/keys", **returns_page(documents.ApiKey), **needs_scope(Scope.MANAGE))
 def list_keys(state: ApiStateDep, caller: Caller, workspace: Filter = None) -> Response:
     """List API keys, including revoked ones, without their secrets."""
     store = state.context.store
@@ -104,9 +161,11 @@ def list_keys(state: ApiStateDep, caller: Caller, workspace: Filter = None) -> R
     return page_response(map(key_document, store.access.list_keys(workspace_id)))
 
 
-@router.delete("/keys/{key}", **returns(documents.ApiKey), **needs_scope(Scope.ADMIN))
+@router.delete("/keys/{key}", **returns(documents.ApiKey), **needs_scope(Scope.MANAGE))
 def revoke_key(key: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Revoke an API key. It stops working immediately in this process and within two seconds in others."""
+    if not caller.admin and all(own.id != key for own in state.context.store.access.list_keys(caller.workspace_id)):
+        raise NotFound(f"key {key} not found")
     revoked = api_keys.revoke(state.context.store.access, key_id(key), by=caller.actor)
     state.keyring.evict(revoked.id)
     return json_response(key_document(revoked))

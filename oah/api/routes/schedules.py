@@ -178,11 +178,7 @@ def build_schedule_service(state: ApiState) -> ScheduleService:
 
 
 def _dump_template(body: Body | None) -> dict[str, Any] | None:
-    return (
-        None
-        if body is None
-        else body.model_dump(mode="json", by_alias=True, exclude_unset=True) | _dump_run_class(body)
-    )
+    return None if body is None else body.dump_given() | _dump_run_class(body)
 
 
 def _dump_run_class(body: Body) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from oah.core.parsing.names import normalize_name
 from oah.core.policy.recovery import Strategy
 from oah.core.specs.base import Body, Number
 from oah.core.specs.run import RunSpec
-from oah.core.specs.session import SessionSpec, WorktreeBody
+from oah.core.specs.session import SessionDefaults, SessionSpec, WorktreeBody
 from oah.errors import InvalidRequest, NotFound
 
 _ID = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}\Z")
@@ -167,6 +167,13 @@ class WorkspaceChanges(Body):
         default=None, description="Rules that answer agents' questions automatically."
     )
     worktree: WorktreeBody | None = Field(default=None, description="Git worktree to work in.")
+    defaults: SessionDefaults | None = Field(default=None, description="Replaces the default fields of new sessions.")
+
+
+class ReservationBody(Body):
+    """The workspaces to reserve a pool for."""
+
+    workspaces: list[str] = Field(max_length=1_000, description="Workspace names or IDs.")
 
 
 class KeyBody(Body):

@@ -6,12 +6,13 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from starlette.responses import Response
 
 from oah import __version__
 from oah.api.schemas.results import report_fields, usage_document
+from oah.core import documents
 from oah.core.model.cordon import Cordon
 from oah.core.model.event import Event
 from oah.core.model.run import COMMAND_METADATA_KEY, Attempt, Run, RunStatus, Step
@@ -56,7 +57,7 @@ def json_response(document: object, status: int = 200, headers: Mapping[str, str
     return Response(json_bytes(document), status, dict(headers or {}), "application/json")
 
 
-def page_response(items: Iterable[Document], next_cursor: str | None = None) -> Response:
+def page_response(items: Iterable[Mapping[str, object]], next_cursor: str | None = None) -> Response:
     """Build a paginated list response."""
     return json_response({"items": list(items), "next_cursor": next_cursor})
 
@@ -78,9 +79,15 @@ def parse_offset(cursor: str | None) -> int:
     return int(cursor or 0)
 
 
-def format_timestamp(value: datetime | None) -> str | None:
+@overload
+def format_timestamp(value: datetime) -> documents.Timestamp: ...
+@overload
+def format_timestamp(value: None) -> None: ...
+def format_timestamp(value: datetime | None) -> documents.Timestamp | None:
     """Format a timestamp as RFC 3339 in UTC, with microseconds."""
-    return None if value is None else value.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
+    if value is None:
+        return None
+    return documents.Timestamp(value.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z"))
 
 
 def to_seconds(value: timedelta | None) -> float | None:
@@ -342,6 +349,7 @@ def workspace_document(workspace: Workspace) -> Document:
         "id": workspace.id,
         "name": workspace.name,
         "weight": workspace.weight,
+        "defaults": dict(workspace.defaults),
         "max_active_runs": workspace.max_active_runs,
         "max_queued_runs": workspace.max_queued_runs,
         "runs_per_minute": workspace.runs_per_minute,

@@ -113,7 +113,20 @@ from oah.core.documents.runs import (
     WaitReason,
 )
 from oah.core.documents.scalars import RunStatus, Timestamp
-from oah.core.documents.sessions import ApiKey, Hold, Home, NewApiKey, Screen, Session, WakeState, Workspace, Worktree
+from oah.core.documents.sessions import (
+    ApiKey,
+    Hold,
+    Home,
+    NewApiKey,
+    PoolReservation,
+    Reencryption,
+    Screen,
+    Secret,
+    Session,
+    WakeState,
+    Workspace,
+    Worktree,
+)
 from oah.core.documents.system import FieldError, Health, Problem, Readiness
 
 __all__ = [
@@ -184,6 +197,7 @@ __all__ = [
     "PoolDetail",
     "PoolLoad",
     "PoolMetric",
+    "PoolReservation",
     "Problem",
     "ProgressReceipt",
     "Question",
@@ -194,6 +208,7 @@ __all__ = [
     "ReasonCount",
     "ReceivedMessages",
     "RecoveryOverview",
+    "Reencryption",
     "RequeueEntry",
     "RequeueResult",
     "Resumption",
@@ -211,6 +226,7 @@ __all__ = [
     "Schedule",
     "SchedulePreview",
     "Screen",
+    "Secret",
     "SendReceipt",
     "Sender",
     "SentAgentMessage",

@@ -98,6 +98,7 @@ class Workspace(TypedDict):
     recovery_max_attempts: Annotated[int | None, "Limit on recoveries per run."]
     answers: Annotated[list[dict[str, Any]], "Rules that answer agents' questions automatically."]
     worktree: Annotated[Worktree | None, "Default worktree for new sessions."]
+    defaults: Annotated[dict[str, Any], "Default fields of new sessions."]
     created_at: Annotated[Timestamp, "Creation time."]
 
 
@@ -107,7 +108,7 @@ class ApiKey(TypedDict):
     id: Annotated[str, "ID of the key."]
     name: Annotated[str, "Label of the key."]
     workspace_id: Annotated[str | None, "Workspace that the key is bound to; null for all."]
-    scopes: Annotated[list[str], "Any of `read`, `run`, `operate` and `admin`."]
+    scopes: Annotated[list[str], "Any of `read`, `run`, `operate`, `manage` and `admin`."]
     created_at: Annotated[Timestamp, "Creation time."]
     expires_at: Annotated[Timestamp | None, "Expiry time; null if never."]
     revoked_at: Annotated[Timestamp | None, "When the key was revoked."]
@@ -117,3 +118,28 @@ class NewApiKey(ApiKey):
     """An API key with its secret."""
 
     secret: Annotated[str, "Bearer token, which cannot be retrieved later."]
+
+
+class Secret(TypedDict):
+    """A workspace secret without its value."""
+
+    name: Annotated[str, "Name by which sessions refer to the secret."]
+    workspace_id: Annotated[str, "ID of the workspace."]
+    key_id: Annotated[str, "Fingerprint of the key that encrypts the value."]
+    created_at: Annotated[Timestamp, "Creation time."]
+    updated_at: Annotated[Timestamp, "When the value was last set."]
+    updated_by: Annotated[str, "Actor that last set the value."]
+
+
+class Reencryption(TypedDict):
+    """The result of encrypting all secrets with the current key."""
+
+    count: Annotated[int, "Number of secrets."]
+
+
+class PoolReservation(TypedDict):
+    """The workspaces that may create sessions in a pool."""
+
+    pool: Annotated[str, "Name of the worker pool."]
+    workspaces: Annotated[list[str], "Names of the workspaces; empty if the pool is open to all."]
+    other_sessions: Annotated[int, "Open sessions that other workspaces created before the reservation."]

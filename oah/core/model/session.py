@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import field
 from datetime import datetime
 from enum import StrEnum
@@ -99,3 +99,17 @@ class Session:
     has_uploads: bool = False
     """Whether SQL holds uploaded files for the session."""
     options: SessionOptions = field(default_factory=SessionOptions)
+
+
+def secret_names(session: Session) -> set[str]:
+    """Return the names in all `{"secret": NAME}` references of the session's environment and options."""
+    return set(_find_references([*session.env.values(), *session.options.values()]))
+
+
+def _find_references(values: Iterable[object]) -> Iterator[str]:
+    for value in values:
+        if isinstance(value, list):
+            yield from _find_references(value)
+        elif isinstance(value, Mapping):
+            is_reference = len(value) == 1 and isinstance(value.get("secret"), str)
+            yield from value.values() if is_reference else _find_references(value.values())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 from typing import Any
@@ -16,12 +16,16 @@ DEFAULT_WORKSPACE = WorkspaceId("default")
 
 
 class Scope(StrEnum):
-    """Permissions of an API key. `admin` covers every workspace and implies the other scopes."""
+    """Permissions of an API key. Each scope implies those before it, and only `admin` spans workspaces."""
 
     READ = "read"
     RUN = "run"
     OPERATE = "operate"
+    MANAGE = "manage"
     ADMIN = "admin"
+
+
+_GRANTED_BY = {scope: frozenset(list(Scope)[index:]) for index, scope in enumerate(Scope)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +49,8 @@ class Workspace:
     """Rules for answering agent questions automatically. See `core/policy/auto_answer.py`."""
     worktree: Worktree | None = None
     """Default worktree for sessions created without a working directory."""
+    defaults: Mapping[str, Any] = field(default_factory=dict)
+    """Default fields of new sessions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,10 +66,5 @@ class ApiKey:
     revoked_at: datetime | None = None
 
     def has_scope(self, scope: Scope) -> bool:
-        """Return whether the key grants a scope.
-
-        All keys can read, `operate` implies `run`, and `admin` implies all.
-        """
-        if Scope.ADMIN in self.scopes or scope is Scope.READ:
-            return True
-        return scope in self.scopes or (scope is Scope.RUN and Scope.OPERATE in self.scopes)
+        """Return whether the key has this scope or a higher one."""
+        return scope is Scope.READ or not self.scopes.isdisjoint(_GRANTED_BY[scope])

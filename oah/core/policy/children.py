@@ -7,7 +7,7 @@ rate limits and caps also apply.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Set
 from dataclasses import dataclass
 
 from oah.core.model.home import Worktree
@@ -15,7 +15,7 @@ from oah.core.model.ids import RunId
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 from oah.core.model.run import OnBusy, RunClass
-from oah.core.model.session import EnvValue, Session
+from oah.core.model.session import Session, secret_names
 from oah.errors import Conflict, Forbidden, LimitReached, RequestError
 
 ANY = "*"
@@ -132,7 +132,7 @@ def can_submit_to(session: Session, own: Session, run_id: RunId) -> bool:
 
 
 def validate_child_session(
-    env: Mapping[str, EnvValue], worktree: Worktree | None, own: Session, *, wake: WakeMode = WakeMode.LAZY
+    secrets: Set[str], worktree: Worktree | None, own: Session, *, wake: WakeMode = WakeMode.LAZY
 ) -> None:
     """Validate the options of a session created by an agent.
 
@@ -148,10 +148,8 @@ def validate_child_session(
             code="child_wake",
             hint="submit a run to start its agent",
         )
-    parent_secrets = {value["secret"] for value in own.env.values() if not isinstance(value, str)}
-    for value in env.values():
-        if not isinstance(value, str) and value["secret"] not in parent_secrets:
-            raise Forbidden(f"the parent's session has no access to secret {value['secret']}", code="child_secret")
+    if others := secrets - secret_names(own):
+        raise Forbidden(f"the parent's session has no access to secret {min(others)}", code="child_secret")
     if worktree is not None and not has_repository(worktree, own):
         raise Forbidden("the parent's session is not a worktree of that repository", code="child_worktree")
 

@@ -20,8 +20,11 @@ class Body(BaseModel):
     @field_validator("*", mode="before")
     @classmethod
     def _reject_stray_boolean(cls, value: object, info: ValidationInfo) -> object:
-        """Reject a boolean in any other kind of field. pydantic would read `true` as the number 1."""
-        if isinstance(value, bool) and info.field_name is not None:
+        """Reject a boolean in any other kind of field. pydantic would read `true` as the number 1.
+
+        Programs written for 0.1.0 use `max_retries` as a switch, so it is exempt.
+        """
+        if isinstance(value, bool) and info.field_name is not None and info.field_name != "max_retries":
             annotation = cls.model_fields[info.field_name].annotation
             if {bool, Any}.isdisjoint((annotation, *get_args(annotation))):
                 raise ValueError("true and false are not valid here")
@@ -36,6 +39,10 @@ class Body(BaseModel):
             fault = error.errors(include_input=False, include_url=False)[0]
             path = ".".join(map(str, (*location, *fault["loc"])))
             raise InvalidRequest(f"{path}: {fault['msg'].removeprefix('Value error, ')}") from None
+
+    def dump_given(self) -> dict[str, Any]:
+        """Return the fields that were set, as JSON data."""
+        return self.model_dump(mode="json", by_alias=True, exclude_unset=True)
 
     def dump_fields(self, names: frozenset[str]) -> Any:
         """Return those of the named fields that differ from their defaults, as JSON data."""

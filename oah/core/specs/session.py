@@ -14,10 +14,10 @@ from oah.core.specs.base import Body, Restricted
 
 
 class SecretRef(BaseModel):
-    """A reference to a secret, resolved when the agent starts."""
+    """A reference to a secret, resolved for each run."""
 
     model_config = ConfigDict(extra="forbid")
-    secret: str = Field(description="Name of a secret that the worker has.")
+    secret: str = Field(description="Name of a secret of the workspace or the worker.")
 
 
 class WorktreeBody(Body):
@@ -54,6 +54,10 @@ class SessionSpec(Body):
 
 class ScheduledSession(SessionSpec):
     """Template for each scheduled run's own session. Refer to secrets by name."""
+
+
+class SessionDefaults(SessionSpec):
+    """Default fields of a workspace's new sessions. Every key of the workspace can read them."""
 
 
 class BusSession(SessionSpec, Restricted):

@@ -47,9 +47,12 @@ def create(
     """
     admission.validate_text(name, field_name="name", limit=200, empty=False)
     if not scopes:
-        raise InvalidRequest("an API key needs at least one scope", hint="read, run, operate or admin")
+        raise InvalidRequest("an API key needs at least one scope", hint="read, run, operate, manage or admin")
     if (Scope.ADMIN in scopes) != (workspace_id is None):
-        raise InvalidRequest("an admin key must not have a workspace, and every other key must have one")
+        raise InvalidRequest(
+            "an admin key must not have a workspace, and every other key must have one",
+            hint="the administrator of one workspace needs the scope manage",
+        )
     if workspace_id is not None:
         workspace_id = store.get_workspace(workspace_id).id
     secret = PREFIX + ids.nonce()

@@ -15,6 +15,9 @@ from oah.ports.clock import Ids
 from oah.ports.store.protocol import AccessStore
 from oah.services.runs.sessions import check_worktree
 
+SELF_MANAGED = frozenset({"answers", "defaults", "worktree", "recovery_strategy", "recovery_max_attempts"})
+"""The fields that a workspace's own administrator may change. The others decide its share of the fleet."""
+
 _MAX_LIMIT = 1_000_000_000
 _MAX_RATE = 1_000_000
 _BOUNDS = {
@@ -67,7 +70,11 @@ def create(
 def update(store: AccessStore, workspace: WorkspaceId, changes: Mapping[str, Any], *, by: str = "system") -> Workspace:
     """Update a workspace's limits, policies and default worktree. Raises `NotFound` or `InvalidRequest`."""
     _validate_bounds(
-        {name: value for name, value in changes.items() if name not in ("recovery_strategy", "answers", "worktree")}
+        {
+            name: value
+            for name, value in changes.items()
+            if name not in ("recovery_strategy", "answers", "worktree", "defaults")
+        }
     )
     worktree = worktree_from_dict(changes.get("worktree"))
     if worktree is not None:

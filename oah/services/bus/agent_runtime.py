@@ -157,7 +157,7 @@ class AgentRuntime:
         spec = BusSession.parse(envelope.session or {}, "session")
         fields = {
             "agent": envelope.capability,  # The relay has checked it.
-            "pool": spec.pool or self.pool,
+            "pool": spec.pool or (None if self.pool == sessions.DEFAULT_POOL else self.pool),
             "title": spec.title or envelope.route[: self.rules.title_bytes // 4],
             "labels": {**spec.labels, "bus.route": envelope.route},
         }

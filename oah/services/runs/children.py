@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Run
-from oah.core.model.session import Session
+from oah.core.model.session import Session, secret_names
 from oah.core.policy import admission, children
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
@@ -93,11 +93,18 @@ class ParentScope:
         lane = self.own.lane
         spec = spec.model_copy(update={"agent": spec.agent or lane.profile, "pool": spec.pool or lane.pool})
         session = sessions.prepare(
-            self.store.access, clock, ids, spec, workspace_id=self.workspace_id, agents=agents, rules=rules
+            self.store.access,
+            clock,
+            ids,
+            spec,
+            workspace_id=self.workspace_id,
+            agents=agents,
+            rules=rules,
+            use_defaults=False,
         )
         self.rules.reach.check(session.lane, lane)
         worktree = None if spec.worktree is None else session.worktree
-        children.validate_child_session(session.env, worktree, self.own, wake=spec.wake)
+        children.validate_child_session(secret_names(session), worktree, self.own, wake=spec.wake)
         if session.worktree is not None and not children.has_repository(session.worktree, self.own):
             session = replace(session, worktree=None)  # drop the workspace's default worktree
         session = replace(session, parent_run_id=self.fence.run_id)

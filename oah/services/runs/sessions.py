@@ -14,8 +14,9 @@ from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 from oah.core.model.session import HoldReason, Session, SessionState
 from oah.core.policy import admission
+from oah.core.policy.session_defaults import apply_defaults
 from oah.core.specs.session import SessionSpec
-from oah.errors import InvalidRequest, LeaseError, Unavailable
+from oah.errors import Forbidden, InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker, HoldRequest
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.commands import CommandKind, CommandStore
@@ -47,12 +48,18 @@ def prepare(
     workspace_id: WorkspaceId,
     agents: Callable[[], frozenset[str]] | None,
     rules: admission.Rules,
+    use_defaults: bool = True,
 ) -> Session:
     """Validate a specification and build an unsaved session. `agents` returns the known profiles; None allows any.
 
-    Raises `InvalidRequest` (`unknown_agent`), `PayloadTooLarge`, or `NotFound` for an unknown workspace.
+    Raises `InvalidRequest` (`unknown_agent`), `PayloadTooLarge`, `Forbidden` (`pool_reserved`), or `NotFound` for an
+    unknown workspace.
     """
+    workspace = store.get_workspace(workspace_id)
+    if workspace.defaults and use_defaults:
+        spec = SessionSpec.parse(apply_defaults(spec.model_dump(by_alias=True, exclude_unset=True), workspace.defaults))
     lane = _resolve_lane(spec, agents)
+    require_pool(store, lane.pool, workspace_id)
     fields = {"title": spec.title, "cwd": spec.cwd, "labels": spec.labels, "metadata": spec.metadata}
     options = spec.options
     admission.validate_options(options, rules)
@@ -63,7 +70,7 @@ def prepare(
         worktree = Worktree(repo=spec.worktree.repo, ref=spec.worktree.ref)
         check_worktree(worktree)
     elif spec.cwd is None:
-        worktree = store.get_workspace(workspace_id).worktree
+        worktree = workspace.worktree
     return Session(
         id=SessionId(ids.new("ses")),
         workspace_id=workspace_id,
@@ -77,9 +84,19 @@ def prepare(
     )
 
 
+def require_pool(store: AccessStore, pool: str, workspace_id: WorkspaceId) -> None:
+    """Raise `Forbidden` (`pool_reserved`) if the pool is reserved for other workspaces."""
+    allowed = store.get_pool_workspaces(pool)
+    if allowed and workspace_id not in allowed:
+        raise Forbidden(f"pool '{pool}' is reserved for other workspaces", code="pool_reserved")
+
+
 def _resolve_lane(spec: SessionSpec, agents: Callable[[], frozenset[str]] | None) -> Lane:
     if spec.agent is None:
-        raise InvalidRequest("'agent' is required", hint="GET /v1/agents lists the available profiles")
+        raise InvalidRequest(
+            "'agent' is required, because the workspace has no default agent",
+            hint="pass --agent NAME; `oah agent list` and GET /v1/agents list the profiles",
+        )
     pool = admission.validate_name(spec.pool or DEFAULT_POOL, field_name="pool")
     agent = admission.validate_name(spec.agent, field_name="agent")
     if agents is not None and agent not in (known := agents()):

@@ -7,6 +7,7 @@ entry in `BODIES`.
 import re
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from itertools import dropwhile, takewhile
 
 import pytest
 
@@ -57,6 +58,8 @@ BODIES = {
     },
     ("PATCH", "/v1/schedules/{schedule_id}"): {"run": {"input": "echo stolen"}},
     ("POST", "/v1/schedules:preview"): {"cron": "@daily"},
+    ("PUT", "/v1/secrets/{name}"): {"value": "replaced value"},
+    ("PUT", "/v1/pools/{pool}/reservation"): {"workspaces": ["foreign"]},
     ("POST", "/v1/keys"): {"name": "mine", "workspace": "default"},
     ("POST", "/v1/sessions/{session_id}/messages"): {"text": "stolen"},
     ("POST", "/v1/sessions/{session_id}/messages/ack"): {"up_to": 1},
@@ -73,12 +76,12 @@ BODIES = {
     ("POST", "/v1/bus/redrive"): {},
     ("POST", "/v1/rollouts"): {"pool": "default"},
 }
-LACKS = {"run": "reader", "operate": "runner", "admin": "operator"}
-"""Map each scope to a key in the same workspace that lacks it. Every key can read."""
+KEYS = {"read": "reader", "run": "runner", "operate": "operator", "manage": "manager", "admin": "admin"}
+"""A key for each scope, from the lowest to the highest."""
 
 OWNED = re.compile(
     r"\{(session_id|run_id|workspace|dead_letter|webhook_id|schedule_id|job_id|address|lease_id|message_id"
-    r"|request_id)\}"
+    r"|request_id|key)\}"
 )
 
 
@@ -152,6 +155,7 @@ def ids(shared_api):
         "pool": "default",
         "rollout_id": begin_rollout(shared_api),
         "job_id": create_job(shared_api),
+        "name": shared_api.client().set_secret("ours", "secret words")["name"],
         "webhook_id": webhook,
         "delivery_id": delivery,
         "dead_letter": create_dead_letter(shared_api, session),
@@ -204,6 +208,7 @@ def snapshot(api: Deployment, ids):
         api.store.schedules.list_schedules(None).items,
         api.store.firings.firings(ids["schedule_id"]),
         api.store.access.get_workspace("default"),
+        (api.store.secrets.list_secrets(DEFAULT_WORKSPACE), api.store.access.get_pool_workspaces(ids["pool"])),
         (api.store.pauses.list_pauses(), api.store.pauses.list_caps()),
         sorted(one.name for one in api.store.access.list_workspaces()),
         [(one.id, one.revoked_at) for one in api.store.access.list_keys(DEFAULT_WORKSPACE)],
@@ -226,9 +231,10 @@ def _mail(api: Deployment, address):
 
 GUARDED = (
     # The first matching pattern gives the scope that the OpenAPI document must declare.
-    (r"(POST|PATCH|PUT|DELETE) /v1/workspaces", "admin"),
+    (r"PATCH /v1/workspaces|(PUT|DELETE) /v1/secrets", "manage"),
+    (r"(POST|PUT|DELETE) /v1/workspaces|POST /v1/secrets|.*/reservation", "admin"),
     (r"\w+ /v1/sessions/\{session_id\}/files", "run"),
-    (r"\w+ /v1/keys", "admin"),
+    (r"\w+ /v1/keys", "manage"),
     (r"PUT /v1/caps", "admin"),
     (r"\w+ /v1/(pauses|caps)", "operate"),
     (r"POST /v1/(workers|pools|rollouts)|\w+ /v1/queue/(faults|repair)", "admin"),
@@ -284,13 +290,42 @@ def test_a_key_without_the_scope_changes_nothing(shared_api, call, ids, routes):
     before = snapshot(shared_api, ids)
     tried = 0
     for method, path, scope, body in routes:
-        if scope not in LACKS:
-            continue
-        tried += 1
-        answer = call(shared_api.secrets[LACKS[scope]], method, path, body, ids)
-        assert answer.status_code == 403, (method, path, answer.text)
-        assert answer.json()["code"] == "forbidden"
+        for lower in takewhile(scope.__ne__, KEYS):
+            tried += 1
+            answer = call(shared_api.secrets[KEYS[lower]], method, path, body, ids)
+            assert answer.status_code == 403, (lower, method, path, answer.text)
+            assert answer.json()["code"] == "forbidden"
     assert tried > 15
+    assert snapshot(shared_api, ids) == before
+
+
+def test_a_key_with_the_scope_passes_every_guard(api, routes):
+    """The requests name unknown objects and have no body, so none of them waits for events."""
+    assert list(KEYS) == list(Scope)
+    with api.http(None) as http:
+        for method, path, scope, _ in routes:
+            for granted in dropwhile(scope.__ne__, KEYS):
+                headers = {"authorization": f"Bearer {api.secrets[KEYS[granted]]}"}
+                answer = http.request(method, re.sub(r"\{\w+\}", "1", path), headers=headers)
+                assert answer.status_code not in (401, 403, 500), (granted, method, path, answer.text)
+
+
+def test_no_parameter_selects_another_workspace(shared_api, ids):
+    before = snapshot(shared_api, ids)
+    with shared_api.http("foreigner") as http:
+        selectable = [
+            (method, path)
+            for method, path, operation in operations(http.get("/openapi.json").json())
+            if any((each["name"], each["in"]) == ("workspace", "query") for each in operation.get("parameters", ()))
+        ]
+        assert ("PUT", "/v1/secrets/{name}") in selectable
+        for method, path in selectable:
+            body = BODIES.get((method, path))
+            answer = http.request(method, path.format(**ids), params={"workspace": "default"}, json=body)
+            assert answer.status_code == 404, (method, path, answer.text)
+        for (method, path), body in BODIES.items():
+            if "workspace" in body:
+                assert http.request(method, path.format(**ids), json=body).status_code == 404, (method, path)
     assert snapshot(shared_api, ids) == before
 
 

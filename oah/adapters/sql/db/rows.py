@@ -50,7 +50,7 @@ SESSION_COLUMNS = (
 )  # fmt: skip
 WORKSPACE_COLUMNS = (
     "id", "name", "created_at", "weight", "max_active_runs", "max_queued_runs", "recovery_strategy",
-    "recovery_max_attempts", "answers", "worktree", "runs_per_minute", "runs_burst",
+    "recovery_max_attempts", "answers", "worktree", "runs_per_minute", "runs_burst", "defaults",
 )  # fmt: skip
 KEY_COLUMNS = ("id", "name", "workspace_id", "scopes", "created_at", "expires_at", "revoked_at")
 EVENT_COLUMNS = ("session_id", "number", "run_id", "attempt", "type", "data", "at")
@@ -220,6 +220,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         worktree,
         per_minute,
         burst,
+        defaults,
     ) = row
     known = RecoveryStrategy(strategy) if strategy in set(RecoveryStrategy) else None
     return Workspace(
@@ -229,6 +230,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         weight=weight,
         runs_per_minute=per_minute,
         runs_burst=burst,
+        defaults=decode_json(defaults) or {},
         max_active_runs=active,
         max_queued_runs=queued,
         recovery_strategy=known,

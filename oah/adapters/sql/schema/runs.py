@@ -67,6 +67,7 @@ workspaces = Table(
     # Submit rate limit and burst size. Null means unlimited.
     Column("runs_per_minute", Integer),
     Column("runs_burst", Integer),
+    Column("defaults", Json),
 )
 
 # Sharded count of each workspace's queued runs; the total is the sum over `part`. Processes update different shards so

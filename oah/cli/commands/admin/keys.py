@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from oah.core.model.workspace import ApiKey
     from oah.settings import Settings
 
-_SCOPES = ("read", "run", "operate", "admin")
+_SCOPES = ("read", "run", "operate", "manage", "admin")
 _COLUMNS = (
     ("KEY", field("id")),
     ("NAME", field("name")),
@@ -62,7 +62,7 @@ def create(
     """Create an API key and print its secret.
 
     The secret is shown only once. A key with the admin scope can access every workspace. Other keys belong to one
-    workspace, which is "default" unless specified.
+    workspace, which is "default" unless specified. The manage scope administers that workspace.
     """
     expires_at = None if expires_in is None else datetime.now(UTC) + timedelta(seconds=expires_in)
     options = omit_unset(name=name, workspace=workspace, expires_at=expires_at, scopes=scopes or ("read", "run"))

@@ -11,6 +11,7 @@ from oah.cli.arguments import INPUT_FILE, WORKTREE, Choice, omit_unset, read_fil
 from oah.cli.commands.work.usage import budget
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
+from oah.cli.spec_options import STRATEGIES, Spec, merge_specs, session_options
 
 _COLUMNS = (
     ("WORKSPACE", field("id")),
@@ -39,9 +40,6 @@ def list_(connection: Connection, /, *, as_json: bool) -> None:
     print_list(connection.client.workspaces(), _COLUMNS, as_json=as_json)
 
 
-_STRATEGIES = ("fail", "requeue_running", "requeue_all")
-
-
 @workspace.command()
 @click.argument("name")
 @click.option("--weight", type=click.IntRange(1), help="Relative share of capacity under load. New workspaces have 1.")
@@ -56,7 +54,7 @@ _STRATEGIES = ("fail", "requeue_running", "requeue_all")
 )
 @click.option(
     "--recovery-strategy",
-    type=click.Choice(_STRATEGIES),
+    type=click.Choice(STRATEGIES),
     help="Action if a run's worker is lost. If unset, the deployment's setting applies.",
 )
 @click.option(
@@ -136,7 +134,7 @@ CLEARED = object()
 )
 @click.option(
     "--recovery-strategy",
-    type=_OrNone(Choice(_STRATEGIES)),
+    type=_OrNone(Choice(STRATEGIES)),
     help="Action if a run's worker is lost. If unset, the deployment's setting applies.",
 )
 @click.option(
@@ -169,3 +167,23 @@ def update(connection: Connection, /, workspace: str, *, as_json: bool, **option
         raise click.UsageError("nothing to change: pass at least one option")
     changed = connection.client.update_workspace(workspace, **changes)
     print_item(changed, as_json=as_json)
+
+
+@workspace.command()
+@click.argument("workspace", required=False)
+@click.option("--reset", is_flag=True, help="Remove the current defaults first.")
+@session_options()
+@json_option
+@pass_connection
+def defaults(
+    connection: Connection, /, workspace: str | None, *, session_spec: Spec, reset: bool, as_json: bool
+) -> None:
+    """Show or change the default options of new sessions.
+
+    WORKSPACE defaults to the key's own. Options that are not given keep their values.
+    """
+    client = connection.client
+    found = connection.get_workspace(workspace)
+    if session_spec or reset:
+        found = client.update_workspace(found, defaults=merge_specs({} if reset else found["defaults"], session_spec))
+    print_item(found["defaults"], as_json=as_json)

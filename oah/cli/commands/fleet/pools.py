@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.errors import print_warning
 from oah.cli.output import (
     emit_json,
     field,
@@ -104,3 +105,23 @@ def metric(connection: Connection, /, name: str, *, as_json: bool) -> None:
         emit_json(found)
     else:
         click.echo(found["value"])
+
+
+@pool.command()
+@click.argument("name", metavar="POOL")
+@click.argument("workspaces", nargs=-1)
+@click.option("--clear", is_flag=True, help="Open the pool to all workspaces.")
+@json_option
+@pass_connection
+def reserve(connection: Connection, /, name: str, workspaces: tuple[str, ...], *, clear: bool, as_json: bool) -> None:
+    """Reserve a pool for WORKSPACES, or show its reservation."""
+    if workspaces and clear:
+        raise click.UsageError("pass either WORKSPACES or --clear")
+    client = connection.client
+    reservation = client.reserve_pool(name, workspaces) if workspaces or clear else client.pool_reservation(name)
+    if count := reservation["other_sessions"]:
+        print_warning(f"open sessions of other workspaces use the pool until they are closed: {count}")
+    if as_json:
+        emit_json(reservation)
+    else:
+        click.echo(f"{name} accepts sessions of {', '.join(reservation['workspaces']) or 'all workspaces'}")

@@ -119,8 +119,6 @@ def _open_session(connection: Connection, *, session: str | None, keep: bool, **
 
 
 def _create_session(connection: Connection, *, session_spec: Spec, no_cwd: bool, workspace: str | None) -> str:
-    if not session_spec.get("agent"):
-        raise click.UsageError("pass --agent NAME (see `oah agent list`) or --session ID")
     directories = no_cwd + len(session_spec.keys() & {"cwd", "worktree"})
     if directories > 1:
         raise click.UsageError("pass only one of --cwd, --no-cwd and --worktree")

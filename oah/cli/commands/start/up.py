@@ -58,6 +58,7 @@ def up(*, workers: WorkerRange, slots: int | None, gateway: bool, **options: Any
     with instance_lock(settings.data_dir) as lock:
         config = _configure(settings, workers=workers, slots=slots, gateway=gateway)
         _create_default_database(settings)
+        _create_secrets_key(settings)
         exec_supervisor(config, lock=lock)
 
 
@@ -89,6 +90,13 @@ def _create_default_database(settings: Settings) -> None:
 
     with suppress(OahError), closing(open_database(settings)) as store:  # The children retry and report errors.
         store.migrate()
+
+
+def _create_secrets_key(settings: Settings) -> None:
+    from oah.adapters.system.cipher import create_key_file
+
+    if settings.secrets_key is None:
+        create_key_file(settings.data_dir)
 
 
 def _runs_relay(settings: Settings) -> bool:

@@ -6,6 +6,7 @@ import json
 import os
 import re
 from collections.abc import Iterator, Sequence
+from functools import cache
 from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
@@ -80,9 +81,13 @@ def batch(
     if session_id:
         reject_session_options("--workspace")
     session_spec |= omit_unset(workspace=workspace)
+    default_agent = cache(lambda name: connection.get_workspace(name)["defaults"].get("agent"))
     entries = [(line, merge_specs(run_spec, request)) for line, request in parse_batch(read_file(file), source=file)]
     for number, (line, request) in enumerate(entries):
         request["session_id"] = _pop_session(request, session_id, session_spec, f"{file}, line {line}")
+        session = request["session_id"]
+        if isinstance(session, dict) and not (session.get("agent") or default_agent(session.get("workspace"))):
+            raise InvalidRequest(f"{file}, line {line}: missing session_id", hint="or pass --session or --agent")
         if idempotency_key:
             request.setdefault("idempotency_key", f"{idempotency_key}-{number}")
     items: list[dict[str, Any]] = []
@@ -109,8 +114,6 @@ def _pop_session(request: Spec, default_id: str | None, defaults: Spec, location
             raise InvalidRequest(f"{location}: {', '.join(sorted(fields))} cannot be set on an existing session")
         return session
     spec = merge_specs(defaults, session, fields)
-    if "agent" not in spec:
-        raise InvalidRequest(f"{location}: missing session_id", hint="or pass --session or --agent")
     SessionSpec.parse({name: value for name, value in spec.items() if name != "workspace"}, f"{location}: session")
     return spec
 

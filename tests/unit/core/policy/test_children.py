@@ -92,11 +92,11 @@ def test_other_agents_and_pools_require_allowlist() -> None:
 
 
 def test_child_is_limited_to_parent_secrets_and_repository() -> None:
-    children.validate_child_session({"A": "text", "B": {"secret": "git"}}, Worktree(repo="/src/app", ref="topic"), OWN)
+    children.validate_child_session({"git"}, Worktree(repo="/src/app", ref="topic"), OWN)
     with pytest.raises(Forbidden) as caught:
-        children.validate_child_session({"B": {"secret": "prod"}}, None, OWN)
+        children.validate_child_session({"prod"}, None, OWN)
     assert caught.value.code == "child_secret"
     for own in (OWN, replace(OWN, worktree=None)):
         with pytest.raises(Forbidden) as caught:
-            children.validate_child_session({}, Worktree(repo="/src/other"), own)
+            children.validate_child_session(set(), Worktree(repo="/src/other"), own)
         assert caught.value.code == "child_worktree"

@@ -1,0 +1,89 @@
+"""Encrypt stored secrets with AES-256-GCM, under keys from the settings or from a file in the data directory."""
+
+from __future__ import annotations
+
+import hmac
+import os
+import secrets
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+from oah.core.model.ids import WorkspaceId
+from oah.core.parsing.text import decode_text
+from oah.errors import Conflict, InvalidRequest
+from oah.ports.store.secrets import EncryptedSecret
+
+KEY_FILE = "secrets.key"
+MIN_KEY_LENGTH = 32
+_NONCE_BYTES = 12
+_SETUP_HINT = "set OAH_SECRETS_KEY for the API and the workers to the output of `openssl rand -base64 32`"
+
+
+class AesCipher:
+    """`SecretCipher` that encrypts with the first key and decrypts with any.
+
+    The key file is read on each use. The library is imported on first use, because most processes never need it.
+    """
+
+    def __init__(self, configured: str | None, data_dir: Path) -> None:
+        self._configured = configured
+        self._path = data_dir / KEY_FILE
+
+    def encrypt(self, workspace_id: WorkspaceId, name: str, value: str) -> EncryptedSecret:
+        """Encrypt a value and bind it to its workspace and name."""
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+        key_id, key = next(iter(self._load_keys().items()))
+        nonce = secrets.token_bytes(_NONCE_BYTES)
+        ciphertext = AESGCM(key).encrypt(nonce, value.encode(), f"{workspace_id}/{name}".encode())
+        return EncryptedSecret(workspace_id, name, key_id, nonce + ciphertext)
+
+    def decrypt(self, secret: EncryptedSecret) -> str:
+        """Return a secret's value."""
+        from cryptography.exceptions import InvalidTag
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+        keys, identity = self._load_keys(), f"{secret.workspace_id}/{secret.name}"
+        if secret.key_id not in keys:
+            raise Conflict(
+                f"the secret {identity} was encrypted with key {secret.key_id}, but this process has {', '.join(keys)}",
+                code="secrets_key_wrong",
+                hint=f"add that key to OAH_SECRETS_KEY or {KEY_FILE}; if lost, delete the secret and set it again",
+            )
+        nonce, ciphertext = secret.ciphertext[:_NONCE_BYTES], secret.ciphertext[_NONCE_BYTES:]
+        try:
+            return AESGCM(keys[secret.key_id]).decrypt(nonce, ciphertext, identity.encode()).decode()
+        except (InvalidTag, ValueError):
+            message = f"the stored value of the secret {identity} is damaged"
+            raise Conflict(message, code="secret_damaged", hint="delete the secret and set it again") from None
+
+    def _load_keys(self) -> dict[str, bytes]:
+        """Return the AES keys by ID, in their configured order."""
+        lines = (self._configured or self._read_file()).splitlines()
+        words = (word for line in lines if not line.lstrip().startswith("#") for word in line.replace(",", " ").split())
+        keys = [word.strip("\"'").encode() for word in words]
+        if not keys:
+            raise Conflict("no key for stored secrets is configured", code="secrets_key_missing", hint=_SETUP_HINT)
+        if min(map(len, keys)) < MIN_KEY_LENGTH:
+            message = f"a key for stored secrets has fewer than {MIN_KEY_LENGTH} characters"
+            raise Conflict(message, code="secrets_key_wrong", hint=_SETUP_HINT)
+        return {hmac.digest(key, b"id", "sha256").hex()[:12]: hmac.digest(key, b"encrypt", "sha256") for key in keys}
+
+    def _read_file(self) -> str:
+        try:
+            return decode_text(self._path.read_bytes(), source=KEY_FILE)
+        except FileNotFoundError:
+            return ""
+        except (OSError, InvalidRequest) as error:
+            raise Conflict(f"cannot read the key for stored secrets: {error}", code="secrets_key_missing") from error
+
+
+def create_key_file(data_dir: Path) -> None:
+    """Write a random key with mode 0600. An existing file is never replaced."""
+    if (data_dir / KEY_FILE).exists():
+        return
+    with tempfile.NamedTemporaryFile("w", encoding="ascii", dir=data_dir) as file, suppress(FileExistsError):
+        print(secrets.token_urlsafe(32), file=file, flush=True)
+        os.fsync(file.fileno())
+        os.link(file.name, data_dir / KEY_FILE)

@@ -1,0 +1,81 @@
+"""`oah secret`: manage a workspace's secrets."""
+
+from __future__ import annotations
+
+import click
+
+from oah.cli.arguments import read_credential, workspace_option
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.errors import print_warning
+from oah.cli.output import emit_json, field, format_age, json_option, print_list
+
+_COLUMNS = (
+    ("SECRET", field("name")),
+    ("UPDATED", lambda item: format_age(item.get("updated_at"))),
+    ("BY", field("updated_by")),
+    ("ENCRYPTION KEY", field("key_id")),
+)
+
+
+@click.group()
+def secret() -> None:
+    """Manage secrets for agents."""
+
+
+@secret.command("set", context_settings={"allow_extra_args": True})
+@click.argument("name")
+@workspace_option
+@json_option
+@pass_connection
+def set_(connection: Connection, /, name: str, *, workspace: str | None, as_json: bool) -> None:
+    """Create or replace a secret.
+
+    The value comes from standard input or a hidden prompt. Sessions get it with their next run.
+    """
+    from oah.core.parsing.secret_mask import MIN_SECRET_BYTES
+
+    if "=" in name or click.get_current_context().args:
+        raise click.UsageError("pass only the name, and give the value on standard input or at the prompt")
+    value = read_credential(f"Value of {name}")
+    stored = connection.client.set_secret(name, value, workspace=workspace)
+    if len(value.encode()) < MIN_SECRET_BYTES:
+        print_warning(f"the value has fewer than {MIN_SECRET_BYTES} bytes, so it is not masked in output")
+    if as_json:
+        emit_json(stored)
+    else:
+        click.echo(f"{name} is set")
+
+
+@secret.command("list")
+@workspace_option
+@json_option
+@pass_connection
+def list_(connection: Connection, /, *, workspace: str | None, as_json: bool) -> None:
+    """List stored secrets without their values."""
+    print_list(connection.client.secrets(workspace=workspace), _COLUMNS, as_json=as_json)
+
+
+@secret.command()
+@click.argument("name")
+@workspace_option
+@json_option
+@pass_connection
+def delete(connection: Connection, /, name: str, *, workspace: str | None, as_json: bool) -> None:
+    """Delete a secret."""
+    deleted = connection.client.delete_secret(name, workspace=workspace)
+    if as_json:
+        emit_json(deleted)
+    else:
+        click.echo(f"{name} is deleted")
+
+
+@secret.command()
+@json_option
+@pass_connection
+def reencrypt(connection: Connection, /, *, as_json: bool) -> None:
+    """Encrypt all secrets with the first key in OAH_SECRETS_KEY."""
+    result = connection.client.reencrypt_secrets()
+    if as_json:
+        emit_json(result)
+    else:
+        click.echo(f"secrets encrypted with the first key: {result['count']}")

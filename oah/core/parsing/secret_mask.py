@@ -1,0 +1,187 @@
+"""Find secret values and run keys in text, and replace each of their bytes with an asterisk.
+
+The length never changes, so terminal layouts and stream offsets stay valid.
+
+A value is found as it is, URL-encoded, JSON-escaped and base64-encoded. Programs wrap, colour and shorten long
+tokens, so any `FRAGMENT_BYTES` consecutive bytes of a token or of a base64 form are masked on their own.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+MIN_SECRET_BYTES = 8
+"""Shorter values are not masked, because they also occur in ordinary output."""
+FRAGMENT_BYTES = 16
+
+_WORD_BYTES = 8
+_MIN_HELD_BYTES = 4
+"""A shorter possible start of a secret is not held back, because that would hide typed characters and prompts."""
+_MAX_ENCODED_BYTES = 4096
+_TOKEN = re.compile(rb"[\w+/=-]{24,}")
+_DIGIT = re.compile(rb"\d")
+_URL_RESERVED = re.compile(rb"[^\w.~-]")
+
+_RUN_KEY_BYTES = 160
+_RUN_KEYS = {
+    b"oahr.": re.compile(rb"(oahr\.[\w-]{1,64}\.\d{1,10}\.)([0-9a-f]{1,64})"),
+    # `oahr.run_` at each of the three base64 alignments.
+    **{
+        start: re.compile(rb"(%b)((?:\r?\n?[\w+/-]){1,124})" % start)
+        for start in (b"b2Foci5ydW5f", b"9haHIucnVuX", b"vYWhyLnJ1bl")
+    },
+}
+_TO_ASTERISKS = bytes(byte if byte in b"\r\n" else ord("*") for byte in range(256))
+
+
+class SecretMask:
+    """An immutable set of values to hide. Run keys are always hidden."""
+
+    def __init__(self, values: Iterable[str] = ()) -> None:
+        self._values = frozenset(values)
+        exact: set[bytes] = set()
+        tokens: set[bytes] = set()
+        for value in self._values:
+            data = _encode(value)
+            if len(data) >= MIN_SECRET_BYTES:
+                exact.update(_text_forms(value))
+                tokens.update(_base64_forms(data[:_MAX_ENCODED_BYTES]))
+                tokens.update(run for run in _TOKEN.findall(data) if _DIGIT.search(run) and not run.startswith(b"/"))
+        forms = exact | tokens
+        self._short = [form for form in forms if len(form) < FRAGMENT_BYTES]
+        self._long = [form for form in exact - tokens if len(form) >= FRAGMENT_BYTES]
+        self._fragments = {fragment for token in tokens for fragment in _windows(token, FRAGMENT_BYTES)}
+        self._words = {
+            _words(window)[0]
+            for form in (*tokens, *(form[:FRAGMENT_BYTES] for form in self._long))
+            for window in _windows(form, _WORD_BYTES)
+        }
+        self._starts = {form[:FRAGMENT_BYTES] if form in tokens else form for form in forms}
+        self._joined_starts = b"\0".join(self._starts)
+        self.context_bytes = max([_RUN_KEY_BYTES, *map(len, self._starts)])
+        """The number of earlier bytes that can decide whether a byte is masked."""
+
+    def including(self, values: Iterable[str]) -> SecretMask:
+        """Return a mask that also hides these values."""
+        combined = self._values.union(values)
+        return self if len(combined) == len(self._values) else SecretMask(combined)
+
+    def found_in(self, data: bytes) -> bool:
+        """Return whether the data contains one of the values. Run keys do not count: they expire with their attempt."""
+        return any(self._find_values(data))
+
+    def apply(self, data: bytes) -> bytes:
+        """Mask complete data. Use `MaskedStream` for data that arrives in chunks."""
+        spans = list(self._find_values(data)) if self._starts else []
+        for start, pattern in _RUN_KEYS.items():
+            if start in data:
+                spans += (key.span(2) for key in pattern.finditer(data))
+        if not spans:
+            return data
+        masked = bytearray(data)
+        for begin, end in spans:
+            masked[begin:end] = data[begin:end].translate(_TO_ASTERISKS)
+        return bytes(masked)
+
+    def text(self, text: str) -> str:
+        """Mask complete text."""
+        data = _encode(text)
+        masked = self.apply(data)
+        return text if masked is data else masked.decode(errors="replace")
+
+    def data(self, value: Any) -> Any:
+        """Mask every string in JSON data."""
+        if isinstance(value, Mapping):
+            return {self.data(name): self.data(item) for name, item in value.items()}
+        if isinstance(value, list | tuple):
+            return [self.data(item) for item in value]
+        return self.text(value) if isinstance(value, str) else value
+
+    def count_undecided(self, data: bytes) -> int:
+        """Return the length of the longest end of the data that further bytes could turn into a secret."""
+        tail = data[-_MIN_HELD_BYTES:]
+        if len(tail) < _MIN_HELD_BYTES or tail not in self._joined_starts:
+            return 0
+        prefixes = (form[:end] for form in self._starts for _, end in _find_all(form[:-1], tail))
+        return max((len(prefix) for prefix in prefixes if data.endswith(prefix)), default=0)
+
+    def _find_values(self, data: bytes) -> Iterator[tuple[int, int]]:
+        for form in self._short:
+            yield from _find_all(data, form)
+        # Any 16 bytes include an aligned word, so one pass over the words rules out all longer forms at once.
+        words = _words(data)
+        if self._words.isdisjoint(words):
+            return
+        for form in self._long:
+            yield from _find_all(data, form)
+        for offset in (index * _WORD_BYTES for index, word in enumerate(words) if word in self._words):
+            for begin in range(max(offset - _WORD_BYTES + 1, 0), offset + 1):
+                if data[begin : begin + FRAGMENT_BYTES] in self._fragments:
+                    escaped = data[begin - 1 : begin] == b"\\"  # Masking the n of \n would make JSON invalid.
+                    yield begin + escaped, begin + FRAGMENT_BYTES
+
+
+class MaskedStream:
+    """Masks data that arrives in chunks. The possible start of a secret is held back until more data decides it."""
+
+    def __init__(self, mask: SecretMask) -> None:
+        self.mask = mask
+        self._recent = b""
+        self._held = 0
+
+    def feed(self, data: bytes, *, final: bool = False) -> bytes:
+        """Return the next masked bytes. With `final`, nothing is held back."""
+        mask, window = self.mask, self._recent + data
+        start = len(self._recent) - self._held
+        self._held = 0 if final else min(mask.count_undecided(window), len(window) - start)
+        self._recent = window[-(mask.context_bytes + self._held) :]
+        return mask.apply(window)[start : len(window) - self._held]
+
+    def feed_text(self, text: str, *, final: bool = False) -> str:
+        """Return the next masked text."""
+        return self.feed(_encode(text), final=final).decode(errors="replace")
+
+
+def _encode(text: str) -> bytes:
+    return text.encode(errors="replace")
+
+
+def _text_forms(value: str) -> set[bytes]:
+    """Return the plain, JSON and URL forms. Each line also counts alone, because programs indent and convert lines."""
+    data = _encode(value)
+    quoted = _URL_RESERVED.sub(lambda byte: b"%%%02X" % ord(byte[0]), data)
+    forms = {data, data.replace(b"\n", b"\r\n"), *(line.strip() for line in data.splitlines())}
+    forms |= {_encode(json.dumps(value, ensure_ascii=escaped)[1:-1]) for escaped in (True, False)}
+    for url in (quoted, quoted.replace(b"%20", b"+"), quoted.replace(b"%2F", b"/")):
+        script = re.sub(rb"%(2[1789A])", lambda code: bytes([int(code[1], 16)]), url)  # JavaScript keeps !'()*
+        forms |= {url, script, re.sub(rb"%..", lambda code: code[0].lower(), url)}
+    return {form for form in forms if len(form) >= MIN_SECRET_BYTES}
+
+
+def _base64_forms(data: bytes) -> Iterator[bytes]:
+    """Yield the characters that depend only on the data, for each alignment within a longer encoded text."""
+    for encode in (base64.b64encode, base64.urlsafe_b64encode):
+        for offset, first in enumerate((0, 2, 3)):
+            yield encode(bytes(offset) + data)[first : (offset + len(data)) * 4 // 3]
+
+
+def _windows(data: bytes, size: int) -> Iterator[bytes]:
+    return (data[start : start + size] for start in range(len(data) - size + 1))
+
+
+def _words(data: bytes) -> memoryview:
+    return memoryview(data)[: len(data) - len(data) % _WORD_BYTES].cast("Q")
+
+
+def _find_all(data: bytes, form: bytes) -> Iterator[tuple[int, int]]:
+    start = -1
+    while (start := data.find(form, start + 1)) >= 0:
+        yield start, start + len(form)
+
+
+RUN_KEY_MASK = SecretMask()
+"""The mask of a session without secrets."""

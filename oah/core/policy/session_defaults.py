@@ -1,0 +1,26 @@
+"""Combine a workspace's default session fields with those of a request."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+_DIRECTORY_FIELDS = frozenset({"cwd", "worktree", "repository"})
+_AGENT_FIELDS = frozenset({"model", "effort", "instructions", "permissions", "mcp_servers", "shell"})
+_MERGED_FIELDS = frozenset({"env", "labels", "metadata"})
+
+
+def apply_defaults(requested: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
+    """Fill in the fields that the request omits or sets to null.
+
+    A request that names any kind of directory gets no default one. A request for another agent than the default one
+    does not get that agent's settings, such as its model.
+    """
+    fields = {name: value for name, value in requested.items() if value is not None}
+    skipped = _DIRECTORY_FIELDS if _DIRECTORY_FIELDS & fields.keys() else frozenset()
+    if defaults.get("agent") and fields.get("agent", defaults["agent"]) != defaults["agent"]:
+        skipped |= _AGENT_FIELDS
+    for name in defaults.keys() - skipped:
+        default = defaults[name]
+        fields[name] = {**default, **fields.get(name, {})} if name in _MERGED_FIELDS else fields.get(name, default)
+    return fields

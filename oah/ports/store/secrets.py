@@ -1,0 +1,45 @@
+"""Storage of encrypted workspace secrets."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Protocol
+
+from oah.core.model.ids import WorkspaceId
+
+
+@dataclass(frozen=True, slots=True)
+class EncryptedSecret:
+    """A secret's value, which can be decrypted only with the key `key_id` and under this workspace and name."""
+
+    workspace_id: WorkspaceId
+    name: str
+    key_id: str
+    ciphertext: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class SecretSummary:
+    """A stored secret without its value."""
+
+    workspace_id: WorkspaceId
+    name: str
+    key_id: str
+    created_at: datetime
+    updated_at: datetime
+    updated_by: str
+
+
+class SecretStore(Protocol):
+    """Stores ciphertexts and audits each change."""
+
+    def put_secret(self, secret: EncryptedSecret, *, by: str) -> SecretSummary: ...
+    def find_secret(self, workspace_id: WorkspaceId, name: str) -> EncryptedSecret | None: ...
+    def list_secrets(self, workspace_id: WorkspaceId) -> list[SecretSummary]: ...
+    def delete_secret(self, workspace_id: WorkspaceId, name: str, *, by: str) -> SecretSummary: ...
+
+    def reencrypt_secrets(self, convert: Callable[[EncryptedSecret], EncryptedSecret], *, by: str) -> int:
+        """Replace every ciphertext in one transaction, and return their number."""
+        ...

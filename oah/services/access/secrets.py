@@ -1,0 +1,72 @@
+"""Store a workspace's secrets encrypted, and resolve secrets for its sessions."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.session import Session, is_secret_name, secret_names
+from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
+from oah.core.policy import admission
+from oah.errors import AgentError, Conflict, InvalidRequest
+from oah.ports.secrets import SecretCipher, Secrets
+from oah.ports.store.secrets import SecretStore, SecretSummary
+
+MAX_VALUE_BYTES = 64 * 1024
+MAX_SECRETS = 1_000
+"""Limit per workspace."""
+
+
+class WorkspaceSecrets:
+    """`Secrets` implementation that prefers a stored secret to those of `fallback`."""
+
+    def __init__(self, store: SecretStore, cipher: SecretCipher, fallback: Secrets) -> None:
+        self._store = store
+        self._cipher = cipher
+        self._fallback = fallback
+
+    def put(self, workspace_id: WorkspaceId, name: str, value: str, *, by: str) -> SecretSummary:
+        """Create or replace a secret. Raises `InvalidRequest`, `PayloadTooLarge`, or `Conflict` for a key problem."""
+        validate_secret_name(name)
+        admission.validate_text(value, field_name="value", limit=MAX_VALUE_BYTES, empty=False)
+        existing = self._store.list_secrets(workspace_id)
+        if sum(each.name != name for each in existing) >= MAX_SECRETS:
+            raise Conflict(f"a workspace can store at most {MAX_SECRETS} secrets", code="too_many_secrets")
+        # A process with the wrong key must not replace a value with one that the workers cannot read.
+        for sample in {each.key_id: each.name for each in existing}.values():
+            self._decrypt(workspace_id, sample)
+        return self._store.put_secret(self._cipher.encrypt(workspace_id, name, value), by=by)
+
+    def reencrypt(self, *, by: str) -> int:
+        """Encrypt all secrets with the first key and return their number. Changes nothing if one is unreadable."""
+        cipher = self._cipher
+        return self._store.reencrypt_secrets(
+            lambda secret: cipher.encrypt(secret.workspace_id, secret.name, cipher.decrypt(secret)), by=by
+        )
+
+    def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
+        """See ports.secrets.Secrets. Raises `AgentError` if the secret exists but cannot be read."""
+        try:
+            value = self._decrypt(workspace_id, name)
+        except Conflict as error:
+            raise AgentError(error.message, code=error.code, hint=error.hint) from error
+        return self._fallback.get_secret(name, workspace_id) if value is None else value
+
+    def build_mask(self, session: Session) -> SecretMask:
+        """Return a mask for those of the session's secrets that this process can read."""
+        values = []
+        for name in secret_names(session):
+            with suppress(AgentError):
+                values.append(self.get_secret(name, session.workspace_id))
+        return RUN_KEY_MASK.including(filter(None, values))
+
+    def _decrypt(self, workspace_id: WorkspaceId, name: str) -> str | None:
+        secret = self._store.find_secret(workspace_id, name)
+        return None if secret is None else self._cipher.decrypt(secret)
+
+
+def validate_secret_name(name: str) -> str:
+    """Return the name, or raise `InvalidRequest` without repeating it, because it may be a misplaced value."""
+    if not is_secret_name(name):
+        raise InvalidRequest("a secret's name must be 1 to 128 letters, digits, '_', '.' or '-', such as GITHUB_TOKEN")
+    return name
