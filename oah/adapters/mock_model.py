@@ -11,6 +11,8 @@ message change it:
 * ``[[fail:STATUS]]`` returns the provider's error for that status; 400 means that the context is too long.
 * ``[[use:NAME {json}]]`` calls a tool and replies once its result arrives.
 
+`MockModel.plan` returns a directive for a sequence of responses, which may be cut or have unusual stop reasons.
+
 A request with `WRONG_KEY` gets 401. Every response reports `TOKENS` input and output tokens.
 """
 
@@ -21,10 +23,11 @@ import itertools
 import json
 import re
 import threading
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any
+from typing import Any, Literal
 
 MODEL = "mock-model"
 TOKENS = 9
@@ -36,6 +39,7 @@ ERRORS = {  # status: Anthropic type, OpenAI code, Google status, message
     500: ("api_error", "server_error", "INTERNAL", "Internal server error"),
 }
 _DIRECTIVE = re.compile(r"\[\[(say|script|long|wait|fail|use):(.*?)\]\](?!\])", re.DOTALL)
+_PLAN = re.compile(r"\[\[plan:(\d+)\]\]")
 _CONTEXT = re.compile(r"<([A-Za-z_-]+)>.*?</\1>", re.DOTALL)
 """Matches tagged context that agent programs add to user messages."""
 
@@ -57,14 +61,30 @@ class ModelRequest:
         """The user's last text."""
         return self.texts[-1] if self.texts else ""
 
+    @property
+    def tools(self) -> list[Json]:
+        """The tools on offer, which a request may also declare among its input items."""
+        return [tool for holder in (self.body, *_items(self.body)) for tool in holder.get("tools") or ()]
+
 
 @dataclass(frozen=True, slots=True)
-class _Answer:
-    text: str
+class Response:
+    """One response of the model: text, a tool call or an error.
+
+    Attributes:
+        error: The code and message to send with `status`, instead of those in `ERRORS`.
+        tool: The tool to call, as `NAME` or `NAMESPACE.NAME`.
+        arguments: A JSON object, or text for a free-form tool.
+        stop: Why the text ends. With `disconnect`, the stream closes before its final event.
+    """
+
+    text: str = ""
     wait: float = 0.0
     status: int = 200
+    error: tuple[str, str] | None = None
     tool: str = ""
-    arguments: Json = field(default_factory=dict)
+    arguments: Json | str = field(default_factory=dict)
+    stop: Literal["end", "length", "filter", "disconnect"] = "end"
 
     @property
     def pieces(self) -> list[str]:
@@ -85,7 +105,7 @@ def _is_result(item: Json) -> bool:
     inside = [part for part in parts if isinstance(part, dict)] if isinstance(parts, list) else []
     return (
         item.get("role") == "tool"
-        or item.get("type") == "function_call_output"
+        or item.get("type") in ("function_call_output", "custom_tool_call_output")
         or any(part.get("type") == "tool_result" or "functionResponse" in part for part in inside)
     )
 
@@ -104,7 +124,7 @@ def _texts(items: list[Json]) -> tuple[str, ...]:
     return tuple(text for text in said if text)
 
 
-def _answer(items: list[Json], texts: tuple[str, ...], scripts: list[str]) -> _Answer:
+def _answer(items: list[Json], texts: tuple[str, ...], scripts: list[str]) -> Response:
     last = texts[-1] if texts else ""
     # Programs merge an unanswered prompt into the next message, so only the last line with directives counts.
     directives = dict(_DIRECTIVE.findall(last[last.rfind("\n", 0, max(last.rfind("[["), 0)) + 1 :]))
@@ -119,7 +139,7 @@ def _answer(items: list[Json], texts: tuple[str, ...], scripts: list[str]) -> _A
     since_prompt = itertools.takewhile(lambda item: not _texts([item]), reversed(items))
     if any(map(_is_result, since_prompt)):
         name = ""
-    return _Answer(
+    return Response(
         text,
         wait=float(directives.get("wait", 0)),
         status=int(directives.get("fail", 200)),
@@ -131,7 +151,7 @@ def _answer(items: list[Json], texts: tuple[str, ...], scripts: list[str]) -> _A
 # API formats: each returns a full response and its stream events
 
 
-def _completions(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
+def _completions(answer: Response, number: int) -> tuple[Json, list[Event]]:
     usage = {"prompt_tokens": TOKENS, "completion_tokens": TOKENS, "total_tokens": 2 * TOKENS}
     head = {"id": f"chat-{number}", "created": 1, "model": MODEL}
     if answer.tool:
@@ -143,7 +163,7 @@ def _completions(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
     else:
         message = {"role": "assistant", "content": answer.text}
         deltas = [{"role": "assistant", "content": ""}, *({"content": piece} for piece in answer.pieces)]
-        reason = "stop"
+        reason = {"length": "length", "filter": "content_filter"}.get(answer.stop, "stop")
 
     def chunk(delta: Json, finish: str | None = None) -> Json:
         choice = {"index": 0, "delta": delta, "finish_reason": finish}
@@ -154,11 +174,20 @@ def _completions(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
     return whole, [*((None, chunk(delta)) for delta in deltas), (None, chunk({}, reason)), (None, "[DONE]")]
 
 
-def _responses(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
+def _tool_call_item(answer: Response, number: int) -> Json:
+    namespace, _, name = answer.tool.rpartition(".")
+    item = {"id": f"fc_{number}", "call_id": f"call_{number}", "name": name, "status": "completed"}
+    if namespace:
+        item["namespace"] = namespace
+    if isinstance(answer.arguments, str):
+        return {**item, "type": "custom_tool_call", "input": answer.arguments}
+    return {**item, "type": "function_call", "arguments": json.dumps(answer.arguments)}
+
+
+def _responses(answer: Response, number: int) -> tuple[Json, list[Event]]:
     part = {"type": "output_text", "text": answer.text, "annotations": []}
     if answer.tool:
-        item: Json = {"type": "function_call", "id": f"fc_{number}", "call_id": f"call_{number}", "name": answer.tool}
-        item |= {"arguments": json.dumps(answer.arguments), "status": "completed"}
+        item = _tool_call_item(answer, number)
     else:
         item = {"type": "message", "id": f"msg_{number}", "role": "assistant", "status": "completed", "content": [part]}
     usage = {"input_tokens": TOKENS, "output_tokens": TOKENS, "total_tokens": 2 * TOKENS}
@@ -169,7 +198,9 @@ def _responses(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
     events: list[Json] = [
         {"type": "response.created", "response": {**head, "status": "in_progress", "output": [], "usage": None}}
     ]
-    if answer.tool:
+    if "input" in item:
+        events.append({"type": "response.output_item.added", "output_index": 0, "item": {**item, "input": ""}})
+    elif answer.tool:
         events += [
             {"type": "response.output_item.added", "output_index": 0, "item": {**item, "arguments": ""}},
             {"type": "response.function_call_arguments.done", **where, "arguments": item["arguments"]},
@@ -183,11 +214,13 @@ def _responses(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
         events.append({"type": "response.output_text.done", **where, "text": answer.text})
         events.append({"type": "response.content_part.done", **where, "part": part})
     events.append({"type": "response.output_item.done", "output_index": 0, "item": item})
-    events.append({"type": "response.completed", "response": whole})
+    if reason := {"length": "max_output_tokens", "filter": "content_filter"}.get(answer.stop):
+        whole |= {"status": "incomplete", "incomplete_details": {"reason": reason}}
+    events.append({"type": f"response.{whole['status']}", "response": whole})
     return whole, [(str(each["type"]), {**each, "sequence_number": at}) for at, each in enumerate(events)]
 
 
-def _messages(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
+def _messages(answer: Response, number: int) -> tuple[Json, list[Event]]:
     head = {"id": f"msg_{number}", "type": "message", "role": "assistant", "model": MODEL, "stop_sequence": None}
     if answer.tool:
         block: Json = {"type": "tool_use", "id": f"toolu_{number}", "name": answer.tool, "input": answer.arguments}
@@ -197,7 +230,7 @@ def _messages(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
     else:
         block, empty = {"type": "text", "text": answer.text}, {"type": "text", "text": ""}
         deltas = [{"type": "text_delta", "text": piece} for piece in answer.pieces]
-        reason = "end_turn"
+        reason = {"length": "max_tokens", "filter": "refusal"}.get(answer.stop, "end_turn")
     usage = {"input_tokens": TOKENS, "output_tokens": TOKENS}
     whole = {**head, "content": [block], "stop_reason": reason, "usage": usage}
     events: list[Json] = [
@@ -211,11 +244,11 @@ def _messages(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
     return whole, [(str(each["type"]), each) for each in events]
 
 
-def _google(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
+def _google(answer: Response, number: int) -> tuple[Json, list[Event]]:
     def candidate(part: Json, *, last: bool) -> Json:
         found: Json = {"index": 0, "content": {"role": "model", "parts": [part]}}
         if last:
-            found["finishReason"] = "STOP"
+            found["finishReason"] = {"length": "MAX_TOKENS", "filter": "SAFETY"}.get(answer.stop, "STOP")
         usage = {"promptTokenCount": TOKENS, "candidatesTokenCount": TOKENS, "totalTokenCount": 2 * TOKENS}
         return {"candidates": [found], "usageMetadata": usage, "modelVersion": MODEL, "responseId": f"r{number}"}
 
@@ -229,8 +262,11 @@ def _google(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
     return candidate({"text": answer.text}, last=True), events
 
 
-def _error(status: int, *, google: bool) -> Json:
+def _error(status: int, override: tuple[str, str] | None, *, google: bool) -> Json:
     kind, code, google_status, message = ERRORS.get(status, ERRORS[500])
+    if override is not None:
+        kind = code = override[0]
+        message = override[1]
     if google:
         return {"error": {"code": status, "status": google_status, "message": message}}
     return {"type": "error", "error": {"type": kind, "code": code, "message": message}}
@@ -274,14 +310,16 @@ class _Handler(BaseHTTPRequestHandler):
             return self._send_json(404, {"error": {"type": "not_found_error", "message": f"no {path}"}})
         items = _items(body)
         asked = ModelRequest(path, _texts(items), body)
-        answer = _answer(items, asked.texts, self.server.model.scripts)
+        answer = self.server.model.next_planned(asked) or _answer(items, asked.texts, self.server.model.scripts)
         self.server.model.asked.append(asked)
         self.server.model.closing.wait(answer.wait)
         self.server.model.pass_gates(asked)
         status = 401 if any(WRONG_KEY in value for value in self.headers.values()) else answer.status
         if status != 200:
-            return self._send_json(status, _error(status, google=render is _google))
+            return self._send_json(status, _error(status, answer.error, google=render is _google))
         whole, events = render(answer, next(_numbers))
+        if answer.stop == "disconnect":
+            events = events[: -2 if render in (_messages, _completions) else -1]
         if body.get("stream") or path.endswith(":streamGenerateContent"):
             return self._stream(events)
         return self._send_json(200, whole)
@@ -335,6 +373,7 @@ class MockModel:
     def __init__(self) -> None:
         self.asked: list[ModelRequest] = []
         self.scripts: list[str] = []
+        self._plans: list[deque[Response]] = []
         self.closing = threading.Event()
         self._gates: dict[str, threading.Event] = {}
         self._server = _Server(("127.0.0.1", 0), _Handler)
@@ -354,6 +393,19 @@ class MockModel:
         """Return a directive that makes the model reply with exactly this text."""
         self.scripts.append(reply)
         return f"[[script:{len(self.scripts) - 1}]]"
+
+    def plan(self, *responses: Response | str) -> str:
+        """Return a directive that makes the model answer its conversation's next requests with these responses."""
+        self._plans.append(deque(Response(each) if isinstance(each, str) else each for each in responses))
+        return f"[[plan:{len(self._plans) - 1}]]"
+
+    def next_planned(self, request: ModelRequest) -> Response | None:
+        """Take the next response of the conversation's latest plan. Requests for a title are not part of it."""
+        prompts = [each for each in _items(request.body) if each.get("role") == "user" or "recipient" in each]
+        numbers = _PLAN.findall(json.dumps([each for each in prompts if not _is_result(each) or _texts([each])]))
+        for_title = not request.tools or '"title"' in json.dumps(request.body.get("text"))
+        responses = self._plans[int(numbers[-1])] if numbers and not for_title else None
+        return responses.popleft() if responses else None
 
     def hold(self, *words: str) -> None:
         """Block requests whose user messages contain any of `words` until `let_go` is called."""
