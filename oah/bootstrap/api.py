@@ -24,6 +24,7 @@ from oah.bootstrap.messaging import build_messaging
 from oah.bootstrap.resources import (
     PROFILES_DIR,
     ProcessResources,
+    load_admission_rules,
     open_resources,
     require_redis_server,
     run_process,
@@ -32,7 +33,6 @@ from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.webhooks import build_webhook_limits
 from oah.bootstrap.workdir import build_session_files
 from oah.core.model.ids import WorkerId
-from oah.core.policy import admission
 from oah.core.policy.children import ChildAllowlist, ChildBounds
 from oah.errors import Unavailable
 from oah.ports.store.jobs import JobQueue, NullJobQueue
@@ -127,7 +127,7 @@ def _build_api_context(
         times=CronSimTimes(),
         lease=settings.lease,
         auth=settings.auth,
-        rules=admission.Rules(input_bytes=limits.input_bytes),
+        rules=load_admission_rules(settings),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
         body_bytes=limits.body_bytes,
         batch_runs=limits.batch_runs,

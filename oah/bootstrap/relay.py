@@ -9,7 +9,14 @@ from functools import cache
 
 from oah.adapters.pty.profiles import load_profiles
 from oah.bootstrap.bus_url import resolve_bus_url
-from oah.bootstrap.resources import PROFILES_DIR, ProcessResources, open_resources, require_redis_server, run_process
+from oah.bootstrap.resources import (
+    PROFILES_DIR,
+    ProcessResources,
+    load_admission_rules,
+    open_resources,
+    require_redis_server,
+    run_process,
+)
 from oah.bus.loops import ReadLoop, WorkLoop
 from oah.bus.retry import RetryPolicy
 from oah.bus.transports import open_transport
@@ -104,7 +111,7 @@ def _build_runtime(resources: ProcessResources, signer: Callable[[], Signer]) ->
         ids=resources.ids,
         signer=signer,
         epoch=resources.epoch_or_none,
-        rules=admission.Rules(input_bytes=limits.input_bytes),
+        rules=load_admission_rules(resources.settings),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
         pool=admission.validate_name(resources.settings.bus.pool or resources.settings.worker.pool, field_name="pool"),
     )

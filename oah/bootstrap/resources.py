@@ -24,7 +24,7 @@ from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.hardening import forget_secrets, secure_data_dir
 from oah.controller.config import build_recovery_rules
 from oah.core.model.ids import EpochId
-from oah.core.policy import recovery
+from oah.core.policy import admission, recovery
 from oah.errors import InvalidRequest, OahError
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker, BrokerOptions
@@ -127,6 +127,13 @@ def load_recovery_overrides(directory: Path) -> dict[str, recovery.Override]:
     profiles = load_profiles(directory)
     overrides = {p.name: recovery.Override(p.recovery_strategy, p.recovery_max_attempts) for p in profiles.values()}
     return {name: override for name, override in overrides.items() if override != recovery.NO_OVERRIDE}
+
+
+def load_admission_rules(settings: Settings) -> admission.Rules:
+    """Return the input limits, with the options that this process's profiles support."""
+    profiles = load_profiles(settings.data_dir / PROFILES_DIR)
+    options = {name: profile.supported_options for name, profile in profiles.items()}
+    return admission.Rules(input_bytes=settings.limits.input_bytes, agent_options=options)
 
 
 def load_slot_weights(directory: Path) -> Callable[[str], int]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 
 from oah.adapters.cron.times import CronSimTimes
-from oah.bootstrap.resources import ProcessResources
-from oah.core.policy import admission, schedules
+from oah.bootstrap.resources import ProcessResources, load_admission_rules
+from oah.core.policy import schedules
 from oah.ports.store.protocol import SubmitLimits
 from oah.services.schedules.definitions import ScheduleService
 from oah.services.schedules.scheduler import CronScheduler
@@ -22,7 +22,7 @@ def build_scheduler(resources: ProcessResources) -> CronScheduler:
         ids=resources.ids,
         times=CronSimTimes(),
         epoch=resources.epoch_or_none,
-        rules=admission.Rules(input_bytes=limits.input_bytes),
+        rules=load_admission_rules(resources.settings),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
     )
     rules = schedules.Rules(timedelta(seconds=resources.settings.schedules.catch_up_seconds))

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from oah.cli.agent_arguments import ATTACHMENT, JSON_DOCUMENT, unwrap_mcp_servers
 from oah.cli.arguments import DIRECTORY, DURATION, FUTURE_TIME, IDENTIFIER, PAIR, SECRET, WORKTREE, Parsed
 
 Spec = dict[str, Any]
@@ -77,6 +78,22 @@ SESSION_OPTIONS = (
         type=SECRET,
         multiple=True,
     ),
+    SpecOption("--model", "model", "Model for the agent to use."),
+    SpecOption("--effort", "effort", "Reasoning effort.", type=click.Choice(["low", "medium", "high", "xhigh", "max"])),
+    SpecOption("--instructions", "instructions", "Text to add to the agent's system prompt."),
+    SpecOption(
+        "--permissions",
+        "permissions",
+        "What the agent may do without asking.",
+        type=click.Choice(["read_only", "ask", "edit", "all"]),
+    ),
+    SpecOption(
+        "--mcp-servers",
+        "mcp_servers",
+        "MCP servers, in the format of .mcp.json.",
+        unwrap_mcp_servers,
+        type=JSON_DOCUMENT,
+    ),
     SpecOption("--title", "title", "Title to show in listings."),
     SpecOption(
         "--label", "labels", "Label to filter sessions and runs by. Repeatable.", dict, type=PAIR, multiple=True
@@ -95,6 +112,7 @@ RUN_OPTIONS = (
     SpecOption("--start-timeout", "start_timeout_seconds", "Maximum wait before the first attempt.", type=DURATION),
     SpecOption("--idle-timeout", "idle_timeout_seconds", "Maximum time without progress.", type=DURATION),
     SpecOption("--step-timeout", "step_timeout_seconds", "Maximum duration of a tool or model call.", type=DURATION),
+    SpecOption("--model-timeout", "model_timeout_seconds", "Maximum duration of a model call.", type=DURATION),
     SpecOption("--deadline", "deadline", "Time by which the run must finish, including retries.", type=FUTURE_TIME),
     SpecOption("--at", "run_at", "Earliest start, such as 2026-01-31T09:00 in local time.", type=FUTURE_TIME),
     SpecOption("--delay", "delay_seconds", "Wait this long before starting the run.", type=DURATION),
@@ -143,6 +161,8 @@ RUN_OPTIONS = (
     ),
     SpecOption("--parent", "parent_run_id", "Submit as a child of this run.", type=IDENTIFIER, metavar="RUN"),
     SpecOption("--command", "command", "Allow the input to be an agent command, such as /compact.", is_flag=True),
+    SpecOption("--attach", "attachments", "File or image to send. Repeatable.", list, type=ATTACHMENT, multiple=True),
+    SpecOption("--output-schema", "output_schema", "JSON Schema that the reply must satisfy.", type=JSON_DOCUMENT),
     SpecOption("--metadata", "metadata", "JSON object to store with the run.", type=_OBJECT),
 )
 
@@ -192,6 +212,5 @@ def reject_session_options(*other_flags: str) -> None:
 
 def to_submit_arguments(run_spec: Spec) -> dict[str, Any]:
     """Rename run fields to the arguments of `Client.submit`."""
-    return {
-        "run_class" if name == "class" else name.removesuffix("_seconds"): value for name, value in run_spec.items()
-    }
+    names = {"class": "run_class", "model_timeout_seconds": "model_timeout_seconds"}
+    return {names.get(name, name.removesuffix("_seconds")): value for name, value in run_spec.items()}

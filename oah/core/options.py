@@ -4,12 +4,43 @@ These are all fields of `oah.core.specs` that have no column of their own. A key
 from the default. The same types describe SDK arguments, response fields and the values that a worker reads.
 """
 
-from typing import TypedDict
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
+
+Permissions = Literal["read_only", "ask", "edit", "all"]
+"""What an agent may do without asking, from least to most."""
+
+
+class McpServer(TypedDict):
+    """An MCP server, with either `command` or `url`. Responses mask the values of `env` and `headers`."""
+
+    type: NotRequired[Annotated[Literal["stdio", "http"], "Transport."]]
+    command: NotRequired[Annotated[str, "Program to start on the worker."]]
+    args: NotRequired[Annotated[list[str], "Arguments of the program."]]
+    env: NotRequired[Annotated[dict[str, str], "Environment variables of the program."]]
+    url: NotRequired[Annotated[str, "Address of an HTTP server."]]
+    headers: NotRequired[Annotated[dict[str, str], "HTTP headers to send."]]
+
+
+class Attachment(TypedDict):
+    """A file for the agent to consider with the input."""
+
+    name: Annotated[str, "File name. Without `data`, a path in the working directory."]
+    data: NotRequired[Annotated[str, "Content in base64. Responses omit it."]]
 
 
 class SessionOptions(TypedDict):
     """Further fields of a session. Declare each as `NotRequired[Annotated[TYPE, DESCRIPTION]]`."""
 
+    model: NotRequired[Annotated[str, "Name of the model."]]
+    effort: NotRequired[Annotated[str, "Reasoning effort."]]
+    instructions: NotRequired[Annotated[str, "Text added to the system prompt."]]
+    permissions: NotRequired[Annotated[Permissions, "What the agent may do without asking."]]
+    mcp_servers: NotRequired[Annotated[dict[str, McpServer], "MCP servers by name."]]
+
 
 class RunOptions(TypedDict):
     """Further fields of a run. Declare each as `NotRequired[Annotated[TYPE, DESCRIPTION]]`."""
+
+    attachments: NotRequired[Annotated[list[Attachment], "Files sent with the input."]]
+    output_schema: NotRequired[Annotated[dict[str, Any], "JSON Schema that the reply must satisfy."]]
+    model_timeout_seconds: NotRequired[Annotated[float, "Maximum duration of a model call."]]

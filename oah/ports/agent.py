@@ -20,6 +20,7 @@ from oah.core.model.result_source import ResultSource
 from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.options import RunOptions, SessionOptions
 from oah.ports.store.commands import InputDelivery
 
 RESUME_REFUSED = "resume_refused"
@@ -82,6 +83,8 @@ class AgentSpec:
         env: Additions to the profile's clean environment, with secret references already resolved.
         session_ref: The program's own conversation ID, if the profile supports resuming.
         fresh_because: Reason not to resume the conversation, reported as `ResumeInfo.reason`.
+        options: The session's options, which the profile maps to the program.
+        deny_patterns: The patterns of the deny rules, to be checked before every tool call.
         own_cwd: Whether `cwd` belongs to the session and is created if missing.
     """
 
@@ -99,6 +102,8 @@ class AgentSpec:
     env: Mapping[str, str] = field(default_factory=dict)
     session_ref: str | None = None
     fresh_because: str | None = None
+    options: SessionOptions = field(default_factory=SessionOptions)
+    deny_patterns: tuple[str, ...] = ()
     own_cwd: bool = False
     uid: int | None = None
     gid: int | None = None
@@ -117,6 +122,7 @@ class TurnRequest:
         idle: Maximum time without progress, or None for the profile's default.
         ladder: Grace periods for a cancel. A timeout kills the agent immediately.
         env: Variables specific to the run, such as its key and the API address.
+        options: The run's options, such as its attachments.
         one_line: Replace line breaks with spaces for programs that read one line at a time.
         goes_on: More input follows in this attempt, so keep the recording open while the agent is warm.
         delivered: Called once in the slot thread after verified or unverified delivery. Must not block.
@@ -132,6 +138,7 @@ class TurnRequest:
     idle: timedelta | None = None
     ladder: KillEscalation = KillEscalation()
     env: Mapping[str, str] = field(default_factory=dict)
+    options: RunOptions = field(default_factory=RunOptions)
     one_line: bool = False
     goes_on: bool = False
     delivered: Callable[[InjectionOutcome], None] = lambda outcome: None
@@ -210,6 +217,7 @@ class TurnResult:
         delivery: Whether the program accepted the input, or None if the driver does not check.
         output_cut: The start of the reply scrolled off screen. `output` notes this; the recording has it.
         usage: Usage of this whole turn, including the part before a question. Ignored in a `waiting` result.
+        warnings: Limits that affected the turn, for the user to read.
         source: Where the status and reply were read, or None if the agent gave no result.
     """
 
@@ -230,6 +238,7 @@ class TurnResult:
     output_cut: bool = False
     usage: Usage = UNKNOWN_USAGE
     source: ResultSource | None = None
+    warnings: tuple[str, ...] = ()
 
 
 class Agent(Protocol):

@@ -1,5 +1,6 @@
 """A sample of every session and run field, which the entry point tests send and expect to find stored."""
 
+from pathlib import Path
 from typing import Any, NamedTuple
 
 
@@ -22,6 +23,11 @@ SESSION_SAMPLES = {
     "cwd": Sample("/srv/app", "--cwd /srv/app"),
     "worktree": Sample({"repo": "/srv/app", "ref": "main"}, "--worktree /srv/app@main", alone=True),
     "env": Sample({"A": "1", "KEY": {"secret": "provider"}}, "--env A=1 --secret KEY=provider"),
+    "model": Sample("large", "--model large"),
+    "effort": Sample("high", "--effort high"),
+    "instructions": Sample("Be brief.", "--instructions 'Be brief.'"),
+    "permissions": Sample("edit", "--permissions edit"),
+    "mcp_servers": Sample({"notes": {"command": "notes"}}, """--mcp-servers '{"notes": {"command": "notes"}}'"""),
     "labels": Sample({"team": "web"}, "--label team=web"),
     "metadata": Sample({"ticket": 7}, """--session-metadata '{"ticket": 7}'"""),
 }
@@ -35,6 +41,11 @@ RUN_SAMPLES = {
     "start_timeout_seconds": Sample(620, "--start-timeout 620"),
     "idle_timeout_seconds": Sample(63, "--idle-timeout 63"),
     "step_timeout_seconds": Sample(64, "--step-timeout 64"),
+    "model_timeout_seconds": Sample(65, "--model-timeout 65"),
+    "attachments": Sample(
+        [{"name": "attachment.txt", "data": "aGVsbG8K"}], f"--attach {Path(__file__).with_name('attachment.txt')}"
+    ),
+    "output_schema": Sample({"type": "object"}, """--output-schema '{"type": "object"}'"""),
     "max_retries": Sample(2, "--max-retries 2"),
     "retry": Sample(
         {"initial_seconds": 2, "factor": 3, "max_seconds": 40, "jitter": 0.5, "on": ["exit_nonzero"]},
@@ -45,6 +56,6 @@ RUN_SAMPLES = {
     "priority": Sample(9, "--priority 9"),
     "on_busy": Sample("interrupt", "--on-busy interrupt", alone=True),
     "parent_run_id": Sample("PARENT", "--parent PARENT"),
-    "command": Sample(True, "--command"),
+    "command": Sample(True, "--command", alone=True),
     "metadata": Sample({"commit": "abc"}, """--metadata '{"commit": "abc"}'"""),
 }

@@ -14,6 +14,7 @@ from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_visible_run, resolve_run_workspace
 from oah.api.middleware.warnings import warn_if_unknown
 from oah.api.openapi.responses import returns, returns_media, returns_page
+from oah.api.schemas.options import parse_structured_output
 from oah.api.schemas.requests import (
     CancelBody,
     Cursor,
@@ -136,6 +137,7 @@ def get_run_result(run_id: PathId, state: ApiStateDep, caller: Caller) -> Respon
             "session_id": run.session_id,
             "status": run.status,
             "output": run.result,
+            "structured_output": parse_structured_output(run),
             "output_complete": run.result_blob is None and not (run.result or "").startswith(TRUNCATION_NOTICE),
             "exit_code": run.exit_code,
             "error": error_document(run),

@@ -23,7 +23,7 @@ from oah.core.specs.run import RunSpec
 from oah.errors import InvalidRequest, PayloadTooLarge, RequestError
 from oah.ports.store.protocol import AcceptedRun, NewRun
 from oah.ports.store.short_ids import IdKind
-from oah.services.runs.submit import prepare
+from oah.services.runs.submit import check_agent_options, prepare
 
 router = APIRouter(prefix="/v1", tags=["runs"])
 
@@ -63,6 +63,7 @@ def _prepare(state: ApiState, caller: Principal, spec: RunSpec, session_id: Sess
         run_lineage = get_run_lineage(state, caller.fence)
         spec, key = run_lineage.prepare_submit(spec, session_id, key)
         workspace_id, parent = run_lineage.workspace_id, run_lineage.parent
+    check_agent_options(spec, context.rules, lambda: context.store.sessions.get_session(session_id, workspace_id))
     return prepare(
         context.store.runs,
         context.clock,

@@ -11,6 +11,7 @@ from typing import Any, TypeVar, overload
 from starlette.responses import Response
 
 from oah import __version__
+from oah.api.schemas.options import run_option_fields, session_option_fields
 from oah.api.schemas.results import report_fields, usage_document
 from oah.core import documents
 from oah.core.model.cordon import Cordon
@@ -98,7 +99,7 @@ def to_seconds(value: timedelta | None) -> float | None:
 def session_document(session: Session) -> Document:
     """Serialize a session. Environment values are omitted because they may be secrets."""
     return {
-        **session.options,
+        **session_option_fields(session.options),
         "id": session.id,
         "workspace_id": session.workspace_id,
         "agent": session.lane.profile,
@@ -210,7 +211,7 @@ def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bo
         "voided": run.voided,
         "exit_code": run.exit_code,
         "error": error_document(run),
-        **run.options,
+        **run_option_fields(run.options),
         **report_fields(run.report),
         "recovery": recovery_document(run),
         "note": run.note,

@@ -23,7 +23,12 @@ def usage_document(usage: Usage) -> dict[str, Any]:
 def report_fields(report: RunReport) -> dict[str, Any]:
     """Return the fields that a report adds to a run and to its result."""
     diff = report.diff and {name: value for name, value in asdict(report.diff).items() if name != "blob"}
-    return {"usage": usage_document(report.usage), "result_source": report.source, "diff": diff}
+    return {
+        "usage": usage_document(report.usage),
+        "result_source": report.source,
+        "diff": diff,
+        "warnings": list(report.warnings),
+    }
 
 
 def budget_document(status: BudgetStatus | None) -> dict[str, Any] | None:

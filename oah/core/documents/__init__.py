@@ -128,6 +128,7 @@ from oah.core.documents.sessions import (
     Worktree,
 )
 from oah.core.documents.system import FieldError, Health, Problem, Readiness
+from oah.core.options import Attachment, McpServer
 
 __all__ = [
     "Activity",
@@ -137,6 +138,7 @@ __all__ = [
     "AgentMessageDetail",
     "AgentMessagePage",
     "ApiKey",
+    "Attachment",
     "Attempt",
     "AuditRecord",
     "BatchEntry",
@@ -186,6 +188,7 @@ __all__ = [
     "Logout",
     "Mailbox",
     "MailboxPurge",
+    "McpServer",
     "MessageCursors",
     "MessageSummary",
     "MessageTrace",

@@ -29,7 +29,8 @@ class RunReport(TypedDict):
     """What a run produced besides its reply."""
 
     usage: Annotated[Usage, "Total usage of the finished attempts."]
-    result_source: Annotated[str | None, "Where the reply was read: hook, transcript, acp, stdout or screen."]
+    result_source: Annotated[str | None, "Where the reply was read: transcript, acp, stdout or screen."]
+    warnings: Annotated[list[str], "Limits that affected the last attempt, such as rules that were not enforced."]
     diff: Annotated[DiffSummary | None, "The run's file changes; null outside a git repository."]
 
 

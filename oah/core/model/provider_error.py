@@ -11,6 +11,7 @@ class ProviderError(StrEnum):
 
     AUTHENTICATION = "provider_authentication"
     RATE_LIMIT = "provider_rate_limit"
+    QUOTA = "provider_quota"
     UNAVAILABLE = "provider_unavailable"
     CONTEXT_TOO_LONG = "provider_context_too_long"
     OTHER = "provider_error"
@@ -25,7 +26,11 @@ _SEARCHED_CHARACTERS = 4096
 _CONTEXT = re.compile(
     r"context ?(length|window)|(prompt|input|context) ([ia]s )?too (long|large)|input token count.{0,40}exceeds"
 )
-_BILLING = re.compile(r"insufficient quota|credit balance|billing error")
+_QUOTA = re.compile(
+    r"insufficient quota|credit balance|billing error|out of credits|usage ?limit|spend(ing)? limit|hit your \w* ?limit"
+    r"|quota exceeded\. check your plan|daily (\w+ )?quota|per ?day|terminalquota"
+)
+_STOPPED = re.compile(r"content filter|max output tokens")
 _STATUS = re.compile(r"(?:^|(?:status|code|error|http)\W{0,4})([45]\d\d)(?![\w.]\d|\w)")
 _STATUS_ERRORS = {
     401: ProviderError.AUTHENTICATION,
@@ -40,13 +45,11 @@ _PHRASES = {
         r"authenticat|unauthori[sz]ed|forbidden|not logged in|(invalid|incorrect|missing) (x )?api key"
         r"|api key (is )?(not valid|invalid|missing|expired)"
     ),
-    ProviderError.RATE_LIMIT: re.compile(
-        r"rate ?limit|too many requests|resource exhausted|usage ?limit|quota|cooling down"
-    ),
+    ProviderError.RATE_LIMIT: re.compile(r"rate ?limit|too many requests|resource exhausted|quota|cooling down"),
     ProviderError.UNAVAILABLE: re.compile(
         r"overloaded|unavailable|server ?error|bad gateway|high demand|timed out|fetch failed|stream disconnected"
         r"|connection ?(error|refused|reset|failed)|(unable to|cannot|could not|failed to) connect"
-        r"|econnrefused|econnreset|enotfound"
+        r"|at capacity|connection lost|econnrefused|econnreset|enotfound"
     ),
 }
 
@@ -62,7 +65,9 @@ def classify_provider_error(message: str, *, status: int | None = None, kind: st
     text = re.sub(r"[_-]", " ", f"{message[:_SEARCHED_CHARACTERS]} {kind}".lower())
     if _CONTEXT.search(text):
         return ProviderError.CONTEXT_TOO_LONG
-    if _BILLING.search(text):  # Sent with status 429, but waiting does not help.
+    if _QUOTA.search(text.replace("not your usage limit", "")):  # Sent with status 429, but a retry does not help.
+        return ProviderError.QUOTA
+    if _STOPPED.search(text):  # Codex calls these a disconnected stream.
         return ProviderError.OTHER
     if status is None and (match := _STATUS.search(text)):
         status = int(match[1])

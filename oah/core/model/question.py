@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
+
+_YES = (
+    *("yes", "allow", "allow once", "approve", "proceed", "yes, proceed", "yes, allow once", "accept", "y", "ok"),
+    *("yes, i accept", "yes, manually approve edits", "use this mcp server", "trust all and continue"),
+)
+_NO = ("no", "deny", "reject", "cancel", "don't allow", "do not allow", "n")
+_SHORTCUT = re.compile(r" \((?:\w|esc|enter)\)$")
 
 
 class DialogKind(StrEnum):
@@ -40,7 +48,8 @@ class Question:
         name: Name of the matching dialog rule, or `unknown`.
         text: The dialog's lines.
         free: Whether free text is accepted. If so, `choices` may be empty.
-        whole: Whether `text` is the entire dialog and nothing else. Not persisted.
+        whole: Whether `text` is the entire dialog and nothing else.
+        multiple: Whether an answer may list several choices, separated by commas. Such a question is also `free`.
     """
 
     name: str
@@ -49,9 +58,13 @@ class Question:
     choices: tuple[Choice, ...] = ()
     free: bool = False
     whole: bool = True
+    multiple: bool = False
 
     def match_choice(self, answer: str) -> Choice | None:
-        """Match an answer to a choice by key, then label, then unique label prefix, ignoring case."""
+        """Match an answer to a choice by key, then label, then unique label prefix, ignoring case.
+
+        `yes` and `no` also select the plain choice, whatever the program calls it.
+        """
         normalized = " ".join(answer.split()).casefold()
         for choice in self.choices:
             if normalized == choice.key.casefold():
@@ -60,8 +73,34 @@ class Question:
         for choice, words in labels:
             if normalized and normalized == words:
                 return choice
+        if normalized in ("yes", "no") and (plain := self.plain_choice(approve=normalized == "yes")):
+            return plain
         prefix_matches = [choice for choice, words in labels if normalized and words.startswith(normalized)]
         return prefix_matches[0] if len(prefix_matches) == 1 else None
+
+    def plain_choice(self, *, approve: bool) -> Choice | None:
+        """Return the only choice that approves or refuses just this request, or None."""
+        labels = {
+            each: _SHORTCUT.sub("", " ".join(each.words.split()).casefold()).rstrip(".!") for each in self.choices
+        }
+        found = [choice for choice, label in labels.items() if label in (_YES if approve else _NO)]
+        if not found and not approve:  # "No, and tell the agent what to do differently"
+            found = [
+                choice
+                for choice, label in labels.items()
+                if label.split(",")[0].split(" (")[0] in _NO or label.startswith("continue without ")
+            ]
+        return found[0] if len(found) == 1 else None
+
+    def split_answer(self, answer: str) -> tuple[list[Choice], str]:
+        """Return the choices that an answer begins with, and the free text after them."""
+        if (single := self.match_choice(answer)) is not None:
+            return [single], ""
+        parts, chosen = answer.split(","), []
+        while self.multiple and parts and (choice := self.match_choice(parts[0])) is not None:
+            chosen.append(choice)
+            del parts[0]
+        return list(dict.fromkeys(chosen)), ",".join(parts).strip()
 
     def accepts(self, answer: str) -> bool:
         """Return whether the answer is valid for this question."""
@@ -76,6 +115,8 @@ class Question:
             "text": self.text,
             "choices": choices,
             "free": self.free,
+            **({"multiple": True} if self.multiple else {}),
+            **({} if self.whole else {"incomplete": True}),
         }
 
 
@@ -88,4 +129,6 @@ def question_from_dict(document: Mapping[str, Any]) -> Question:
         text=str(document.get("text") or ""),
         choices=tuple(Choice(str(each["key"]), str(each["words"])) for each in document.get("choices") or ()),
         free=bool(document.get("free")),
+        whole=not document.get("incomplete"),
+        multiple=bool(document.get("multiple")),
     )

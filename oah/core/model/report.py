@@ -41,6 +41,7 @@ class RunReport:
     usage: Usage = UNKNOWN_USAGE
     source: str | None = None
     diff: DiffSummary | None = None
+    warnings: tuple[str, ...] = ()
 
     def __bool__(self) -> bool:
         """Return whether there is anything to store."""
@@ -71,5 +72,6 @@ def report_from_dict(document: Mapping[str, Any] | None) -> RunReport:
     return RunReport(
         usage=usage_from_dict(document.get("usage")),
         source=document.get("source"),
+        warnings=tuple(document.get("warnings") or ()),
         diff=DiffSummary(**{name: diff[name] for name in DiffSummary.__slots__ if name in diff}) if diff else None,
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -40,6 +40,8 @@ class Rules:
     furthest: timedelta = timedelta(days=3660)
     """Maximum duration, and maximum distance of a timestamp from now."""
     retries: int = 100
+    agent_options: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    """The portable options that each known profile supports."""
 
 
 def validate_text(text: str, *, field_name: str, limit: int, empty: bool = True) -> str:

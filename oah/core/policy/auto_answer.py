@@ -5,31 +5,29 @@ matches, or if the rule's answer does not identify exactly one choice. Rules nev
 apply to unrecognised dialogs only if they list `unknown`.
 
 Patterns see only the dialog's own lines, so a prompt cannot imitate a question. If those lines cannot be isolated and
-an applicable rule has a pattern, the user is asked.
+an applicable rule has a pattern, the user is asked. No rule approves a permission request that is incomplete.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Protocol
 
 from oah.core.model.question import Choice, DialogKind, Question
-from oah.core.parsing.names import did_you_mean, normalize_name
-from oah.errors import InvalidRequest
 
 UNKNOWN = "unknown"
 """The name given to a dialog that the profile does not recognize."""
-MAX_ANSWER_RULES = 100
-MAX_PATTERN_LENGTH = 1_000
-"""Maximum characters in a pattern."""
-_YES = ("yes", "allow", "allow once", "approve", "proceed", "yes, proceed", "yes, allow once", "accept", "y", "ok")
-_NO = ("no", "deny", "reject", "cancel", "don't allow", "do not allow", "n")
+_FORMERLY_UNKNOWN = ("mcp-servers", "hooks", "bypass-permissions", "mcp-tool", "plan", "ask-user")
+"""Dialogs that earlier releases did not recognize. Rules for `unknown` still apply to them."""
 
 
 class Pattern(Protocol):
     """A compiled RE2 pattern."""
+
+    @property
+    def pattern(self) -> str: ...
 
     def search(self, text: str, /) -> object: ...
 
@@ -69,6 +67,8 @@ class Rule:
 
     def applies_to(self, question: Question) -> bool:
         """Return whether the question matches the rule's names and kinds, ignoring its pattern."""
+        if UNKNOWN in self.names and question.name in _FORMERLY_UNKNOWN and self.pattern is None:
+            return not self.kinds or DialogKind.QUESTION in self.kinds or question.kind in self.kinds
         if self.names and question.name not in self.names:
             return False
         if question.name == UNKNOWN and UNKNOWN not in self.names:
@@ -83,8 +83,35 @@ class Rules:
     workspace: tuple[Rule, ...] = ()
     profile: tuple[Rule, ...] = ()
 
+    @property
+    def deny_patterns(self) -> tuple[str, ...]:
+        """The patterns of the rules that deny tool calls."""
+        rules = self.workspace + self.profile
+        if not rules:
+            return ()
+        denying = (rule for rule in rules if rule.action is Action.DENY and rule.applies_to(describe_tool_call("")))
+        return tuple(rule.pattern.pattern for rule in denying if rule.pattern is not None)
+
 
 ASK_ALWAYS = Rules()
+
+PERMISSION_RULES: Mapping[str, tuple[Rule, ...]] = {
+    "all": (
+        Rule(Action.ALLOW, "permissions=all", kinds=(DialogKind.PERMISSION,)),
+        Rule(Action.ALLOW, "permissions=all", names=("mcp-servers", "hooks", "plan")),
+    ),
+    "read_only": (
+        Rule(Action.DENY, "permissions=read_only", kinds=(DialogKind.PERMISSION,)),
+        Rule(Action.DENY, "permissions=read_only", names=("mcp-servers", "hooks")),
+    ),
+}
+"""The rules that a session's permission level adds after all others."""
+
+
+def describe_tool_call(text: str) -> Question:
+    """Present a tool call for which the program opened no dialog as a permission request."""
+    choices = (Choice("yes", "Yes"), Choice("no", "No"))
+    return Question(name="permission", kind=DialogKind.PERMISSION, text=text, choices=choices)
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +151,8 @@ def decide(question: Question, rules: Rules) -> Decision:
         return AskUser()
     rule = (denying or matching)[0]
     choice = None if rule.action is Action.ASK else _select_choice(question, rule)
-    if choice is None:
+    unseen = not question.whole and question.kind is DialogKind.PERMISSION
+    if choice is None or (unseen and rule.action is Action.ALLOW):
         return AskUser()
     return Deny(choice.key, rule.name) if rule.action is Action.DENY else Approve(choice.key, rule.name)
 
@@ -132,89 +160,4 @@ def decide(question: Question, rules: Rules) -> Decision:
 def _select_choice(question: Question, rule: Rule) -> Choice | None:
     if rule.answer is not None:
         return question.match_choice(rule.answer)
-    plain = _NO if rule.action is Action.DENY else _YES
-    found = [choice for choice in question.choices if _normalize_label(choice.words) in plain]
-    if not found and rule.action is Action.DENY:  # "No, and tell the agent what to do differently (esc)"
-        found = [
-            choice
-            for choice in question.choices
-            if _normalize_label(choice.words).split(",")[0].split(" (")[0] in plain
-        ]
-    return found[0] if len(found) == 1 else None
-
-
-def _normalize_label(words: str) -> str:
-    return " ".join(words.split()).casefold().rstrip(".!")
-
-
-_KEYS = {"action", "name", "names", "kinds", "matches", "answer"}
-
-
-def parse_answer_rules(tables: Sequence[Mapping[str, Any]], compile_: Compile, *, source: str) -> tuple[Rule, ...]:
-    """Parse a profile's `[[answers]]` tables or a workspace's `answers`.
-
-    Raises:
-        InvalidRequest: With code `invalid_answers`, naming the rule.
-    """
-    if len(tables) > MAX_ANSWER_RULES:
-        raise InvalidRequest(f"{source}: at most {MAX_ANSWER_RULES} answer rules are allowed", code="invalid_answers")
-    return tuple(_parse_rule(table, compile_, f"{source} {n}") for n, table in enumerate(tables, 1))
-
-
-def normalize_answer_rule(rule: Any) -> Any:
-    """Fold the spelling of a rule's keys, action and kinds. Invalid parts are left for `parse_answer_rules`."""
-    if not isinstance(rule, Mapping):
-        return rule
-    table = {normalize_name(key): value for key, value in rule.items()}
-    if isinstance(table.get("action"), str):
-        table["action"] = normalize_name(table["action"])
-    if isinstance(table.get("kinds"), list):
-        table["kinds"] = [normalize_name(kind) if isinstance(kind, str) else kind for kind in table["kinds"]]
-    return table
-
-
-def _parse_rule(table: Mapping[str, Any], compile_: Compile, source: str) -> Rule:
-    if not isinstance(table, Mapping):
-        raise _invalid(source, "expected a table or JSON object")
-    unknown = sorted(set(table) - _KEYS)
-    if unknown:
-        raise _invalid(source, f"unknown key {unknown[0]!r}{did_you_mean(unknown[0], _KEYS)}")
-    action, kinds = table.get("action"), _get_strings(table, "kinds", source)
-    if action not in list(Action):
-        raise _invalid(source, f"action must be one of {', '.join(Action)}")
-    invalid_kinds = [kind for kind in kinds if kind not in set(DialogKind)]
-    if invalid_kinds:
-        raise _invalid(source, f"kind {invalid_kinds[0]!r} must be one of {', '.join(DialogKind)}")
-    names = _get_strings(table, "names", source)
-    matches = _get_string(table, "matches", source)
-    if not (names or kinds or matches is not None):
-        raise _invalid(source, "select questions with at least one of names, kinds or matches")
-    return Rule(
-        action=Action(action),
-        name=_get_string(table, "name", source) or source,
-        names=names,
-        kinds=tuple(DialogKind(kind) for kind in kinds),
-        pattern=None if matches is None else compile_(matches),
-        answer=_get_string(table, "answer", source),
-    )
-
-
-def _get_string(table: Mapping[str, Any], key: str, source: str) -> str | None:
-    value = table.get(key)
-    if value is None:
-        return None
-    if not isinstance(value, str) or not 0 < len(value) <= MAX_PATTERN_LENGTH:
-        raise _invalid(source, f"{key} must be a string of 1 to {MAX_PATTERN_LENGTH} characters")
-    return value
-
-
-def _get_strings(table: Mapping[str, Any], key: str, source: str) -> tuple[str, ...]:
-    value = table.get(key, ())
-    if not isinstance(value, list | tuple) or not all(isinstance(each, str) and each for each in value):
-        raise _invalid(source, f"{key} must be a list of strings")
-    return tuple(value)
-
-
-def _invalid(source: str, reason: str) -> InvalidRequest:
-    owner, _, number = source.rpartition(" ")
-    return InvalidRequest(f"{owner} answer rule {number}: {reason}", code="invalid_answers")
+    return question.plain_choice(approve=rule.action is Action.ALLOW)

@@ -27,6 +27,10 @@ OPT_IN_RETRY_CODES = frozenset(
         "spawn_too_large",
         "input_too_large",
         "input_rejected",
+        "agent_stopped",
+        "option_unsupported",
+        "prompt_blocked",
+        "prompt_changed",
     }
 )
 """Codes retried only if listed in `on`, because another attempt would probably fail or take as long again."""

@@ -9,6 +9,7 @@ from datetime import timedelta
 from itertools import islice
 from typing import Any
 
+from oah.core.model.run import Run
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.timeout import TimeoutReason
 
@@ -18,6 +19,12 @@ MAX_VALUES = 8
 MAX_TRACKED_STEPS = 10_000
 _MAX_CONTAINERS = 100
 """Bounds the nesting of a stored value, which later code walks recursively."""
+
+
+def select_step_timeout(run: Run, kind: str) -> timedelta | None:
+    """Return the run's limit for one step of a kind."""
+    seconds = run.options.get("model_timeout_seconds") if kind == StepKind.MODEL else None
+    return run.step_timeout if seconds is None else timedelta(seconds=seconds)
 
 
 @dataclass(slots=True)
@@ -51,12 +58,14 @@ class StepTracker:
             stored.append(replace(report, call_id=start.call_id, kind=start.kind, outcome=outcome))
         return stored
 
-    def overdue(self, timeout: timedelta | None, now: float) -> TimeoutReason | None:
-        """Return the timeout that the oldest open step has caused, if any."""
-        if self._overdue is None and timeout is not None and self._open:
-            oldest, started_at = next(iter(self._open.values()))
-            if now - started_at >= timeout.total_seconds():
-                self._overdue = oldest
+    def overdue(
+        self, timeout: timedelta | None, now: float, *, model_timeout: timedelta | None = None
+    ) -> TimeoutReason | None:
+        """Return the timeout that an open step has caused, if any. `model_timeout` defaults to `timeout`."""
+        for step, started_at in self._open.values():
+            limit = (model_timeout if step.kind is StepKind.MODEL else None) or timeout
+            if self._overdue is None and limit is not None and now - started_at >= limit.total_seconds():
+                self._overdue = step
         if self._overdue is None:
             return None
         return TimeoutReason.MODEL if self._overdue.kind is StepKind.MODEL else TimeoutReason.STEP

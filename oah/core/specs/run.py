@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from pydantic import AwareDatetime, Field
+from pydantic import AwareDatetime, Field, field_validator
 
 from oah.core.model.run import OnBusy, OrderMode, RecoveryStrategy, RunClass
 from oah.core.options import RunOptions
+from oah.core.parsing.structured_output import compile_schema
+from oah.core.specs.agent import AttachmentBody
 from oah.core.specs.base import Body, Number, Restricted
 
 
@@ -45,6 +47,9 @@ class RunSpec(Body):
     start_timeout_seconds: Number | None = Field(default=None, description="Maximum wait before the first attempt.")
     idle_timeout_seconds: Number | None = Field(default=None, description="Maximum time without progress.")
     step_timeout_seconds: Number | None = Field(default=None, description="Default maximum duration of a step.")
+    model_timeout_seconds: Number | None = Field(
+        default=None, gt=0, le=10**8, description="Maximum duration of a model call. Defaults to the step timeout."
+    )
     max_retries: int | None = Field(default=None, description="Retry limit. Defaults to the profile's.")
     retry: RetryBody | None = Field(default=None, description="Backoff, and the errors to retry.")
     recovery: RecoveryBody | None = Field(default=None, description="Policy to apply if the worker is lost.")
@@ -55,7 +60,16 @@ class RunSpec(Body):
     on_busy: OnBusy = Field(default=OnBusy.ENQUEUE, description="Action if the session already has work.")
     parent_run_id: str | None = Field(default=None, description="ID of the parent run.")
     command: bool = Field(default=False, description="Allow the input to be a command of the agent program.")
+    attachments: list[AttachmentBody] = Field(default=[], max_length=20, description="Files to send with the input.")
+    output_schema: dict[str, Any] | None = Field(default=None, description="JSON Schema that the reply must satisfy.")
     metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
+
+    @field_validator("output_schema")
+    @classmethod
+    def _check_schema(cls, schema: dict[str, Any] | None) -> dict[str, Any] | None:
+        if schema is not None:
+            compile_schema(schema)
+        return schema
 
     @property
     def effective_class(self) -> RunClass:

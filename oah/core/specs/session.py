@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from oah.core.model.message import WakeMode
 from oah.core.model.session import EnvValue
-from oah.core.options import SessionOptions
+from oah.core.options import Permissions, SessionOptions
+from oah.core.specs.agent import McpServerBody, ServerName
 from oah.core.specs.base import Body, Restricted
 
 
@@ -37,6 +38,13 @@ class SessionSpec(Body):
     cwd: str | None = Field(default=None, description="Absolute path of the working directory on the worker.")
     worktree: WorktreeBody | None = Field(default=None, description="Git worktree to work in.")
     env: dict[str, str | SecretRef] = Field(default_factory=dict, description="Environment variables for the agent.")
+    model: str | None = Field(default=None, pattern=r"^[A-Za-z0-9][!-~]{0,255}$", description="Name of the model.")
+    effort: Literal["low", "medium", "high", "xhigh", "max"] | None = Field(
+        default=None, description="Reasoning effort."
+    )
+    instructions: str | None = Field(default=None, max_length=30_000, description="Text to add to the system prompt.")
+    permissions: Permissions | None = Field(default=None, description="What the agent may do without asking.")
+    mcp_servers: dict[ServerName, McpServerBody] = Field(default={}, max_length=50, description="MCP servers by name.")
     labels: dict[str, str] = Field(default_factory=dict, description="Labels to filter by.")
     metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
 

@@ -174,6 +174,7 @@ class AgentRuntime:
             "deadline": None if envelope.deadline is None else from_microseconds(envelope.deadline),
             "metadata": {**spec.metadata, "bus_request_id": envelope.correlation_id, "trace_id": envelope.trace_id},
         }
+        submit.check_agent_options(spec, self.rules, lambda: self.store.sessions.get_session(session_id, None))
         run = submit.prepare(
             self.store.runs,
             self.clock,

@@ -14,6 +14,7 @@ from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Run
 from oah.core.model.session import Session, secret_names
 from oah.core.policy import admission, children
+from oah.core.policy.agent_options import child_permissions
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import NotFound
@@ -92,6 +93,8 @@ class ParentScope:
         """
         lane = self.own.lane
         spec = spec.model_copy(update={"agent": spec.agent or lane.profile, "pool": spec.pool or lane.pool})
+        if permissions := child_permissions(spec.permissions, self.own.options):
+            spec = spec.model_copy(update={"permissions": permissions})
         session = sessions.prepare(
             self.store.access,
             clock,

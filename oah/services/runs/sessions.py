@@ -14,6 +14,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 from oah.core.model.session import HoldReason, Session, SessionState
 from oah.core.policy import admission
+from oah.core.policy.agent_options import require_support
 from oah.core.policy.session_defaults import apply_defaults
 from oah.core.specs.session import SessionSpec
 from oah.errors import Forbidden, InvalidRequest, LeaseError, Unavailable
@@ -63,6 +64,7 @@ def prepare(
     fields = {"title": spec.title, "cwd": spec.cwd, "labels": spec.labels, "metadata": spec.metadata}
     options = spec.options
     admission.validate_options(options, rules)
+    require_support(lane.profile, options, rules.agent_options.get(lane.profile))
     worktree = None
     if spec.worktree is not None:
         if spec.cwd is not None:

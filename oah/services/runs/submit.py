@@ -13,7 +13,9 @@ from typing import Any
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.retry_schema import parse_retry_options
 from oah.core.model.run import COMMAND_METADATA_KEY, OnBusy
+from oah.core.model.session import Session
 from oah.core.policy import admission
+from oah.core.policy.agent_options import requested_options, require_support
 from oah.core.specs.run import RecoveryBody, RunSpec
 from oah.errors import EpochMismatch, InvalidRequest, RequestError
 from oah.ports.broker.protocol import Broker
@@ -96,6 +98,16 @@ def prepare(
         by=by,
         parent=parent,
     )
+
+
+def check_agent_options(spec: RunSpec, rules: admission.Rules, get_session: Callable[[], Session]) -> None:
+    """Raise `InvalidRequest` if the session's agent cannot honour the run's options. Most runs need no lookup."""
+    options = spec.options
+    if options and (names := requested_options(options)):
+        if spec.command or spec.on_busy is OnBusy.STEER:
+            raise InvalidRequest(f"{names[0]} cannot be combined with command or on_busy=steer")
+        agent = get_session().lane.profile
+        require_support(agent, options, rules.agent_options.get(agent))
 
 
 def _dump_retry(spec: RunSpec) -> dict[str, Any] | None:

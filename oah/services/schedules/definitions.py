@@ -167,6 +167,9 @@ class ScheduleService:
             )
             session_id = session.id
         spec = ScheduledRun.parse(template.get("run"), "run")
+        submit.check_agent_options(
+            spec, self.rules, lambda: session or self.store.sessions.get_session(session_id, workspace_id)
+        )
         return session, submit.prepare(
             self.store.runs,
             self.clock,

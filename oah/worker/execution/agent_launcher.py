@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 
 from oah.core.model.ids import RunId
 from oah.core.model.session import Session
+from oah.core.policy import auto_answer
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome
@@ -37,6 +38,7 @@ class AgentLauncher:
         self._table = table
         self._warm_agents = parked
         self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
+        self._deny_patterns: WeakKeyDictionary[Agent, tuple[str, ...]] = WeakKeyDictionary()
         self._agent_numbers = itertools.count(int(context.ids.nonce()[:11], 16))
         """Starts at a random value, so that agent IDs differ between workers."""
 
@@ -46,7 +48,8 @@ class AgentLauncher:
         Raises any agent factory error, or `AgentError` (`home_unavailable`, `secret_missing`, `upload_failed`).
         """
         run, session = assignment.started.run, assignment.started.session
-        agent = self._warm_agents.take(session.id)
+        patterns = self.answer_rules(session).deny_patterns
+        agent = self._take_warm_agent(session, patterns)
         if agent is not None:
             try:
                 if (place := self._homes.get(agent)) is not None:
@@ -60,9 +63,26 @@ class AgentLauncher:
         else:
             agent = self._launch(assignment, entry)
             kind = agent.resume_info.kind
+            if agent.resume_info.resumable:
+                self._deny_patterns[agent] = patterns
         self._context.telemetry.count("oah_agents_opened_total", agent=str(kind))
         assignment.agent = agent
         return agent, str(kind)
+
+    def answer_rules(self, session: Session) -> auto_answer.Rules:
+        """Return the rules of the session's workspace, profile and permission level."""
+        own = auto_answer.PERMISSION_RULES.get(session.options.get("permissions", "ask"), ())
+        profile = self._context.answers(session.lane.profile)
+        return auto_answer.Rules(self._context.workspace_answers(session.workspace_id), profile + own)
+
+    def _take_warm_agent(self, session: Session, deny_patterns: tuple[str, ...]) -> Agent | None:
+        """Take the warm agent, unless it was started under other deny rules and can resume under the new ones."""
+        agent = self._warm_agents.take(session.id)
+        if agent is None or self._deny_patterns.get(agent, deny_patterns) == deny_patterns:
+            return agent
+        if not agent.close(CLOSE_GRACE):
+            raise AgentError("the agent's process tree could not be killed", code="agent_unkillable")
+        return None
 
     def collect_outcome_fields(self, assignment: Assignment, result: TurnResult, kind: str) -> dict[str, Any]:
         """Save the home after a turn, and return the outcome fields for the agent, conversation and home."""
@@ -135,6 +155,8 @@ class AgentLauncher:
                 home="/" if place is None else place.home,
                 deadline_boottime=deadline,
                 env=env,
+                options=session.options,
+                deny_patterns=self.answer_rules(session).deny_patterns,
                 session_ref=session.session_ref,
                 fresh_because=fresh_because,
                 uid=self._context.rules.agent_uid,

@@ -15,7 +15,6 @@ from datetime import timedelta
 from oah.core.model.question import Question
 from oah.core.model.run import Outcome, Run, RunError, RunStatus
 from oah.core.model.timeout import TimeoutReason
-from oah.core.policy import auto_answer
 from oah.errors import AgentError, InvalidRequest, LeaseError, OahError, Unavailable
 from oah.ports.agent import Agent, TurnRequest, TurnResult, TurnStatus
 from oah.ports.store.protocol import Settlement
@@ -313,6 +312,7 @@ class AttemptExecutor:
             timeout=None if run.timeout is None else max(run.timeout - assignment.spent, timedelta(0)),
             deadline_in=time_until_deadline(self._context, assignment),
             idle=run.idle_timeout,
+            options=run.options if message is None else {},
             env=self._run_env(assignment),
             ladder=self._context.rules.ladder,
             **more,
@@ -368,10 +368,7 @@ class AttemptExecutor:
 
     def _build_control(self, entry: LeaseEntry, assignment: Assignment) -> WorkerTurnControl:
         limit, boottime = self._context.rules.output_bytes, self._context.clock.boottime
-        session = assignment.started.session
-        policy = auto_answer.Rules(
-            self._context.workspace_answers(session.workspace_id), self._context.answers(session.lane.profile)
-        )
+        policy = self._launcher.answer_rules(assignment.started.session)
         return WorkerTurnControl(entry, assignment, self._settler, limit, boottime, self._refresh_deadlines, policy)
 
     def _run_env(self, assignment: Assignment) -> dict[str, str]:

@@ -45,6 +45,8 @@ class AttemptReporter:
     def add_turn(self, assignment: Assignment, result: TurnResult) -> None:
         """Count the usage of a finished turn."""
         assignment.source = result.source
+        if result.warnings:
+            assignment.warnings = tuple(dict.fromkeys((*assignment.warnings, *result.warnings)))
         if result.usage is UNKNOWN_USAGE:
             return
         usage, agent = result.usage.sanitized(), assignment.started.session.lane.profile
@@ -63,8 +65,11 @@ class AttemptReporter:
 
     def _complete(self, assignment: Assignment, outcome: Outcome) -> Outcome:
         session, baseline = assignment.started.session, assignment.baseline
-        if assignment.usage is not UNKNOWN_USAGE or assignment.source is not None:
-            outcome = replace(outcome, report=RunReport(usage=assignment.usage, source=assignment.source))
+        if assignment.usage is not UNKNOWN_USAGE or assignment.source is not None or assignment.warnings:
+            outcome = replace(
+                outcome,
+                report=RunReport(usage=assignment.usage, source=assignment.source, warnings=assignment.warnings),
+            )
         if session.has_uploads and outcome.home_mode is not None:
             outcome = replace(outcome, uploads_saved=True)
         if baseline is None:

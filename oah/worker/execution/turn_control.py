@@ -8,9 +8,10 @@ from datetime import timedelta
 
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.core.model.question import Question
-from oah.core.model.step import StepReport
+from oah.core.model.step import StepKind, StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.policy import auto_answer
+from oah.core.policy.step_tracker import select_step_timeout
 from oah.ports.store.protocol import OutputChunk
 from oah.worker.dispatch.settler import Settler
 from oah.worker.state.assignments import Assignment, AutoAnswer
@@ -41,8 +42,10 @@ class WorkerTurnControl:
     def overdue(self) -> TimeoutReason | None:
         """Return the timeout that the leader detected or that an open step of the agent has reached, if any."""
         reason = TimeoutReason.from_stop_reason(self.entry.stop_reason)
-        limit = None if self.entry.cancel_requested else self.assignment.started.run.step_timeout
-        return reason or self.assignment.steps.overdue(limit, self.boottime())
+        run, steps = self.assignment.started.run, self.assignment.steps
+        if reason or self.entry.cancel_requested:
+            return reason or steps.overdue(None, self.boottime())
+        return steps.overdue(run.step_timeout, self.boottime(), model_timeout=select_step_timeout(run, StepKind.MODEL))
 
     def idle_for(self, seen: timedelta) -> timedelta | None:
         """Return the idle time, or None until a new liveness mark has completed.

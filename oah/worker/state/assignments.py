@@ -72,6 +72,7 @@ class Assignment:
     steps: StepTracker = field(default_factory=StepTracker)
     usage: Usage = UNKNOWN_USAGE
     """Total usage of the finished turns."""
+    warnings: tuple[str, ...] = ()
     source: ResultSource | None = None
     baseline: Baseline | None = None
     """The state of the git working tree before the run."""

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from oah.adapters.pty.confined_files import ConfinedFile
-from oah.core.dialogue.config.screen_profile import StartFile
+from oah.core.dialogue.config.program import StartFile
 from oah.errors import AgentError
 from oah.ports.agent import AgentSpec
 

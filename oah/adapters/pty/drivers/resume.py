@@ -17,6 +17,7 @@ from typing import Any
 
 from oah.adapters.pty.signals.checkpoint import Checkpoint, Rewind
 from oah.adapters.pty.terminal.matching import compile_re2
+from oah.core.dialogue.config.conversation import parse_resume_rules
 from oah.core.dialogue.config.signals import SignalRules
 from oah.core.dialogue.transcripts.reply import TranscriptReplyRules, extract_transcript_reply
 from oah.core.dialogue.transcripts.resume_rules import (
@@ -24,7 +25,6 @@ from oah.core.dialogue.transcripts.resume_rules import (
     ResumeRules,
     extract_ref_from_path,
     is_valid_session_ref,
-    parse_resume_rules,
 )
 from oah.core.dialogue.transcripts.validation import TranscriptState, TranscriptValidation, validate_transcript
 from oah.errors import AgentError

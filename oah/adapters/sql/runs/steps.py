@@ -20,6 +20,7 @@ from oah.core.model.event import EventType
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.run import Run, RunStatus, Step
 from oah.core.model.step import StepKind, StepOutcome
+from oah.core.policy.step_tracker import select_step_timeout
 from oah.errors import Conflict, LimitReached, NotFound
 from oah.ports.store.commands import CommandKind, InputDelivery
 from oah.ports.store.protocol import RunFence
@@ -55,7 +56,7 @@ class StepRepository(Repository):
         require_storable(name=step.name)
         with self._fenced_run(caller) as (transaction, run):
             record_activity(transaction, run)
-            return insert_step(transaction, run, step, step.timeout or run.step_timeout)
+            return insert_step(transaction, run, step, step.timeout or select_step_timeout(run, step.kind))
 
     def end_step(self, caller: RunCaller, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
         """Finish a step. A step that has already ended keeps its outcome."""

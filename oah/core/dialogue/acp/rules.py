@@ -3,57 +3,46 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
-from oah.core.dialogue.config.table_reader import TableReader
-from oah.core.dialogue.transcripts.json_paths import JsonSelector, parse_selector
+from oah.core.dialogue.config.fields import HomePath, Selector, Strings, parse_table
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
-from oah.errors import InvalidRequest
+from oah.core.parsing.validation import Schema
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AcpRules:
-    """Session options, and the ways in which a program departs from the protocol.
+class AcpRules(Schema):
+    """Session settings, and the ways in which a program departs from the protocol."""
 
-    Attributes:
-        auth_method: ID of the authentication method to select before opening a session.
-        mode: ID of the session mode to select, which usually determines what needs permission.
-        transcript: Where the program stores a conversation, so that a rolled-back turn can be removed from it.
-        cumulative_tokens: Token counts are running totals instead of counts per turn.
-        failure_update: Matches an update which means that the turn failed and its last message is the error.
-        error_prefixes: If the turn's last text chunk starts with one of these, it is an error and not a reply.
-        notice_prefixes: Text chunks that start with one of these are not part of the reply.
-    """
+    auth_method: str = ""
+    """Authentication method to select."""
+    mode: str = ""
+    """Session mode to select."""
+    transcript: HomePath = ""
+    """Glob for the append-only file of conversation `{ref}`. Without it, a rollback starts a new conversation."""
+    transcript_root: str = ""
+    """`VARIABLE=DIRECTORY`, if a variable moves that start of `transcript`."""
+    config_env: str = ""
+    """Variable that takes the options' `config` as JSON."""
+    ignores_arguments: bool = False
+    """Refuse `OAH_AGENT_ARGS`."""
+    subagents: bool = False
+    """Ask for the updates of subagent sessions."""
+    cumulative_tokens: bool = False
+    """Token counts are totals for the process."""
+    failure_update: Selector = ""
+    """Selects an update which means that the last message is an error."""
+    error_prefixes: Strings = ()
+    """A last text chunk that starts so is an error."""
+    notice_prefixes: Strings = ()
+    """Text chunks that start so are not part of the reply."""
 
-    auth_method: str
-    mode: str
-    transcript: ResumeRules
-    cumulative_tokens: bool
-    failure_update: JsonSelector | None
-    error_prefixes: tuple[str, ...]
-    notice_prefixes: tuple[str, ...]
+    @property
+    def resume(self) -> ResumeRules:
+        """The location of the transcript."""
+        variable, _, directory = self.transcript_root.partition("=")
+        return ResumeRules(argv=(), record=self.transcript, root=(variable, directory))
 
 
 def parse_acp_rules(table: Mapping[str, Any], *, source: str) -> AcpRules:
     """Parse and validate the table. Raises InvalidRequest `invalid_profile`, naming the file and key."""
-    reader = TableReader(table, "acp", source)
-    transcript = reader.pop("transcript", str, "")
-    if transcript.startswith("/") or ".." in transcript.split("/"):
-        raise reader.missing_key_error("transcript (a glob below HOME)")
-    variable, _, directory = reader.pop("transcript_root", str, "").partition("=")
-    try:
-        failure_update = parse_selector(reader.pop("failure_update", str, ""))
-    except ValueError as error:
-        raise InvalidRequest(f"profile {source}: acp.failure_update: {error}", code="invalid_profile") from None
-    rules = AcpRules(
-        auth_method=reader.pop("auth_method", str, ""),
-        mode=reader.pop("mode", str, ""),
-        transcript=ResumeRules(argv=(), record=transcript, root=(variable, directory)),
-        cumulative_tokens=reader.pop_bool("cumulative_tokens"),
-        failure_update=failure_update,
-        error_prefixes=reader.pop_strings("error_prefixes"),
-        notice_prefixes=reader.pop_strings("notice_prefixes"),
-    )
-    reader.reject_unknown_keys()
-    return rules
+    return parse_table(AcpRules, table, "acp", source)

@@ -8,6 +8,7 @@ from oah.core.dialogue.acp.fields import Json, get_text
 from oah.core.dialogue.acp.rules import AcpRules
 from oah.core.dialogue.acp.steps import StepLog
 from oah.core.dialogue.terminal.text import format_gap
+from oah.core.dialogue.transcripts.json_paths import parse_selector
 from oah.core.model.provider_error import classify_provider_error
 
 MAX_REPLY_CHARACTERS = 32 * 1024 * 1024
@@ -50,6 +51,7 @@ class TurnState:
         """Start a turn. A slash `command` may succeed without a reply."""
         self.steps = StepLog()
         self._rules = rules
+        self._failure_update = parse_selector(rules.failure_update)
         self._command = command
         self._chunks: list[str] = []
         self._size = 0
@@ -69,14 +71,14 @@ class TurnState:
 
     def apply(self, update: Json) -> str:
         """Apply a session update and return the text that it adds to the live output."""
-        if self._rules.failure_update is not None and self._rules.failure_update.extract([update]):
+        if self._failure_update is not None and self._failure_update.extract([update]):
             self._failed = True
         match get_text(update, "sessionUpdate"):
             case "tool_call" | "tool_call_update":
                 self.steps.update_tool(update)
             case "agent_message_chunk":
                 text = get_text(update, "content", "text") or get_text(update, "content", "uri")
-                if text and not text.startswith(self._rules.notice_prefixes):
+                if text and not text.startswith(tuple(self._rules.notice_prefixes)):
                     return self._add_text(text, get_text(update, "messageId"))
             case _:
                 pass
@@ -100,7 +102,7 @@ class TurnState:
             return self._end_with_error(response)
         if self._failed:
             return _provider_failure(self.reply or "the program reported a failure without a message")
-        if self._chunks and self._chunks[-1].startswith(self._rules.error_prefixes):
+        if self._chunks and self._chunks[-1].startswith(tuple(self._rules.error_prefixes)):
             return _provider_failure(self._chunks[-1], reply="".join(self._chunks[:-1]))
         reason = get_text(response, "stopReason")
         # Some programs cancel the turn when a permission is refused.

@@ -1,45 +1,6 @@
 """Parse agent profiles: TOML descriptions of how to drive an agent program.
 
-Every profile needs a `name` and a `kind`.
-
-Kinds:
-    screen: A full-screen program. A `[headless]` table adds the agent NAME-headless, with one process per run.
-    acp: A program that speaks the Agent Client Protocol on its standard input and output.
-    marker: A long-lived interpreter that runs an input file and prints markers around each turn.
-    command: One process per run, whose exit code is the outcome.
-    noop: An in-process agent that replies immediately.
-
-Keys:
-    argv: The command line.
-    boot: Text written to `{scratch}/boot` before startup.
-    inject: The line typed to start a marker turn.
-    interrupt_key, quit: Input that interrupts a turn, and input that exits the program.
-    interrupt_again_seconds: Delay before a second interrupt key, for programs that ask for confirmation.
-    ready_seconds: Startup timeout.
-    idle_timeout_seconds: Maximum time without progress. Unlimited by default.
-    input_eof_seconds: Time after which a script that waits for input gets end-of-file. Never by default.
-    cpu_is_progress: Whether CPU use by the process tree counts as progress.
-    slot_weight: Worker slots used by one agent (default 1). Raise it for agents that need more memory.
-    steer: Whether text may be typed during a turn. The program must discard unread input when the turn ends.
-    messages: Whether the agent receives messages. Off by default for marker and command agents.
-    wait_timeout_seconds: Maximum wait for the answer to a question.
-    env, rows, cols: Environment and terminal size.
-    failed_code: Error code for a turn with a nonzero status.
-
-Tables:
-    recovery: `strategy` and `max_attempts` for runs whose worker is lost. Runs can override them.
-    retry: `max_retries`, `initial_seconds`, `factor`, `max_seconds`, `jitter`, `on`. Runs can override them.
-    hooks: Entries with `name`, `when`, `command` or `url`, and `timeout_seconds`.
-    answers: Entries with `action`, `names`, `kinds`, `matches`, `answer`. See `core/policy/auto_answer.py`.
-    acp: See `acp/rules.py`.
-    screen: See `screen_profile.py`.
-    home, limits: See `home_and_limits.py`.
-    resume, record: See `transcripts/resume_rules.py` and `transcripts/reply.py`.
-
-In `argv`, `{python}` is OAH's interpreter, `{scratch}` is the agent's private directory, and `{input}` is the run's
-input (command profiles only).
-
-An interrupted turn must end with a nonzero status. Status 0 means that it finished before the cancel.
+docs/reference/profiles.md is generated from `ProfileTable` and the tables that it names.
 """
 
 from __future__ import annotations
@@ -53,8 +14,10 @@ from typing import Annotated, Any, Self
 
 from pydantic import Field, model_validator
 
+from oah.core.dialogue.config.fields import parse_table
 from oah.core.dialogue.config.home_and_limits import HomeTable, LimitsTable, WorktreeTable
 from oah.core.dialogue.config.hooks import parse_hooks
+from oah.core.dialogue.config.options import OptionsTable
 from oah.core.model.hook import Hook
 from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions
 from oah.core.model.retry_schema import RetryTable
@@ -106,9 +69,18 @@ class Profile:
     answers: tuple[Mapping[str, Any], ...] = ()
     wait: timedelta | None = None
     slot_weight: int = 1
+    provider_env: tuple[str, ...] = ()
+    options: OptionsTable = field(default_factory=OptionsTable)
     tables: Mapping[str, Any] = field(default_factory=dict)
     """Raw tables for the screen, resume and home parsers."""
     source: str = ""
+
+    @property
+    def supported_options(self) -> frozenset[str]:
+        """The portable options that the profile can honour."""
+        if self.kind is Kind.ACP:
+            return self.options.supported | {"mcp_servers", "attachments", "output_schema"}
+        return self.options.supported if self.kind in (Kind.SCREEN, Kind.HEADLESS) else frozenset()
 
     @property
     def accepts_messages(self) -> bool:
@@ -157,6 +129,7 @@ class ProfileTable(Schema):
     kind: Kind = Field(strict=False, description=f"one of {', '.join(Kind)}")
     argv: list[str] = Field(default=[], description="a list of strings")
     env: dict[str, str] = Field(default={}, description="a table of strings")
+    provider_env: list[str] = Field(default=[])
     boot: _String = ""
     inject: _String = ""
     interrupt_key: _String = "\x03"
@@ -178,6 +151,7 @@ class ProfileTable(Schema):
     home: HomeTable | None = None
     worktree: WorktreeTable | None = None
     limits: LimitsTable | None = None
+    options: OptionsTable = Field(default_factory=OptionsTable)
     hooks: _Tables = None
     answers: _Tables = None
     files: _Tables = None
@@ -220,6 +194,8 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
         name=parsed.name,
         kind=parsed.kind,
         env=parsed.env,
+        provider_env=tuple(parsed.provider_env),
+        options=parsed.options,
         boot=parsed.boot,
         inject=parsed.inject,
         interrupt_key=parsed.interrupt_key,
@@ -256,4 +232,8 @@ def derive_headless_profile(profile: Profile) -> Profile | None:
     section = profile.tables.get("headless")
     if profile.kind is not Kind.SCREEN or not isinstance(section, Mapping):
         return None
-    return replace(profile, name=profile.name + HEADLESS_SUFFIX, kind=Kind.HEADLESS, quit="", steer=False)
+    overrides = parse_table(OptionsTable, section.get("options", {}), "headless.options", profile.source)
+    options = profile.options.model_copy(update={key: getattr(overrides, key) for key in overrides.model_fields_set})
+    return replace(
+        profile, name=profile.name + HEADLESS_SUFFIX, options=options, kind=Kind.HEADLESS, quit="", steer=False
+    )

@@ -5,29 +5,82 @@ See docs/reference/profiles.md for the format.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any, Literal, Self
 
-from oah.core.dialogue.config.table_reader import TableReader
+from pydantic import AfterValidator, model_validator
+
+from oah.core.dialogue.config.fields import Strings, parse_table
 from oah.core.dialogue.screens.classify import Pattern
+from oah.core.parsing.validation import Schema
+from oah.errors import InvalidRequest
 
 Expression = Callable[[Any], Any]
 """A compiled JMESPath expression. It returns None for a record of the wrong shape."""
 
-EVENT_FIELDS = {
-    "directory": ("text",),
-    "prompt": ("id", "text"),
-    "message": ("id", "text"),
-    "line": ("text",),
-    "usage": ("id", "input", "output", "cached", "cost", "total_cost"),
-    "saved_cost": ("total_cost",),
-    "tool_start": ("id", "name", "input"),
-    "tool_end": ("id", "name", "failed", "denied", "text"),
-    "error": ("text", "status", "fatal"),
-    "end": (),
+EVENTS = {
+    "directory": ("text", "The working directory, to tell conversations in a shared `root` apart."),
+    "begin": ("", "The program starts to work, possibly without a prompt."),
+    "prompt": ("id text", "Required. The program accepted a prompt."),
+    "blocked": ("text", "The program refused the prompt."),
+    "message": (
+        "id text cut provisional",
+        "Model text. The next message continues a `cut` one, and replaces a `provisional` one before any `usage`.",
+    ),
+    "line": ("text", "One line of model text."),
+    "result": ("text", "The reply, in place of all messages."),
+    "usage": ("id input output cached cost total_cost", "One model call. `input` includes cached tokens."),
+    "saved_cost": ("total_cost", "US dollars spent before the turn, which are subtracted from `usage.total_cost`."),
+    "tool_start": ("id name input script nested", "A tool call. A `script` or subagent makes `nested` calls."),
+    "tool_end": ("id name input nested failed denied text", "Its result or error. With `name`, no start is needed."),
+    "subagent": ("id", "A subagent whose `subagent_files` belong to the turn."),
+    "task_start": ("id background", "A subagent or `background` command, for which the run waits."),
+    "task_end": ("text subagents", "Ends the tasks whose ID is in `text`, or all `subagents`."),
+    "error": ("text status kind fatal", "A provider error. A later response cancels it, unless it is `fatal`."),
+    "end": ("", "Required. The turn is over, unless more events follow."),
 }
-"""The fields of each event, in the order in which the events of one record apply."""
+"""The fields and meaning of each event, in the order in which the events of one record apply."""
+
+
+def _check_glob(path: str) -> str:
+    if any(part in ("", ".", "..") or ("**" in part and part != "**") for part in path.split("/")):
+        raise ValueError(f"{path!r} is not a valid glob below HOME")
+    return path
+
+
+_Glob = Annotated[str, AfterValidator(_check_glob)]
+
+
+class SignalsTable(Schema):
+    """Where the program logs its turns. Its other keys are [events](#events)."""
+
+    like: str = ""
+    """A built-in profile whose `[signals]` supply the defaults."""
+    files: Sequence[_Glob] = ()
+    """Globs below the home or `{scratch}`. A turn follows the file that logs its prompt."""
+    extra_files: Sequence[_Glob] = ()
+    """Further logs of the turn. `{stdout}` is a headless program's output."""
+    subagent_files: Sequence[_Glob] = ()
+    """Logs of the subagent `{ref}`, which works from `begin` to `end`."""
+    database: _Glob | Literal[""] = ""
+    """A SQLite file, instead of `files`."""
+    query: str = ""
+    """Selects one JSON record per row, with `:since` (Unix time) and `:prompt`."""
+    root: str = ""
+    """Like `resume.root`, which is the default."""
+    fatal_lines: Strings = ()
+    """Screen lines that fail the run at once. Group 1 is the error."""
+    verify_prompt: bool = False
+    """Fail the run if the logged prompt differs from the typed one."""
+    prompt_noise: Strings = ()
+    """Text that this comparison ignores."""
+
+    @model_validator(mode="after")
+    def _require_one_source(self) -> Self:
+        if bool(self.files) == bool(self.database) or bool(self.database) != bool(self.query):
+            raise ValueError("set either files, or database and query")
+        return self
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,15 +125,7 @@ class SignalRule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SignalRules:
-    """The compiled `[signals]` table.
-
-    Attributes:
-        files: Globs of transcripts. A turn follows the one in which its prompt appears.
-        extra_files: Globs of further logs that belong to the same turn.
-        database: A SQLite file to use instead of `files`. `query` selects one JSON record per row.
-        root: `VARIABLE=DIRECTORY`, if an environment variable can move that directory out of the home.
-        fatal_lines: Status lines of a program that is retrying a hopeless request. Group 1 is the error.
-    """
+    """The compiled `[signals]` table. See `SignalsTable`."""
 
     rules: tuple[SignalRule, ...]
     files: tuple[str, ...] = ()
@@ -89,6 +134,9 @@ class SignalRules:
     query: str = ""
     root: str = ""
     fatal_lines: tuple[Pattern, ...] = ()
+    subagent_files: tuple[str, ...] = ()
+    verify_prompt: bool = False
+    prompt_noise: tuple[Pattern, ...] = ()
 
     def extract(self, record: Mapping[str, Any]) -> list[Signal]:
         """Return the events in a record."""
@@ -109,40 +157,47 @@ def parse_signal_rules(
     """
     if "signals" not in tables:
         return None
-    table = TableReader(tables["signals"], "signals", source)
-    rules = SignalRules(
-        files=table.pop_strings("files"),
-        extra_files=table.pop_strings("extra_files"),
-        database=table.pop("database", str, ""),
-        query=table.pop("query", str, ""),
-        root=table.pop("root", str, str(tables.get("resume", {}).get("root", ""))),
-        fatal_lines=tuple(map(compile_pattern, table.pop_strings("fatal_lines"))),
-        rules=tuple(
-            _parse_rule(event, rule, compile_expression)
-            for event in EVENT_FIELDS
-            for rule in table.pop_one_or_more_tables(event)
-        ),
+    data = {"root": tables.get("resume", {}).get("root", ""), **tables["signals"]}
+    events = {event: data.pop(event) for event in EVENTS if event in data}
+    table = parse_table(SignalsTable, data, "signals", source)
+    fatal_lines = tuple(map(compile_pattern, table.fatal_lines))
+    if any(not pattern.groups for pattern in fatal_lines):
+        raise _invalid(source, "signals.fatal_lines: each pattern needs a group that captures the error")
+    rules = tuple(
+        _parse_rule(event, rule, compile_expression, source)
+        for event, value in events.items()
+        for rule in (value if isinstance(value, list) else [value])
     )
-    table.reject_unknown_keys()
-    if bool(rules.files) == bool(rules.database) or bool(rules.database) != bool(rules.query):
-        raise table.error("files", "set either files, or database and query")
-    for path in (*rules.files, *rules.extra_files, *filter(None, [rules.database])):
-        if any(part in ("", ".", "..") or ("**" in part and part != "**") for part in path.split("/")):
-            raise table.error("files", f"{path!r} is not a valid glob below HOME")
-    if any(not pattern.groups for pattern in rules.fatal_lines):
-        raise table.error("fatal_lines", "each pattern needs a group that captures the error")
-    if missing := {"prompt", "end"} - {rule.event for rule in rules.rules}:
-        raise table.missing_key_error(min(missing))
-    return rules
+    if missing := {"prompt", "end"} - {rule.event for rule in rules}:
+        raise _invalid(source, f"signals.{min(missing)} is missing")
+    return SignalRules(
+        rules=rules,
+        files=tuple(table.files),
+        extra_files=tuple(table.extra_files),
+        subagent_files=tuple(table.subagent_files),
+        database=table.database,
+        query=table.query,
+        root=table.root,
+        fatal_lines=fatal_lines,
+        verify_prompt=table.verify_prompt,
+        prompt_noise=tuple(map(compile_pattern, table.prompt_noise)),
+    )
 
 
-def _parse_rule(event: str, table: TableReader, compile_expression: Callable[[str], Expression]) -> SignalRule:
+def _parse_rule(event: str, table: object, compile_expression: Callable[[str], Expression], source: str) -> SignalRule:
+    if not isinstance(table, Mapping) or not all(isinstance(text, str) for text in table.values()):
+        raise _invalid(source, f"signals.{event} must be a table of strings")
     fields = {}
-    for key in ("when", "each", *EVENT_FIELDS[event]):
-        if text := table.pop(key, str, ""):
-            try:
+    for key, text in table.items():
+        if key not in ("when", "each", *EVENTS[event][0].split()):
+            raise _invalid(source, f"unknown key 'signals.{event}.{key}'")
+        try:
+            if text:
                 fields[key] = compile_expression(text)
-            except ValueError as error:
-                raise table.error(key, str(error)) from None
-    table.reject_unknown_keys()
+        except ValueError as error:
+            raise _invalid(source, f"signals.{event}.{key}: {error}") from None
     return SignalRule(event, fields.pop("when", None), fields.pop("each", None), fields)
+
+
+def _invalid(source: str, reason: str) -> InvalidRequest:
+    return InvalidRequest(f"profile {source}: {reason}", code="invalid_profile")

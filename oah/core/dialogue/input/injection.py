@@ -58,6 +58,8 @@ class InjectionRules:
         commands: Leading characters that make a text a command.
         words: Whole texts that are commands, such as `exit`. The guard does not apply to them.
         guard: Prefix that neutralizes a leading command character. Without one, such text is rejected.
+        guards: Prefixes to use instead for the texts that match a pattern.
+        pad: Matches texts that need a final space, because the submit key would complete or continue them.
         multiline: Whether newlines are allowed outside a bracketed paste.
         placeholders: Patterns shown in place of a large paste. Optional group 1 is its line or character count.
         blind: Submit without seeing the text in a composer, for plain prompts.
@@ -73,6 +75,8 @@ class InjectionRules:
     commands: str = ""
     words: tuple[str, ...] = ()
     guard: str = ""
+    guards: tuple[tuple[Pattern, str], ...] = ()
+    pad: Pattern | None = None
     multiline: bool = False
     placeholders: tuple[Pattern, ...] = ()
     blind: bool = False
@@ -130,12 +134,14 @@ def plan_injection(
     if not command and _is_command(clean, rules):
         if not rules.guard:
             return _reject_command(f"a text that begins with {clean.lstrip(_INVISIBLE_CHARS)[0]!r}")
-        clean = rules.guard + clean.lstrip()
+        clean = clean.lstrip(_INVISIBLE_CHARS)
+        clean = next((prefix for pattern, prefix in rules.guards if pattern.search(clean)), rules.guard) + clean
     if not bracketed:
         clean = _prepare_unbracketed(clean, rules, canonical=canonical, one_line=one_line)
         if not rules.multiline and "\n" in clean:
             return InputRejection("input_rejected", "the program accepts one line at a time, but the input has several")
-    body = clean.encode("utf-8", "replace")
+    padding = " " if rules.pad is not None and rules.pad.search(clean) else ""
+    body = (clean + padding).encode("utf-8", "replace")
     longest = max(len(line) for line in body.split(b"\n"))
     if canonical and longest > MAX_LINE_BYTES:
         return InputRejection(

@@ -61,6 +61,9 @@ class DialogRule:
         free: Whether free text is a valid answer.
         at_cursor: Whether the dialog is just the cursor's line.
         ticks: Animated lines to ignore, in addition to those that `dialog_identity.py` recognizes.
+        shortened: Lines which show that the program hides part of the request.
+        other: Label of the menu entry that takes free text.
+        tool: The tool whose input the dialog is about, but does not show.
     """
 
     name: str
@@ -74,6 +77,9 @@ class DialogRule:
     end: Pattern | None = None
     at_cursor: bool = False
     ticks: tuple[Pattern, ...] = ()
+    shortened: tuple[Pattern, ...] = ()
+    other: str = ""
+    tool: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

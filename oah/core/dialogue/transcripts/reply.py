@@ -9,15 +9,11 @@ HOME that contains `{ref}`, and defaults to `resume.record`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from oah.core.dialogue.terminal.screen import fold_text
-from oah.core.dialogue.transcripts.json_paths import JsonSelector, parse_selector
-from oah.core.dialogue.transcripts.resume_rules import REF_PLACEHOLDER
+from oah.core.dialogue.transcripts.json_paths import JsonSelector
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
-from oah.errors import InvalidRequest
 
 SUFFIX_MATCH_LENGTH = 40
 """Number of trailing folded characters that must match. A shorter reply must match in full."""
@@ -69,35 +65,3 @@ def _join_if_matching(replies: list[str], shown: str) -> str | None:
             break
         matched += 1
     return "\n\n".join(replies) if 0 < min(len(last), len(seen), SUFFIX_MATCH_LENGTH) <= matched else None
-
-
-def parse_transcript_reply_rules(table: Mapping[str, Any], *, record: str, source: str) -> TranscriptReplyRules:
-    """Parse the `[record]` table, using `record` as the default file.
-
-    Raises:
-        InvalidRequest: With code `invalid_profile`.
-    """
-    unknown = sorted(set(table) - {"said", "told", "file"})
-    if unknown:
-        raise _invalid(source, f"unknown key 'record.{unknown[0]}'")
-    file = table.get("file", record)
-    if not isinstance(file, str) or file.startswith("/") or ".." in file.split("/") or file.count(REF_PLACEHOLDER) != 1:
-        raise _invalid(source, "record.file must be a glob below HOME with one {ref}")
-    return TranscriptReplyRules(
-        _require_selector(table, "said", source), _require_selector(table, "told", source), file
-    )
-
-
-def _require_selector(table: Mapping[str, Any], key: str, source: str) -> JsonSelector:
-    text = table.get(key)
-    try:
-        found = parse_selector(text) if isinstance(text, str) else None
-    except ValueError as error:
-        raise _invalid(source, f"record.{key}: {error}") from None
-    if found is None:
-        raise _invalid(source, f"record.{key} is missing")
-    return found
-
-
-def _invalid(source: str, reason: str) -> InvalidRequest:
-    return InvalidRequest(f"profile {source}: {reason}", code="invalid_profile")

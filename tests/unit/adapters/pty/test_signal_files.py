@@ -13,7 +13,7 @@ from oah.adapters.pty.signals.checkpoint import REPEAT_NOTE
 from oah.adapters.pty.signals.expressions import compile_signal_rules
 from oah.adapters.pty.signals.reader import SignalReader
 from oah.core.dialogue.config.profile import parse_profile
-from oah.core.dialogue.config.screen_profile import StartFile
+from oah.core.dialogue.config.program import StartFile
 from oah.errors import InvalidRequest
 from oah.ports.agent import AgentSpec, TurnRequest
 from oah.testing.turns import HeldTurn
@@ -123,14 +123,18 @@ def test_writes_do_not_follow_links(spec: AgentSpec, tmp_path: Path) -> None:
     outside.mkdir()
     for name, target in (("directory", outside), ("file", outside / "a"), ("run.env", outside / "b")):
         (home / name).symlink_to(target)
-    write_start_files(spec, [StartFile("directory/config", "x"), StartFile("file", "x")])
+    write_start_files(spec, [StartFile(path="directory/config", text="x"), StartFile(path="file", text="x")])
     write_private_file(home / "run.env", "x", uid=None)
     assert (list(outside.iterdir()), (home / "run.env").read_text()) == ([], "x")
 
 
 def test_start_files_expand_variables_and_adopt_old_history(spec: AgentSpec) -> None:
     Path(spec.cwd, "old").write_text("history")
-    files = [StartFile("a.json", '["{env:A}", "{env:B:x:y}"]'), StartFile("b", "", "B"), StartFile("c", "", "", "old")]
+    files = [
+        StartFile(path="a.json", text='["{env:A}", "{env:B:x:y}"]'),
+        StartFile(path="b", text="", if_env="B"),
+        StartFile(path="c", text="", resume_from="old"),
+    ]
     write_start_files(replace(spec, env={"A": 'q"'}, session_ref="last"), files)
     written = {path.name: path.read_text() for path in Path(spec.home).iterdir()}
     assert written == {"a.json": json.dumps(['q"', "x:y"]), "c": "history"}
@@ -154,7 +158,7 @@ def test_invalid_signals_name_the_key(old: str, new: str, key: str) -> None:
 @pytest.mark.parametrize(("existing", "expected"), [("old", "new"), ("old, edited", "old, edited")])
 def test_outdated_start_file_is_replaced_unless_it_was_edited(spec: AgentSpec, existing: str, expected: str) -> None:
     Path(spec.home, "settings").write_text(existing)
-    write_start_files(spec, [StartFile("settings", "new", replaces="old")])
+    write_start_files(spec, [StartFile(path="settings", text="new", replaces="old")])
     assert Path(spec.home, "settings").read_text() == expected
 
 

@@ -11,6 +11,7 @@ from oah.core.dialogue.acp.turn import RpcError, TurnEnding, TurnState
 from oah.core.dialogue.acp.usage import UsageMeter, parse_tokens
 from oah.core.model.usage import Usage
 from oah.core.policy import auto_answer
+from oah.core.policy.answer_schema import parse_answer_rules
 from oah.errors import InvalidRequest
 
 PROFILES = load_profiles()
@@ -88,7 +89,7 @@ def test_model_steps_cover_the_time_between_tool_calls() -> None:
 @pytest.mark.parametrize(("command", "chosen"), [("ls", "allow_once"), ("git push", "reject_once"), ("make", None)])
 def test_rules_match_the_command_and_choose_a_one_time_option(command: str, chosen: str | None) -> None:
     tables = [{"action": "allow", "matches": "^ls$"}, {"action": "deny", "matches": "^git push"}]
-    rules = auto_answer.Rules(auto_answer.parse_answer_rules(tables, re.compile, source="test"))
+    rules = auto_answer.Rules(parse_answer_rules(tables, re.compile, source="test"))
     prompt = PermissionPrompt({"kind": "execute", "title": "ls", "rawInput": {"command": command}}, OPTIONS)
     decision = auto_answer.decide(prompt.question, rules)
     assert (None if decision == auto_answer.AskUser() else prompt.select(decision.choice).kind) == chosen

@@ -11,14 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from oah.adapters.pty.drivers.resume import Conversation
+from oah.core.dialogue.config.conversation import parse_transcript_reply_rules
 from oah.core.dialogue.terminal.screen import fold_text
 from oah.core.dialogue.transcripts.json_paths import parse_selector
-from oah.core.dialogue.transcripts.reply import (
-    SUFFIX_MATCH_LENGTH,
-    TranscriptReplyRules,
-    extract_transcript_reply,
-    parse_transcript_reply_rules,
-)
+from oah.core.dialogue.transcripts.reply import SUFFIX_MATCH_LENGTH, TranscriptReplyRules, extract_transcript_reply
 from oah.errors import InvalidRequest
 from oah.ports.agent import AgentSpec
 

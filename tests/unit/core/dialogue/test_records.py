@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from oah.core.dialogue.transcripts.resume_rules import extract_ref_from_path, is_valid_session_ref, parse_resume_rules
+from oah.core.dialogue.config.conversation import parse_resume_rules
+from oah.core.dialogue.transcripts.resume_rules import extract_ref_from_path, is_valid_session_ref
 from oah.core.dialogue.transcripts.validation import (
     TranscriptRules,
     TranscriptState,

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from oah.core.dialogue.config.signals import EVENT_FIELDS, Signal
+from oah.core.dialogue.config.signals import EVENTS, Signal
 from oah.core.dialogue.input.answer_keys import AnswerKeys, build_answer_keys
 from oah.core.dialogue.input.injection import InjectionRules
 from oah.core.dialogue.screens import turn
@@ -52,7 +52,7 @@ def test_usage_counts_each_call_once_and_leaves_unknowns_null() -> None:
 
 @pytest.mark.parametrize("value", [None, True, -1, float("nan"), 10**400, {"a": 1}, [[None]]], ids=range(7))
 def test_values_of_the_wrong_type_give_no_reply_or_tokens(value: object) -> None:
-    log = fold(*(Signal(name, dict.fromkeys(fields, value)) for name, fields in EVENT_FIELDS.items()))
+    log = fold(*(Signal(name, dict.fromkeys(fields.split(), value)) for name, (fields, _) in EVENTS.items()))
     assert (log.reply, log.usage.total_tokens) == ("", None)
 
 

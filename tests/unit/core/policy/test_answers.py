@@ -10,17 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.model.question import Choice, DialogKind, Question, question_from_dict
-from oah.core.policy.auto_answer import (
-    ASK_ALWAYS,
-    Action,
-    Approve,
-    AskUser,
-    Deny,
-    Rule,
-    Rules,
-    decide,
-    parse_answer_rules,
-)
+from oah.core.policy.answer_schema import parse_answer_rules
+from oah.core.policy.auto_answer import ASK_ALWAYS, Action, Approve, AskUser, Deny, Rule, Rules, decide
 from oah.errors import InvalidRequest
 
 YES_NO = (Choice("1", "Yes"), Choice("2", "Yes, and do not ask again"), Choice("3", "No, tell it what to do (esc)"))
@@ -128,8 +119,8 @@ def test_decision_selects_only_offered_choices(text: str, offered: list[tuple[st
     assert question_from_dict(asked.to_dict()) == asked
 
 
-def test_pattern_rules_defer_incomplete_dialog_to_user() -> None:
-    assert decide(question(whole=False), of(ALLOW_ALL)) == Approve("1", "all")
+def test_rules_defer_incomplete_dialog_to_user() -> None:
+    assert decide(question(whole=False), of(ALLOW_ALL)) == AskUser()
     assert decide(question(whole=False), of(DENY_RM, ALLOW_ALL)) == AskUser()
     assert decide(question("ls ", whole=False), of(ALLOW_LS)) == AskUser()
-    assert decide(question(whole=False), of({**DENY_RM, "names": ["other"]}, ALLOW_ALL)) == Approve("1", "all")
+    assert decide(question(whole=False), of({**DENY_RM, "names": ["other"]}, ALLOW_ALL)) == AskUser()

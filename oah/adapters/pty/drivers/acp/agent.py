@@ -22,7 +22,7 @@ from oah.core.dialogue.acp.rules import parse_acp_rules
 from oah.core.dialogue.acp.turn import RpcError, TurnEnding, TurnState
 from oah.core.dialogue.acp.usage import UsageMeter
 from oah.core.dialogue.config.profile import Profile
-from oah.core.dialogue.config.screen_profile import parse_start_files
+from oah.core.dialogue.config.program import parse_start_files
 from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.terminal.text import strip_escapes
@@ -48,7 +48,7 @@ class AcpAgent(PtyAgent):
         super().__init__(spec, replace(profile, interrupt_key="", quit=""), context)
         self._rules = parse_acp_rules(profile.tables.get("acp", {}), source=profile.source)
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
-        self._checkpoint = Checkpoint(spec, self._rules.transcript, None)
+        self._checkpoint = Checkpoint(spec, self._rules.resume, None)
         self._prompted = False
         self._opened_client: AcpClient | None = None
         self._turn: AcpTurn | None = None

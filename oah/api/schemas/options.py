@@ -1,0 +1,38 @@
+"""Serialize the options of sessions and runs without their large or sensitive parts."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from oah.core.model.run import Run, RunStatus
+from oah.core.options import RunOptions, SessionOptions
+
+
+def session_option_fields(options: SessionOptions) -> SessionOptions:
+    """Mask the variables and headers of MCP servers."""
+    if "mcp_servers" not in options:
+        return options
+    servers = {name: server.copy() for name, server in options["mcp_servers"].items()}
+    for server in servers.values():
+        for key in ("env", "headers"):
+            if key in server:
+                server[key] = dict.fromkeys(server[key], "***")
+    return {**options, "mcp_servers": servers}
+
+
+def run_option_fields(options: RunOptions) -> RunOptions:
+    """Omit the content of attachments."""
+    if "attachments" not in options:
+        return options
+    return {**options, "attachments": [{"name": each["name"]} for each in options["attachments"]]}
+
+
+def parse_structured_output(run: Run) -> Any:
+    """Return the reply of a completed run with an output schema as JSON data, or else None."""
+    if "output_schema" not in run.options or run.status is not RunStatus.COMPLETED:
+        return None
+    try:
+        return json.loads(run.result or "")
+    except (ValueError, RecursionError):  # A worker of an earlier release ignores the schema.
+        return None

@@ -1,0 +1,57 @@
+"""Parse the option values that name files for an agent: attachments, schemas and MCP servers."""
+
+from __future__ import annotations
+
+import base64
+import json
+from pathlib import Path
+from typing import Any
+
+from oah.cli.arguments import Parsed
+from oah.core.options import Attachment
+from oah.core.parsing.text import decode_text
+
+MAX_INLINE_BYTES = 700_000
+"""The largest file whose base64 fits into a request with the default limits."""
+
+
+def _read_start(path: Path) -> bytes:
+    try:
+        with path.open("rb") as file:
+            return file.read(MAX_INLINE_BYTES + 1)
+    except OSError as error:
+        raise ValueError(f"cannot read {path}: {error.strerror}") from None
+
+
+def _parse_attachment(text: str) -> Attachment:
+    path = Path(text).expanduser()
+    data = _read_start(path)
+    if len(data) <= MAX_INLINE_BYTES:
+        return {"name": path.name, "data": base64.b64encode(data).decode()}
+    if not path.resolve().is_relative_to(Path.cwd()):
+        raise ValueError(f"{path} exceeds {MAX_INLINE_BYTES} bytes; copy it into the agent's working directory")
+    return {"name": path.resolve().relative_to(Path.cwd()).as_posix()}
+
+
+def _parse_document(text: str) -> dict[str, Any]:
+    if not text.lstrip().startswith("{"):
+        data = _read_start(Path(text).expanduser())
+        if len(data) > MAX_INLINE_BYTES:
+            raise ValueError(f"{text} exceeds {MAX_INLINE_BYTES} bytes")
+        text = decode_text(data, source=text)
+    try:
+        value = json.loads(text)
+    except RecursionError:
+        raise ValueError("the JSON is nested too deeply") from None
+    if not isinstance(value, dict):
+        raise ValueError("expected a JSON object")
+    return value
+
+
+def unwrap_mcp_servers(document: dict[str, Any]) -> Any:
+    """Return the servers of an `.mcp.json` file, or the document itself if it has only servers."""
+    return document.get("mcpServers", document)
+
+
+ATTACHMENT = Parsed("file", _parse_attachment)
+JSON_DOCUMENT = Parsed("json|file", _parse_document)

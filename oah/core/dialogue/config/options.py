@@ -1,0 +1,64 @@
+"""The `[options]` table, which maps portable options to a program."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from pydantic import Field
+
+from oah.core.dialogue.config.fields import Strings
+from oah.core.parsing.validation import Schema
+
+
+class LaunchTable(Schema):
+    """What one option adds to the launch. Its value is `{value}`, or `{toml}` in TOML syntax."""
+
+    argv: Strings = ()
+    """Arguments."""
+    env: Mapping[str, str] = {}
+    """Variables."""
+    config: Mapping[str, Any] = {}
+    """ACP: merged into the session's `_meta`, or into `acp.config_env`."""
+    mode: str = ""
+    """ACP: the session mode."""
+
+
+class PermissionsTable(Schema):
+    """The permission levels."""
+
+    read_only: LaunchTable | None = None
+    """OAH also denies every request."""
+    ask: LaunchTable | None = None
+    """The program asks before any change."""
+    edit: LaunchTable | None = None
+    """The program edits the working directory freely."""
+    all: LaunchTable | None = None
+    """OAH also approves every request."""
+
+
+class OptionsTable(Schema):
+    """Maps [portable options](../how-to/drive-real-agents.md#options) to the program. A missing one is refused."""
+
+    model: LaunchTable | None = None
+    """Selects the model."""
+    effort: LaunchTable | None = None
+    """Selects the reasoning effort."""
+    instructions: LaunchTable | None = None
+    """Extends the system prompt."""
+    mcp_servers: LaunchTable | None = None
+    """`{value}` is the path of an `.mcp.json`, and `{toml}` a table for Codex. ACP needs no entry."""
+    permissions: PermissionsTable = Field(default_factory=PermissionsTable)
+    """The supported levels."""
+    attachments: str = ""
+    """Text that refers the model to the file `{value}`. ACP needs no entry."""
+    output_schema: bool = False
+    """The program passes a prompt of several lines to a model. ACP needs no entry."""
+    tool_hook: LaunchTable | None = None
+    """Makes `sh "$OAH_SCRATCH/guard"` a `PreToolUse` hook, for deny rules and for the log `{scratch}/tools.jsonl`."""
+
+    @property
+    def supported(self) -> frozenset[str]:
+        """The names of the mapped options, with each permission level as `permissions=LEVEL`."""
+        names = {name for name, value in self if value} - {"permissions", "tool_hook"}
+        return frozenset(names | {f"permissions={level}" for level, value in self.permissions if value})

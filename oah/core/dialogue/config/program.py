@@ -1,0 +1,54 @@
+"""The tables that prepare and check an agent program, whatever its driver."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from oah.core.dialogue.config.fields import HomePath, Strings, parse_table
+from oah.core.parsing.validation import Schema
+
+
+class StartFile(Schema):
+    """A file that is created in the home before startup, unless it exists."""
+
+    path: HomePath = Field(min_length=1)
+    """Path below the home."""
+    text: str = ""
+    """Content, with `{cwd}`, `{home}`, `{env:NAME}`, `{env:NAME:DEFAULT}` and `{env_suffix:NAME}` (20 characters)."""
+    if_env: str = ""
+    """A variable that must be set."""
+    resume_from: str = Field(default="", pattern="^[^/]*$", description="a file name")
+    """File in the working directory to copy instead when resuming."""
+    replaces: str = ""
+    """Content from an earlier profile. A file that still has it is updated."""
+
+
+class VersionTable(Schema):
+    """The versions of the program that workers serve."""
+
+    argv: Strings = ()
+    """Prints the version."""
+    known: Strings = ()
+    """Prefixes of tested versions. Others must pass `[check]`."""
+
+
+class CheckTable(Schema):
+    """Points the program at the mock model, with `{url}`, `{key}` and `{config}` (the directory of `files`)."""
+
+    env: Mapping[str, str] = {}
+    """Variables."""
+    files: Mapping[Annotated[str, Field(pattern="^[^/]+$")], str] = Field(
+        default={}, description="a table of texts by plain file name"
+    )
+    """Configuration files."""
+    compacts: bool = False
+    """The program recovers from an oversized prompt, so provoke a 401 instead."""
+
+
+def parse_start_files(tables: Mapping[str, Any], *, source: str) -> tuple[StartFile, ...]:
+    """Parse the `[[files]]` tables. Raises InvalidRequest `invalid_profile`."""
+    files = enumerate(tables.get("files", ()))
+    return tuple(parse_table(StartFile, file, f"files[{index}]", source) for index, file in files)

@@ -1,0 +1,58 @@
+"""Ask a model for JSON that satisfies a schema, and validate its reply."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any, NoReturn
+
+if TYPE_CHECKING:
+    from jsonschema_rs import Validator
+
+_MAX_ERROR_CHARACTERS = 500
+
+
+def compile_schema(schema: dict[str, Any]) -> Validator:
+    """Compile an untrusted schema: patterns run in linear time, and nothing is fetched. Raises ValueError."""
+    import jsonschema_rs  # noqa: PLC0415 - a large library that most runs never need
+
+    try:
+        return jsonschema_rs.validator_for(
+            schema, retriever=_refuse_fetch, pattern_options=jsonschema_rs.RegexOptions()
+        )
+    except (ValueError, jsonschema_rs.ReferencingError) as error:
+        reason = str(error).partition("\n")[0][:_MAX_ERROR_CHARACTERS]
+        raise ValueError(f"not a valid JSON Schema: {reason}") from None
+
+
+def _refuse_fetch(uri: str) -> NoReturn:
+    raise ValueError("only references within the schema are supported")
+
+
+def format_instruction(schema: dict[str, Any]) -> str:
+    """Return the text to append to the prompt."""
+    return (
+        "When you have finished, reply with only a JSON value that satisfies this JSON Schema, without other text:\n"
+        + json.dumps(schema, ensure_ascii=False)
+    )
+
+
+def extract_json(reply: str, schema: dict[str, Any]) -> str:
+    """Return the reply's JSON, without a code fence or sentences around it. Raises ValueError with the reason."""
+    value = _find_value(reply.strip())
+    text = json.dumps(value, ensure_ascii=False, allow_nan=False).encode().decode()
+    for error in compile_schema(schema).iter_errors(value):
+        path = "/".join(map(str, error.instance_path))
+        raise ValueError(f"at /{path}: {error.message[-_MAX_ERROR_CHARACTERS:]}")
+    return text
+
+
+def _find_value(reply: str) -> Any:
+    blocks = f"\n{reply}".split("\n```")
+    fenced = blocks[-2].partition("\n")[2] if len(blocks) > 2 else ""
+    starts = [index for opening in ("\n{", "\n[") if (index := reply.find(opening)) >= 0]
+    for candidate in (reply, fenced, reply[min(starts, default=0) :]):
+        try:
+            return json.loads(candidate)
+        except (ValueError, RecursionError):
+            continue
+    raise ValueError("it is not JSON")

@@ -1,0 +1,34 @@
+"""Decide whether a profile can honour the portable options of a session or run."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import get_args
+
+from oah.core.options import Permissions, SessionOptions
+from oah.errors import Forbidden, InvalidRequest
+
+_PORTABLE = ("model", "effort", "instructions", "permissions", "mcp_servers", "attachments", "output_schema")
+
+
+def requested_options(options: Mapping[str, object]) -> list[str]:
+    """Name the portable options that are set. A permission level is named like `permissions=ask`."""
+    return [f"{name}={options[name]}" if name == "permissions" else name for name in _PORTABLE if name in options]
+
+
+def require_support(agent: str, options: Mapping[str, object], supported: Collection[str] | None) -> None:
+    """Raise InvalidRequest `option_unsupported`. `supported` is None if only the workers know the profile."""
+    if supported is not None and (missing := [name for name in requested_options(options) if name not in supported]):
+        raise InvalidRequest(
+            f"the agent '{agent}' does not support {', '.join(missing)}",
+            code="option_unsupported",
+            hint=f"its options: {', '.join(sorted(supported)) or 'none'}",
+        )
+
+
+def child_permissions(requested: Permissions | None, parent: SessionOptions) -> Permissions | None:
+    """Return the level of a child session, which a restricted parent passes on. Raises Forbidden if it is higher."""
+    limit, levels = parent.get("permissions", "all"), get_args(Permissions)
+    if requested is not None and levels.index(requested) > levels.index(limit):
+        raise Forbidden(f"the parent's session has only the permissions '{limit}'", code="child_permissions")
+    return requested or (None if limit == "all" else limit)
