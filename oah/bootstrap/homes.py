@@ -6,15 +6,20 @@ from collections.abc import Callable
 from datetime import timedelta
 
 from oah.adapters.homes.cleanup import DirectoryCleanup
-from oah.adapters.homes.directory import HomeDirectories
+from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.worktree import GitWorktrees
+from oah.adapters.system.host_stats import read_disk_usage
 from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.sandbox import build_sandbox
 from oah.controller.config import build_retention_rules
+from oah.core.model.home import HomeRules
 from oah.core.policy.retention import get_home_retention
+from oah.core.policy.snapshots import needs_disk_space
+from oah.ports.homes import Homes
 from oah.services.maintenance.home_cleanup import HomeCleanup
 from oah.settings import Settings
+from oah.worker.capacity.disk_eviction import DiskEviction
 
 
 def build_home_directories(settings: Settings) -> HomeDirectories:
@@ -28,6 +33,8 @@ def build_home_directories(settings: Settings) -> HomeDirectories:
         limit=settings.limits.home_bytes,
         work_limit=settings.limits.work_bytes,
         work_exclude=settings.work_exclude,
+        history=timedelta(days=settings.retention.snapshots_days) or None,
+        hold=settings.on_missing_files == "hold",
         uid=section.agent_uid,
         gid=section.agent_gid,
         sandbox=sandbox,
@@ -39,6 +46,22 @@ def build_home_directories(settings: Settings) -> HomeDirectories:
             gid=section.agent_gid,
             sandbox=sandbox,
         ),
+    )
+
+
+def build_disk_eviction(
+    resources: ProcessResources, homes: Homes, rules: Callable[[str], HomeRules | None]
+) -> DiskEviction:
+    """Build the eviction of directories from this host's disks."""
+    settings = resources.settings
+    disks, pressure = {settings.data_dir, settings.work_dir or settings.data_dir}, settings.worker.pressure.disk
+    return DiskEviction(
+        store=resources.store,
+        homes=homes,
+        rules=rules,
+        needs_space=lambda: any(needs_disk_space(read_disk_usage(each), pressure=pressure) for each in disks),
+        clock=resources.clock,
+        telemetry=resources.telemetry,
     )
 
 

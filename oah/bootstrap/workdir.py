@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 from pathlib import Path
 
+from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.adapters.homes.workdir.archived import ArchivedDirectory
 from oah.adapters.homes.workdir.diffs import GitChanges
 from oah.adapters.homes.workdir.local import HostDirectories
 from oah.adapters.websocket.files import RemoteDirectory
@@ -46,13 +46,13 @@ def build_change_tracker(settings: Settings, blobs: Blobs) -> GitChanges:
 
 
 def build_session_files(store: Store, registry: WorkerRegistry, blobs: Blobs, *, limit: int) -> SessionFiles:
-    """Build the API's access to session files. `limit` bounds a download from an archive."""
+    """Build the API's access to session files. `limit` bounds a download from a snapshot."""
     return SessionFiles(
         uploads=store.uploads,
         owners=store.owners,
         registry=registry,
         open_remote=RemoteDirectory,
-        open_archive=lambda keys: ArchivedDirectory(blobs, keys, limit),
+        snapshots=BlobSnapshots(blobs, limit),
     )
 
 

@@ -28,7 +28,7 @@ from oah.bootstrap.auto_answer import WorkspaceRuleCache, build_wait_timeouts, c
 from oah.bootstrap.blobs import retry_uploads
 from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.hardening import harden_worker
-from oah.bootstrap.homes import build_home_directories, build_local_home_cleanup
+from oah.bootstrap.homes import build_disk_eviction, build_home_directories, build_local_home_cleanup
 from oah.bootstrap.preflight import build_preflight
 from oah.bootstrap.program_gate import ProgramGate
 from oah.bootstrap.resources import (
@@ -96,6 +96,7 @@ def build_worker(
     withdrawn = find_unusable_profiles(settings, catalogue, profiles)
     withdrawn = {**withdrawn, **_find_unloaded_profiles(loaded, profiles)}
     gauge = ProcessStatsSampler()
+    home_rules = _build_home_rules(settings, catalogue)
     homes = DirectoryHomes(build_home_directories(settings), blobs, telemetry=resources.telemetry)
     slots = section.slots
     context = WorkerContext(
@@ -152,7 +153,8 @@ def build_worker(
         changes=build_change_tracker(settings, blobs),
         place=homes.mark(),
         cleanup=build_local_home_cleanup(resources),
-        home_rules=_build_home_rules(settings, catalogue),
+        free_disk_space=build_disk_eviction(resources, homes, home_rules),
+        home_rules=home_rules,
         secrets=resources.secrets,
         single_dispatch_loop=settings.database.startswith("sqlite"),
         hooks=_build_hooks(settings, catalogue),

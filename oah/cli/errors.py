@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 import warnings
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import Any
 
@@ -63,6 +63,12 @@ def exit_code(error: OahError) -> Exit:
 def one_line(text: str) -> str:
     """Replace line breaks and control characters with spaces."""
     return "".join(c if c.isprintable() else " " for c in " ".join(text.split()))
+
+
+def print_file_warnings(run: Mapping[str, Any]) -> None:
+    """Print a run's warnings about lost or unsaved files on stderr."""
+    for warning in run.get("file_warnings") or ():
+        click.echo(f"warning: {one_line(warning['message'])}", err=True)
 
 
 def print_error(message: str, *, hint: str | None = None) -> None:

@@ -177,6 +177,26 @@ class Client(
         headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
         return self._fetch(documents.Session, "POST", "/v1/sessions", body=body, headers=headers, once=headers is None)
 
+    def fork_session(
+        self, session_id: Ref, *, run_id: Ref | None = None, idempotency_key: str | None = None
+    ) -> documents.Session:
+        """Create a session with a copy of another session's settings, conversation and files.
+
+        Args:
+            session_id: ID of the session to copy.
+            run_id: Copy the state after this run. Defaults to the latest.
+            idempotency_key: Key that makes repeated requests return the first fork.
+
+        Returns:
+            The new session.
+
+        Raises:
+            Conflict: `fork_unsupported` if the session has its own `cwd`, or `snapshot_unavailable`.
+        """
+        path, body = f"/v1/sessions/{quote_id(session_id)}/fork", {} if run_id is None else {"run_id": quote_id(run_id)}
+        headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
+        return self._fetch(documents.Session, "POST", path, body=body, headers=headers, once=headers is None)
+
     def sessions(
         self,
         *,
@@ -186,6 +206,7 @@ class Client(
         label: Mapping[str, str] | Sequence[str] | None = None,
         since: datetime | timedelta | str | None = None,
         until: datetime | timedelta | str | None = None,
+        file_warnings: bool = False,
         limit: int | None = None,
     ) -> list[documents.Session]:
         """List sessions.
@@ -197,12 +218,14 @@ class Client(
             label: Labels that must all match, as a dict or as `KEY=VALUE` strings. A bare `KEY` matches any value.
             since: Only include sessions created at or after this time. A timedelta is an age.
             until: Only include sessions created before this time.
+            file_warnings: Only include sessions with warnings about their files.
             limit: Maximum number of results. Defaults to all.
 
         Returns:
             The sessions, newest first.
         """
         filters = omit_none(workspace=workspace, state=state, agent=agent, label=label, since=since, until=until)
+        filters |= omit_none(file_warnings="true" if file_warnings else None)
         return self._list("/v1/sessions", filters, limit=limit)
 
     def session(self, session_id: Ref) -> documents.Session:

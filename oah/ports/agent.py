@@ -79,6 +79,7 @@ class AgentSpec:
     Attributes:
         agent_id: Identifies the process tree on the host. The caller picks a new ID for each launch.
         home: The agent's HOME, created if missing.
+        tmp: The session's private TMPDIR, which must exist.
         deadline_boottime: CLOCK_BOOTTIME at which the deadman kills the agent, unless extended.
         env: Additions to the profile's clean environment, with secret references already resolved.
         session_ref: The program's own conversation ID, if the profile supports resuming.
@@ -98,6 +99,7 @@ class AgentSpec:
     worker_id: str
     cwd: str
     home: str
+    tmp: str | None = None
     deadline_boottime: float
     env: Mapping[str, str] = field(default_factory=dict)
     session_ref: str | None = None

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
 
-from oah.core.model.home import HomeRules, SessionHome
+from oah.core.model.home import FileWarning, HomeRules, SessionHome
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
+
+FILES_MISSING = "files_missing"
+"""Error code for a session that must be held, because its last run's files are unavailable."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,6 +23,10 @@ class PreparedHome:
         own_cwd: Whether `cwd` belongs to the session and is created if missing.
         state: Home metadata to store on the session.
         lost: Why the conversation cannot be resumed here: `home_lost` or `cwd_changed`.
+        tmp: The session's private temporary directory.
+        omitted: Paths that were left out of the snapshot just restored. Those in the home start with `~/`.
+        forked: Whether another session saved that snapshot.
+        warnings: How the directories differ from those that the last run left.
     """
 
     home: str
@@ -27,6 +34,10 @@ class PreparedHome:
     own_cwd: bool
     state: SessionHome
     lost: str | None = None
+    tmp: str | None = None
+    omitted: tuple[str, ...] = ()
+    forked: bool = False
+    warnings: tuple[FileWarning, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,18 +71,28 @@ class Homes(Protocol):
     """Manages session homes for one worker."""
 
     def prepare(self, session: Session, rules: HomeRules) -> PreparedHome:
-        """Prepare the session's directories, unpacking its archived home if the local copy is out of date.
+        """Prepare the directories of a session that has no live agent, restoring those that are out of date.
 
-        Raises AgentError `home_unavailable` if the archive cannot be read, the directory cannot be created, or no
-        directory is configured for shared homes.
+        Raises AgentError `files_missing` if the session must be held, or `home_unavailable` if the blob store or the
+        disk fails, or no directory is configured for shared homes.
         """
         ...
 
     def save(self, place: PreparedHome, session: Session, rules: HomeRules) -> SessionHome:
-        """Save the home after a turn and return the metadata to settle with the outcome.
+        """Take a snapshot after an attempt, and return the state to settle with the outcome.
 
-        In archive mode, the previous archive is kept until the next save, so the session's archive exists whether or
-        not the outcome commits. If the home is too large or cannot be stored, the session is bound to this host until
-        the next run and no error is raised.
+        The snapshot of `place.state` is kept, in case the outcome does not commit. A failure raises nothing: it adds a
+        warning and pins the session to this host.
+        """
+        ...
+
+    def least_recently_used(self) -> Sequence[SessionId]:
+        """Return the sessions that have directories on this host's own disk."""
+        ...
+
+    def evict(self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool]) -> bool:
+        """Remove a session's directories if its snapshot can replace them, and return whether they were removed.
+
+        `is_idle` is called under a lock that `prepare` waits for.
         """
         ...

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import IO, Protocol
 
+from oah.core.model.ids import SessionId
 from oah.core.model.report import DiffSummary
 from oah.core.model.run import Run
 from oah.core.model.session import Session
@@ -72,4 +73,23 @@ class LocalDirectories(Protocol):
 
     def open(self, session: Session, place: PreparedHome | None = None) -> WritableDirectory:
         """Open the session's directory. With `place`, create it first if it belongs to the session."""
+        ...
+
+
+class Snapshots(Protocol):
+    """The saved files of sessions. Methods raise Unavailable."""
+
+    def open(self, session: Session) -> ReadableDirectory | None:
+        """Return the working directory as the last run left it, or None if it was not saved."""
+        ...
+
+    def copy(self, key: str, source: SessionId, target: SessionId) -> tuple[str, str | None]:
+        """Copy a snapshot to a new session. Return its key there and the ID of the conversation in it.
+
+        Raises Conflict `snapshot_unavailable`.
+        """
+        ...
+
+    def discard(self, session_id: SessionId) -> None:
+        """Delete the copy for a session that was not created."""
         ...

@@ -23,9 +23,9 @@ class LimitSettings(Section):
     download_bytes: int = Field(default=256 * 1024 * 1024, ge=0)
     """Maximum size of a session file to download. Uploads are limited by `body_bytes`."""
     home_bytes: int = Field(default=64 * 1024 * 1024, ge=0)
-    """Maximum size of a home archive. A larger home stays on its host."""
+    """Maximum size of a home in a snapshot. Above it, rebuildable directories are left out first."""
     work_bytes: int = Field(default=2 * 1024**3, ge=0)
-    """Maximum size of an archived working directory. A larger one stays on its host. With 0, none is archived."""
+    """The same limit for a working directory. With 0, none is saved, and sessions cannot be forked."""
     queued_per_session: int = 1_000
     """Maximum queued runs per session."""
     queued_per_workspace: int = 100_000
@@ -75,8 +75,10 @@ class RetentionSettings(Section):
     """Applies to run events, which never outlive their run."""
     recordings_days: float = Field(default=14, ge=0)
     """Applies to terminal recordings."""
+    snapshots_days: float = Field(default=7, ge=0)
+    """How long a snapshot outlives the next one. Forks and database restores can go back this far."""
     homes_days: float = Field(default=7, ge=0)
-    """Applies to the homes, archives and working directories of closed sessions.
+    """Applies to the homes, snapshots and working directories of closed sessions.
 
     They are kept for at most 90% of `runs_days`, even if this is 0.
     """

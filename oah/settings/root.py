@@ -80,7 +80,7 @@ class Settings(BaseSettings, Section):
     blobs_url: BlobsUrl = None
     """Store blobs at `s3://BUCKET/PREFIX?endpoint=URL&region=NAME` or in `database://`. Overrides `OAH_BLOBS_DIR`."""
     blobs_dir: AbsolutePath | None = None
-    """Directory for recordings, long results and home archives.
+    """Directory for recordings, long results and snapshots.
 
     All processes must share it. Defaults to a subdirectory of `data_dir`.
     """
@@ -89,11 +89,13 @@ class Settings(BaseSettings, Section):
     work_dir: AbsolutePath | None = None
     """Parent of default working directories. If None, they are under `data_dir`, or next to shared homes."""
     work_exclude: tuple[str, ...] = ()
-    """Glob patterns of names to leave out of archived working directories, such as `node_modules`."""
+    """Glob patterns of names to leave out of the snapshots of working directories, such as `node_modules`."""
     homes_mode: HomeMode = HomeMode.LOCAL
     """Home mode for profiles that do not set one."""
     home_wait_seconds: float = Field(default=60, gt=0)
-    """How long a session waits for a worker on the host of its local home before it starts fresh elsewhere."""
+    """How long a session waits for a worker on the host of its local home before it starts elsewhere."""
+    on_missing_files: Literal["continue", "hold"] = "continue"
+    """Whether a session that cannot get its last run's files continues with a warning, or is paused."""
     secrets_key: SecretStr | None = None
     """Random key of at least 32 characters that encrypts stored secrets. The API and the workers need it.
 

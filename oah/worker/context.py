@@ -135,6 +135,8 @@ class WorkerContext:
     changes: ChangeTracker
     cleanup: Callable[[], object] = lambda: None
     """Deletes one batch of closed sessions' directories on this host."""
+    free_disk_space: Callable[[], bool] = lambda: True
+    """Evicts idle directories if the disk is filling up, and returns whether it then has enough space."""
     home_rules: Callable[[str], HomeRules | None]
     """Returns a profile's home settings, or None if its agents have no files."""
     secrets: Secrets = field(default_factory=NullSecrets)

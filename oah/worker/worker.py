@@ -228,6 +228,7 @@ class Worker(ThreadComponent):
             self._waiting_loop,
             self._scaler_loop,
             self._build_loop("keeper", self._evictor, second),
+            self._build_loop("disk", self._evictor.free_disk_space, second),
             self._build_loop("tidy", self._clean_homes, rules.cleanup),
             *self._build_check_loops(),
         ]

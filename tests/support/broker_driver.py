@@ -116,10 +116,10 @@ class BrokerDriver:
         *,
         parked: bool = False,
         life: timedelta = LEASE,
-        over: ClaimToken | None = None,
+        replaces: ClaimToken | None = None,
     ) -> bool:
         restore = RestoreRequest(
-            SessionId(session), worker, ClaimToken(token), parked, LANE, WS, INTERACTIVE, life=life, replaces=over
+            SessionId(session), worker, ClaimToken(token), parked, LANE, WS, INTERACTIVE, life=life, replaces=replaces
         )
         return self.broker.restore(self.epoch, [restore])[0]
 

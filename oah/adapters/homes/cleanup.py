@@ -6,15 +6,22 @@ import contextlib
 import logging
 import os
 import re
-import secrets
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
 
+from oah.adapters.homes.layout import (
+    DELETION_PREFIX,
+    discard,
+    mark_for_deletion,
+    remove_tree,
+    sidecar,
+    temporary_directory,
+)
 from oah.adapters.homes.workdir.diffs import baseline_directory
-from oah.adapters.homes.worktree import DELETION_PREFIX, GitWorktrees, mark_for_deletion, read_worktree_metadata
+from oah.adapters.homes.worktree import GitWorktrees, read_worktree_metadata
 from oah.core.model.ids import SessionId
 from oah.ports.homes import SessionDirectory
 
@@ -22,7 +29,8 @@ log = logging.getLogger(__name__)
 MAX_REMOVALS_PER_PASS = 20_000
 """Maximum entries removed per pass, so that deleting large caches does not monopolise the disk."""
 _SESSION = re.compile(r"ses_[A-Za-z0-9]{1,64}\Z")
-_MAX_DEPTH = 64
+_OWNER = re.compile(r"\.?(ses_[A-Za-z0-9]{1,64})(?:\.[a-z.-]+)?\Z")
+"""Matches a session's directory or a sidecar, which outlasts an eviction."""
 
 
 @dataclass(slots=True)
@@ -42,22 +50,17 @@ class DirectoryCleanup:
         for root in (self.work, *_list_workspace_dirs(self.homes)):
             for path in _iter_subdirectories(root, lambda name: name.startswith(DELETION_PREFIX)):
                 with contextlib.suppress(OSError):
-                    budget = _remove_tree(path, budget)
+                    budget = remove_tree(path, budget)
                 if budget <= 0:
                     return
 
     def next_batch(self, limit: int) -> Sequence[SessionDirectory]:
         """Return the next `limit` sessions that have directories, rescanning after each full cycle."""
         if not self._pending:
-            homes = {
-                SessionId(p.name): p
-                for root in _list_workspace_dirs(self.homes)
-                for p in _iter_subdirectories(root, _is_session)
+            self._homes = {
+                each: root / each for root in _list_workspace_dirs(self.homes) for each in _list_sessions(root)
             }
-            self._homes = homes
-            self._pending = sorted(
-                {*homes, *(SessionId(p.name) for p in _iter_subdirectories(self.work, _is_session))}, reverse=True
-            )
+            self._pending = sorted({*self._homes, *_list_sessions(self.work)}, reverse=True)
         chosen, self._pending = self._pending[-limit:], self._pending[:-limit]
         return [SessionDirectory(each, self._age(each)) for each in reversed(chosen)]
 
@@ -81,8 +84,9 @@ class DirectoryCleanup:
             done = True
         moved = [path for path in (work, home) if path is not None and _try_mark_for_deletion(path)]
         for directory in filter(None, (work, home)):
-            with contextlib.suppress(OSError):
-                directory.with_name(f".{directory.name}.archive").unlink(missing_ok=True)
+            _remove_sidecars(directory)
+        with contextlib.suppress(OSError):
+            discard(temporary_directory(self.homes, session_id))
         return done or bool(moved)
 
     def _age(self, session_id: SessionId) -> timedelta:
@@ -90,9 +94,36 @@ class DirectoryCleanup:
         changed = 0.0
         for path in (self._homes.get(session_id), self.work / session_id):
             if path is not None:
-                with contextlib.suppress(OSError):
-                    changed = max(changed, path.lstat().st_mtime)
+                changed = max(changed, *map(modified_at, (path, sidecar(path, "kept"))))
         return timedelta(seconds=max(time.time() - changed, 0.0))
+
+
+def list_homes(root: Path) -> list[Path]:
+    """Return the homes below a root directory."""
+    return [home for workspace in _list_workspace_dirs(root) for home in _iter_subdirectories(workspace, _is_session)]
+
+
+def modified_at(path: Path) -> float:
+    """Return a path's modification time, or 0 if it does not exist."""
+    try:
+        return path.lstat().st_mtime
+    except OSError:
+        return 0.0
+
+
+def _list_sessions(root: Path) -> set[SessionId]:
+    try:
+        names = [each.name for each in os.scandir(root) if each.name[0] == "." or each.is_dir(follow_symlinks=False)]
+    except OSError:
+        return set()
+    return {SessionId(match[1]) for match in map(_OWNER.match, names) if match}
+
+
+def _remove_sidecars(directory: Path) -> None:
+    for path in directory.parent.glob(sidecar(directory, "*").name):
+        if not _try_mark_for_deletion(path):
+            with contextlib.suppress(OSError):
+                path.unlink()
 
 
 def _is_session(name: str) -> bool:
@@ -117,51 +148,3 @@ def _try_mark_for_deletion(path: Path) -> bool:
     except OSError as error:
         log.warning("%s cannot be removed: %s", path, error)
         return False
-
-
-def _remove_tree(path: Path, budget: int) -> int:
-    """Remove up to `budget` entries and return the remaining budget.
-
-    Traversal uses descriptors, so symlinks are removed and never followed. Raises OSError.
-    """
-    root = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
-    try:
-        budget = _remove_contents(root, root, budget, depth=0)
-    finally:
-        os.close(root)
-    if budget > 0:
-        os.rmdir(path)
-    return budget
-
-
-def _remove_contents(at: int, root: int, budget: int, *, depth: int) -> int:
-    os.fchmod(at, 0o700)  # some tools write-protect their caches
-    with os.scandir(at) as entries:
-        found = [(each.name, each.is_dir(follow_symlinks=False)) for each in entries]
-    for name, folder in found:
-        if budget <= 0:
-            return 0
-        if not folder:
-            os.unlink(name, dir_fd=at)
-        elif depth >= _MAX_DEPTH:  # move it to the root, where a later pass will delete it
-            os.rename(name, f"{name[:64]}-{secrets.token_hex(4)}", src_dir_fd=at, dst_dir_fd=root)
-        else:
-            budget = _empty_subdirectory(name, at, root, budget, depth)
-            if budget <= 0:
-                return 0
-            os.rmdir(name, dir_fd=at)
-        budget -= 1
-    return budget
-
-
-def _empty_subdirectory(name: str, at: int, root: int, budget: int, depth: int) -> int:
-    handle = os.open(name, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=at)
-    try:
-        os.chmod(f"/proc/self/fd/{handle}", 0o700)  # the agent may have removed even the owner's permissions
-        inner = os.open(f"/proc/self/fd/{handle}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    finally:
-        os.close(handle)
-    try:
-        return _remove_contents(inner, root, budget, depth=depth + 1)
-    finally:
-        os.close(inner)

@@ -10,13 +10,12 @@ import contextlib
 import json
 import logging
 import os
-import secrets
 import shutil
-import stat
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 
+from oah.adapters.homes.layout import discard, mark_for_deletion, sidecar
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.git import GIT, git_environment
 from oah.core.model.home import Worktree
@@ -25,8 +24,22 @@ from oah.ports.sandbox import Sandbox
 
 log = logging.getLogger(__name__)
 BRANCH = "oah/{session}"
-DELETION_PREFIX = ".gone-"
-"""Name prefix of directories awaiting deletion."""
+HISTORY_COMMITS = 100
+"""How far a worker's clone may be behind a session's base commit."""
+_ADD = ("worktree", "add", "--quiet", "--lock", "-f", "-f")
+"""--lock keeps git on another host from pruning a worktree that it cannot see. -f -f replaces an earlier entry."""
+_SCRIPTS = Path(__file__).with_name("scripts")
+_REMOVE_LOCKS = """
+find "$(git rev-parse --absolute-git-dir)" -name objects -prune -o -name '*.lock' -type f -exec rm -f {} +
+branch=$(git symbolic-ref -q HEAD) && rm -f "$(git rev-parse --git-path "$branch.lock")"
+"""
+_SUBMODULE_COMMITS = """
+find "$0" -type d -name objects -prune | while IFS= read -r objects; do
+    export GIT_DIR="${objects%/*}" GIT_WORK_TREE=.
+    [ ! -f "$GIT_DIR/HEAD" ] ||
+        git rev-list -1 --exclude='refs/tags/*' --all --not --remotes $(git config oah.base) 2>&1
+done
+"""
 _MAX_ERROR_CHARACTERS = 600
 
 
@@ -41,6 +54,8 @@ class WorktreeMetadata:
     repo: str
     branch: str
     made: bool
+    base: str | None = None
+    """The commit that the branch started at. Unknown for worktrees of releases up to 0.2.0."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,8 +69,10 @@ class GitWorktrees:
     gid: int | None = None
     sandbox: Sandbox | None = None
 
-    def ensure(self, at: Path, session_id: str, worktree: Worktree) -> None:
-        """Create the worktree unless it exists. A partial worktree is never used, and existing work is never discarded.
+    def ensure(self, at: Path, session_id: str, worktree: Worktree) -> list[str]:
+        """Create the worktree unless it exists, and return any warnings. Call it only while no agent is alive.
+
+        A partial worktree is never used, and existing work is never discarded.
 
         Raises:
             AgentError: With code `repository_not_allowed`, `repository_missing`, `not_a_repository`, `ref_missing`,
@@ -67,7 +84,9 @@ class GitWorktrees:
         if metadata is not None and metadata.made and at.is_dir() and any(at.iterdir()):
             if self._find_common_dir(at, code="worktree_occupied") != common:
                 raise AgentError(f"{at} is a worktree of another repository", code="worktree_occupied")
-            return
+            with contextlib.suppress(_GitFailed):
+                self._run(at, ("/bin/sh", "-c", _REMOVE_LOCKS))
+            return []
         if metadata is None and at.is_dir() and any(at.iterdir()):
             raise AgentError(f"{at} is not empty and is not a worktree", code="worktree_occupied")
         branch_exists = (
@@ -80,17 +99,55 @@ class GitWorktrees:
             shutil.rmtree(at, ignore_errors=True)  # partially created or empty
             _write_metadata(at, WorktreeMetadata(str(repo), branch, made=False))
             self._create(at, repo, branch, base)
-            _write_metadata(at, WorktreeMetadata(str(repo), branch, made=True))
+            warnings = self._run_script(at, "populate_worktree")
+            _write_metadata(at, WorktreeMetadata(str(repo), branch, made=True, base=base))
         except OSError as error:
             raise AgentError(f"cannot create the worktree: {error}", code="worktree_failed") from error
+        return warnings
 
-    def reset_index(self, at: Path) -> None:
-        """Match a restored worktree's index to its branch, which another host may have advanced."""
-        if read_worktree_metadata(at) is not None:
-            try:
-                self._git(at, "read-tree", "HEAD")
-            except _GitFailed as error:
-                log.warning("cannot reset the index of %s: %s", at, error)
+    def export(self, at: Path, *, with_history: bool) -> None:
+        """Bring `git_state_directory` up to date. Raises AgentError `worktree_failed`, or OSError."""
+        metadata, state = read_worktree_metadata(at), git_state_directory(at)
+        if metadata is None:
+            raise AgentError(f"{at} is not a worktree", code="worktree_failed")
+        AgentUser(self.uid, self.gid).make_directory(state)
+        history = str(HISTORY_COMMITS if with_history else 0)
+        self._run_script(at, "export_git", str(state.resolve()), metadata.branch, metadata.base or "", history)
+
+    def adopt(self, at: Path, files: Path, session_id: str, worktree: Worktree) -> list[str]:
+        """Move restored files to `at` and make them a worktree with the restored git state. Return any warnings.
+
+        Raises OSError, or the errors of `ensure`.
+        """
+        state = git_state_directory(at)
+        if not state.is_dir():
+            self.ensure(at, session_id, worktree)
+            _swap_in(files, at)
+            return ["the saved files have no git state, so the branch may start at another commit; check git status"]
+        repo = self._resolve_repository(worktree.repo)
+        self._find_common_dir(repo)
+        base = (state / "base").read_text(encoding="ascii").strip() if not (state / "base").is_symlink() else None
+        metadata = WorktreeMetadata(str(repo), BRANCH.format(session=session_id), made=False, base=base)
+        _write_metadata(at, metadata)
+        AgentUser(self.uid, self.gid).make_directory(at)
+        try:
+            any_commit = self._git(repo, "rev-list", "-1", "--branches", "--remotes") or "HEAD"
+            self._git(repo, *_ADD, "--no-checkout", "--detach", str(at), any_commit, creates=at)
+            _swap_in(files, at)
+            warnings = self._run_script(at, "import_git", str(state.resolve()), metadata.branch)
+        except (_GitFailed, AgentError, OSError) as error:
+            self._roll_back(at, repo, None)
+            discard(state)
+            raise AgentError(f"cannot restore the worktree of {repo}: {error}", code="worktree_failed") from error
+        _write_metadata(at, replace(metadata, made=True))
+        return warnings
+
+    def is_committed(self, at: Path) -> bool:
+        """Return whether the repository holds all of a worktree's work."""
+        try:
+            return self._find_unsaved_work(at) is None
+        except _GitFailed:
+            return False
 
     def remove(self, at: Path) -> str | None:
         """Remove the worktree unless it has unsaved work. Return the reason for keeping it, or None if it was removed.
@@ -158,12 +215,9 @@ class GitWorktrees:
         at.mkdir(parents=True)
         if self.uid is not None:
             os.chown(at, self.uid, -1 if self.gid is None else self.gid)
-        # --lock keeps git on another host from pruning a worktree that it cannot see in a shared repository. -f -f
-        # overrides an entry left by an earlier attempt.
-        add = ["worktree", "add", "--quiet", "--lock", "-f", "-f"]
-        add += [str(at), branch] if base is None else ["--no-track", "-b", branch, str(at), base]
+        add = [str(at), branch] if base is None else ["--no-track", "-b", branch, str(at), base]
         try:
-            self._git(repo, *add, creates=at)
+            self._git(repo, *_ADD, *add, creates=at)
         except _GitFailed as error:
             self._roll_back(at, repo, None if base is None else (branch, base))
             raise AgentError(f"cannot create a worktree of {repo}: {error}", code="worktree_failed") from error
@@ -194,13 +248,13 @@ class GitWorktrees:
         return None
 
     def _find_unsaved_work(self, at: Path) -> str | None:
-        if self._git(at, "status", "--porcelain=v1", "--untracked-files=normal"):
+        if self._git(at, "status", "--porcelain=v1", "--untracked-files=normal", "--ignore-submodules=none"):
             return "there are changes that are not committed"
         if not self._git(at, "for-each-ref", "--count=1", "--contains", "HEAD"):
             return "there are commits that are not on any branch"
         modules_dir = Path(self._git(at, "rev-parse", "--path-format=absolute", "--git-path", "modules"))
-        if modules_dir.is_dir() and any(modules_dir.iterdir()):
-            return "there are submodules, which may have commits of their own"
+        if modules_dir.is_dir() and self._run(at, ("/bin/sh", "-c", _SUBMODULE_COMMITS, str(modules_dir))):
+            return "there are submodules with commits of their own"
         return None
 
     def _drop_branch(self, repo: Path, branch: str) -> None:
@@ -219,12 +273,31 @@ class GitWorktrees:
 
     def _git(self, at: Path, *words: str, creates: Path | None = None) -> str:
         """Run git and return its stdout. Raises _GitFailed on failure or timeout."""
-        env = git_environment(at, self.path)
+        return self._run(at, ("git", *words), creates=creates)
+
+    def _run_script(self, at: Path, name: str, *arguments: str) -> list[str]:
+        """Run several git commands in one sandbox and return their output lines. Raises AgentError."""
+        script = (_SCRIPTS / f"{name}.sh").read_text(encoding="utf-8")
+        try:
+            return self._run(at, ("/bin/sh", "-c", script, name, *arguments)).splitlines()
+        except _GitFailed as error:
+            raise AgentError(f"git failed: {error}", code="worktree_failed") from error
+
+    def _environment(self, at: Path) -> dict[str, str]:
+        """Pass git's options in the environment, so that they also apply to the commands of a script."""
+        settings = [*GIT[2::2], "user.name=OAH", "user.email=agent@oah.invalid"]
+        if shutil.which("git-lfs", path=self.path):
+            settings += ["filter.lfs.process=git-lfs filter-process --skip", "filter.lfs.clean=git-lfs clean -- %f"]
+        return {**git_environment(at, self.path), "GIT_CONFIG_PARAMETERS": " ".join(f"'{each}'" for each in settings)}
+
+    def _run(self, at: Path, argv: tuple[str, ...], *, creates: Path | None = None) -> str:
+        env = self._environment(at)
         worktree = creates or at
-        own = () if read_worktree_metadata(worktree) is None else (worktree.parent.resolve() / worktree.name,)
+        resolved = worktree.parent.resolve() / worktree.name
+        own = () if read_worktree_metadata(worktree) is None else (resolved, git_state_directory(resolved))
         user = AgentUser(self.uid, self.gid, self.sandbox)
         try:
-            result = user.run((*GIT, *words), cwd=at, env=env, timeout=self.timeout, own=own)
+            result = user.run(argv, cwd=at, env=env, timeout=self.timeout, own=own)
         except TimeoutError as error:
             raise _GitFailed(str(error)) from None
         except OSError as error:
@@ -235,33 +308,30 @@ class GitWorktrees:
         return result.stdout.decode("utf-8", "surrogateescape").strip()
 
 
-def mark_for_deletion(path: Path) -> Path | None:
-    """Atomically rename a directory within its parent so that cleanup deletes it later.
+def git_state_directory(at: Path) -> Path:
+    """Return the directory that holds a worktree's exported git state."""
+    return sidecar(at, "git")
 
-    Returns the new path, or None if `path` is not a directory. Raises OSError.
-    """
-    try:
-        if not stat.S_ISDIR(path.lstat().st_mode):
-            return None
-    except FileNotFoundError:
-        return None
-    renamed = path.with_name(f"{DELETION_PREFIX}{path.name}-{secrets.token_hex(4)}")
-    path.rename(renamed)
-    return renamed
+
+def _swap_in(files: Path, at: Path) -> None:
+    """Replace a new worktree's directory with `files`, keeping its link to the repository."""
+    (at / ".git").rename(files / ".git")
+    discard(at)
+    files.rename(at)
 
 
 # Metadata files
 
 
 def _metadata_path(at: Path) -> Path:
-    return at.with_name(f".{at.name}.worktree")
+    return sidecar(at, "worktree")
 
 
 def read_worktree_metadata(at: Path) -> WorktreeMetadata | None:
     """Read the worktree's metadata file. Return None if it is missing or invalid."""
     try:
         found = json.loads(_metadata_path(at).read_text(encoding="utf-8"))
-        return WorktreeMetadata(str(found["repo"]), str(found["branch"]), bool(found["made"]))
+        return WorktreeMetadata(str(found["repo"]), str(found["branch"]), bool(found["made"]), found.get("base"))
     except (OSError, ValueError, KeyError, TypeError):
         return None
 
@@ -269,9 +339,9 @@ def read_worktree_metadata(at: Path) -> WorktreeMetadata | None:
 def _write_metadata(at: Path, note: WorktreeMetadata) -> None:
     path = _metadata_path(at)
     path.parent.mkdir(parents=True, exist_ok=True)
-    temp_path = path.with_suffix(".new")
+    temp_path = sidecar(at, "worktree-new")
     with temp_path.open("w", encoding="utf-8") as file:
-        json.dump({"repo": note.repo, "branch": note.branch, "made": note.made}, file)
+        json.dump(asdict(note), file)
         file.flush()
         os.fsync(file.fileno())
     temp_path.replace(path)

@@ -225,6 +225,7 @@ _MAINTENANCE = (
         outcome=of("completed", "failed", "cancelled"),
     ),
     gauge("oah_dead_letters_now", "Unresolved dead letters (leader)", kind=of("run", "message", "outbox", "poison")),
+    counter("oah_directories_evicted_total", "Idle sessions whose directories a worker removed to free its disk"),
     counter(
         "oah_pruned_total",
         "Rows, recordings and directories deleted by retention",

@@ -45,14 +45,13 @@ class HostStatsSampler:
 
     def read(self) -> Usage:
         """Return the current usage, with None for anything that cannot be measured."""
-        memory = memory_free = load = disk = disk_free = None
+        memory = memory_free = load = None
         with contextlib.suppress(*_UNREADABLE):
             memory, memory_free = self._memory()
         with contextlib.suppress(*_UNREADABLE):
             load = self._load() / self._cpus
-        with contextlib.suppress(*_UNREADABLE):
-            disk, disk_free = self._disk()
-        return Usage(memory=memory, load=load, disk=disk, memory_free=memory_free, disk_free=disk_free)
+        disk = read_disk_usage(self._directory)
+        return Usage(memory=memory, load=load, disk=disk.disk, memory_free=memory_free, disk_free=disk.disk_free)
 
     def _memory(self) -> tuple[float, int | None]:
         machine = psutil.virtual_memory()
@@ -61,14 +60,17 @@ class HostStatsSampler:
             return max(ratios), None
         return 1 - machine.available / machine.total, machine.available
 
-    def _disk(self) -> tuple[float, int | None]:
-        """Count the blocks or inodes available to ordinary users, whichever are scarcer."""
-        directory = next(each for each in (self._directory, *self._directory.parents) if each.exists())
-        stats = os.statvfs(directory)
-        used = stats.f_blocks - stats.f_bfree
-        blocks = used / (used + stats.f_bavail) if used + stats.f_bavail else 0.0
-        inodes = 1 - stats.f_favail / stats.f_files if stats.f_files else 0.0
-        return (inodes, None) if inodes > blocks else (blocks, stats.f_bavail * stats.f_frsize)
+
+def read_disk_usage(directory: Path) -> Usage:
+    """Count the blocks or inodes available to ordinary users, whichever are scarcer."""
+    try:
+        stats = os.statvfs(next(each for each in (directory, *directory.parents) if each.exists()))
+    except OSError:
+        return Usage()
+    used = stats.f_blocks - stats.f_bfree
+    blocks = used / (used + stats.f_bavail) if used + stats.f_bavail else 0.0
+    inodes = 1 - stats.f_favail / stats.f_files if stats.f_files else 0.0
+    return Usage(disk=inodes) if inodes > blocks else Usage(disk=blocks, disk_free=stats.f_bavail * stats.f_frsize)
 
 
 def _cgroups(mount: Path, membership: Path, controller: str) -> Iterator[Path]:

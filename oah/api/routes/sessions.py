@@ -12,16 +12,17 @@ from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
 from oah.api.middleware.warnings import warn_if_unknown
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import Cursor, Filter, Limit, PathId, SessionBody, SessionChanges
+from oah.api.schemas.requests import Cursor, Filter, ForkBody, Limit, PathId, SessionBody, SessionChanges
 from oah.api.schemas.responses import json_response, offset_page, page_response, run_document, session_document
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.ids import SessionId
+from oah.core.model.ids import RunId, SessionId
 from oah.core.model.session import Session, SessionState
 from oah.core.model.workspace import Scope
 from oah.services.access import workspaces
 from oah.services.monitoring import wait_reasons
 from oah.services.runs import sessions
+from oah.services.runs.fork import ForkSession
 
 router = APIRouter(prefix="/v1/sessions", tags=["sessions"])
 
@@ -58,6 +59,25 @@ def create_session(body: SessionBody, api_state: ApiStateDep, caller: Caller, ke
     return _created_response(stored, replayed=stored.id != session.id)
 
 
+@router.post("/{session_id}/fork", **returns(documents.Session, 201), **needs_scope(Scope.RUN))
+def fork_session(
+    session_id: PathId, api_state: ApiStateDep, caller: Caller, body: ForkBody | None = None, key: IdempotencyKey = None
+) -> Response:
+    """Create a session with this session's settings, and its conversation and files as they were after a run.
+
+    Returns 409 if the session has its own `cwd`, or if the run has no snapshot.
+    """
+    context = api_state.context
+    fork = ForkSession(
+        sessions=context.store.sessions, runs=context.store.runs, snapshots=context.files.snapshots, ids=context.ids
+    )
+    run_id = None if body is None or body.run_id is None else RunId(body.run_id)
+    source = get_visible_session(api_state, caller, session_id)
+    sessions.require_pool(context.store.access, source.lane.pool, source.workspace_id)
+    session, replayed = fork(source, run_id, key)
+    return _created_response(session, replayed=replayed)
+
+
 def _created_response(session: Session, *, replayed: bool) -> Response:
     headers = {"location": f"/v1/sessions/{session.id}"}
     if replayed:
@@ -74,13 +94,17 @@ def list_sessions(
     state: SessionState | None = None,
     cursor: Cursor = None,
     limit: Limit = 100,
+    *,
+    file_warnings: Annotated[bool, Query(description="Only sessions with warnings about their files.")] = False,
 ) -> Response:
     """List sessions, newest first."""
     store = api_state.context.store
     workspace_id = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
     )
-    found = store.sessions.list_sessions(workspace_id, state=state, matching=matching, cursor=cursor, limit=limit)
+    found = store.sessions.list_sessions(
+        workspace_id, state=state, file_warnings=file_warnings, matching=matching, cursor=cursor, limit=limit
+    )
     response = page_response(map(session_document, found.items), found.next_cursor)
     if matching.agent is not None and not found.items:
         warn_if_unknown(response, "agent", matching.agent, api_state.known_agents())

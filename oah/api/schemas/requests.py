@@ -62,6 +62,14 @@ class SessionBody(SessionSpec):
     workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
 
 
+class ForkBody(Body):
+    """The point at which to fork a session."""
+
+    run_id: str | None = Field(
+        default=None, pattern=r"^[\w-]{1,128}$", description="A finished run. Default: the latest."
+    )
+
+
 class SessionChanges(Body):
     """Changes to a session. Omitted fields are unchanged."""
 

@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from oah import __version__
 from oah.api.schemas.options import run_option_fields, session_option_fields
-from oah.api.schemas.results import report_fields, usage_document
+from oah.api.schemas.results import file_warning_documents, report_fields, usage_document
 from oah.core import documents
 from oah.core.model.cordon import Cordon
 from oah.core.model.event import Event
@@ -110,7 +110,7 @@ def session_document(session: Session) -> Document:
         "labels": dict(session.labels),
         "metadata": dict(session.metadata),
         "cwd": session.cwd,
-        "directory": session.cwd if session.home is None else session.home.cwd,
+        "directory": session.cwd if session.home is None else session.home.cwd or None,
         "branch": None if session.home is None else session.home.branch,
         "usage": usage_document(session.usage),
         "worktree": None if session.worktree is None else session.worktree.to_dict(),
@@ -119,7 +119,9 @@ def session_document(session: Session) -> Document:
         "event_seq": session.event_seq,
         "holds": [{"reason": reason, "until": format_timestamp(until)} for reason, until in session.holds.items()],
         "session_ref": session.session_ref,
-        "home": None if session.home is None else {"mode": session.home.mode, "host": session.home.host},
+        "home": None if session.home is None else {"mode": session.home.mode, "host": session.home.host or None},
+        "forked_from": None if session.home is None else session.home.forked_from,
+        "file_warnings": file_warning_documents(() if session.home is None else session.home.warnings),
         "wake": wake_document(session),
         "unsettled_messages": session.unsettled,
         "parent_run_id": session.parent_run_id,

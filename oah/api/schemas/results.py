@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import asdict
 from typing import Any
 
+from oah.core import documents
 from oah.core.model.budget import BudgetStatus
+from oah.core.model.home import FileWarning
 from oah.core.model.report import RunReport
 from oah.core.model.usage import Usage
 
@@ -28,6 +31,7 @@ def report_fields(report: RunReport) -> dict[str, Any]:
         "result_source": report.source,
         "diff": diff,
         "warnings": list(report.warnings),
+        "file_warnings": file_warning_documents(report.file_warnings),
     }
 
 
@@ -37,3 +41,8 @@ def budget_document(status: BudgetStatus | None) -> dict[str, Any] | None:
         return None
     state = {"used": usage_document(status.used), "exhausted": status.exhausted, "resets_at": status.resets_at}
     return asdict(status.budget) | state
+
+
+def file_warning_documents(warnings: Iterable[FileWarning]) -> list[documents.FileWarning]:
+    """Serialize warnings about a session's files."""
+    return [{"code": each.code, "message": each.message} for each in warnings]

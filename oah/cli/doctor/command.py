@@ -20,6 +20,7 @@ from oah.cli.connection import Connection, load_client_settings, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
 from oah.cli.doctor.consistency import check_consistency, check_epoch
 from oah.cli.doctor.execution import examine_blobs, examine_isolation, examine_spawn
+from oah.cli.doctor.files import examine_files, examine_stored_files
 from oah.cli.doctor.findings import (
     ClockReading,
     Finding,
@@ -122,7 +123,14 @@ def examine_api(connection: Connection) -> list[Finding]:
     found = run_check("api", alive)
     if found[-1].level is Level.ERROR:
         return found
-    probes = {"ready": ready, "fleet": fleet, "queue": queue, "scaling": scaling, "stuck": stuck}
+    probes = {
+        "ready": ready,
+        "fleet": fleet,
+        "queue": queue,
+        "scaling": scaling,
+        "stuck": stuck,
+        "files": lambda: examine_files(client),
+    }
     return [*found, *(finding for check, probe in probes.items() for finding in run_check(check, probe))]
 
 
@@ -269,6 +277,7 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             workers = [asdict(worker) for worker in broker.list_workers()]
             yield from check_workers(workers, needed=bool(store.stats.count_queued_runs()))
             yield from check_poison(broker)
+            yield from examine_stored_files(store)
             yield from check_consistency(store, broker, lease=settings.lease, pause=time.sleep).findings()
             yield from check_diagnosis(
                 wait_reasons.serialize_diagnosis(

@@ -5,6 +5,13 @@ from typing import Annotated, Literal, TypedDict
 from oah.core.documents.scalars import Timestamp
 
 
+class FileWarning(TypedDict):
+    """A way in which a session's files differ from those that its last run left, or would after a move."""
+
+    code: Annotated[str, "Kind of warning, such as `files_lost`, `files_outdated` or `files_not_saved`."]
+    message: Annotated[str, "The files concerned and the cause."]
+
+
 class Usage(TypedDict):
     """Model usage as reported by the agent program. A value that it does not report is null."""
 
@@ -31,6 +38,7 @@ class RunReport(TypedDict):
     usage: Annotated[Usage, "Total usage of the finished attempts."]
     result_source: Annotated[str | None, "Where the reply was read: transcript, acp, stdout or screen."]
     warnings: Annotated[list[str], "Limits that affected the last attempt, such as rules that were not enforced."]
+    file_warnings: Annotated[list[FileWarning], "Files that the run started without, or that were not saved."]
     diff: Annotated[DiffSummary | None, "The run's file changes; null outside a git repository."]
 
 

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
-from oah.core.documents.results import Usage
+from oah.core.documents.results import FileWarning, Usage
 from oah.core.documents.scalars import Timestamp
 from oah.core.options import SessionOptions
 
@@ -60,6 +60,8 @@ class Session(SessionOptions):
     event_seq: Annotated[int, "Number of the latest event."]
     holds: Annotated[list[Hold], "Reasons why no run starts."]
     session_ref: Annotated[str | None, "The agent program's own conversation ID."]
+    forked_from: Annotated[str | None, "Session whose snapshot this one started from."]
+    file_warnings: Annotated[list[FileWarning], "Warnings of the latest run, and the latest loss of files."]
     home: Annotated[Home | None, "Location of the agent's session files."]
     wake: Annotated[WakeState, "Wake mode and backoff."]
     unsettled_messages: Annotated[int, "Messages that are not yet acknowledged."]

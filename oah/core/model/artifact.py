@@ -1,10 +1,11 @@
-"""Blob keys for recordings, long output and home archives.
+"""Blob keys for recordings, long output and snapshots.
 
 Blobs from lost or retried attempts may not be referenced by any row, so cleanup finds them by key prefix.
 """
 
 from __future__ import annotations
 
+import hashlib
 import re
 
 
@@ -29,8 +30,34 @@ def run_blob_prefixes(run_id: str) -> tuple[str, ...]:
 
 
 def home_archive_prefix(session_id: str) -> str:
-    """Return the key prefix of a session's home archives."""
+    """Return the key prefix of a session's snapshots, and of its tar archives from earlier releases."""
     return f"homes/{session_id}/"
+
+
+def snapshot_name(generation: int, timestamp: float, content: bytes) -> str:
+    """Name a snapshot within its session. Earlier releases delete only names that start with a digit."""
+    return f"s{generation:08d}-{int(timestamp)}-{hashlib.sha256(content).hexdigest()[:16]}.snapshot"
+
+
+def pack_name(generation: int, nonce: str) -> str:
+    """Name a pack within its session."""
+    return f"p{generation}-{nonce}"
+
+
+def is_snapshot_key(key: str) -> bool:
+    """Return whether a blob key is that of a snapshot."""
+    return key.endswith(".snapshot")
+
+
+def snapshot_timestamp(key: str) -> int:
+    """Return when a snapshot was taken, in Unix seconds."""
+    return int(key.split("-")[-2])
+
+
+def blob_generation(key: str) -> int:
+    """Return the number of the save that wrote a snapshot, pack or tar archive."""
+    match = re.match(r"[sp]?(\d+)", key.rpartition("/")[2])
+    return int(match[1]) if match else 0
 
 
 def _sanitize_segment(text: str) -> str:

@@ -52,6 +52,8 @@ class EventType(StrEnum):
     """Text was sent to the active turn."""
     RUN_VOIDED = "run.voided"
     """A rollback discarded the run."""
+    RUN_FILES = "run.files"
+    """The session's files differ from those that its last run left. `warnings` says how."""
     RUN_AGENT = "run.agent"
     """An attempt's agent was started. The event says whether it resumed or started fresh, and why."""
     TERMINAL_ATTACHED = "terminal.attached"

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+from oah.core.model.home import FileWarning, warnings_from_list
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
 
@@ -36,12 +37,15 @@ class RunReport:
     Attributes:
         source: A `ResultSource` value.
         diff: None if the working directory is not in a git repository.
+        snapshot: Blob key of the files that the run left, or `EMPTY_SNAPSHOT`. None if they were not all saved.
     """
 
     usage: Usage = UNKNOWN_USAGE
     source: str | None = None
     diff: DiffSummary | None = None
     warnings: tuple[str, ...] = ()
+    snapshot: str | None = None
+    file_warnings: tuple[FileWarning, ...] = ()
 
     def __bool__(self) -> bool:
         """Return whether there is anything to store."""
@@ -49,7 +53,8 @@ class RunReport:
 
     def followed_by(self, later: RunReport) -> RunReport:
         """Merge in a later attempt. Usage adds up, because failed attempts are billed too."""
-        return replace(later, usage=self.usage + later.usage, diff=later.diff or self.diff)
+        warnings = tuple(dict.fromkeys(self.file_warnings + later.file_warnings))
+        return replace(later, file_warnings=warnings, usage=self.usage + later.usage, diff=later.diff or self.diff)
 
     def to_dict(self) -> dict[str, Any]:
         """Serialize for storage."""
@@ -73,5 +78,7 @@ def report_from_dict(document: Mapping[str, Any] | None) -> RunReport:
         usage=usage_from_dict(document.get("usage")),
         source=document.get("source"),
         warnings=tuple(document.get("warnings") or ()),
+        snapshot=document.get("snapshot"),
+        file_warnings=warnings_from_list(document.get("file_warnings")),
         diff=DiffSummary(**{name: diff[name] for name in DiffSummary.__slots__ if name in diff}) if diff else None,
     )

@@ -336,6 +336,7 @@ class SessionStore(Protocol):
         workspace_id: WorkspaceId | None,
         *,
         state: SessionState | None = None,
+        file_warnings: bool = False,
         matching: ListFilter | None = None,
         cursor: str | None = None,
         limit: int = 100,

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from oah.core.model.home import SessionHome
+from oah.core.model.home import FileWarning, SessionHome
 from oah.core.model.ids import SessionId
 from oah.ports.store.types import RunFence
 
@@ -39,6 +39,23 @@ class ConversationStore(Protocol):
     def unbind_homes(self, sessions: Sequence[tuple[SessionId, str]]) -> int:
         """Unbind sessions from lost home locations, given as (session, location ID) pairs.
 
-        Their runs may then start on any host, with a new conversation.
+        Their runs may then start on any host.
         """
+        ...
+
+    def record_files(
+        self, fence: RunFence, home: SessionHome, warnings: Sequence[FileWarning], *, pause: bool = False
+    ) -> bool:
+        """Store the home during an attempt, add warnings to its run and emit `run.files` for them.
+
+        `pause` also holds the session. Returns False if fenced out.
+        """
+        ...
+
+    def end_preferences(self, session_ids: Sequence[SessionId]) -> set[SessionId]:
+        """Let the portable sessions among these start on any host, and return them."""
+        ...
+
+    def find_borrowed_directories(self) -> set[SessionId]:
+        """Return the sessions in whose directories another open session works."""
         ...

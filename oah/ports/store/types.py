@@ -166,6 +166,8 @@ class SessionOnOtherHost:
 
     session_id: SessionId
     lane: Lane
+    portable: bool = False
+    """Whether any host could restore the session, so that it waits only briefly."""
 
 
 @dataclass(frozen=True, slots=True)

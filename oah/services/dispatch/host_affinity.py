@@ -2,7 +2,7 @@
 
 A worker that claims a session belonging to another host moves it to a host-specific lane, so the wrong host claims it
 only once. Workers report which host lanes they serve. If a lane goes unreported for `wait`, the binding is cleared in
-SQL and any worker may start the session afresh.
+SQL and any worker may start the session. A session that any host can restore waits only for `preference`.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from oah.core.model.ids import EpochId
 from oah.core.model.lane import Lane
 from oah.ports.broker.protocol import BindRequest, BoundSession, Broker, ClaimedSession, ReleaseRequest, UnbindRequest
 from oah.ports.store.resume_state import ConversationStore
+from oah.ports.store.types import SessionOnOtherHost
 
 MIN_CHECK_INTERVAL = timedelta(seconds=1)
 """Minimum interval between checks of a host."""
@@ -27,17 +28,25 @@ class HostAffinity:
     store: ConversationStore
     broker: Broker
     wait: timedelta
+    preference: timedelta = timedelta(seconds=2)
 
-    def route_to_hosts(self, epoch: EpochId, claims: Sequence[tuple[ClaimedSession, Lane]]) -> None:
+    def route_to_hosts(self, epoch: EpochId, replies: Sequence[tuple[ClaimedSession, SessionOnOtherHost]]) -> None:
         """Move claimed sessions to their host's lane, or release them to all workers if that host is gone."""
-        if not claims:
+        if not replies:
             return
+        claims = [(claim, reply.lane) for claim, reply in replies]
         abandoned = self._find_abandoned_lanes([lane for _, lane in claims])
         self.store.unbind_homes([(claim.session_id, lane.host) for claim, lane in claims if lane in abandoned])
         binds = [
-            BindRequest(claim.session_id, claim.token, claim.ready_class, lane.host, self.wait)
-            for claim, lane in claims
-            if lane not in abandoned
+            BindRequest(
+                claim.session_id,
+                claim.token,
+                claim.ready_class,
+                reply.lane.host,
+                self.preference if reply.portable else self.wait,
+            )
+            for claim, reply in replies
+            if reply.lane not in abandoned
         ]
         releases = [ReleaseRequest(c.session_id, c.token, c.ready_class) for c, lane in claims if lane in abandoned]
         if binds:
@@ -54,8 +63,13 @@ class HostAffinity:
         gone = {lane for lane in lanes if self._is_gone(ages[lane], if_never_seen=True)}
         lost = [(each.session_id, each.lane.host) for each in bound if each.lane in gone]
         self.store.unbind_homes(lost)
+        portable = self.store.end_preferences([each.session_id for each in bound])
         waits = [
-            UnbindRequest(each.session_id, self._remaining_wait(each, ages.get(each.lane), gone)) for each in bound
+            UnbindRequest(
+                each.session_id,
+                None if each.session_id in portable else self._remaining_wait(each, ages.get(each.lane), gone),
+            )
+            for each in bound
         ]
         self.broker.unbind(epoch, waits)
         return len(lost)

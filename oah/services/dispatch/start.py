@@ -122,7 +122,7 @@ class StartRuns:
             if any(isinstance(reply, SessionPaused) for reply in replies):  # avoid claiming it again
                 caps.sync_limits(self.store.pauses, self.store.access, self.broker, epoch)
             self.bound.route_to_hosts(
-                epoch, [(c, r.lane) for c, r in zip(claimed, replies, strict=True) if isinstance(r, SessionOnOtherHost)]
+                epoch, [(c, r) for c, r in zip(claimed, replies, strict=True) if isinstance(r, SessionOnOtherHost)]
             )
             if frees:
                 self.broker.free(epoch, frees)

@@ -7,7 +7,7 @@ the next run writes it under the session's lease. Reads see pending uploads on t
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import IO, TypeVar
 
@@ -20,7 +20,7 @@ from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.store.protocol import OwnerStore
 from oah.ports.store.results import UploadStore
-from oah.ports.workdir import ReadableDirectory, WritableDirectory
+from oah.ports.workdir import ReadableDirectory, Snapshots, WritableDirectory
 
 _T = TypeVar("_T")
 
@@ -33,7 +33,7 @@ class SessionFiles:
     owners: OwnerStore
     registry: WorkerRegistry
     open_remote: Callable[[WorkerReport, SessionId], WritableDirectory]
-    open_archive: Callable[[Sequence[str]], ReadableDirectory]
+    snapshots: Snapshots
 
     def upload(self, session: Session, upload: Upload) -> FileEntry:
         """Write a file, or store it for the next run. Raises Conflict `session_closed`."""
@@ -77,25 +77,25 @@ class SessionFiles:
         try:
             existing = self._read(session, lambda directory: directory.entries(path))
         except NotFound:
-            if not pending and (path or session.home is not None):
+            if not pending and (path or (session.home is not None and session.home.place)):
                 raise
             existing = ()
         merged = {entry.name: entry for entry in existing} | pending
         return [merged[name] for name in sorted(merged)]
 
     def _read(self, session: Session, read: Callable[[ReadableDirectory], _T]) -> _T:
-        """Read from the worker that has the directory, or else from an up-to-date archive."""
+        """Read from the worker that has the directory, or else from an up-to-date snapshot."""
         home = session.home
-        archive = home.work if home is not None and home.archive is not None else ()
+        saved = self.snapshots.open(session)
         try:
             if (worker := self._find_worker(session)) is not None:
                 return read(self.open_remote(worker, session.id))
         except Unavailable:
-            if not archive:
+            if saved is None:
                 raise
-        if archive:
-            return read(self.open_archive(archive))
-        if home is None:
+        if saved is not None:
+            return read(saved)
+        if home is None or (not home.place and home.is_saved):
             raise NotFound("the session has no directory before its first run", code="file_not_found")
         raise Conflict(
             f"the session's directory is on {home.host}, where no worker is running",

@@ -112,7 +112,7 @@ class RunStarter:
         self._slots = slots
         self._stopped = stopped
         bound, lease = (
-            HostAffinity(context.store.conversations, context.broker, context.rules.home_wait),
+            HostAffinity(context.store.conversations, context.broker, context.rules.home_wait, context.rules.affinity),
             context.rules.lease,
         )
         self._start = StartRuns(context.store, context.broker, context.epochs, context.telemetry, lease, bound)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from oah.core.model.ids import SessionId
 from oah.core.model.worker import WorkerCheck
+from oah.core.policy.pressure import Resource
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import QueuedSession
 from oah.worker.capacity.slot_scaler import SlotScaler
@@ -80,6 +81,11 @@ class WarmAgentEvictor:
         if now - self._full_since >= (window if accepting or under_pressure else 0.0):
             self._full_since = now
             self.evict(self._ready_session_ids())
+
+    def free_disk_space(self) -> None:
+        """Evict idle directories. If the disk is still nearly full, close a warm agent so that its own become idle."""
+        if not self._context.free_disk_space() and not self._context.machine().has_room_for_a_run(Resource.DISK):
+            self.evict(self.warm_agents.sessions()[:1])
 
     def evict(self, sessions: list[SessionId]) -> None:
         """Close warm agents. The worker owns their sessions until the settler removes the owner rows."""

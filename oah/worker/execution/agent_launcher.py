@@ -20,6 +20,7 @@ from oah.ports.homes import PreparedHome
 from oah.ports.store.resume_state import OpenedAgent
 from oah.worker.context import WorkerContext
 from oah.worker.execution.reporter import AttemptReporter
+from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseEntry, LeaseTable
 from oah.worker.state.warm_agents import CLOSE_GRACE, WarmAgents
@@ -31,9 +32,15 @@ class AgentLauncher:
     """Provides agents to slot threads."""
 
     def __init__(
-        self, context: WorkerContext, table: LeaseTable, parked: WarmAgents, reporter: AttemptReporter
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        parked: WarmAgents,
+        reporter: AttemptReporter,
+        files: AttemptFiles,
     ) -> None:
         self._reporter = reporter
+        self._files = files
         self._context = context
         self._table = table
         self._warm_agents = parked
@@ -53,7 +60,7 @@ class AgentLauncher:
         if agent is not None:
             try:
                 if (place := self._homes.get(agent)) is not None:
-                    self._reporter.begin(assignment, place)
+                    self._reporter.begin(assignment, self._files.reuse(assignment, place))
                 agent.bind(run_id=run.id, attempt=run.attempt)
             except Exception as error:
                 if not agent.close(CLOSE_GRACE):
@@ -66,7 +73,7 @@ class AgentLauncher:
             if agent.resume_info.resumable:
                 self._deny_patterns[agent] = patterns
         self._context.telemetry.count("oah_agents_opened_total", agent=str(kind))
-        assignment.agent = agent
+        assignment.agent, assignment.launched = agent, True
         return agent, str(kind)
 
     def answer_rules(self, session: Session) -> auto_answer.Rules:
@@ -85,8 +92,8 @@ class AgentLauncher:
         return None
 
     def collect_outcome_fields(self, assignment: Assignment, result: TurnResult, kind: str) -> dict[str, Any]:
-        """Save the home after a turn, and return the outcome fields for the agent, conversation and home."""
-        agent, session = assignment.agent, assignment.started.session
+        """Return the outcome fields for the agent and its conversation."""
+        agent = assignment.agent
         if agent is None:
             return {"agent": kind}
         opening = agent.resume_info
@@ -97,19 +104,13 @@ class AgentLauncher:
         }
         if opening.resumable:
             found["session_ref"] = result.session_ref or opening.session_ref
-        place, rules = self._homes.get(agent), self._context.home_rules(session.lane.profile)
-        if place is not None and rules is not None:
-            home = self._context.homes.save(place, session, rules)
-            found["home_mode"] = str(home.mode)
-            found["home"] = home if home != session.home else None
         return found
 
     # --- launching ---
 
     def _launch(self, assignment: Assignment, entry: LeaseEntry) -> Agent:
         session = assignment.started.session
-        rules = self._context.home_rules(session.lane.profile)
-        place = None if rules is None else self._context.homes.prepare(session, rules)
+        place = self._files.prepare(assignment)
         env = self._resolve_env(session)
         if place is not None:
             self._reporter.begin(assignment, place)
@@ -153,6 +154,7 @@ class AgentLauncher:
                 cwd="/" if place is None else place.cwd,
                 own_cwd=place is not None and place.own_cwd,
                 home="/" if place is None else place.home,
+                tmp=None if place is None else place.tmp,
                 deadline_boottime=deadline,
                 env=env,
                 options=session.options,

@@ -27,6 +27,7 @@ from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.message_delivery import MessageDeliverer, NextAction
 from oah.worker.execution.reporter import AttemptReporter
 from oah.worker.execution.retries import RetryPlanner
+from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import WorkerTurnControl
 from oah.worker.state.assignments import (
     Assignment,
@@ -69,7 +70,8 @@ class AttemptExecutor:
             changes=context.changes,
             telemetry=context.telemetry,
         )
-        self._launcher = AgentLauncher(context, table, parked, self._reporter)
+        self._files = AttemptFiles(context)
+        self._launcher = AgentLauncher(context, table, parked, self._reporter, self._files)
         self._settler = settler
         self._failures = FailureHandler(context, parked, cordon)
         self._draining = draining
@@ -91,8 +93,11 @@ class AttemptExecutor:
             self._table.drop(fence.session_id, fence.token)
             return
         if isinstance(ending, FinishedAttempt):
-            settlement = self._with_retry(assignment, self._reporter.finish(assignment, ending.settlement))
+            settlement = self._files.finish(assignment, ending.settlement)
+            settlement = self._with_retry(assignment, self._reporter.finish(assignment, settlement))
             ending = FinishedAttempt(settlement, ending.ready_class, ending.seconds, ending.agent, assignment)
+        elif not isinstance(ending, SuspendedAttempt) and (assignment.requeue or assignment.replies):
+            self._files.save_interrupted(assignment)
         kept = isinstance(ending, SuspendedAttempt) or (
             isinstance(ending, FinishedAttempt) and ending.agent is not None
         )

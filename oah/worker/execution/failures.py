@@ -12,6 +12,7 @@ from oah.core.model.session import HoldReason
 from oah.core.model.timeout import TimeoutReason
 from oah.errors import AgentError, OahError, Unavailable
 from oah.ports.agent import Agent
+from oah.ports.homes import FILES_MISSING
 from oah.ports.store.protocol import Settlement
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment, ExecutionResult, FinishedAttempt, OrphanedAttempt, ReleasedAttempt
@@ -20,8 +21,8 @@ from oah.worker.state.warm_agents import WarmAgents
 CLOSE_GRACE = timedelta(seconds=2)
 """Grace period for closing an agent after its turn."""
 
-NOT_STARTED = ("deadline_passed", "host_away")
-"""Error codes for an expired lease or a missing PTY host. Nothing ran, so the run is released without penalty."""
+NOT_STARTED = ("deadline_passed", "host_away", FILES_MISSING)
+"""An expired lease, a missing PTY host or a held session. Nothing ran, so the run is released without penalty."""
 
 _POSSIBLE_WORKER_FAULTS = ("spawn_failed", "home_unavailable", "worktree_failed", "upload_failed", "agent_error")
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from oah.core.model.report import RunReport
 from oah.core.model.run import Outcome, RunStatus, StartReason
 from oah.core.model.session import Session
 from oah.core.model.usage import UNKNOWN_USAGE
@@ -68,7 +67,9 @@ class AttemptReporter:
         if assignment.usage is not UNKNOWN_USAGE or assignment.source is not None or assignment.warnings:
             outcome = replace(
                 outcome,
-                report=RunReport(usage=assignment.usage, source=assignment.source, warnings=assignment.warnings),
+                report=replace(
+                    outcome.report, usage=assignment.usage, source=assignment.source, warnings=assignment.warnings
+                ),
             )
         if session.has_uploads and outcome.home_mode is not None:
             outcome = replace(outcome, uploads_saved=True)

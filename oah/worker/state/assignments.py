@@ -15,6 +15,7 @@ from oah.core.model.run import ReadyClass, RunKind
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.policy.step_tracker import StepTracker
 from oah.ports.agent import Agent
+from oah.ports.homes import PreparedHome
 from oah.ports.store.protocol import RunFence, Settlement, StartedRun
 from oah.ports.workdir import Baseline
 
@@ -74,6 +75,9 @@ class Assignment:
     """Total usage of the finished turns."""
     warnings: tuple[str, ...] = ()
     source: ResultSource | None = None
+    place: PreparedHome | None = None
+    launched: bool = False
+    """Whether an agent has had access to the directories of `place` in this attempt."""
     baseline: Baseline | None = None
     """The state of the git working tree before the run."""
 

@@ -14,6 +14,7 @@ from oah.core.model.run import READY_CLASS_ORDER, ReadyClass
 from oah.core.model.session import HoldReason, Placement
 from oah.core.model.worker import WorkerReport, WorkerState
 from oah.ports.broker.protocol import BindRequest, BoundSession, TargetPlacement, UnbindRequest
+from oah.ports.store.types import SessionOnOtherHost
 from oah.services.dispatch.host_affinity import HostAffinity
 from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, LEASE, ORDER, W1, W2, BrokerDriver, S
 
@@ -138,6 +139,9 @@ class FakeHomeStore:
         self.unbound += sessions
         return len(sessions)
 
+    def end_preferences(self, sessions: Sequence[SessionId]) -> set[SessionId]:
+        return set()
+
 
 def service(broker_driver: BrokerDriver) -> tuple[HostAffinity, FakeHomeStore]:
     homes = FakeHomeStore()
@@ -147,7 +151,7 @@ def service(broker_driver: BrokerDriver) -> tuple[HostAffinity, FakeHomeStore]:
 def test_binding_persists_while_host_is_alive(broker_driver: BrokerDriver) -> None:
     bound, homes = service(broker_driver)
     broker_driver.hear()
-    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], THERE)])
+    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], SessionOnOtherHost(S, THERE))])
     for _ in range(3):
         broker_driver.pass_time(31)
         serve(broker_driver, ago=5)
@@ -163,7 +167,7 @@ def test_binding_ends_when_host_disappears(broker_driver: BrokerDriver) -> None:
     bound, homes = service(broker_driver)
     broker_driver.hear()
     serve(broker_driver, ago=5)
-    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], THERE)])
+    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], SessionOnOtherHost(S, THERE))])
     broker_driver.pass_time(31)
     serve(broker_driver, ago=31)
     assert bound.check_hosts(broker_driver.epoch, broker_driver.broker.tick(broker_driver.epoch, limit=9).bound) == 1
@@ -174,7 +178,7 @@ def test_long_absent_host_is_unbound_immediately(broker_driver: BrokerDriver) ->
     bound, homes = service(broker_driver)
     broker_driver.hear()
     serve(broker_driver, ago=31)
-    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], THERE)])
+    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], SessionOnOtherHost(S, THERE))])
     assert (homes.unbound, claimed(broker_driver, W1)) == ([(S, "beef")], [S])
 
 
@@ -182,7 +186,7 @@ def test_unknown_host_gets_one_grace_period(broker_driver: BrokerDriver) -> None
     """A host is unknown after a Redis flush or after days of absence."""
     bound, homes = service(broker_driver)
     broker_driver.hear()
-    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], THERE)])
+    bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], SessionOnOtherHost(S, THERE))])
     assert claimed(broker_driver, W1) == []
     broker_driver.pass_time(31)
     assert bound.check_hosts(broker_driver.epoch, broker_driver.broker.tick(broker_driver.epoch, limit=9).bound) == 1

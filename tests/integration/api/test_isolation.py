@@ -37,6 +37,7 @@ BODIES = {
     ("PATCH", "/v1/runs/{run_id}"): {"note": "read by others"},
     ("POST", "/v1/dead-letters/redrive"): {"ids": ["dl_isolation"]},
     ("POST", "/v1/runs:batch"): {"items": [{"session_id": "{session_id}", "input": "echo stolen"}]},
+    ("POST", "/v1/sessions/{session_id}/fork"): {},
     ("POST", "/v1/pauses"): {"kind": "workspace", "name": "default"},
     ("POST", "/v1/pauses/resume"): {"kind": "workspace", "name": "default"},
     ("PUT", "/v1/workspaces/{workspace}/budget"): {"max_tokens": 1},

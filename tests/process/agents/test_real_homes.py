@@ -1,4 +1,4 @@
-"""Test resuming real agents on another worker after a mid-turn kill, for each home mode.
+"""Test resuming real agents on another worker after a mid-turn kill, for each home mode, and after a fork.
 
 A mock model blocks the turns until the worker is dead.
 """
@@ -20,7 +20,7 @@ from tests.support.servers_sql import PostgresServer
 
 pytestmark = [pytest.mark.process, pytest.mark.system, pytest.mark.timeout(900)]
 
-NAMES = ("codex",)
+NAMES = ("codex", "claude-code")
 FIRST, SECOND = "worker-1", "worker-2"
 MODES = ("local", "archived", "shared")
 PROFILES = Path(__file__).parents[3] / "oah" / "core" / "dialogue" / "profiles"
@@ -40,11 +40,10 @@ def model() -> Iterator[MockModel]:
 
 @pytest.fixture(scope="module")
 def opened(postgres_server: PostgresServer, model: MockModel) -> Iterator[FleetHarness]:
-    """Start two workers with separate data directories and common blobs, shared homes and working directories."""
+    """Start two workers with separate data directories, common blobs and a volume for shared homes."""
 
     def own(directory: Path, url: str, redis: RealServer) -> Own:
-        for name in ("w", "s"):
-            (directory / name).mkdir()
+        (directory / "s").mkdir()
         for data in ("d", "d2"):
             (directory / data / PROFILES_DIR).mkdir(parents=True, exist_ok=True)
             for name in NAMES:
@@ -54,7 +53,6 @@ def opened(postgres_server: PostgresServer, model: MockModel) -> Iterator[FleetH
         everybody = {
             "OAH_BLOBS_DIR": f"{directory}/b",
             "OAH_HOMES_DIR": f"{directory}/s",
-            "OAH_WORK_DIR": f"{directory}/w",
         }
         second = {"OAH_DATA_DIR": f"{directory}/d2"}
         return {"api": everybody, "controller": everybody, FIRST: everybody, SECOND: {**everybody, **second}}
@@ -79,7 +77,7 @@ def _asked(model: MockModel, mark: str) -> list[ModelRequest]:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_killed_agent_resumes_elsewhere_or_reports_reason(arena: FleetHarness, model: MockModel, name: str) -> None:
+def test_killed_agent_resumes_elsewhere(arena: FleetHarness, model: MockModel, name: str) -> None:
     env = environment(name, model.url, arena.fleet.data_dir.parent)
     sessions = {mode: arena.session(f"{name}-{mode}", env=env) for mode in MODES}
     words, marks = ({mode: secrets.token_hex(6) for mode in MODES} for _ in range(2))
@@ -107,9 +105,26 @@ def test_killed_agent_resumes_elsewhere_or_reports_reason(arena: FleetHarness, m
         told = f"{name} {mode}: {kind} {reason}\n{arena.story(row['id'])}"
         assert f"heard=go on {marks[mode]}" in " ".join((row["result"] or "").split()), told
         knows = any(words[mode] in text for text in question.texts)
-        assert knows == (kind in ("resumed", "repaired")), told
+        assert knows and kind in ("resumed", "repaired"), told
         assert attempt["home"] == mode, told
-        if mode == "local":
-            assert (kind, reason) == ("fresh", "home_lost"), told
-        else:
-            assert kind != "fresh" or reason not in (None, "first"), told
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_forks_continue_independently(arena: FleetHarness, model: MockModel, name: str) -> None:
+    words = {label: secrets.token_hex(6) for label in ("common", "later", "left", "right", "again")}
+
+    def turn(session: str, label: str) -> tuple[str, set[str]]:
+        """Return the run, and the labels of the prompts that the model saw."""
+        [row] = arena.wait_done(arena.submit(session, f"remember {words[label]}"), within=120)
+        assert row["status"] == "completed", arena.story(row["id"])
+        seen = " ".join(text for request in _asked(model, words[label]) for text in request.texts)
+        return row["id"], {each for each, word in words.items() if word in seen}
+
+    source = arena.session(name, env=environment(name, model.url, arena.fleet.data_dir.parent))
+    first, _ = turn(source, "common")
+    turn(source, "later")
+    fork = arena.fleet.client.fork_session(source, run_id=first)["id"]
+    assert turn(fork, "right")[1] == {"common", "right"}
+    assert turn(source, "left")[1] == {"common", "later", "left"}
+    arena.only(SECOND)
+    assert turn(arena.fleet.client.fork_session(fork)["id"], "again")[1] == {"common", "right", "again"}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -105,21 +106,22 @@ def test_resume_on_other_worker_depends_on_home_mode(arena: FleetHarness) -> Non
     arena.only(SECOND)
     rows = dict(zip(MODES, arena.wait_done(*killed.values(), within=60), strict=True))
     assert {mode: row["status"] for mode, row in rows.items()} == dict.fromkeys(MODES, "completed")
-    assert last(arena, killed["local"]) == ("fresh", "home_lost", "local")
-    assert conversation_summary(rows["local"]) == (1, "[[first 100000 0.02]]")
+    assert last(arena, killed["local"]) == ("resumed", None, "local")
+    assert conversation_summary(rows["local"]) == (2, "remember local")
     assert last(arena, killed["archived"]) == ("resumed", None, "archived")
     assert conversation_summary(rows["archived"]) == (2, "remember archived")
     kind, reason, _ = last(arena, killed["shared"])
     assert (kind, reason) in (("resumed", None), ("repaired", "record_cut"))
     assert conversation_summary(rows["shared"]) == (3, "remember shared")
-    event = arena.events(killed["local"], "run.agent")[-1]["data"]
-    assert (event["agent"], event["reason"], "before" in event) == ("fresh", "home_lost", True)
+    event = arena.events(killed["local"], "run.files")[-1]["data"]
+    assert [each["code"] for each in event["warnings"]] == ["files_moved"]
 
     warm = {mode: arena.submit(session, "again") for mode, session in sessions.items()}
     for row in arena.wait_done(*warm.values(), within=20):
         assert last(arena, row["id"])[0] == "warm", arena.story(row["id"])
     # Move back to the first worker, which must not resume from its stale copies.
     arena.fleet.kill(SECOND)
+    shutil.rmtree(arena.fleet.data_dir.parent / "b" / "homes" / sessions["local"])
     arena.fleet.restart(FIRST)
     arena.fleet.wait_workers()
     arena.only(FIRST)
@@ -131,8 +133,6 @@ def test_resume_on_other_worker_depends_on_home_mode(arena: FleetHarness) -> Non
         (4, "remember archived"),
     )
     assert (last(arena, back["shared"])[0], conversation_summary(rows["shared"])) == ("resumed", (5, "remember shared"))
-    archives = list((arena.fleet.data_dir.parent / "b" / "homes" / sessions["archived"]).glob("*.tar"))
-    assert len(archives) == 2
     assert arena.unexplained() == []
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import io
 import os
-import tarfile
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -13,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.homes.archive import ArchiveTooLarge, pack_home, unpack_home
 from oah.adapters.homes.cleanup import DirectoryCleanup
-from oah.adapters.homes.directory import DirectoryHomes, HomeDirectories
+from oah.adapters.homes.config import HomeDirectories
+from oah.adapters.homes.directory import DirectoryHomes
 from oah.core.model.home import HomeMode, HomeRules, SessionHome, session_home_from_dict
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.lane import Lane
@@ -108,7 +106,7 @@ def test_latest_archive_is_restored_on_any_host(hosts: Hosts) -> None:
     place = a.prepare(session(), ARCHIVED)
     write(place.home, "one")
     first = a.save(place, session(), ARCHIVED)
-    assert (first.generation, first.archive is not None) == (1, True)
+    assert (first.generation, first.is_saved) == (1, True)
     there = b.prepare(session(first), ARCHIVED)
     assert (there.lost, read(there.home)) == (None, "one")
     write(there.home, "two")
@@ -139,15 +137,6 @@ def test_crash_before_settle_restores_previous_archive(hosts: Hosts) -> None:
     assert read(hosts.host("a").prepare(session(named), ARCHIVED).home) == "one"
 
 
-def test_superseded_archives_are_deleted(hosts: Hosts) -> None:
-    a, state = hosts.host("a"), None
-    for number in range(5):
-        place = a.prepare(session(state), ARCHIVED)
-        write(place.home, str(number))
-        state = a.save(place, session(state), ARCHIVED)
-    assert len(list(hosts.blobs.keys("homes/ses_1/"))) == 2
-
-
 def test_stale_owner_does_not_delete_successor_archive(hosts: Hosts) -> None:
     a, b = hosts.host("a"), hosts.host("b")
     place = a.prepare(session(), ARCHIVED)
@@ -174,7 +163,7 @@ def test_deeply_nested_home_does_not_crash_worker(hosts: Hosts) -> None:
     os.close(at)
     try:
         state = a.save(place, session(), ARCHIVED)
-        assert (state.archive, state.generation) == (None, 1)
+        assert state.unsaved
         other = hosts.host("b")
         there = other.prepare(session(), ARCHIVED)
         write(there.home, "another")
@@ -182,10 +171,10 @@ def test_deeply_nested_home_does_not_crash_worker(hosts: Hosts) -> None:
         assert read(a.prepare(session(newer), ARCHIVED).home) == "another"
     finally:
         leftovers = DirectoryCleanup(hosts.root / "a" / "homes", hosts.root / "a" / "work")
+        leftovers.remove(leftovers.next_batch(1)[0].session_id)
         for _ in range(50):  # each pass removes a limited number of levels
             leftovers.empty_trash()
-    assert [path.name for path in (hosts.root / "a" / "homes" / "ws_1").glob("[!.]*")] == ["ses_1"]
-    assert list((hosts.root / "a" / "homes" / "ws_1").glob(".gone-*")) == []
+    assert list((hosts.root / "a" / "homes" / "ws_1").iterdir()) == []
 
 
 def test_a_home_that_is_too_large_is_bound_to_its_host(hosts: Hosts) -> None:
@@ -193,12 +182,12 @@ def test_a_home_that_is_too_large_is_bound_to_its_host(hosts: Hosts) -> None:
     place = a.prepare(session(), ARCHIVED)
     write(place.home, "x" * 20_000)
     state = a.save(place, session(), ARCHIVED)
-    assert state.archive is None
+    assert state.pinned_location is not None
     assert hosts.host("b").prepare(session(state), ARCHIVED).lost == "home_lost"
     assert hosts.host("a").prepare(session(state), ARCHIVED).lost is None
     write(place.home, "small again")
     smaller = a.save(a.prepare(session(state), ARCHIVED), session(state), ARCHIVED)
-    assert smaller.archive is not None and smaller.generation == 2
+    assert smaller.is_saved and smaller.warnings == ()
 
 
 def test_missing_archive_is_distinguished_from_blob_outage(hosts: Hosts) -> None:
@@ -206,9 +195,6 @@ def test_missing_archive_is_distinguished_from_blob_outage(hosts: Hosts) -> None
     place = a.prepare(session(), ARCHIVED)
     write(place.home, "one")
     state = a.save(place, session(), ARCHIVED)
-    assert state.archive is not None
-    hosts.blobs.delete(state.archive)
-    assert hosts.host("b").prepare(session(state), ARCHIVED).lost == "home_lost"
 
     class Away(DirectoryBlobs):
         def get(self, key: str, *, limit: int | None = None) -> bytes | None:
@@ -218,6 +204,8 @@ def test_missing_archive_is_distinguished_from_blob_outage(hosts: Hosts) -> None
     with pytest.raises(AgentError) as error:
         DirectoryHomes(directories, Away(hosts.root / "blobs")).prepare(session(state), ARCHIVED)
     assert error.value.code == "home_unavailable"
+    hosts.blobs.delete(state.snapshot)
+    assert hosts.host("b").prepare(session(state), ARCHIVED).lost == "home_lost"
 
 
 def test_cwd_change_loses_conversation_unless_allowed(hosts: Hosts) -> None:
@@ -237,92 +225,3 @@ def test_home_state_round_trips() -> None:
     assert session_home_from_dict(state.to_dict()) == state
     for document in (None, {}, {"mode": "other"}, {"mode": "local"}):
         assert session_home_from_dict(document) is None
-
-
-# --- packing ---
-
-
-def test_archive_round_trips_and_omits_excluded_files(tmp_path: Path) -> None:
-    home = tmp_path / "home"
-    for name in (".cache/x", "node_modules/y", "sub/deep/z", "skip.me", "tmp/passing", ".agent/tmp/talk"):
-        (home / name).parent.mkdir(parents=True, exist_ok=True)
-        (home / name).write_text(name)
-    (home / "sub" / "tool").write_text("#!")
-    (home / "sub" / "tool").chmod(0o755)
-    (home / "link").symlink_to("sub/deep/z")
-    os.mkfifo(home / "pipe")
-    data = pack_home(home, limit=1 << 20, exclude=("*.me",), uid=None)
-    target = tmp_path / "target"
-    write(str(target), "what was there before")
-    unpack_home(data, target, uid=None, gid=None)
-    found = sorted(str(path.relative_to(target)) for path in target.rglob("*"))
-    kept = [".agent", ".agent/tmp", ".agent/tmp/talk"]
-    assert found == [*kept, "link", "sub", "sub/deep", "sub/deep/z", "sub/tool"]
-    assert (target / "link").read_text() == "sub/deep/z"
-    assert os.access(target / "sub" / "tool", os.X_OK)
-    assert not [path for path in tmp_path.iterdir() if path.name.startswith(".target")]
-
-
-def test_symlinks_outside_home_are_not_followed_or_restored(tmp_path: Path) -> None:
-    secret = tmp_path / "secret"
-    secret.write_text("of the worker")
-    home = tmp_path / "home"
-    home.mkdir()
-    (home / "out").symlink_to(secret)
-    (home / "up").symlink_to("../secret")
-    data = pack_home(home, limit=1 << 20, exclude=(), uid=None)
-    assert b"of the worker" not in data
-    unpack_home(data, tmp_path / "target", uid=None, gid=None)
-    assert list((tmp_path / "target").iterdir()) == []
-
-
-def test_files_of_other_users_are_not_archived(tmp_path: Path) -> None:
-    home = tmp_path / "home"
-    write(str(home), "mine")
-    assert b"mine" in pack_home(home, limit=1 << 20, exclude=(), uid=os.getuid())
-    assert b"mine" not in pack_home(home, limit=1 << 20, exclude=(), uid=os.getuid() + 1)
-
-
-def test_unpack_prevents_path_traversal(tmp_path: Path) -> None:
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as tar:
-        for name in ("../evil", "/tmp/oah-evil", "good"):
-            info = tarfile.TarInfo(name)
-            info.size = 1
-            tar.addfile(info, io.BytesIO(b"x"))
-    unpack_home(buffer.getvalue(), tmp_path / "a" / "home", uid=None, gid=None)
-    assert not (tmp_path / "a" / "evil").exists()
-    assert (tmp_path / "a" / "home" / "good").exists()
-
-
-def test_nothing_is_unpacked_through_a_link(tmp_path: Path) -> None:
-    """Internal links count too, because some Python versions can be tricked into treating a link as internal."""
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as tar:
-        for name, target in (("dir", None), ("link", "dir"), ("link/file", None), ("link/more", "x")):
-            info = tarfile.TarInfo(name)
-            if target is not None:
-                info.type, info.linkname = tarfile.SYMTYPE, target
-            elif name == "dir":
-                info.type = tarfile.DIRTYPE
-            tar.addfile(info)
-    unpack_home(buffer.getvalue(), tmp_path / "home", uid=None, gid=None)
-    assert list((tmp_path / "home" / "dir").iterdir()) == []
-    assert (tmp_path / "home" / "link").is_dir() and not (tmp_path / "home" / "link").is_symlink()
-
-
-def test_far_future_mtime_can_be_archived_and_restored(tmp_path: Path) -> None:
-    home = tmp_path / "home"
-    write(str(home), "x")
-    os.utime(home / "record", (2**33 - 1, 2**33 - 1))
-    unpack_home(pack_home(home, limit=1 << 20, exclude=(), uid=None), tmp_path / "target", uid=None, gid=None)
-    assert read(str(tmp_path / "target")) == "x"
-
-
-def test_oversized_home_is_rejected_without_full_read(tmp_path: Path) -> None:
-    home = tmp_path / "home"
-    home.mkdir()
-    with (home / "sparse").open("wb") as file:
-        file.truncate(1 << 40)
-    with pytest.raises(ArchiveTooLarge):
-        pack_home(home, limit=1 << 20, exclude=(), uid=None)

@@ -15,7 +15,8 @@ import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.cleanup import DirectoryCleanup
-from oah.adapters.homes.directory import DirectoryHomes, HomeDirectories
+from oah.adapters.homes.config import HomeDirectories
+from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.homes.worktree import GitWorktrees, read_worktree_metadata
 from oah.core.model.home import HomeRules, Worktree, is_valid_git_ref
 from oah.core.model.ids import SessionId
@@ -190,15 +191,6 @@ def test_git_runs_as_agent_user(passable: Path) -> None:
             os.chown(path, 0, 0)
         assert code(trees, work / "ses_2", Worktree(repo=str(repo))) == "worktree_failed"
         assert os.listdir(work) == []
-
-
-def test_worktree_with_submodules_is_kept(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
-    at = tmp_path / "ses_1"
-    trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
-    git(at, "-c", "protocol.file.allow=always", "submodule", "--quiet", "add", str(repo), "inner")
-    git(at, "commit", "-q", "-m", "inner")
-    assert "submodules" in (trees.remove(at) or "")
-    assert (at / "inner" / "first").exists()
 
 
 def test_worktree_becomes_session_cwd(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:

@@ -1,13 +1,13 @@
 """Test that live and archived directories behave alike and confine access."""
 
 import os
+import subprocess
 import tempfile
 from pathlib import Path
 
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.homes.work_archive import WorkArchives
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.archived import ArchivedDirectory
 from oah.adapters.homes.workdir.local import LocalDirectory
@@ -33,7 +33,9 @@ def directory(request, root):
     if request.param == "local":
         return LocalDirectory(root, AgentUser(), 100)
     blobs = DirectoryBlobs(root.with_name("blobs"))
-    return ArchivedDirectory(blobs, WorkArchives(blobs=blobs, limit=1 << 20).save(root, "a", ()), 100)
+    names = [path.name for path in root.iterdir() if not path.is_fifo()]
+    blobs.put("a.work", subprocess.check_output(["tar", "-cz", "--", *names], cwd=root))
+    return ArchivedDirectory(blobs, ["a.work"], 100)
 
 
 def read(directory, path: str) -> bytes:

@@ -72,3 +72,8 @@ class AgentUser:
         """Make this user the owner of a path or an open file. Raises OSError."""
         if self.uid is not None:
             os.chown(target, self.uid, -1 if self.gid is None else self.gid)
+
+    def give_link(self, path: str) -> None:
+        """Make this user the owner of a path, without following a link. Raises OSError."""
+        if self.uid is not None:
+            os.lchown(path, self.uid, -1 if self.gid is None else self.gid)

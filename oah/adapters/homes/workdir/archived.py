@@ -1,4 +1,4 @@
-"""Read a working directory from its archive, for sessions whose worker is gone."""
+"""Read a working directory from the tar archive that release 0.2.0 wrote."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.file_errors import file_error
 from oah.core.model.session import Session
 from oah.core.model.session_file import FileEntry, Upload, normalize_path
-from oah.errors import Conflict, Forbidden
+from oah.errors import Conflict, Forbidden, Unavailable
 from oah.ports.homes import PreparedHome
 
 _HELPER = Path(__file__).with_name("file_helper.py")
@@ -43,6 +43,8 @@ class HostDirectories:
             return LocalDirectory(Path(session.cwd), self.user, self.limit, self.private)
         if place is None:
             candidates = [root / session.id for root in self.work]
+            if session.home is not None and session.home.generation and not any(map(os.path.isdir, candidates)):
+                raise Unavailable("the session's directory is no longer on its worker", code="files_unavailable")
             return LocalDirectory(next(filter(os.path.isdir, candidates), candidates[0]), self.user, self.limit)
         if place.own_cwd:
             try:

@@ -135,6 +135,7 @@ class PtyAgent:
         env = {
             "PATH": self.context.path,
             "HOME": spec.home,
+            **({} if spec.tmp is None else {"TMPDIR": spec.tmp}),
             "LANG": "C.UTF-8",
             "TERM": "xterm-256color",
             "SHELL": "/bin/sh",
@@ -185,7 +186,9 @@ class PtyAgent:
         if sandbox is None:
             return None
         cwd = sandbox.authorize_cwd(spec.cwd, spec.workspace_id, spec.session_id)
-        return sandbox.confinement((cwd, Path(spec.home).resolve(), self.scratch.resolve()))
+        return sandbox.confinement(
+            (cwd, *(Path(each).resolve() for each in (spec.home, self.scratch, spec.tmp) if each))
+        )
 
     # Recording
 

@@ -200,7 +200,7 @@ class RetentionRepository(Repository):
         with self._database.write() as connection:
             homes = select(sessions.c.id, sessions.c.home).where(sessions.c.id.in_(sessions_))
             for row in connection.execute(homes.with_for_update()).all():
-                home = {**row.home, "archive": None, "work": [], "generation": 0, "place": ""}
+                home = {**row.home, "snapshot": None, "archive": None, "work": [], "generation": 0, "place": ""}
                 connection.execute(update(sessions).where(sessions.c.id == row.id).values(home=home))
 
     def find_removable_sessions(self, sessions_: Sequence[SessionId], age: timedelta) -> RemovableSessions:

@@ -35,7 +35,6 @@ from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS, run_attempts, 
 from oah.adapters.sql.usage import record_reports
 from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
-from oah.core.model.lane import Lane
 from oah.core.model.run import RunStatus, StartReason, StopReason
 from oah.errors import InvalidRequest, RequestError
 from oah.ports.store.pauses import SessionPaused
@@ -266,7 +265,7 @@ def _check_and_start(
     claims: Mapping[str, StartClaim],
 ) -> dict[str, StartReply]:
     """Start the locked sessions that are not held, paused or bound to another host, and explain the others."""
-    elsewhere = {name: lane for name, row in locked.items() if (lane := _find_remote_home_lane(row, claims[name]))}
+    elsewhere = {name: host for name, row in locked.items() if (host := _find_other_host(row, claims[name]))}
     paused = find_paused_sessions(sql.read_pauses(), locked)
     held = [name for name, row in locked.items() if row[HOLDS_INDEX] not in ({}, "{}")]
     blocked = {*elsewhere, *paused, *held}
@@ -293,14 +292,15 @@ def _build_started_run(session: Sequence[Any], row: StartRow) -> StartedRun:
 
 
 @row_decoder
-def _find_remote_home_lane(session: Sequence[Any], claim: StartClaim) -> Lane | None:
-    """Return the host-specific lane if the session's home is bound to another host."""
+def _find_other_host(session: Sequence[Any], claim: StartClaim) -> SessionOnOtherHost | None:
+    """Return the reply for a session that is pinned to another host, or prefers one."""
     if claim.place is None or not session[HOME_INDEX]:
         return None
     home = session_home_from_dict(decode_json(session[HOME_INDEX]))
-    if home is None or home.pinned_location in (None, claim.place):
+    if home is None or (home.pinned_location or home.preferred_location) in (None, claim.place):
         return None
-    return session_from_row(session).lane.with_host(home.place)
+    lane = session_from_row(session).lane.with_host(home.place)
+    return SessionOnOtherHost(claim.session_id, lane, portable=home.pinned_location is None)
 
 
 @row_decoder
@@ -309,7 +309,7 @@ def _build_start_reply(
     claim: StartClaim,
     row: StartRow,
     queue_state: SessionQueueState | None,
-    elsewhere: Lane | None,
+    elsewhere: SessionOnOtherHost | None,
 ) -> StartReply:
     """Convert a start row to a reply.
 
@@ -330,7 +330,7 @@ def _build_start_reply(
         return SessionHeld(claim.session_id, queue_state.reasons, queue_state.until_in)
     if row.first_run is None:
         return NothingEligible(claim.session_id)
-    return SessionSuspect(claim.session_id) if elsewhere is None else SessionOnOtherHost(claim.session_id, elsewhere)
+    return elsewhere or SessionSuspect(claim.session_id)
 
 
 def _release(transaction: Transaction, fence: RunFence) -> FencedRow:
@@ -391,6 +391,8 @@ def _build_settle_row(settlement: Settlement) -> SettleRow:
     if outcome.report:
         if outcome.report.usage:
             data["usage"] = asdict(outcome.report.usage)
+        if outcome.report.file_warnings:
+            data["file_warnings"] = [asdict(each) for each in outcome.report.file_warnings]
         if not _must_merge_report(settlement):
             report = json.dumps(sanitize_json(outcome.report.to_dict()))
     if code is not None:

@@ -5,18 +5,22 @@ It is written before the agent's first turn, so the session can be resumed even 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Any
 
 from sqlalchemy import select, update
 
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.text import sanitize_optional_text, sanitize_text
-from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.schema.runs import run_attempts, runs, sessions
 from oah.core.model.event import EventType
+from oah.core.model.home import FileWarning, SessionHome
 from oah.core.model.ids import SessionId
+from oah.core.model.report import report_from_dict
+from oah.core.model.session import HoldReason, SessionState
 from oah.ports.store.resume_state import OpenedAgent
 from oah.ports.store.types import RunFence
 
@@ -34,7 +38,7 @@ class ConversationRepository(Repository):
             with self._transaction([session_id]) as transaction:
                 row = transaction.sessions.get(session_id)
                 home = None if row is None else session_from_row(row).home
-                if home is None or home.pinned_location != place:
+                if home is None or home.place != place or not home.bound:
                     continue
                 unbound_home = replace(home, bound=False).to_dict()
                 transaction.connection.execute(
@@ -47,14 +51,7 @@ class ConversationRepository(Repository):
         """Record how the attempt's agent was launched, or return False if the fence no longer matches."""
         ref, reason = sanitize_optional_text(agent.session_ref), sanitize_optional_text(agent.reason)
         with self._transaction([fence.session_id]) as transaction:
-            fence_conditions = (
-                runs.c.id == fence.run_id,
-                runs.c.session_id == fence.session_id,
-                runs.c.attempt == fence.attempt,
-                runs.c.claim_token == fence.token,
-                runs.c.status.in_(("running", "waiting_tool")),
-            )
-            if transaction.connection.execute(select(runs.c.id).where(*fence_conditions)).first() is None:
+            if not _is_active(transaction, fence):
                 return False
             # A fresh agent clears the old session reference even if the new one is not known yet.
             changes: dict[str, Any] = {} if ref is None and agent.agent != "fresh" else {"session_ref": ref}
@@ -89,3 +86,59 @@ class ConversationRepository(Repository):
                 data={name: value for name, value in event_data.items() if value is not None},
             )
         return True
+
+    def record_files(
+        self, fence: RunFence, home: SessionHome, warnings: Sequence[FileWarning], *, pause: bool = False
+    ) -> bool:
+        """See ports.store.resume_state.ConversationStore."""
+        session_id, is_run = fence.session_id, runs.c.id == fence.run_id
+        with self._transaction([session_id]) as transaction:
+            if not _is_active(transaction, fence):
+                return False
+            connection = transaction.connection
+            connection.execute(update(sessions).where(sessions.c.id == session_id).values(home=home.to_dict()))
+            if warnings:
+                report = report_from_dict(connection.execute(select(runs.c.report).where(is_run)).scalar())
+                report = replace(report, file_warnings=tuple(dict.fromkeys((*report.file_warnings, *warnings))))
+                connection.execute(update(runs).where(is_run).values(report=report.to_dict()))
+                data = {"warnings": [asdict(each) for each in warnings]}
+                transaction.append_event(
+                    session_id, EventType.RUN_FILES, run_id=fence.run_id, attempt=fence.attempt, data=data
+                )
+            if pause:
+                holds = transaction.read_queue_state(session_id).holds
+                transaction.hot.set_holds(session_id, {**holds, HoldReason.PAUSED.value: None})
+        return True
+
+    def end_preferences(self, session_ids: Sequence[SessionId]) -> set[SessionId]:
+        """See ports.store.resume_state.ConversationStore."""
+        portable: set[SessionId] = set()
+        if not session_ids:
+            return portable
+        with self._transaction(session_ids) as transaction:
+            for session in map(session_from_row, transaction.sessions.values()):
+                if session.home is not None and session.home.is_saved and session.home.pinned_location is None:
+                    home = replace(session.home, preferred=False).to_dict()
+                    transaction.connection.execute(
+                        update(sessions).where(sessions.c.id == session.id).values(home=home)
+                    )
+                    portable.add(session.id)
+        return portable
+
+    def find_borrowed_directories(self) -> set[SessionId]:
+        """See ports.store.resume_state.ConversationStore."""
+        inside = (sessions.c.state != SessionState.CLOSED, sessions.c.cwd.contains("/ses_", autoescape=True))
+        with self._database.read() as connection:
+            paths = connection.execute(select(sessions.c.cwd).where(*inside).distinct()).scalars()
+            return {SessionId(name) for path in paths for name in re.findall(r"ses_\w+", path)}
+
+
+def _is_active(transaction: Transaction, fence: RunFence) -> bool:
+    statement = select(runs.c.id).where(
+        runs.c.id == fence.run_id,
+        runs.c.session_id == fence.session_id,
+        runs.c.attempt == fence.attempt,
+        runs.c.claim_token == fence.token,
+        runs.c.status.in_(("running", "waiting_tool")),
+    )
+    return transaction.connection.execute(statement).first() is not None

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Connection, bindparam, insert, select, update
+from sqlalchemy import Connection, Text, bindparam, cast, insert, null, select, update
 
 from oah.adapters.sql.columns import MICROSECOND, in_values, now
 from oah.adapters.sql.db.pagination import fetch_page
@@ -49,6 +49,7 @@ def insert_session(connection: Connection, session: Session) -> None:
         "pool": session.lane.pool,
         "agent": session.lane.profile,
         "session_ref": session.session_ref,
+        "home": null() if session.home is None else session.home.to_dict(),
         "cwd": session.cwd,
         "worktree": None if session.worktree is None else session.worktree.to_dict(),
         "env": dict(session.env),
@@ -116,11 +117,14 @@ class SessionRepository(Repository):
         *,
         state: SessionState | None = None,
         matching: ListFilter | None = None,
+        file_warnings: bool = False,
         cursor: str | None = None,
         limit: int = 100,
     ) -> Page[Session]:
         """List sessions, newest first."""
         conditions = [] if state is None else [sessions.c.state == state]
+        if file_warnings:
+            conditions.append(cast(sessions.c.home, Text).contains('"warnings":'))
         with self._database.read() as connection:
             if matching is not None:
                 conditions += list_conditions(connection, sessions, matching)

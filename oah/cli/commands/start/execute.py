@@ -21,7 +21,7 @@ from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.work.files import describe_diff
 from oah.cli.commands.work.usage import describe_usage
 from oah.cli.connection import Connection, is_inside_run, is_local, pass_connection
-from oah.cli.errors import Exit, print_error, print_warning
+from oah.cli.errors import Exit, print_error, print_file_warnings, print_warning
 from oah.cli.output import Document, emit_json, json_option, write_text
 from oah.cli.spec_options import (
     Spec,
@@ -177,5 +177,6 @@ def _print_summary(run: Document) -> None:
         click.echo(f"... {len(lines) - _MAX_PATCH_LINES} more lines", err=True)
     if run["diff"]:
         click.echo(describe_diff(run["diff"]) + (f" (oah run diff {run['id']})" if lines else ""), err=True)
+    print_file_warnings(run)
     if usage := describe_usage(run["usage"]):
         click.echo(usage, err=True)

@@ -62,6 +62,21 @@ def create(connection: Connection, /, *, session_spec: Spec, as_json: bool, **op
         click.echo(created["id"])
 
 
+@session.command()
+@click.argument("session_id", metavar="SESSION")
+@click.option("--run", "run_id", metavar="RUN", help="Fork after this run. Default: the latest.")
+@click.option("--idempotency-key", help="Key that makes a repeated request return the original fork.")
+@json_option
+@pass_connection
+def fork(connection: Connection, /, session_id: str, *, as_json: bool, **options: Any) -> None:
+    """Copy a session's conversation and files to a new session, and print its ID."""
+    created = connection.client.fork_session(session_id, **omit_unset(**options))
+    if as_json:
+        emit_json(created)
+    else:
+        click.echo(created["id"])
+
+
 @session.command("list")
 @click.option("--state", type=click.Choice(["open", "closing", "closed"]), help="Filter by state.")
 @selection_options

@@ -33,6 +33,10 @@ class AcpRules(Schema):
     """Selects an update which means that the last message is an error."""
     error_prefixes: Strings = ()
     """A last text chunk that starts so is an error."""
+    relocate: Strings = ()
+    """As in `[resume]`."""
+    rebuilt: Strings = ()
+    """As in `[resume]`."""
     notice_prefixes: Strings = ()
     """Text chunks that start so are not part of the reply."""
 

@@ -38,6 +38,10 @@ class ResumeTable(Schema):
     """Remove a call without a result, or start a new conversation."""
     refused: Strings = ()
     """Lines that report a failure to resume."""
+    relocate: Strings = ()
+    """Globs below HOME to update after a move or fork: files that hold its paths, or directories named after them."""
+    rebuilt: Strings = ()
+    """Globs of files below HOME to delete when those paths change, because the program rebuilds them."""
     any_cwd: bool = False
     """Resuming works from another working directory."""
 

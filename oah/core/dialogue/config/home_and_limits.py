@@ -58,9 +58,12 @@ class LimitsTable(Schema):
 def parse_home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:
     """Build the home rules from the tables of a validated profile."""
     section, resume = table.get("home", {}), table.get("resume", {})
+    moves = resume or table.get("acp", {})
     return HomeRules(
         mode=HomeMode(section.get("mode", default)),
         exclude=tuple(section.get("exclude", ())),
+        relocate=tuple(moves.get("relocate", ())),
+        rebuilt=tuple(moves.get("rebuilt", ())),
         same_cwd=bool(resume) and not resume.get("any_cwd", False),
         worktree=worktree_from_dict(table.get("worktree")),
     )

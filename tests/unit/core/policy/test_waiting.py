@@ -72,7 +72,7 @@ BUSY = worker(busy=2, state=WorkerState.BUSY)
             WaitCode.BEHIND_RUN,
             {"run_id": "r", "status": RunStatus.RUNNING},
         ),
-        ({"broker_away": True, "workers": ()}, WaitCode.BROKER_AWAY, {}),
+        ({"broker_unavailable": True, "workers": ()}, WaitCode.BROKER_AWAY, {}),
         ({"rebuilding": True}, WaitCode.REBUILDING, {}),
         ({"workers": ()}, WaitCode.NO_WORKER, {"lane": "default/shell", "workers": 0, "withdrawn": {}}),
         (
@@ -147,7 +147,7 @@ def test_reasons(change: dict[str, Any], code: WaitCode, data: dict[str, Any]) -
         ([{"workers": (BUSY,)}, {"caps": (CapUsage(1, 1),)}], WaitCode.WORKSPACE_CAP),
         ([{"workers": (replace(BUSY, pressure=("load",)),)}, {"recovery_attempts": 1}], WaitCode.PRESSURE),
         ([{"workers": (BUSY,)}, {"leader": False}], WaitCode.NO_FREE_SLOT),
-        ([{"pause": Pause(ALL, "key:1", NOON)}, {"broker_away": True}], WaitCode.PAUSED),
+        ([{"pause": Pause(ALL, "key:1", NOON)}, {"broker_unavailable": True}], WaitCode.PAUSED),
         ([{"pause": Pause(ALL, "key:1", NOON)}, {"holds": {HoldReason.PAUSED: None}}], WaitCode.SESSION_HELD),
     ],
 )

@@ -1,0 +1,114 @@
+"""Bring a session's directories to the state that its last settled run left, or as close to it as possible."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
+
+from oah.adapters.homes.session_trees import DESCRIPTIONS, SessionTrees, list_paths
+from oah.adapters.homes.snapshots.format import HOME, WORK, SnapshotDamaged
+from oah.core.model.artifact import blob_generation, is_snapshot_key, snapshot_timestamp
+from oah.core.model.home import EMPTY_SNAPSHOT, FileWarning, FileWarningCode, HomeMode, SessionHome
+from oah.errors import AgentError
+from oah.ports.homes import FILES_MISSING
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class Recovered:
+    """The result of a recovery.
+
+    Attributes:
+        snapshot: The snapshot that the directories are based on.
+        restored: The names of the trees that were replaced.
+        missing: The names of the trees of which no copy was found.
+    """
+
+    snapshot: str | None = None
+    restored: Collection[str] = ()
+    missing: Collection[str] = ()
+    omitted: tuple[str, ...] = ()
+    forked: bool = False
+    warnings: list[FileWarning] = field(default_factory=list)
+
+
+class Recovery:
+    """Uses this host's copy, the snapshot that SQL names, or the newest complete one, in that order.
+
+    With `strict`, it raises AgentError `files_missing` instead of continuing with older files or none.
+    """
+
+    def __init__(self, trees: SessionTrees, previous: SessionHome, *, place: str, strict: bool) -> None:
+        self._trees, self._previous, self._strict = trees, previous, strict
+        self._same_host = previous.place == place
+        self._needed = [name for name in trees.paths if not self._is_current(name)]
+
+    def run(self) -> Recovered:
+        """Restore the directories that are not current. Raises OSError or OahError."""
+        previous = self._previous
+        if not self._needed and previous.unsaved and not self._same_host:
+            return Recovered(previous.snapshot, warnings=self._check("this host's earlier files", exact=False))
+        if not self._needed or (previous.snapshot == EMPTY_SNAPSHOT and (self._same_host or not previous.place)):
+            return Recovered(previous.snapshot)
+        named = [previous.snapshot] if previous.snapshot and is_snapshot_key(previous.snapshot) else []
+        archived = [None] if previous.archive or previous.work else []
+        for key in dict.fromkeys([*named, *archived, *self._trees.store.newest_first()]):
+            try:
+                return self._from_archives() if key is None else self._from_snapshot(key)
+            except SnapshotDamaged as error:
+                log.warning("cannot restore %s: %s", key or previous.archive, error)
+                if self._same_host and all(map(self._trees.exists, self._needed)):
+                    return Recovered(warnings=self._check("the files on this host", exact=False))
+        return Recovered(missing=self._needed, warnings=self._check("", exact=True, missing=self._needed))
+
+    def _is_current(self, name: str) -> bool:
+        """Return whether this copy is the one that the last run left. An interrupted attempt may have added to it."""
+        previous = self._previous
+        key = previous.snapshot or (previous.archive if name == HOME else " ".join(previous.work))
+        only_copy = previous.mode is not HomeMode.ARCHIVED or not previous.is_saved or not key
+        return self._trees.exists(name) and (
+            (self._same_host and only_copy) or (bool(key) and self._trees.saved_as(name) == key)
+        )
+
+    def _from_snapshot(self, key: str) -> Recovered:
+        previous, snapshot = self._previous, self._trees.store.load(key)
+        trees = {name: snapshot.trees[name] for name in self._needed if name in snapshot.trees}
+        missing = [name for name in self._needed if name not in trees]
+        source = f"the snapshot of {datetime.fromtimestamp(snapshot_timestamp(key), UTC):%Y-%m-%d %H:%M:%S} UTC"
+        warnings = self._check(source, exact=key == previous.snapshot and previous.is_saved, missing=missing)
+        if not warnings and previous.mode is not HomeMode.ARCHIVED and previous.place and not self._same_host:
+            message = f"{previous.host} is unavailable; the run started from {source}, without any later uploads"
+            warnings.append(FileWarning(FileWarningCode.MOVED, message))
+        warnings += self._trees.restore(snapshot, trees)
+        if absent := list_paths(trees, lambda tree: tree.dropped + tree.unreadable):
+            warnings.append(FileWarning(FileWarningCode.NOT_RESTORED, f"the run started without {', '.join(absent)}"))
+        omitted = (*absent, *list_paths(trees, lambda tree: tree.excluded))
+        forked = any(Path(tree.path).name != self._trees.paths[name].name for name, tree in trees.items())
+        return Recovered(key, trees.keys(), missing, omitted, forked, warnings)
+
+    def _from_archives(self) -> Recovered:
+        previous = self._previous
+        homes = [key for key in self._trees.store.keys if key.endswith(".tar")]
+        home = previous.archive or max(homes, key=blob_generation, default=None)
+        known = {HOME: (home,) if home else (), WORK: previous.work}
+        archives = {name: known[name] for name in self._needed if known[name]}
+        missing = [name for name in self._needed if name not in archives]
+        warnings = self._check("an earlier archive", exact=previous.is_saved, missing=missing)
+        return Recovered(missing=missing, warnings=warnings + self._trees.restore_archives(archives))
+
+    def _check(self, source: str, *, exact: bool, missing: Collection[str] = ()) -> list[FileWarning]:
+        """Return the warnings for starting from `source`, or raise if the session must be held instead."""
+        host, problem, warnings = self._previous.host or "the forked session", "", []
+        if missing:
+            problem = f"no snapshot has the {' and '.join(DESCRIPTIONS[name] for name in missing)} from {host}"
+            warnings.append(FileWarning(FileWarningCode.LOST, problem))
+        if not exact:
+            problem = f"the last run's files from {host} have no usable snapshot"
+            warnings.append(FileWarning(FileWarningCode.OUTDATED, f"{problem}; the run started from {source}"))
+        if warnings and self._strict and self._previous.snapshot != EMPTY_SNAPSHOT:
+            raise AgentError(problem, code=FILES_MISSING)
+        return warnings

@@ -1,0 +1,35 @@
+# Fill in a new worktree's LFS content and submodules from the repository's own copies, without using the network.
+# Runs in the worktree, as the agents' user. Prints a line for anything that stays missing.
+set -eu
+common=$(git rev-parse --path-format=absolute --git-common-dir)
+
+checkout_lfs() {
+    [ -n "$(git ls-files ':(attr:filter=lfs)' | head -n 1)" ] || return 0
+    if ! git lfs checkout > /dev/null 2>&1; then
+        echo "Git LFS files are pointers, because git-lfs is not installed on the worker or failed"
+    elif git lfs ls-files | grep -q '^[0-9a-f]* - '; then
+        echo "some Git LFS files are pointers; run git lfs fetch in the repository"
+    fi
+}
+
+# $1 is the git directory that holds the submodules' repositories.
+checkout_submodules() {
+    [ -f .gitmodules ] || return 0
+    git config -f .gitmodules --name-only --get-regexp '^submodule\..*\.path$' | while IFS= read -r key; do
+        path=$(git config -f .gitmodules "$key")
+        section=${key%.path}
+        source=$1/modules/${section#submodule.}
+        if [ -d "$source" ] && git submodule --quiet init -- "$path" &&
+            git -c protocol.allow=never -c protocol.file.allow=always -c "$section.url=$source" \
+                submodule --quiet update --checkout -- "$path" < /dev/null >&2; then
+            git -C "$path" remote set-url origin "$(git config "$section.url")"
+            git -C "$path" config oah.base "$(git -C "$path" rev-parse HEAD)"  # cleanup keeps later commits
+            (cd "./$path" && checkout_lfs && checkout_submodules "$source")
+        else
+            echo "the submodule $path is empty; run git submodule update --init in the repository"
+        fi
+    done
+}
+
+checkout_lfs
+checkout_submodules "$common"

@@ -1,0 +1,254 @@
+"""Save, restore and remove the directories of one session on this host."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from oah.adapters.homes.archive import unpack_archive
+from oah.adapters.homes.config import HomeDirectories
+from oah.adapters.homes.layout import discard, sidecar, staging
+from oah.adapters.homes.repairs import relocate_home
+from oah.adapters.homes.snapshots.format import GIT_STATE, HOME, WORK, Snapshot, Tree
+from oah.adapters.homes.snapshots.index import IndexWriter
+from oah.adapters.homes.snapshots.reader import TreeReader
+from oah.adapters.homes.snapshots.removal import SavedFiles
+from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
+from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.homes.snapshots.writer import save_tree
+from oah.adapters.homes.worktree import git_state_directory, read_worktree_metadata
+from oah.core.model.home import FileWarning, FileWarningCode, HomeMode, HomeRules, Worktree
+from oah.core.model.session import Session, SessionState
+from oah.core.policy.snapshots import HOME_CACHES
+from oah.errors import AgentError
+from oah.ports.blobs import Blobs
+
+log = logging.getLogger(__name__)
+DESCRIPTIONS = {HOME: "home", WORK: "working directory", GIT_STATE: "git state"}
+
+
+@dataclass(frozen=True, slots=True)
+class SavedSnapshot:
+    """The result of a save. A tree that has an entry in `failures` is that of the previous snapshot."""
+
+    key: str
+    snapshot: Snapshot
+    failures: Sequence[str]
+
+
+class SessionTrees:
+    """Lives for one operation. Methods raise SnapshotDamaged, OSError or OahError.
+
+    Attributes:
+        paths: The home, and the working directory unless the session names its own.
+    """
+
+    def __init__(self, config: HomeDirectories, blobs: Blobs, session: Session, rules: HomeRules) -> None:
+        self._config, self._blobs, self._session, self._rules = config, blobs, session, rules
+        self.store = SnapshotStore(blobs, session.id)
+        self.paths = {HOME: config.home_root(rules.mode) / session.workspace_id / session.id}
+        self.worktree: Worktree | None = None
+        if session.cwd is None:
+            self.paths[WORK] = config.work_root(rules.mode) / session.id
+            self.worktree = session.worktree or _resolve_worktree(self.paths[WORK], rules.worktree)
+
+    def exists(self, name: str) -> bool:
+        """Return whether a directory exists. A partly created worktree does not count."""
+        metadata = read_worktree_metadata(self.paths[name]) if name == WORK and self.worktree else None
+        return self.paths[name].is_dir() and (metadata is None or metadata.made)
+
+    def is_empty(self) -> bool:
+        """Return whether the session has no files."""
+        return not any(path.is_dir() and any(path.iterdir()) for path in self.paths.values())
+
+    def saved_as(self, name: str) -> str | None:
+        """Return the key under which this copy of a directory was last saved."""
+        try:
+            return sidecar(self.paths[name], "archive").read_text(encoding="latin-1")
+        except OSError:
+            return None
+
+    # Saving
+
+    def save(self, parent_key: str | None, empty: Snapshot, *, generation: int, partial: bool) -> SavedSnapshot:
+        """Fill `empty` with the directories and store it. Without `partial`, one failed directory fails the save."""
+        parent = self.store.find(parent_key)
+        trees, failures = dict({} if parent is None else parent.trees), []
+        generation = max(generation, self.store.last_generation() + 1)
+        with contextlib.ExitStack() as stack:
+            indexes = []
+            for group in self._groups():
+                for name, path in group.items():
+                    index = stack.enter_context(contextlib.closing(IndexWriter(path)))
+                    try:
+                        trees[name] = self._save_tree(name, path, trees.get(name), generation, index)
+                    except (TreeTooLarge, OSError, AgentError) as error:
+                        failures.append(f"the {DESCRIPTIONS[name]} was not saved: {error}")
+                        break
+                    indexes.append(index)
+            if failures and not partial:
+                raise AgentError("; ".join(failures), code="home_unavailable")
+            snapshot = replace(
+                empty, trees={name: trees[name] for each in self._groups() for name in each if name in trees}
+            )
+            key = parent_key if parent_key and snapshot == parent else self.store.commit(snapshot, generation)
+            for index in indexes:
+                index.commit()
+        self._mark_saved(key)
+        return SavedSnapshot(key, snapshot, failures)
+
+    def _groups(self) -> list[dict[str, Path]]:
+        """Group the directories to save. Newer commits beside older files would look like reverted changes."""
+        return [self._with_git_state([name]) for name in self.paths if name == HOME or self._config.work_limit]
+
+    def _save_tree(self, name: str, path: Path, previous: Tree | None, generation: int, index: IndexWriter) -> Tree:
+        if name == GIT_STATE:
+            self._export_git_state()
+        if previous is not None and not path.is_dir():
+            raise FileNotFoundError(f"{path} has disappeared")
+        return save_tree(
+            self.store, path, self._tree_rules(name), previous=previous, generation=generation, index=index
+        )
+
+    def _mark_saved(self, key: str) -> None:
+        for path in self.paths.values():
+            with contextlib.suppress(OSError):
+                sidecar(path, "archive").unlink(missing_ok=True)
+                sidecar(path, "archive").write_text(key, encoding="ascii")
+
+    # Restoring
+
+    def restore(self, snapshot: Snapshot, names: Collection[str]) -> list[FileWarning]:
+        """Replace directories with those of a snapshot. Nothing changes unless all were read and verified."""
+        paths = {name: path for name, path in self._with_git_state(names).items() if name in snapshot.trees}
+        with contextlib.ExitStack() as stack:
+            indexes = {name: stack.enter_context(contextlib.closing(IndexWriter(path))) for name, path in paths.items()}
+
+            def fill(name: str, directory: Path) -> None:
+                TreeReader(self.store, directory, self._config.user, indexes[name]).restore(snapshot.trees[name])
+                if name == HOME:
+                    moves = {
+                        tree.path: str(self.paths[each]) for each, tree in snapshot.trees.items() if each in self.paths
+                    }
+                    relocate_home(directory, moves, self._rules)
+
+            warnings = self._replace(paths, fill)
+            for index in indexes.values():
+                index.commit()
+        return warnings
+
+    def restore_archives(self, archives: Mapping[str, Sequence[str]]) -> list[FileWarning]:
+        """Replace directories with the tar archives of releases up to 0.2.0."""
+        return self._replace(
+            {name: self.paths[name] for name in archives},
+            lambda name, directory: unpack_archive(self._blobs, archives[name], directory, self._config.user),
+        )
+
+    def _replace(self, paths: Mapping[str, Path], fill: Callable[[str, Path], None]) -> list[FileWarning]:
+        with contextlib.ExitStack() as stack:
+            staged = {name: stack.enter_context(staging(path)) for name, path in paths.items()}
+            for name, directory in staged.items():
+                fill(name, directory)
+                self._config.user.give(directory)
+            warnings = self._remove(self._compare(paths.keys() - {GIT_STATE}))
+            for name, directory in reversed(staged.items()):
+                if name == WORK and self.worktree is not None:
+                    notes = self._config.worktrees.adopt(paths[name], directory, self._session.id, self.worktree)
+                    warnings += [FileWarning(FileWarningCode.GIT, note) for note in notes]
+                else:
+                    directory.rename(paths[name])
+        return warnings
+
+    # Removing
+
+    def evict(self, key: str, *, current: bool) -> bool:
+        """Remove this copy if the snapshot `key` can replace it, and return whether it was removed.
+
+        If the copy is the `current` one, its working directory must not have changed since. Agents write to their home
+        as they exit, so changes there are set aside.
+        """
+        snapshot = self.store.find(key)
+        if snapshot is None or not snapshot.trees.keys() >= self.paths.keys():
+            return False
+        closed = self._session.state is SessionState.CLOSED
+        if current and not closed and any(tree.dropped or tree.unreadable for tree in snapshot.trees.values()):
+            return False
+        copies = self._compare(self.paths, snapshot.trees, without_dropped=closed)
+        if current and WORK in copies and not (copies[WORK].is_complete() and self._may_evict_worktree()):
+            return False
+        self._remove(copies)
+        discard(self._config.temporary_directory(self._session.id))
+        return True
+
+    def _may_evict_worktree(self) -> bool:
+        """Outside `archived` mode, uncommitted work outlasts the session's snapshots, so it stays on disk."""
+        if self.worktree is None or self._rules.mode is HomeMode.ARCHIVED:
+            return True
+        return self._config.worktrees.is_committed(self.paths[WORK])
+
+    def _compare(
+        self, names: Collection[str], trees: Mapping[str, Tree] | None = None, *, without_dropped: bool = False
+    ) -> dict[str, SavedFiles]:
+        if WORK in names and self.worktree is not None and self.exists(WORK):
+            with contextlib.suppress(AgentError, OSError):  # captures what an interrupted attempt did in git
+                self._export_git_state()
+        copies = {}
+        for name, path in self._with_git_state(names).items():
+            rules, tree = self._tree_rules(name), (trees or {}).get(name)
+            if tree is not None and without_dropped:
+                rules = replace(rules, ignore=(*rules.ignore, *tree.dropped))
+            copies[name] = SavedFiles(self.store, path, rules, tree)
+        return copies
+
+    def _remove(self, copies: Mapping[str, SavedFiles]) -> list[FileWarning]:
+        """Remove the home last, because its lock covers all directories."""
+        warnings = []
+        for name, copy in reversed(list(copies.items())):
+            if name in self.paths:
+                sidecar(self.paths[name], "archive").unlink(missing_ok=True)
+            kept = copy.remove()
+            if kept is not None and name in self.paths:
+                message = f"the {DESCRIPTIONS[name]} had files that no snapshot contains; they are in {kept}"
+                log.info("session %s: %s", self._session.id, message)
+                warnings.append(FileWarning(FileWarningCode.SET_ASIDE, message))
+        return warnings
+
+    # Configuration
+
+    def _with_git_state(self, names: Collection[str]) -> dict[str, Path]:
+        paths = {name: path for name, path in self.paths.items() if name in names}
+        if WORK in paths and self.worktree is not None:
+            paths[GIT_STATE] = git_state_directory(paths[WORK])
+        return paths
+
+    def _export_git_state(self) -> None:
+        self._config.worktrees.export(self.paths[WORK], with_history=self._rules.mode is HomeMode.ARCHIVED)
+
+    def _tree_rules(self, name: str) -> TreeRules:
+        config = self._config
+        if name == HOME:
+            exclude = (*HOME_CACHES, *self._rules.exclude)
+            return TreeRules(limit=config.limit, setting="OAH_LIMITS__HOME_BYTES", exclude=exclude, uid=config.uid)
+        return TreeRules(
+            limit=config.work_limit,
+            setting="OAH_LIMITS__WORK_BYTES",
+            exclude=config.work_exclude if name == WORK else (),
+            ignore=() if self.worktree is None else (".git",),  # it points into this host's repository
+            uid=config.uid,
+        )
+
+
+def list_paths(trees: Mapping[str, Tree], select: Callable[[Tree], Sequence[str]]) -> tuple[str, ...]:
+    """Return the selected paths of all trees, with `~/` before those in the home."""
+    return tuple(f"~/{path}" if name == HOME else path for name, tree in trees.items() for path in select(tree))
+
+
+def _resolve_worktree(at: Path, worktree: Worktree | None) -> Worktree | None:
+    """Choose the worktree settings. An existing directory keeps its kind even if the profile has since changed."""
+    metadata = read_worktree_metadata(at)
+    if metadata is not None:
+        return Worktree(repo=metadata.repo) if worktree is None or metadata.made else worktree
+    return None if at.exists() else worktree

@@ -1,0 +1,1 @@
+"""The content-addressed snapshot format. `docs/explanation/homes.md` describes it."""

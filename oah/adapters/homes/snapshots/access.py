@@ -1,0 +1,102 @@
+"""Use snapshots without a worker: read a session's files, and copy them for a fork."""
+
+from __future__ import annotations
+
+import errno
+import posixpath
+import stat
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import IO
+
+from oah.adapters.homes.snapshots.format import WORK, Node, SnapshotDamaged, Tree
+from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.homes.workdir.archived import ArchivedDirectory
+from oah.adapters.homes.workdir.file_errors import file_error
+from oah.core.model.artifact import is_snapshot_key
+from oah.core.model.ids import SessionId
+from oah.core.model.session import Session
+from oah.core.model.session_file import FileEntry
+from oah.errors import Conflict
+from oah.ports.blobs import Blobs
+from oah.ports.workdir import ReadableDirectory
+
+
+@dataclass(frozen=True, slots=True)
+class BlobSnapshots:
+    """Implements `Snapshots`. `limit` is the maximum size of a file to read."""
+
+    blobs: Blobs
+    limit: int
+
+    def open(self, session: Session) -> ReadableDirectory | None:
+        """See ports.workdir.Snapshots."""
+        home = session.home
+        if home is None or home.unsaved:
+            return None
+        if home.snapshot is not None and is_snapshot_key(home.snapshot):
+            return _SnapshotDirectory(SnapshotStore(self.blobs, session.id), home.snapshot, self.limit)
+        return ArchivedDirectory(self.blobs, home.work, self.limit) if home.archive and home.work else None
+
+    def copy(self, key: str, source: SessionId, target: SessionId) -> tuple[str, str | None]:
+        """See ports.workdir.Snapshots."""
+        store = SnapshotStore(self.blobs, source)
+        with _translate_errors("snapshot_unavailable"):
+            _load_work(store, key)
+            return store.copy_to(SnapshotStore(self.blobs, target), key), store.load(key).session_ref
+
+    def discard(self, session_id: SessionId) -> None:
+        """See ports.workdir.Snapshots."""
+        store = SnapshotStore(self.blobs, session_id)
+        store.discard(map(posixpath.basename, store.keys))
+
+
+@dataclass(frozen=True, slots=True)
+class _SnapshotDirectory:
+    store: SnapshotStore
+    key: str
+    limit: int
+
+    def read(self, path: str, into: IO[bytes]) -> None:
+        with _translate_errors("files_unavailable"):
+            node = next((each for each in self._nodes() if each.path == path), None)
+            if node is None or not stat.S_ISREG(node.mode):
+                raise file_error(errno.ENOENT if node is None else errno.EISDIR, path)
+            if node.size > self.limit:
+                raise file_error(errno.EFBIG, path)
+            into.writelines(self.store.read_chunks(node.chunks))
+
+    def entries(self, path: str) -> Sequence[FileEntry]:
+        with _translate_errors("files_unavailable"):
+            nodes = {each.path: each for each in self._nodes() if path in (each.path, posixpath.dirname(each.path))}
+        directory = nodes.pop(path, None)
+        if path and (directory is None or not stat.S_ISDIR(directory.mode)):
+            raise file_error(errno.ENOENT if directory is None else errno.ENOTDIR, path)
+        return [_to_entry(node) for node in nodes.values()]
+
+    def _nodes(self) -> Iterator[Node]:
+        return map(Node.decode, self.store.read_manifest(_load_work(self.store, self.key)))
+
+
+def _load_work(store: SnapshotStore, key: str) -> Tree:
+    tree = store.load(key).trees.get(WORK)
+    if tree is None:
+        raise SnapshotDamaged("it does not include the working directory")
+    return tree
+
+
+def _to_entry(node: Node) -> FileEntry:
+    name = posixpath.basename(node.path)
+    if stat.S_ISREG(node.mode):
+        return FileEntry(name, "file", node.size)
+    return FileEntry(name, "directory" if stat.S_ISDIR(node.mode) else "symlink")
+
+
+@contextmanager
+def _translate_errors(code: str) -> Iterator[None]:
+    try:
+        yield
+    except SnapshotDamaged as error:
+        hint = "snapshots expire after OAH_RETENTION__SNAPSHOTS_DAYS, and all processes must use the same blob store"
+        raise Conflict(f"cannot read the session's snapshot: {error}", code=code, hint=hint) from error

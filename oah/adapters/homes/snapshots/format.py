@@ -1,0 +1,128 @@
+"""The records of a snapshot.
+
+A *chunk* is a piece of a file, identified by its SHA-256 hash. A *pack* is a compressed blob of chunks. A *tree*
+describes one directory with a *manifest* of one JSON line per entry, which is itself stored as chunks. A *snapshot* is
+a blob that names a session's trees. It is written last, so an interrupted save leaves only unreferenced packs.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from typing import NamedTuple
+
+CHUNK_BYTES = 512 * 1024
+HOME, WORK, GIT_STATE = "home", "work", "git"
+"""The names of a snapshot's trees."""
+_VERSION = 1
+
+
+class SnapshotDamaged(Exception):
+    """A blob of a snapshot is missing, or does not match its hash."""
+
+
+class Chunk(NamedTuple):
+    """A chunk's hash and its position in an uncompressed pack."""
+
+    digest: str
+    pack: str
+    offset: int
+    size: int
+
+    def encode(self) -> str:
+        """Return the reference that manifests hold."""
+        return f"{self.digest} {self.pack} {self.offset} {self.size}"
+
+    @classmethod
+    def decode(cls, reference: str) -> Chunk:
+        """Parse the result of `encode`."""
+        digest, pack, offset, size = reference.split()
+        return cls(digest, pack, int(offset), int(size))
+
+
+class Node(NamedTuple):
+    """A manifest entry. `chunks` holds a file's chunk references, and `target` is that of a symbolic link."""
+
+    path: str
+    mode: int
+    mtime_ns: int
+    chunks: list[str]
+    target: str
+
+    def encode(self) -> str:
+        """Return the manifest line, which is ASCII."""
+        return json.dumps(self)
+
+    @classmethod
+    def decode(cls, line: str) -> Node:
+        """Parse a manifest line."""
+        return cls(*json.loads(line))
+
+    @property
+    def size(self) -> int:
+        """A file's size in bytes."""
+        return sum(Chunk.decode(each).size for each in self.chunks)
+
+    @property
+    def packs(self) -> set[str]:
+        """The packs that hold a file's content."""
+        return {each.split()[1] for each in self.chunks}
+
+
+@dataclass(frozen=True, slots=True)
+class Tree:
+    """One saved directory.
+
+    Attributes:
+        path: Where the directory was.
+        manifest: The manifest's chunk references in order, each with the packs that it and its entries need.
+        excluded: Paths that the configuration leaves out.
+        dropped: Rebuildable directories that were left out to fit the size limit.
+        unreadable: Paths that the agents' user does not own or cannot read.
+    """
+
+    path: str
+    manifest: Mapping[str, list[str]]
+    excluded: list[str]
+    dropped: list[str]
+    unreadable: list[str]
+
+    @property
+    def packs(self) -> set[str]:
+        """The packs that a restore needs."""
+        return {pack for packs in self.manifest.values() for pack in packs}
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """A session's trees, the storage ID of the host that saved them, and the ID of the agent's conversation."""
+
+    trees: Mapping[str, Tree]
+    place: str
+    session_ref: str | None
+
+    @property
+    def packs(self) -> set[str]:
+        """The packs that a restore needs."""
+        return {pack for tree in self.trees.values() for pack in tree.packs}
+
+    def encode(self) -> bytes:
+        """Serialize as JSON."""
+        return json.dumps({"version": _VERSION, **asdict(self)}).encode()
+
+    @classmethod
+    def decode(cls, data: bytes) -> Snapshot:
+        """Parse the result of `encode`, ignoring added fields. Raises ValueError for a later format."""
+        document = json.loads(data)
+        if document["version"] != _VERSION:
+            raise ValueError(f"snapshot format {document['version']} needs a newer release of OAH")
+        trees = {name: Tree(*(tree[field] for field in Tree.__slots__)) for name, tree in document["trees"].items()}
+        return cls(trees, document["place"], document["session_ref"])
+
+
+def hash_chunk(data: bytes) -> str:
+    """Return the hash that identifies a chunk."""
+    return base64.b64encode(hashlib.sha256(data).digest()).decode()

@@ -1,0 +1,91 @@
+"""Remove a directory without losing the files that no snapshot contains."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from oah.adapters.homes.layout import discard, sidecar, trash_path
+from oah.adapters.homes.snapshots.format import Chunk, Node, Tree, hash_chunk
+from oah.adapters.homes.snapshots.index import NO_SIGNATURE, index_path, read_index, signature
+from oah.adapters.homes.snapshots.scan import Entry, TreeRules, TreeTooLarge, is_git_lock, read_chunks, walk
+from oah.adapters.homes.snapshots.store import SnapshotStore
+
+
+class SavedFiles:
+    """Compares a directory with the files that were last saved from it or restored to it.
+
+    `tree` stands in for an incomplete index. Methods raise OSError, SnapshotDamaged or Unavailable.
+    """
+
+    def __init__(self, store: SnapshotStore, directory: Path, rules: TreeRules, tree: Tree | None = None) -> None:
+        self._store, self._directory, self._rules = store, directory, rules
+        self._rows = {Node.decode(row[1]).path: row for row in read_index(index_path(directory))}
+        for line in () if tree is None else store.read_manifest(tree):
+            self._rows.setdefault(Node.decode(line).path, (NO_SIGNATURE, line))
+
+    def is_complete(self) -> bool:
+        """Return whether every file in the directory is saved or excluded."""
+        try:
+            return all(map(self._is_saved, self._walk(self._directory)))
+        except TreeTooLarge:
+            return False
+
+    def remove(self) -> Path | None:
+        """Remove the directory. If it had unsaved files, return where they are now."""
+        if not self._directory.is_dir():
+            return None
+        if self.is_complete():
+            index_path(self._directory).unlink(missing_ok=True)
+            discard(self._directory)
+            return None
+        parent = sidecar(self._directory, "kept")
+        parent.mkdir(mode=0o700, exist_ok=True)
+        kept = Path(tempfile.mkdtemp(prefix=time.strftime("%Y%m%dT%H%M%SZ-", time.gmtime()), dir=parent))
+        index_path(self._directory).unlink(missing_ok=True)
+        self._directory.rename(kept)
+        with contextlib.suppress(TreeTooLarge):
+            self._delete_saved_files(kept)
+        return kept
+
+    def _delete_saved_files(self, root: Path) -> None:
+        for entry in filter(self._is_saved, self._walk(root)):
+            with contextlib.suppress(OSError):
+                if not stat.S_ISDIR(entry.status.st_mode):
+                    os.unlink(entry.name, dir_fd=entry.parent)
+                elif entry.skipped:
+                    trash = trash_path(self._directory)
+                    os.rename(entry.name, trash, src_dir_fd=entry.parent)
+                    discard(trash)
+        for _, names, _, parent in os.fwalk(root, topdown=False):
+            for name in names:
+                with contextlib.suppress(OSError):
+                    os.rmdir(name, dir_fd=parent)
+
+    def _walk(self, root: Path) -> Iterator[Entry]:
+        return walk(root, names=self._rules.exclude, paths=self._rules.ignore)
+
+    def _is_saved(self, entry: Entry) -> bool:
+        if entry.skipped or is_git_lock(entry) or stat.S_ISDIR(entry.status.st_mode):
+            return not entry.denied
+        if entry.path not in self._rows:
+            return False
+        entry_signature, line = self._rows[entry.path]
+        node = Node.decode(line)
+        unchanged = entry_signature == signature(entry.path, entry.status)
+        return self._store.has_packs(node.packs) and (unchanged or _has_content(entry, node))
+
+
+def _has_content(entry: Entry, node: Node) -> bool:
+    try:
+        if stat.S_ISLNK(node.mode):
+            return os.readlink(entry.name, dir_fd=entry.parent) == node.target
+        digests = [Chunk.decode(each).digest for each in node.chunks]
+        return entry.status.st_size == node.size and list(map(hash_chunk, read_chunks(entry))) == digests
+    except OSError:
+        return False

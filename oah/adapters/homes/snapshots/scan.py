@@ -1,0 +1,126 @@
+"""Walk and read a directory that an agent may be changing. Descriptors ensure that no link is ever followed."""
+
+from __future__ import annotations
+
+import errno
+import fnmatch
+import os
+import re
+import stat
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from oah.adapters.homes.snapshots.format import CHUNK_BYTES
+
+_MAX_DEPTH = 64
+"""Each level costs a file descriptor and a stack frame."""
+_MAX_PATH_BYTES = 3500
+"""Leaves room for the directory's own path when it is restored."""
+_OPEN = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+_SAVED_TYPES = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
+
+
+class TreeTooLarge(Exception):
+    """A directory exceeds the size or depth limit."""
+
+
+class Entry(NamedTuple):
+    """A directory entry. The descriptor `parent` is valid until the walk advances.
+
+    `skipped` marks an excluded entry, and `denied` a directory that cannot be listed. Neither is descended into.
+    """
+
+    path: str
+    name: str
+    parent: int
+    status: os.stat_result
+    skipped: bool = False
+    denied: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TreeRules:
+    """How one directory is saved.
+
+    Attributes:
+        limit: Maximum size in bytes.
+        setting: The setting that raises the limit.
+        exclude: Glob patterns of names to leave out.
+        ignore: Paths that only have a meaning on this host.
+        uid: If set, only this user's files are read.
+    """
+
+    limit: int
+    setting: str
+    exclude: tuple[str, ...] = ()
+    ignore: tuple[str, ...] = ()
+    uid: int | None = None
+
+
+def walk(root: Path, *, names: Collection[str] = (), paths: Collection[str] = ()) -> Iterator[Entry]:
+    """Yield files, directories and links in a stable order, skipping `paths` and the glob patterns `names`.
+
+    A missing root is empty. Raises TreeTooLarge or OSError.
+    """
+    matches = re.compile("|".join(map(fnmatch.translate, names)) or "(?!)").match
+    try:
+        directory = os.open(root, _OPEN | os.O_DIRECTORY)
+    except FileNotFoundError:
+        return
+    try:
+        yield from _walk(directory, "", lambda path, name: path in paths or matches(name) is not None)
+    finally:
+        os.close(directory)
+
+
+def _walk(directory: int, prefix: str, skip: Callable[[str, str], bool]) -> Iterator[Entry]:
+    if prefix.count("/") > _MAX_DEPTH or len(os.fsencode(prefix)) > _MAX_PATH_BYTES:
+        raise TreeTooLarge(f"a path is deeper than {_MAX_DEPTH} directories or longer than {_MAX_PATH_BYTES} bytes")
+    for name in sorted(os.listdir(directory)):
+        try:
+            status = os.stat(name, dir_fd=directory, follow_symlinks=False)
+        except FileNotFoundError:
+            continue
+        path, kind = prefix + name, stat.S_IFMT(status.st_mode)
+        entry = Entry(path, name, directory, status, skip(path, name))
+        if kind == stat.S_IFDIR and not entry.skipped:
+            yield from _descend(entry, skip)
+        elif kind in _SAVED_TYPES:
+            yield entry
+
+
+def _descend(entry: Entry, skip: Callable[[str, str], bool]) -> Iterator[Entry]:
+    if not os.access(entry.name, os.R_OK | os.X_OK, dir_fd=entry.parent):
+        yield entry._replace(denied=True)
+        return
+    try:
+        directory = os.open(entry.name, _OPEN | os.O_DIRECTORY, dir_fd=entry.parent)
+    except (FileNotFoundError, NotADirectoryError):
+        return
+    try:
+        yield entry
+        yield from _walk(directory, f"{entry.path}/", skip)
+    finally:
+        os.close(directory)
+
+
+def read_chunks(entry: Entry) -> Iterator[bytes]:
+    """Yield a file's content, up to the size that it has when opened. Raises OSError."""
+    file = os.open(entry.name, _OPEN, dir_fd=entry.parent)
+    try:
+        status = os.fstat(file)
+        if not stat.S_ISREG(status.st_mode) or status.st_uid != entry.status.st_uid:
+            raise PermissionError(errno.EPERM, "the file was replaced", entry.path)
+        remaining = status.st_size
+        while remaining and (data := os.read(file, min(remaining, CHUNK_BYTES))):
+            remaining -= len(data)
+            yield data
+    finally:
+        os.close(file)
+
+
+def is_git_lock(entry: Entry) -> bool:
+    """Return whether the entry is a lock file inside a git directory."""
+    return entry.name.endswith(".lock") and "/.git/" in f"/{entry.path}" and stat.S_ISREG(entry.status.st_mode)

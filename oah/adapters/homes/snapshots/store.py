@@ -1,0 +1,142 @@
+"""Read, write, copy and collect the blobs of one session's snapshots. Sessions share no blobs."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+from oah.adapters.homes.snapshots.format import Chunk, Snapshot, SnapshotDamaged, Tree, hash_chunk
+from oah.core.model.artifact import blob_generation, home_archive_prefix, is_snapshot_key, snapshot_name
+from oah.core.policy.snapshots import find_expired_snapshots, find_garbage
+from oah.errors import OahError
+from oah.ports.blobs import Blobs
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+_CACHED_PACKS = 4
+_COPY_THREADS = 4
+
+
+class SnapshotStore:
+    """A session's blobs, for the duration of one operation. Methods raise SnapshotDamaged or Unavailable."""
+
+    def __init__(self, blobs: Blobs, session_id: str) -> None:
+        self._blobs = blobs
+        self._prefix = home_archive_prefix(session_id)
+        self._keys: set[str] | None = None
+
+    @property
+    def keys(self) -> set[str]:
+        """The session's blob keys when they were first listed."""
+        if self._keys is None:
+            self._keys = set(self._blobs.keys(self._prefix))
+        return self._keys
+
+    def has_packs(self, packs: Iterable[str]) -> bool:
+        """Return whether all the packs exist."""
+        return all(self._prefix + pack in self.keys for pack in packs)
+
+    def newest_first(self) -> list[str]:
+        """Return the keys of the session's snapshots."""
+        return sorted(filter(is_snapshot_key, self.keys), reverse=True)
+
+    def last_generation(self) -> int:
+        """Return the highest generation in the store, which exceeds SQL's after a crash or a database restore."""
+        return max(map(blob_generation, self.keys), default=0)
+
+    def load(self, key: str) -> Snapshot:
+        """Read a snapshot whose packs all exist."""
+        snapshot = Snapshot.decode(self._read(key))
+        if not self.has_packs(snapshot.packs):
+            raise SnapshotDamaged(f"a pack of {key} is missing")
+        return snapshot
+
+    def find(self, key: str | None) -> Snapshot | None:
+        """Return a complete snapshot, or None if there is none under this key."""
+        with contextlib.suppress(SnapshotDamaged):
+            return self.load(key) if key is not None and key in self.keys else None
+        return None
+
+    def commit(self, snapshot: Snapshot, generation: int) -> str:
+        """Store a snapshot after its packs, and return its key."""
+        data = snapshot.encode()
+        name = snapshot_name(generation, time.time(), data)
+        self.write(name, data)
+        return self._prefix + name
+
+    def write(self, name: str, data: bytes) -> None:
+        """Compress and store a blob."""
+        self._blobs.put(self._prefix + name, zstd.compress(data, options={zstd.CompressionParameter.checksum_flag: 1}))
+
+    def discard(self, names: Iterable[str]) -> None:
+        """Delete the blobs of a failed operation. Any that remain are collected later."""
+        with contextlib.suppress(OahError):
+            for name in names:
+                self._blobs.delete(self._prefix + name)
+
+    def read_pack(self, name: str) -> bytes:
+        """Return an uncompressed pack."""
+        return self._read(self._prefix + name)
+
+    def read_chunks(self, references: Iterable[str]) -> Iterator[bytes]:
+        """Yield verified chunks in order."""
+        read_pack = functools.lru_cache(_CACHED_PACKS)(self.read_pack)
+        for chunk in map(Chunk.decode, references):
+            yield extract_chunk(read_pack(chunk.pack), chunk)
+
+    def read_manifest(self, tree: Tree) -> Iterator[str]:
+        """Yield a tree's manifest lines, each directory before its entries."""
+        for part in self.read_chunks(tree.manifest):
+            yield from part.decode().splitlines()
+
+    def copy_to(self, other: SnapshotStore, key: str) -> str:
+        """Copy a snapshot to another session and return its key there."""
+
+        def copy(name: str) -> None:
+            self._blobs.put(other._prefix + name, self._fetch(self._prefix + name))
+
+        packs, name = self.load(key).packs, key.removeprefix(self._prefix)
+        with ThreadPoolExecutor(_COPY_THREADS) as pool:
+            list(pool.map(copy, packs))
+        copy(name)
+        return other._prefix + name
+
+    def collect(self, settled: str, window: timedelta) -> None:
+        """Delete expired snapshots, and then the packs that only they needed. `settled` is the one that SQL names."""
+        expired = find_expired_snapshots(self.keys, settled, now=time.time(), window=window)
+        if not expired:
+            return
+        referenced: set[str] = set()
+        for key in set(self.newest_first()).difference(expired):
+            # If one is unreadable, this raises before anything is deleted: a newer owner may have collected it.
+            referenced.update(self._prefix + pack for pack in Snapshot.decode(self._read(key)).packs)
+        for key in (*expired, *find_garbage(self.keys, referenced, settled)):
+            self._blobs.delete(key)
+
+    def _fetch(self, key: str) -> bytes:
+        data = self._blobs.get(key)
+        if not data:
+            raise SnapshotDamaged(f"blob {key} is missing")
+        return data
+
+    def _read(self, key: str) -> bytes:
+        try:
+            return zstd.decompress(self._fetch(key))
+        except zstd.ZstdError as error:
+            raise SnapshotDamaged(f"blob {key} is damaged: {error}") from error
+
+
+def extract_chunk(pack: bytes, chunk: Chunk) -> bytes:
+    """Return a chunk of an uncompressed pack. Raises SnapshotDamaged."""
+    data = pack[chunk.offset : chunk.offset + chunk.size]
+    if hash_chunk(data) != chunk.digest:
+        raise SnapshotDamaged(f"a chunk of {chunk.pack} does not match its hash")
+    return data

@@ -1,0 +1,50 @@
+"""Report open sessions that have lost files, or whose snapshots are incomplete."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import TYPE_CHECKING
+
+from oah.cli.doctor.findings import Finding, ok, warn
+from oah.core.model.home import FileWarningCode
+from oah.core.model.session import SessionState
+
+if TYPE_CHECKING:
+    from oah.client import Client
+    from oah.ports.store.protocol import Store
+
+_MAX_SESSIONS = 500
+_MAX_LISTED = 5
+_PROBLEMS = {
+    FileWarningCode.HELD: "are held because their files are missing",
+    FileWarningCode.NOT_SAVED: "have files that exist only on one host",
+    FileWarningCode.OMITTED: "have paths that their snapshots leave out",
+    FileWarningCode.LOST: "have continued without their files",
+    FileWarningCode.OUTDATED: "have continued from other files than their last run left",
+}
+
+
+def examine_files(client: Client) -> Iterator[Finding]:
+    """Check the sessions through the API."""
+    sessions = client.sessions(state="open", file_warnings=True, limit=_MAX_SESSIONS)
+    return _check({each["id"]: [warning["code"] for warning in each.get("file_warnings", ())] for each in sessions})
+
+
+def examine_stored_files(store: Store) -> Iterator[Finding]:
+    """Check the sessions in the database."""
+    page = store.sessions.list_sessions(None, state=SessionState.OPEN, file_warnings=True, limit=_MAX_SESSIONS)
+    return _check({each.id: [warning.code for warning in each.home.warnings] for each in page.items if each.home})
+
+
+def _check(codes: Mapping[str, Collection[str]]) -> Iterator[Finding]:
+    """Yield a finding per problem, given the warning codes of each session."""
+    findings = [
+        warn(
+            str(code),
+            f"{len(sessions)} session(s) {problem}: {', '.join(sessions[:_MAX_LISTED])}",
+            "oah session show SESSION prints the cause under 'file_warnings'",
+        )
+        for code, problem in _PROBLEMS.items()
+        if (sessions := [session for session in codes if code in codes[session]])
+    ]
+    yield from findings or [ok("files", "no open session has missing or unsaved files")]

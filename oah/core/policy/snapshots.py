@@ -1,0 +1,73 @@
+"""Decide which directories a snapshot leaves out, which blobs are garbage, and when a disk needs space."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Collection, Iterable, Mapping
+from datetime import timedelta
+
+from oah.core.model.artifact import blob_generation, is_snapshot_key, snapshot_timestamp
+from oah.core.policy.pressure import Usage
+
+HOME_CACHES = (".cache", ".npm", ".bun", "node_modules", "Cache", "*.json.lock")
+"""Names that are always left out of a home. Agents keep their own downloads and locks there."""
+_REBUILDABLE_NAMES = frozenset(
+    {"node_modules", ".venv", "__pycache__", ".tox", ".nox", ".next", ".nuxt", ".turbo", ".terraform", ".cache"}
+)
+_REBUILDABLE_PATHS = frozenset({
+    "target", "build", "dist", "venv", "logs", "tmp", "go/pkg", "go/bin", ".cargo/registry", ".cargo/git", ".rustup",
+    ".m2/repository", ".gradle/caches", ".gradle/wrapper", ".nuget/packages", ".nvm", ".pyenv", ".local/lib",
+    ".local/share/pnpm", ".local/share/uv",
+})  # fmt: skip
+_REBUILDABLE_MARKERS = ("CACHEDIR.TAG", "pyvenv.cfg")
+_EVICTION_MARGIN = 0.2
+_AMPLE_DISK_BYTES = 10 * 1024**3
+_COLLECTION_SHARE = 8
+
+
+def rebuildable_directory(path: str, *, is_directory: bool) -> str | None:
+    """Return the directory that this entry identifies as build output or installed packages, if any."""
+    parent, _, name = path.rpartition("/")
+    if is_directory:
+        known = name in _REBUILDABLE_NAMES or path in _REBUILDABLE_PATHS
+        return path if known and "/.git/" not in f"/{path}" else None
+    return parent if parent and name in _REBUILDABLE_MARKERS else None
+
+
+def choose_omissions(rebuildable: Mapping[str, int], *, excess: int) -> list[str] | None:
+    """Choose directories, largest first, that free `excess` bytes. Return None if all of them are not enough."""
+    chosen: list[str] = []
+    for path in sorted(rebuildable, key=lambda each: (-rebuildable[each], each)):
+        if excess > 0 and not any(path.startswith(f"{parent}/") for parent in chosen):
+            chosen.append(path)
+            excess -= rebuildable[path]
+    return chosen if excess <= 0 else None
+
+
+def find_expired_snapshots(keys: Iterable[str], settled: str, *, now: float, window: timedelta) -> list[str]:
+    """Return the snapshots before `settled` that were replaced more than `window` ago.
+
+    A collection reads every remaining snapshot, so none is returned until a fair share has expired.
+    """
+    history = sorted(key for key in keys if is_snapshot_key(key) and key <= settled)
+    cutoff = now - window.total_seconds()
+    expired = [key for key, successor in itertools.pairwise(history) if snapshot_timestamp(successor) <= cutoff]
+    return expired if len(expired) * _COLLECTION_SHARE >= len(history) else []
+
+
+def find_garbage(keys: Iterable[str], referenced: Collection[str], settled: str) -> list[str]:
+    """Return the packs and old archives that no snapshot needs.
+
+    A save in progress uses only the packs of a settled snapshot and packs of a later generation, so those stay.
+    """
+    newest = blob_generation(settled)
+    return [
+        key for key in keys if not is_snapshot_key(key) and key not in referenced and blob_generation(key) <= newest
+    ]
+
+
+def needs_disk_space(usage: Usage, *, pressure: float) -> bool:
+    """Return whether to evict directories. `pressure` is the disk usage at which runs stop, or 0 if they never do."""
+    used, stop = usage.disk or 0, pressure or 1
+    ample = (usage.disk_free or 0) >= _AMPLE_DISK_BYTES
+    return used >= stop * (1 - _EVICTION_MARGIN / (4 if ample else 1))

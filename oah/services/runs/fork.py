@@ -1,0 +1,88 @@
+"""Create a session from another session's snapshot."""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import dataclass, replace
+
+from oah.core.model.artifact import blob_generation
+from oah.core.model.home import EMPTY_SNAPSHOT, SessionHome
+from oah.core.model.ids import RunId, SessionId
+from oah.core.model.session import Session
+from oah.errors import Conflict, InDoubt, NotFound, OahError
+from oah.ports.clock import Ids
+from oah.ports.store.protocol import RunStore, SessionStore
+from oah.ports.workdir import Snapshots
+from oah.services.runs.sessions import save
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ForkSession:
+    """A fork gets its own copy of the snapshot, so it outlives its source."""
+
+    sessions: SessionStore
+    runs: RunStore
+    snapshots: Snapshots
+    ids: Ids
+
+    def __call__(self, source: Session, run_id: RunId | None, key: str | None) -> tuple[Session, bool]:
+        """Fork after a run, by default the latest. Return the fork and whether the idempotency `key` was used before.
+
+        Raises NotFound, or Conflict `fork_unsupported`, `run_not_finished` or `snapshot_unavailable`.
+        """
+        if source.cwd is not None:
+            raise Conflict(
+                f"session {source.id} works in {source.cwd}, which OAH does not own and cannot copy",
+                code="fork_unsupported",
+                hint="create sessions that you want to fork with a worktree, or without a cwd",
+            )
+        snapshot = self._choose_snapshot(source, run_id)
+        fork = replace(source, id=SessionId(self.ids.new("ses")), parent_run_id=None)
+        try:
+            stored = save(self.sessions, self._copy_files(source, fork, snapshot), key, {"fork": [source.id, run_id]})
+        except OahError as error:
+            if not isinstance(error, InDoubt):
+                self._discard(fork)
+            raise
+        if stored.id != fork.id:
+            self._discard(fork)
+        return stored, stored.id != fork.id
+
+    def _choose_snapshot(self, source: Session, run_id: RunId | None) -> str:
+        run = None if run_id is None else self.runs.get_run(run_id, source.workspace_id)
+        if run is not None and run.session_id != source.id:
+            raise NotFound(f"run {run_id} does not belong to session {source.id}")
+        if run is not None and not run.status.terminal:
+            raise Conflict(f"run {run_id} has not finished", code="run_not_finished", hint="wait for it or cancel it")
+        if source.home is None:
+            return EMPTY_SNAPSHOT
+        snapshot = run.report.snapshot if run is not None else None if source.home.unsaved else source.home.snapshot
+        if snapshot is None:
+            raise Conflict(
+                f"{f'run {run_id}' if run else 'the latest run'} of session {source.id} has left no snapshot",
+                code="snapshot_unavailable",
+                hint="check the run's file_warnings, and choose another run or finish a new one",
+            )
+        return snapshot
+
+    def _copy_files(self, source: Session, fork: Session, snapshot: str) -> Session:
+        if source.home is None:
+            return fork
+        session_ref = None
+        if snapshot != EMPTY_SNAPSHOT:
+            snapshot, session_ref = self.snapshots.copy(snapshot, source.id, fork.id)
+        home = SessionHome(
+            mode=source.home.mode,
+            host="",
+            place="",
+            cwd="",
+            snapshot=snapshot,
+            generation=blob_generation(snapshot),
+            bound=False,
+            forked_from=source.id,
+        )
+        return replace(fork, home=home, session_ref=session_ref)
+
+    def _discard(self, fork: Session) -> None:
+        with contextlib.suppress(OahError):
+            self.snapshots.discard(fork.id)

@@ -1,0 +1,98 @@
+"""Prepare a session's directories before an attempt, and save them after it."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+
+from oah.core.model.home import FileWarning, FileWarningCode, SessionHome, carry_warnings
+from oah.errors import AgentError, OahError
+from oah.ports.agent import AgentKind
+from oah.ports.homes import FILES_MISSING, PreparedHome
+from oah.ports.store.types import Settlement
+from oah.worker.context import WorkerContext
+from oah.worker.state.assignments import Assignment
+
+log = logging.getLogger(__name__)
+
+
+class AttemptFiles:
+    """Called from slot threads, under the session's lease."""
+
+    def __init__(self, context: WorkerContext) -> None:
+        self._context = context
+
+    def prepare(self, assignment: Assignment) -> PreparedHome | None:
+        """Return the directories for a new agent, or None if its profile has no files.
+
+        Raises the errors of `Homes.prepare`, or Unavailable. After `files_missing`, the session is held.
+        """
+        context, session = self._context, assignment.started.session
+        if assignment.place is not None:  # The agent is relaunched between two turns of one attempt.
+            return replace(assignment.place, lost=None, omitted=(), forked=False)
+        rules = context.home_rules(session.lane.profile)
+        if rules is None:
+            return None
+        context.free_disk_space()
+        try:
+            place = assignment.place = context.homes.prepare(session, rules)
+        except AgentError as error:
+            if error.code == FILES_MISSING and session.home is not None:
+                self._hold(assignment, session.home, error.message)
+            raise
+        if place.warnings:  # Recorded now, because a later attempt on this host could not tell.
+            context.store.conversations.record_files(assignment.fence, place.state, place.warnings)
+        return place
+
+    def reuse(self, assignment: Assignment, place: PreparedHome) -> PreparedHome:
+        """Return a warm agent's directories, with the state that the last run has settled."""
+        home = assignment.started.session.home
+        state = home if home is not None and home.place == place.state.place else place.state
+        state = replace(state, bound=True, preferred=True, warnings=carry_warnings(home))
+        assignment.place = replace(place, state=state, lost=None, omitted=(), forked=False, warnings=())
+        return assignment.place
+
+    def finish(self, assignment: Assignment, settlement: Settlement) -> Settlement:
+        """Take a snapshot, and add it and the attempt's warnings to the outcome."""
+        place, outcome = assignment.place, settlement.outcome
+        if place is None:
+            return settlement
+        report = replace(outcome.report, file_warnings=place.warnings)
+        if outcome.agent == AgentKind.FRESH and any(each.is_loss for each in place.warnings):
+            outcome = replace(outcome, agent_reason=outcome.agent_reason or "home_lost")
+        if (home := self._save(assignment, place, outcome.session_ref)) is not None:
+            warnings = (*place.warnings, *_added_warnings(place, home))
+            report = replace(report, snapshot=None if home.unsaved else home.snapshot, file_warnings=warnings)
+            changed = home != assignment.started.session.home
+            outcome = replace(outcome, home_mode=str(home.mode), home=home if changed else None)
+        return replace(settlement, outcome=replace(outcome, report=report))
+
+    def save_interrupted(self, assignment: Assignment) -> None:
+        """Save the work of an attempt whose run another worker will continue."""
+        place, agent = assignment.place, assignment.agent
+        session_ref = None if agent is None else agent.resume_info.session_ref
+        if place is None or (home := self._save(assignment, place, session_ref)) is None:
+            return
+        try:
+            self._context.store.conversations.record_files(assignment.fence, home, _added_warnings(place, home))
+        except OahError as error:
+            log.warning("run %s: cannot record the interrupted turn's snapshot: %s", assignment.fence.run_id, error)
+
+    def _save(self, assignment: Assignment, place: PreparedHome, session_ref: str | None) -> SessionHome | None:
+        session = assignment.started.session
+        rules = self._context.home_rules(session.lane.profile)
+        if rules is None or not assignment.launched:
+            return None
+        return self._context.homes.save(place, replace(session, session_ref=session_ref or session.session_ref), rules)
+
+    def _hold(self, assignment: Assignment, home: SessionHome, problem: str) -> None:
+        advice = (
+            f"bring back the host or the blobs if you can, then run: oah session resume {assignment.fence.session_id}"
+        )
+        warnings = (FileWarning(FileWarningCode.HELD, f"{problem}; {advice}"),)
+        held = replace(home, bound=True, warnings=carry_warnings(home, warnings))
+        self._context.store.conversations.record_files(assignment.fence, held, warnings, pause=True)
+
+
+def _added_warnings(place: PreparedHome, saved: SessionHome) -> tuple[FileWarning, ...]:
+    return tuple(each for each in saved.warnings if each not in place.state.warnings)

@@ -1,0 +1,296 @@
+"""A session's files follow it from host to host, or a warning says that they did not."""
+
+import io
+import os
+import shutil
+import stat
+import tarfile
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.homes.cleanup import DirectoryCleanup
+from oah.adapters.homes.snapshots import writer
+from oah.adapters.homes.snapshots.access import BlobSnapshots
+from oah.adapters.homes.snapshots.format import Chunk, Node, Snapshot, Tree, hash_chunk
+from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.core.model.home import HomeMode, SessionHome
+from oah.core.model.session import SessionState
+from oah.core.policy.pressure import Usage
+from oah.core.policy.snapshots import needs_disk_space
+from oah.errors import AgentError, Conflict, NotFound
+from tests.support.moving_session import MovingSession, shell
+
+
+@pytest.fixture
+def moving(tmp_path):
+    return MovingSession(tmp_path)
+
+
+def fill(path, size=100_000):
+    return f"mkdir -p $(dirname {path}); head -c {size} /dev/urandom > {path}"
+
+
+def tar_of(entries, mode="w"):
+    """Build an archive as earlier releases did. A `Path` stands for a link."""
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode=mode) as tar:
+        for name, content in entries.items():
+            info = tarfile.TarInfo(name)
+            if isinstance(content, Path):
+                info.type, info.linkname, content = tarfile.SYMTYPE, str(content), b""
+            info.size = len(content)
+            tar.addfile(info, io.BytesIO(content))
+    return buffer.getvalue()
+
+
+def store_archives(moving, home, work=None):
+    archive, parts = "homes/ses_1/00000001-aa.tar", ("homes/ses_1/00000001-bb.work",) if work else ()
+    moving.blobs.put(archive, tar_of(home))
+    for key in parts:
+        moving.blobs.put(key, tar_of(work, "w:gz"))
+    moving.settle(
+        SessionHome(mode=HomeMode.ARCHIVED, host="old", place="p", cwd="/w", archive=archive, work=parts, generation=1)
+    )
+
+
+def test_names_modes_times_and_links_are_restored(moving, monkeypatch):
+    monkeypatch.setattr(writer, "PACK_BYTES", 600_000)
+    listing = "find . ~ -mindepth 1 ! -type p -printf '%P:%m:%y:%l\\n' -type f -printf '%T@\\n' | sort; cksum big copy"
+    create = f"""mkdir logs node_modules .git sealed
+        touch Cargo.lock ~/Cargo.lock 'ä b' "$(printf '\\377\\nx')" run sealed/f
+        chmod 555 run sealed; ln -s /bin/sh python; mkfifo pipe; {fill("big", 2_500_000)}; ln big copy"""
+    before = moving.run("a", f"{create}; {listing}")
+    assert (moving.run("b", listing), moving.warnings) == (before, [])
+    assert moving.stored_bytes < 2_600_000
+
+
+def test_stale_copy_is_replaced_even_by_an_empty_directory(moving):
+    moving.run("a", "echo x > file")
+    moving.run("b", "rm file")
+    assert (moving.run("a", "ls -A"), moving.warnings) == ([], [])
+
+
+def test_only_new_content_is_stored(moving):
+    moving.run("a", f"{fill('pack')}; echo one > file")
+    first = moving.stored_bytes
+    moving.run("a", "true")
+    assert moving.stored_bytes == first
+    moving.run("a", "touch pack; echo two > file")
+    assert moving.run("b", "mv pack renamed; cat file") == ["two"]
+    assert moving.stored_bytes - first < 2_000
+
+
+def test_edit_that_keeps_size_and_modification_time_is_saved(moving):
+    moving.run("a", "echo one > file; touch -d 2020-01-01 file")
+    moving.run("b", "true")
+    moving.run("b", "echo two > file; touch -d 2020-01-01 file")
+    assert moving.run("c", "cat file") == ["two"]
+
+
+def test_local_session_without_files_stores_nothing(moving):
+    moving.rules = replace(moving.rules, mode=HomeMode.LOCAL)
+    moving.run("a", "true")
+    fork = moving.fork()
+    assert (fork.run("b", "ls -A"), fork.warnings, moving.stored_bytes) == ([], [], 0)
+
+
+def test_links_are_not_followed_and_files_of_other_users_are_not_read(moving, tmp_path):
+    shell(tmp_path, fill("outside/secret"))
+    moving.run("a", f"ln -s {tmp_path}/outside dir; ln -s {tmp_path}/outside/secret file")
+    moving.start("a", fill("foreign"))
+    moving.settle(moving.save("a", uid=os.getuid() + 1))
+    assert moving.stored_bytes < 5_000 and moving.warnings == ["files_omitted"]
+
+
+def test_rebuildable_directories_give_way_to_source_and_conversation(moving):
+    moving.options = {"limit": 50_000, "work_limit": 50_000}
+    caches = "; ".join((fill("~/go/pkg/mod/m"), fill("target/t"), fill("node_modules/small", 9), fill("~/.cache/c")))
+    moving.run("a", f"echo talk > ~/conversation; echo code > source; {caches}")
+    assert moving.warnings == ["files_omitted"] and not moving.evict("a")
+    assert moving.run("b", "cat ~/conversation source; ls") == ["talk", "code", "node_modules", "source"]
+    assert (moving.place.omitted, moving.warnings) == (("~/go/pkg", "target", "~/.cache"), ["files_not_restored"])
+
+
+def test_only_copy_of_an_oversized_directory_survives_a_visit_to_another_host(moving):
+    moving.options = {"work_limit": 50_000}
+    moving.run("a", "echo 1 > notes; echo same > saved")
+    moving.run("a", "echo 2 >> notes; seq 20000 > large; echo talk > ~/conversation")
+    assert moving.run("a", "cat notes") == ["1", "2"]
+    assert moving.warnings == ["files_not_saved"] and moving.session.home.pinned_location and not moving.evict("a")
+    with pytest.raises(Conflict, match="no snapshot"):
+        moving.fork()
+    assert (moving.run("b", "cat notes ~/conversation"), moving.warnings) == (["1", "talk"], ["files_outdated"])
+    moving.run("a", "true")
+    assert moving.warnings == ["files_outdated", "files_set_aside"]
+    assert moving.set_aside("a").keys() == {"notes", "large"} and moving.set_aside("a")["notes"] == "1\n2\n"
+
+
+def test_shared_working_directory_is_neither_rolled_back_nor_evicted(moving, tmp_path):
+    moving.options = {"work": tmp_path / "shared", "work_exclude": ("ex*",)}
+    moving.run("a", "touch kept excluded")
+    moving.run("b", "true")
+    assert moving.evict("a")
+    assert moving.run("b", "ls") == ["excluded", "kept"]
+    assert moving.run("c", "ls", work=tmp_path / "own") == ["kept"]
+
+
+def test_directory_named_by_the_user_is_neither_saved_nor_forked(moving, tmp_path):
+    moving.session = replace(moving.session, cwd=str(tmp_path / "project"))
+    moving.run("a", f"{fill('file')}; {fill('.git/index.lock')}")
+    assert moving.stored_bytes < 5_000 and moving.evict("a")
+    assert moving.run("a", "ls file .git/*") == [".git/index.lock", "file"]
+    with pytest.raises(Conflict, match="does not own"):
+        moving.fork()
+
+
+def test_changing_the_blob_store_keeps_the_files(moving, tmp_path):
+    moving.run("a", "echo x > file")
+    moving.blobs = DirectoryBlobs(tmp_path / "new-store")
+    assert not moving.evict("a")
+    moving.run("a", "true")
+    assert (moving.run("b", "cat file"), moving.warnings) == (["x"], [])
+
+
+@pytest.mark.parametrize("damage", ["deleted", "truncated", "replaced"])
+def test_damaged_snapshot_falls_back_to_the_newest_complete_one(moving, damage):
+    moving.run("a", "echo good > file")
+    moving.run("a", fill("file"))
+    pack = max(moving.blobs.keys("homes/"), key=moving.blobs.size)
+    moving.blobs.put(pack, moving.blobs.get(pack)[:500])
+    if damage == "deleted":
+        moving.blobs.delete(pack)
+    if damage == "replaced":
+        SnapshotStore(moving.blobs, "ses_1").write(Path(pack).name, bytes(100_000))
+    with pytest.raises(AgentError) as held:
+        moving.run("b", "true", hold=True)
+    assert held.value.code == "files_missing"
+    assert (moving.run("b", "cat file"), moving.warnings) == (["good"], ["files_outdated"])
+
+
+@pytest.mark.parametrize("path", ["../escaped", "link/escaped"])
+def test_manifest_cannot_write_outside_the_directory(moving, tmp_path, path):
+    nodes = (Node("link", stat.S_IFLNK, 0, [], str(tmp_path)), Node(path, stat.S_IFREG, 0, [], ""))
+    store, manifest = SnapshotStore(moving.blobs, "ses_1"), "\n".join(map(Node.encode, nodes)).encode()
+    store.write("p1-a", manifest)
+    tree = Tree("/w", {Chunk(hash_chunk(manifest), "p1-a", 0, len(manifest)).encode(): ["p1-a"]}, [], [], [])
+    key = store.commit(Snapshot({"work": tree}, "p", None), 1)
+    moving.settle(SessionHome(mode=HomeMode.ARCHIVED, host="h", place="p", cwd="/w", snapshot=key))
+    assert (moving.run("a", "ls"), list(tmp_path.rglob("escaped"))) == ([], [])
+
+
+@pytest.mark.parametrize(("days", "content", "warnings"), [(7, "0", []), (0, "4", ["files_outdated"])])
+@pytest.mark.parametrize("host", ["a", "b"])
+def test_restored_database_finds_its_snapshot_or_the_newest(moving, host, days, content, warnings):
+    moving.options = {"history": timedelta(days=days)}
+    moving.run("a", "echo 0 > file")
+    backup = moving.session
+    for number in range(1, 5):
+        moving.run("a", f"echo {number} > file")
+    moving.session = backup
+    assert (moving.run(host, "cat file"), moving.warnings) == ([content], warnings)
+
+
+def test_collection_frees_replaced_content(moving):
+    for _ in range(6):
+        moving.run("a", fill("file"), history=timedelta(0))
+    assert moving.stored_bytes < 210_000
+
+
+def test_stale_owner_does_not_collect_a_save_in_progress(moving, monkeypatch):
+    for number in range(3):
+        moving.run("a", f"echo {number} > file")
+    moving.start("a", "echo stale > file")
+    stale, commit = moving.place, SnapshotStore.commit
+
+    def collect_then_commit(*arguments):
+        monkeypatch.undo()
+        moving.homes("a", history=timedelta(0)).save(stale, moving.session, moving.rules)
+        return commit(*arguments)
+
+    monkeypatch.setattr(SnapshotStore, "commit", collect_then_commit)
+    moving.run("b", "echo new > other")
+    assert (moving.run("c", "cat file other"), moving.warnings) == (["2", "new"], [])
+
+
+@pytest.mark.parametrize("mode", [HomeMode.LOCAL, HomeMode.ARCHIVED])
+def test_eviction_waits_for_a_current_snapshot(moving, mode):
+    moving.rules = replace(moving.rules, mode=mode)
+    moving.run("a", "echo saved > file")
+    shell(moving.place.cwd, "echo later > upload")
+    assert not moving.evict("a")
+    moving.run("a", "true")
+    assert not moving.homes("a").evict(moving.session, moving.rules, is_idle=lambda: False)
+    assert moving.evict("a") and not os.path.exists(moving.place.cwd)
+    assert (moving.run("a", "cat file upload"), moving.warnings) == (["saved", "later"], [])
+
+
+def test_closed_session_is_evicted_with_its_rebuildable_directories_and_cleaned_up(moving, tmp_path):
+    moving.run("a", fill("target/t"), work_limit=50_000)
+    shell(moving.place.home, "echo bye > written-on-exit")
+    moving.session = replace(moving.session, state=SessionState.CLOSED)
+    assert moving.evict("a") and moving.set_aside("a") == {"written-on-exit": "bye\n"}
+    cleanup = DirectoryCleanup(tmp_path / "a" / "homes", tmp_path / "a" / "work")
+    cleanup.remove(cleanup.next_batch(1)[0].session_id)
+    cleanup.empty_trash()
+    assert list((tmp_path / "a").rglob("*ses_1*")) == []
+
+
+@pytest.mark.parametrize(
+    ("used", "free_gib", "expected"), [(0.7, 1, False), (0.8, 4, True), (0.85, 90, False), (0.92, 90, True)]
+)
+def test_eviction_starts_before_pressure(used, free_gib, expected):
+    assert needs_disk_space(Usage(disk=used, disk_free=free_gib << 30), pressure=0.95) is expected
+
+
+@pytest.mark.parametrize("host", ["a", "b"])
+def test_stale_git_locks_are_removed(moving, host):
+    moving.run("a", "git init -q app; cd app; touch yarn.lock .git/index.lock .git/HEAD.lock")
+    assert moving.run(host, "cd app; git add -A; git commit -qm one; git ls-files") == ["yarn.lock"]
+
+
+def test_fork_is_relocated_and_outlives_its_source(moving, tmp_path):
+    moving.rules = replace(moving.rules, same_cwd=True, relocate=("config", "projects/*"), rebuilt=("*.sqlite",))
+    project = "~/projects/$(printf %s $PWD | tr -c A-Za-z0-9 -)"
+    moving.run("a", f"pwd > ~/config; mkdir -p {project}; echo talk > {project}/log; touch ~/state.sqlite")
+    fork = moving.fork()
+    shutil.rmtree(tmp_path / "blobs" / "homes" / "ses_1")
+    assert fork.run("b", f"cat ~/config {project}/log; ls ~") == [fork.place.cwd, "talk", "config", "projects"]
+    assert (fork.place.forked, fork.place.lost, fork.warnings) == (True, None, [])
+
+
+def test_files_are_read_from_a_snapshot(moving):
+    moving.run("a", "mkdir src; echo code > src/app; ln -s app src/link")
+    directory, content = BlobSnapshots(moving.blobs, 100).open(moving.session), io.BytesIO()
+    directory.read("src/app", content)
+    assert content.getvalue() == b"code\n"
+    assert [(each.name, each.size) for each in directory.entries("src")] == [("app", 5), ("link", None)]
+    with pytest.raises(NotFound):
+        directory.entries("missing")
+    with pytest.raises(Conflict):
+        directory.read("src/link", content)
+
+
+def test_tar_archives_are_restored_and_stay_until_a_snapshot_succeeds(moving):
+    store_archives(moving, {"conversation": b"talk "}, {"src/app": b"code"})
+    assert moving.run("a", f"cat ~/conversation src/app; {fill('large')}", work_limit=50_000) == ["talk", "code"]
+    assert (moving.run("b", "cat ~/conversation src/app"), moving.warnings) == (["talk", "code"], ["files_outdated"])
+    assert moving.run("c", "cat ~/conversation src/app") == ["talk", "code"]
+
+
+def test_directory_that_the_first_release_never_archived_is_set_aside(moving):
+    moving.start("a", "echo W > w")
+    store_archives(moving, {"conversation": b"talk"})
+    assert (moving.run("b", "cat ~/conversation; ls"), moving.warnings) == (["talk"], ["files_lost"])
+    moving.run("a", "true")
+    assert moving.set_aside("a") == {"w": "W\n"}
+
+
+def test_tar_archive_cannot_write_outside_the_home(moving, tmp_path):
+    names = dict.fromkeys(("../evil", f"{tmp_path}/evil", "link/evil"), b"x")
+    store_archives(moving, {"link": tmp_path, **names})
+    moving.run("a", "true")
+    assert list(tmp_path.rglob("evil")) == [Path(moving.place.home) / "link" / "evil"]
