@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from oah.client.credentials import credentials_path
 from tests.support.real_agents import summary_line
 
 pytest_plugins = [
@@ -26,6 +27,15 @@ pytest_plugins = [
 def pytest_report_header(config: pytest.Config) -> list[str]:
     """Which real programs this run drives is said, not left to be found out."""
     return [] if config.option.markexpr == "not system" else [summary_line()]
+
+
+@pytest.fixture(autouse=True, scope="session")
+def no_stored_login(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Keep tests away from the server that the developer is logged in to."""
+    with pytest.MonkeyPatch.context() as patch:
+        if credentials_path().exists():
+            patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -1,8 +1,8 @@
 """Resolve the settings, API URL and key for a command.
 
-The URL comes from `--url`, `OAH_API_URL` or `oah.toml`, in that order, and defaults to this machine. The key comes from
-`OAH_API_KEY`, then `OAH_RUN_KEY`, then the admin key file in the data directory. The key in that file is only sent to a
-local API.
+The URL comes from `--url`, `OAH_API_URL` or `oah.toml`, then from a running `oah up`, then from `oah login`, and
+defaults to this machine. The key comes from `OAH_API_KEY`, `OAH_RUN_KEY`, the login for that URL, or the admin key file
+in the data directory. The key in that file is only sent to a local API.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ def load_settings(**overrides: Any) -> Settings:
 
 def load_client_settings(*, warn: bool = True) -> Settings:
     """Load settings, taking those that the user has not set from an `oah up` on the same data directory."""
+    from oah.client.credentials import load_credentials
     from oah.settings.sources import find_ignored
 
     settings = load_settings()
@@ -49,6 +50,8 @@ def load_client_settings(*, warn: bool = True) -> Settings:
         for warning in find_ignored(type(settings)).values():
             print_warning(warning)
     published = read_published_settings(settings.data_dir)
+    if not (published or "api_url" in settings.model_fields_set) and (login_url := load_credentials().url):
+        published = {"api_url": login_url}
     unset = {name: value for name, value in published.items() if name not in settings.model_fields_set}
     return load_settings(**unset) if unset else settings
 
@@ -65,11 +68,12 @@ def is_local(url: str) -> bool:
 
 def resolve_api_key(settings: Settings, url: str) -> str | None:
     """Return the key to use for the API at `url`, or None if there is none."""
+    from oah.client.credentials import load_credentials
+
     if settings.api_key is not None:
         return settings.api_key.get_secret_value()
-    run_key = os.environ.get("OAH_RUN_KEY")
-    if run_key:
-        return run_key
+    if key := os.environ.get("OAH_RUN_KEY") or load_credentials().keys.get(url):
+        return key
     if not is_local(url):
         return None
     return read_admin_key(settings.data_dir)

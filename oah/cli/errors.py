@@ -49,7 +49,7 @@ _EXIT_CODES: tuple[tuple[tuple[type[OahError], ...], Exit], ...] = (
 )
 
 
-_KEY_HINT = "set OAH_API_KEY to a valid key, or set OAH_DATA_DIR to the data directory of the running `oah up`"
+_KEY_HINT = "run `oah login URL`, set OAH_API_KEY, or set OAH_DATA_DIR to the data directory of the running `oah up`"
 
 
 def exit_code(error: OahError) -> Exit:

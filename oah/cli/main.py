@@ -33,6 +33,7 @@ from oah.cli.commands.messaging.webhooks import webhook
 from oah.cli.commands.serve import api_run, controller_run, gateway_run, worker_run
 from oah.cli.commands.start.console import console
 from oah.cli.commands.start.execute import execute
+from oah.cli.commands.start.login import login, logout
 from oah.cli.commands.start.top import top
 from oah.cli.commands.start.up import up
 from oah.cli.commands.work.agents import agent
@@ -48,7 +49,7 @@ from oah.cli.environment import env_file_option
 from oah.cli.errors import OneLineErrors
 
 COMMAND_GROUPS = {
-    "Get started": "up exec console doctor top",
+    "Get started": "up login logout exec console doctor top",
     "Run agents": "session run agent schedule usage",
     "Messages and events": "mailbox message webhook bus gateway",
     "Handle failures": "requeue recovery quarantine dead-letter job",
@@ -83,7 +84,7 @@ class Root(OneLineErrors, click.Group):
 def oah(ctx: click.Context, /, *, url: str | None) -> None:
     """Queue and run CLI agents on a pool of workers.
 
-    Set the API address with OAH_API_URL and the key with OAH_API_KEY. On a machine running `oah up`, the key is read
+    Connect with `oah login URL`, or set OAH_API_URL and OAH_API_KEY. On a machine running `oah up`, the key is read
     from the data directory.
 
     Exit codes: 0 success, 1 operation failed, 2 invalid input, 3 not found, 4 conflict or refused, 5 server
@@ -100,6 +101,8 @@ def version() -> None:
 
 for command in (
     up,
+    login,
+    logout,
     execute,
     console,
     usage,

@@ -98,9 +98,11 @@ class Client(
     """A thread-safe client for one OAH API. Use it as a context manager to close its connections.
 
     Args:
-        url: Base URL of the API. Defaults to `OAH_API_URL`, then to `http://127.0.0.1:8787`.
+        url: Base URL of the API. Defaults to `OAH_API_URL`, then to that of `oah login`, then to
+            `http://127.0.0.1:8787`.
         key: API key, or the `Path` of a file that contains it. Defaults to `OAH_API_KEY`. Without `url`, it then falls
-            back to `OAH_RUN_KEY` and to the admin key that `oah up` wrote.
+            back to `OAH_RUN_KEY` and to the admin key that `oah up` wrote. A key that `oah login` stored for the URL
+            comes before that admin key.
         timeout: Timeout of each request, in seconds.
         retries: Maximum number of retries per request.
         transport: Custom httpx transport, for example in tests.

@@ -1,4 +1,4 @@
-"""Determine the API's URL and key from arguments and the environment."""
+"""Determine the API's URL and key from arguments, the environment and the stored login."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 
 import httpx
 
+from oah.client.credentials import load_credentials
 from oah.core.parsing.masking import mask_url
 from oah.core.parsing.text import decode_text
 from oah.core.parsing.values import unquote
@@ -19,11 +20,13 @@ DEFAULT_URL = "http://127.0.0.1:8787"
 def resolve_endpoint(url: str | None, key: str | Path | None) -> tuple[str, str | None]:
     """Return the URL and key to use, or raise `InvalidRequest` without revealing a credential."""
     configured = _read_variable("OAH_API_URL").rstrip("/")
-    base = _validate_url(unquote(url or configured or DEFAULT_URL).rstrip("/"))
+    base = _validate_url(unquote(url or configured or _default_url()).rstrip("/"))
     if key is None and configured in ("", base):  # Never send one server's key to another.
         key = _read_variable("OAH_API_KEY") or None
     if key is None and url is None:
-        key = _read_variable("OAH_RUN_KEY") or _find_admin_key(base)
+        key = _read_variable("OAH_RUN_KEY") or load_credentials().keys.get(base) or _find_admin_key(base)
+    elif key is None:
+        key = load_credentials().keys.get(base)
     secret = unquote(read_text(key or ""))
     if not (secret.isascii() and secret.isprintable()):
         raise InvalidRequest("the API key contains a line break or a non-ASCII character", hint="copy the key again")
@@ -43,6 +46,10 @@ def is_loopback(url: str) -> bool:
 def read_text(value: str | Path) -> str:
     """Return a string unchanged, or the text of a file."""
     return decode_text(value.read_bytes(), source=str(value)) if isinstance(value, Path) else value
+
+
+def _default_url() -> str:
+    return load_credentials().url or DEFAULT_URL
 
 
 def _read_variable(name: str) -> str:

@@ -566,7 +566,7 @@ def test_exit_codes(call: Oah, status: int, code: str, exit_code: int) -> None:
     problem = {"code": code, "detail": "two\nlines", "hint": "do this"}
     result, _ = call("run", "show", "run_1", routes={"GET /v1/runs/run_1": (status, problem)})
     assert (result.exit_code, result.stdout) == (exit_code, "")
-    key_hint = "set OAH_API_KEY to a valid key, or set OAH_DATA_DIR to the data directory of the running `oah up`"
+    key_hint = "run `oah login URL`, set OAH_API_KEY, or set OAH_DATA_DIR to the data directory of the running `oah up`"
     assert result.stderr == f"error: two lines (hint: {key_hint if status == 401 else 'do this'})\n"
 
 

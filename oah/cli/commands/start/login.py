@@ -1,0 +1,51 @@
+"""`oah login` and `oah logout`: store the address and key of an API for the CLI and the SDK."""
+
+from __future__ import annotations
+
+import os
+
+import click
+
+from oah.cli.arguments import read_credential
+from oah.cli.connection import RETRIES, Connection, is_local
+from oah.cli.errors import print_warning
+from oah.errors import NotFound
+
+
+@click.command()
+@click.argument("url")
+def login(url: str) -> None:
+    """Store the address and key of an API.
+
+    The key comes from standard input or a hidden prompt, and is checked first. OAH_API_URL, OAH_API_KEY and an `oah up`
+    of the current project take precedence over the login.
+    """
+    from oah.client import Client
+    from oah.client.credentials import Credentials, credentials_path, load_credentials, save_credentials
+
+    url, key = Connection(url=url).url, read_credential("API key")
+    with Client(url, key, retries=RETRIES) as client:
+        identity = client.identity()
+    save_credentials(Credentials(url, {**load_credentials().keys, url: key}))
+    click.echo(f"logged in to {url} with the scope {identity['scopes'][-1]}; the key is in {credentials_path()}")
+    if url.startswith("http:") and not is_local(url):
+        print_warning("the address does not use HTTPS, so the key and secrets travel unencrypted")
+    if (used := Connection().url) != url:
+        print_warning(f"commands here still use {used}; pass --url {url}")
+    if os.environ.get("OAH_API_KEY", key) != key:
+        print_warning("OAH_API_KEY is set and takes precedence over the stored key")
+
+
+@click.command()
+@click.argument("url", required=False)
+def logout(url: str | None) -> None:
+    """Forget the key of URL, or of the last login."""
+    from oah.client.credentials import Credentials, load_credentials, save_credentials
+
+    stored = load_credentials()
+    url = Connection(url=url).url if url else stored.url
+    if url not in stored.keys:
+        raise NotFound(f"no key is stored for {url or 'a current login'}")
+    keys = {address: key for address, key in stored.keys.items() if address != url}
+    save_credentials(Credentials(None if stored.url == url else stored.url, keys))
+    click.echo(f"logged out of {url}; the key stays valid until it is revoked")
