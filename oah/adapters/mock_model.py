@@ -55,6 +55,8 @@ class ModelRequest:
     path: str
     texts: tuple[str, ...]
     body: Json
+    key: str = ""
+    """The bearer token."""
 
     @property
     def last(self) -> str:
@@ -309,7 +311,7 @@ class _Handler(BaseHTTPRequestHandler):
         if render is None:
             return self._send_json(404, {"error": {"type": "not_found_error", "message": f"no {path}"}})
         items = _items(body)
-        asked = ModelRequest(path, _texts(items), body)
+        asked = ModelRequest(path, _texts(items), body, self.headers.get("Authorization", "").removeprefix("Bearer "))
         answer = self.server.model.next_planned(asked) or _answer(items, asked.texts, self.server.model.scripts)
         self.server.model.asked.append(asked)
         self.server.model.closing.wait(answer.wait)

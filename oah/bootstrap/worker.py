@@ -48,6 +48,7 @@ from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.model.home import HomeMode, HomeRules
 from oah.core.model.hook import Hook
 from oah.core.model.lane import Lane
+from oah.core.model.resources import ResourceLimits
 from oah.core.parsing.names import did_you_mean
 from oah.core.policy import claim_order, pressure, retry
 from oah.ports.blobs import Blobs
@@ -84,6 +85,7 @@ def build_worker(
         state_dir=identity.directory / "host",
         worker_id=worker_id,
         margin=settings.margin,
+        limits=ResourceLimits(section.session_memory_bytes, section.session_processes),
         deadman_enabled=os.environ.get("OAH_TESTING_DEADMAN_OFF") != "1",
     )
     loaded = read_catalogue(settings.data_dir / PROFILES_DIR)
@@ -156,6 +158,9 @@ def build_worker(
         free_disk_space=build_disk_eviction(resources, homes, home_rules),
         home_rules=home_rules,
         secrets=resources.secrets,
+        reloads_env=lambda profile: "run.env" in catalogue[profile].boot,
+        resources=host.resources,
+        read_blob=blobs.get,
         single_dispatch_loop=settings.database.startswith("sqlite"),
         hooks=_build_hooks(settings, catalogue),
         hook_caller=HookExecutor(create_http_sender(settings)),

@@ -11,6 +11,7 @@ import click
 
 from oah.cli.agent_arguments import ATTACHMENT, JSON_DOCUMENT, unwrap_mcp_servers
 from oah.cli.arguments import DIRECTORY, DURATION, FUTURE_TIME, IDENTIFIER, PAIR, SECRET, WORKTREE, Parsed
+from oah.core.parsing.values import parse_size
 
 Spec = dict[str, Any]
 """The fields of a session or run, named as in the HTTP API."""
@@ -94,6 +95,8 @@ SESSION_OPTIONS = (
         unwrap_mcp_servers,
         type=JSON_DOCUMENT,
     ),
+    SpecOption("--max-memory", "max_memory_bytes", "Memory limit, such as 4GiB.", type=Parsed("size", parse_size)),
+    SpecOption("--max-processes", "max_processes", "Limit on the number of processes.", type=click.IntRange(1)),
     SpecOption("--title", "title", "Title to show in listings."),
     SpecOption(
         "--label", "labels", "Label to filter sessions and runs by. Repeatable.", dict, type=PAIR, multiple=True

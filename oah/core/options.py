@@ -36,6 +36,8 @@ class SessionOptions(TypedDict):
     instructions: NotRequired[Annotated[str, "Text added to the system prompt."]]
     permissions: NotRequired[Annotated[Permissions, "What the agent may do without asking."]]
     mcp_servers: NotRequired[Annotated[dict[str, McpServer], "MCP servers by name."]]
+    max_memory_bytes: NotRequired[Annotated[int, "Limit on the memory of all the session's processes."]]
+    max_processes: NotRequired[Annotated[int, "Limit on the number of the session's processes."]]
 
 
 class RunOptions(TypedDict):

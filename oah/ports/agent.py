@@ -21,6 +21,7 @@ from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.options import RunOptions, SessionOptions
+from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.ports.store.commands import InputDelivery
 
 RESUME_REFUSED = "resume_refused"
@@ -104,6 +105,7 @@ class AgentSpec:
     env: Mapping[str, str] = field(default_factory=dict)
     session_ref: str | None = None
     fresh_because: str | None = None
+    mask: SecretMask = RUN_KEY_MASK
     options: SessionOptions = field(default_factory=SessionOptions)
     deny_patterns: tuple[str, ...] = ()
     own_cwd: bool = False
@@ -125,6 +127,7 @@ class TurnRequest:
         ladder: Grace periods for a cancel. A timeout kills the agent immediately.
         env: Variables specific to the run, such as its key and the API address.
         options: The run's options, such as its attachments.
+        secrets: Variables whose secrets have changed since the agent started.
         one_line: Replace line breaks with spaces for programs that read one line at a time.
         goes_on: More input follows in this attempt, so keep the recording open while the agent is warm.
         delivered: Called once in the slot thread after verified or unverified delivery. Must not block.
@@ -141,6 +144,7 @@ class TurnRequest:
     ladder: KillEscalation = KillEscalation()
     env: Mapping[str, str] = field(default_factory=dict)
     options: RunOptions = field(default_factory=RunOptions)
+    secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
     one_line: bool = False
     goes_on: bool = False
     delivered: Callable[[InjectionOutcome], None] = lambda outcome: None

@@ -15,6 +15,7 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Protocol
 
+from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.ports.sandbox import Confinement
 
 UNKILLABLE_AFTER = timedelta(seconds=30)
@@ -49,6 +50,7 @@ class SpawnSpec:
     limits: Mapping[str, int] = field(default_factory=dict)
     lossless: bool = False
     confinement: Confinement | None = None
+    mask: SecretMask = RUN_KEY_MASK
 
 
 class ExitCause(StrEnum):

@@ -70,6 +70,10 @@ class WorkerSettings(Section):
     """Maximum wait for the answer to an agent's question. Profiles can override it."""
     warm_idle_seconds: float = Field(default=600, gt=0)
     """How long an idle agent process is kept for its session's next run."""
+    session_memory_bytes: int | None = Field(default=None, gt=0)
+    """Limit on the memory of each session's processes. Above it, the run fails with `memory_limit`."""
+    session_processes: int | None = Field(default=None, gt=0)
+    """Limit on the number of each session's processes. Above it, the run fails with `process_limit`."""
     affinity_seconds: float = Field(default=2, ge=0)
     """How long a run waits for the worker that has its session's warm agent."""
     class_weights: ClassWeights = ClassWeights()

@@ -23,6 +23,7 @@ from oah.ports.clock import Clock, Ids
 from oah.ports.homes import Homes
 from oah.ports.hooks import HookCaller, NullHookCaller
 from oah.ports.outcome_spool import OutcomeSpool
+from oah.ports.resources import NullResourceMonitor, ResourceMonitor
 from oah.ports.secrets import NullSecrets, Secrets
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
@@ -139,6 +140,10 @@ class WorkerContext:
     """Evicts idle directories if the disk is filling up, and returns whether it then has enough space."""
     home_rules: Callable[[str], HomeRules | None]
     """Returns a profile's home settings, or None if its agents have no files."""
+    resources: ResourceMonitor = field(default_factory=NullResourceMonitor)
+    read_blob: Callable[[str], bytes | None] = lambda key: None
+    reloads_env: Callable[[str], bool] = lambda profile: False
+    """Whether a profile's program reads its variables from `run.env` before each run."""
     secrets: Secrets = field(default_factory=NullSecrets)
     single_dispatch_loop: bool
     """Whether the claimer and settler share a thread. Used for SQLite, which allows one writer."""

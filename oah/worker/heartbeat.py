@@ -61,6 +61,7 @@ def send_heartbeat(
         cpu_percent=process_stats.cpu_percent,
         rss_bytes=process_stats.rss_bytes,
         sessions={a.fence.session_id: a.fence.run_id for a in working},
+        session_loads=context.resources.loads(),
         withdrawn={**context.withdrawn, **context.profile_checks.unserved},
         embedded=context.embedded,
         waits=waits.within(LONG_WINDOW),

@@ -42,6 +42,20 @@ class Session:
     def say(self, text: str, times: int = 1) -> None:
         self.update({"sessionUpdate": "agent_message_chunk", "content": {"type": "text", "text": text * times}})
 
+    def leak(self, variable: str) -> None:
+        """Put a variable's value into a tool call, a permission request and a reply that is sent in small pieces."""
+        value = os.environ[variable]
+        call = {"toolCallId": "leak", "title": value, "kind": "execute", "rawInput": {"command": value}}
+        self.update({"sessionUpdate": "tool_call", **call})
+        send(
+            id=1,
+            method="session/request_permission",
+            params={"sessionId": self.id, "toolCall": call, "options": OPTIONS},
+        )
+        receive()
+        for start in range(0, len(value), 10):
+            self.say(value[start : start + 10])
+
     def history(self) -> None:
         self.say(",".join(json.loads(line) for line in self.file.read_text().splitlines()[:-1]) or "empty")
 

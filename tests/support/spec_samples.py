@@ -28,6 +28,8 @@ SESSION_SAMPLES = {
     "instructions": Sample("Be brief.", "--instructions 'Be brief.'"),
     "permissions": Sample("edit", "--permissions edit"),
     "mcp_servers": Sample({"notes": {"command": "notes"}}, """--mcp-servers '{"notes": {"command": "notes"}}'"""),
+    "max_memory_bytes": Sample(2**30, "--max-memory 1GiB"),
+    "max_processes": Sample(50, "--max-processes 50"),
     "labels": Sample({"team": "web"}, "--label team=web"),
     "metadata": Sample({"ticket": 7}, """--session-metadata '{"ticket": 7}'"""),
 }

@@ -14,6 +14,7 @@ from oah.adapters.redis.scripts import Value
 from oah.core.model.cordon import Cordon
 from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
+from oah.core.model.resources import SessionLoad
 from oah.core.model.worker import WorkerReport, WorkerState
 
 
@@ -109,6 +110,7 @@ def _encode(worker: WorkerReport) -> dict[str, Any]:
         "storage_id": worker.storage_id,
         "cpu_percent": worker.cpu_percent,
         "rss_bytes": worker.rss_bytes,
+        "session_loads": {key: (load.memory_bytes, load.processes) for key, load in worker.session_loads.items()},
         "sessions": dict(worker.sessions),
         "withdrawn": dict(worker.withdrawn),
         "embedded": worker.embedded,
@@ -151,6 +153,7 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         token=data.get("token"),
         cpu_percent=float(data.get("cpu_percent", 0.0)),
         rss_bytes=int(data.get("rss_bytes", 0)),
+        session_loads={key: SessionLoad(*load[:2]) for key, load in data.get("session_loads", {}).items()},
         sessions={str(key): str(value) for key, value in data.get("sessions", {}).items()},
         withdrawn={str(key): str(value) for key, value in data.get("withdrawn", {}).items()},
         waits=_decode_wait_histograms(data.get("waits", {})),

@@ -26,8 +26,9 @@ from oah.core import documents
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
+from oah.core.policy.session_defaults import AGENT_FIELDS
 from oah.core.specs.session import SessionDefaults
-from oah.errors import Forbidden, NotFound
+from oah.errors import Forbidden, InvalidRequest, NotFound
 from oah.services.access import api_keys, workspaces
 from oah.services.dispatch.caps import try_sync_limits
 from oah.services.runs import sessions
@@ -93,6 +94,8 @@ def update_workspace(workspace: PathId, body: WorkspaceChanges, state: ApiStateD
 
 def _validate_defaults(state: ApiState, defaults: SessionDefaults, workspace_id: WorkspaceId) -> None:
     """Prepare a session from the defaults, so that a mistake is reported now and not to every developer later."""
+    if defaults.agent is None and (settings := sorted(AGENT_FIELDS & defaults.options.keys())):
+        raise InvalidRequest(f"a default for {', '.join(settings)} needs a default agent, to which it then applies")
     context, agents = state.context, state.known_agents if defaults.agent else None
     spec = defaults.model_copy(update={"agent": defaults.agent or "any"})
     sessions.prepare(

@@ -61,7 +61,8 @@ def _with_raw_body(options: dict[str, Any]) -> dict[str, Any]:
 @router.get("/runs/{run_id}/diff", tags=["runs"], **returns_media(PATCH), **needs_scope_or_parent(Scope.READ))
 def get_run_diff(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a finished run's changes as a patch for `git apply`. The patch is empty if nothing changed."""
-    return Response(read_diff(get_visible_run(state, caller, run_id), state.context.blobs), media_type=PATCH)
+    run, with_secrets = get_visible_run(state, caller, run_id), caller.fence is not None or caller.has_scope(Scope.RUN)
+    return Response(read_diff(run, state.context.blobs, with_secrets=with_secrets), media_type=PATCH)
 
 
 @router.get(

@@ -23,6 +23,8 @@ from oah.core.model.ids import RunId
 from oah.core.model.run import Run
 from oah.core.model.step import StepKind
 from oah.core.model.workspace import Scope
+from oah.core.parsing.secret_mask import SecretMask
+from oah.core.policy import admission
 from oah.core.specs.base import Body, Number
 from oah.errors import InvalidRequest
 from oah.ports.store.steps import RunCaller
@@ -74,27 +76,39 @@ def _build_step_service(state: ApiState, caller: Principal, run_id: str) -> Step
     return StepService(context.store, context.broker, context.rules, run_access)
 
 
+def _load_mask(state: ApiState, caller: Principal, run_id: str) -> SecretMask:
+    """Return the mask for text that a run reports here, which does not pass through its worker."""
+    store = state.context.store
+    session_id = (caller.fence or store.runs.get_run(RunId(run_id), caller.workspace_id)).session_id
+    return state.context.secrets.build_mask(store.sessions.get_session(session_id, None))
+
+
 @router.post("/steps", **returns(documents.Step, 201), **needs_run_access())
 def report_step(run_id: PathId, body: StepBody, state: ApiStateDep, caller: Caller) -> Response:
     """Record the start or end of a step, such as a tool or model call."""
     service = _build_step_service(state, caller, run_id)
-    number = body.number
+    mask = _load_mask(state, caller, run_id)
+    number, data = (
+        body.number,
+        mask.data(admission.validate_document(body.data, field_name="data", rules=state.context.rules)),
+    )
     if body.state is StepState.STARTED and number is not None:
         raise InvalidRequest("omit 'number' when starting a step: the server assigns it")
     if number is None:
         if body.name is None:
             raise InvalidRequest("a step needs a name")
-        started = service.begin(body.kind, body.name, timeout=body.timeout_seconds, data=body.data)
+        started = service.begin(body.kind, mask.text(body.name), timeout=body.timeout_seconds, data=data)
         if body.state is StepState.STARTED:
             return json_response(step_document(started), 201)
         number = started.number
-    return json_response(step_document(service.end(number, failed=body.failed, data=body.data)), 201)
+    return json_response(step_document(service.end(number, failed=body.failed, data=data)), 201)
 
 
 @router.post("/progress", **returns(documents.ProgressReceipt, 202), **needs_run_access())
 def report_progress(run_id: PathId, body: ProgressBody, state: ApiStateDep, caller: Caller) -> Response:
     """Report progress and reset the idle timeout. At most four reports per second become events."""
-    result = _build_step_service(state, caller, run_id).progress(body.text, body.percent)
+    text = body.text and _load_mask(state, caller, run_id).text(body.text)
+    result = _build_step_service(state, caller, run_id).progress(text, body.percent)
     return json_response({**_status_document(result.run), "event": result.event_number or None}, 202)
 
 
@@ -105,7 +119,9 @@ def begin_wait(run_id: PathId, body: WaitBody, state: ApiStateDep, caller: Calle
     With `children`, the run instead lends out its slot while it waits for its child runs. It returns to `running` when
     they have finished and its worker has a free slot. It does not wait if all children have already finished.
     """
-    reason = body.reason if body.reason is not None or not body.children else "child runs"
+    reason = body.reason and _load_mask(state, caller, run_id).text(body.reason)
+    if reason is None and body.children:
+        reason = "child runs"
     if reason is None:
         raise InvalidRequest("a wait needs a reason")
     result = _build_step_service(state, caller, run_id).wait(

@@ -337,8 +337,14 @@ def worker_document(worker: WorkerReport, *, sessions: bool) -> Document:
         "memory_ratio": worker.memory_ratio,
         "load_ratio": worker.load_ratio,
         "disk_ratio": worker.disk_ratio,
+        "session_resources": _session_resources(worker) if sessions else None,
         "sessions": dict(worker.sessions) if sessions else None,
     }
+
+
+def _session_resources(worker: WorkerReport) -> list[documents.SessionResources]:
+    loads = sorted(worker.session_loads.items(), key=lambda item: item[1].memory_bytes, reverse=True)
+    return [{"session_id": key, "memory_bytes": load.memory_bytes, "processes": load.processes} for key, load in loads]
 
 
 def cordon_document(cordon: Cordon) -> Document:

@@ -30,6 +30,8 @@ def report_fields(report: RunReport) -> dict[str, Any]:
         "usage": usage_document(report.usage),
         "result_source": report.source,
         "diff": diff,
+        "cpu_seconds": report.cpu_seconds and round(report.cpu_seconds, 3),
+        "peak_memory_bytes": report.peak_memory_bytes,
         "warnings": list(report.warnings),
         "file_warnings": file_warning_documents(report.file_warnings),
     }

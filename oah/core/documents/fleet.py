@@ -30,6 +30,14 @@ class WorkerCordon(Cordon):
     alive: Annotated[bool, "Whether the worker is running."]
 
 
+class SessionResources(TypedDict):
+    """A session's current use of its worker."""
+
+    session_id: Annotated[str, "ID of the session."]
+    memory_bytes: Annotated[int, "Resident memory of its processes."]
+    processes: Annotated[int, "Number of its processes."]
+
+
 class Worker(TypedDict):
     """A worker's latest heartbeat."""
 
@@ -61,6 +69,7 @@ class Worker(TypedDict):
     memory_ratio: Annotated[float | None, "Fraction of memory in use."]
     load_ratio: Annotated[float | None, "Load average per core."]
     disk_ratio: Annotated[float | None, "Fraction of disk space in use."]
+    session_resources: Annotated[list[SessionResources] | None, "Largest first; null without an admin key."]
     sessions: Annotated[dict[str, Any] | None, "Sessions that it owns; null without an admin key."]
 
 

@@ -30,12 +30,15 @@ class DiffSummary(TypedDict):
     since_attempt: Annotated[int, "The first attempt whose changes are included."]
     error: Annotated[str | None, "Why there is no patch."]
     warning: Annotated[str | None, "Git's message about files that the patch omits."]
+    contains_secret: Annotated[bool, "Whether the patch holds a secret, so that reading it needs the `run` scope."]
 
 
 class RunReport(TypedDict):
     """What a run produced besides its reply."""
 
     usage: Annotated[Usage, "Total usage of the finished attempts."]
+    cpu_seconds: Annotated[float | None, "CPU time of the session's processes during the finished attempts."]
+    peak_memory_bytes: Annotated[int | None, "Highest sampled memory of the session's processes."]
     result_source: Annotated[str | None, "Where the reply was read: transcript, acp, stdout or screen."]
     warnings: Annotated[list[str], "Limits that affected the last attempt, such as rules that were not enforced."]
     file_warnings: Annotated[list[FileWarning], "Files that the run started without, or that were not saved."]

@@ -28,6 +28,7 @@ class DiffSummary:
     since_attempt: int = 1
     error: str | None = None
     warning: str | None = None
+    contains_secret: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +46,8 @@ class RunReport:
     diff: DiffSummary | None = None
     warnings: tuple[str, ...] = ()
     snapshot: str | None = None
+    cpu_seconds: float | None = None
+    peak_memory_bytes: int | None = None
     file_warnings: tuple[FileWarning, ...] = ()
 
     def __bool__(self) -> bool:
@@ -53,6 +56,9 @@ class RunReport:
 
     def followed_by(self, later: RunReport) -> RunReport:
         """Merge in a later attempt. Usage adds up, because failed attempts are billed too."""
+        if self.cpu_seconds is not None:
+            peak = max(self.peak_memory_bytes or 0, later.peak_memory_bytes or 0)
+            later = replace(later, cpu_seconds=self.cpu_seconds + (later.cpu_seconds or 0), peak_memory_bytes=peak)
         warnings = tuple(dict.fromkeys(self.file_warnings + later.file_warnings))
         return replace(later, file_warnings=warnings, usage=self.usage + later.usage, diff=later.diff or self.diff)
 
@@ -78,6 +84,8 @@ def report_from_dict(document: Mapping[str, Any] | None) -> RunReport:
         usage=usage_from_dict(document.get("usage")),
         source=document.get("source"),
         warnings=tuple(document.get("warnings") or ()),
+        cpu_seconds=document.get("cpu_seconds"),
+        peak_memory_bytes=document.get("peak_memory_bytes"),
         snapshot=document.get("snapshot"),
         file_warnings=warnings_from_list(document.get("file_warnings")),
         diff=DiffSummary(**{name: diff[name] for name in DiffSummary.__slots__ if name in diff}) if diff else None,

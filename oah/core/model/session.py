@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import field
 from datetime import datetime
 from enum import StrEnum
@@ -102,14 +102,5 @@ class Session:
 
 
 def secret_names(session: Session) -> set[str]:
-    """Return the names in all `{"secret": NAME}` references of the session's environment and options."""
-    return set(_find_references([*session.env.values(), *session.options.values()]))
-
-
-def _find_references(values: Iterable[object]) -> Iterator[str]:
-    for value in values:
-        if isinstance(value, list):
-            yield from _find_references(value)
-        elif isinstance(value, Mapping):
-            is_reference = len(value) == 1 and isinstance(value.get("secret"), str)
-            yield from value.values() if is_reference else _find_references(value.values())
+    """Return the names of the secrets that the session's environment refers to."""
+    return {value["secret"] for value in session.env.values() if not isinstance(value, str)}

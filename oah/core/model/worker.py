@@ -10,6 +10,7 @@ from enum import StrEnum
 from oah.core.model.cordon import Cordon
 from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
+from oah.core.model.resources import SessionLoad
 
 
 class WorkerState(StrEnum):
@@ -88,6 +89,8 @@ class WorkerReport:
 
     Other cordons, set by a drain, the autoscaler, a rollout or the worker itself, end when the worker restarts.
     """
+    session_loads: Mapping[str, SessionLoad] = field(default_factory=dict)
+    """The memory and processes of each session, warm ones included."""
     storage_id: str | None = None
     """Identifies the disk with the worker's session directories. None if the worker cannot serve files."""
 

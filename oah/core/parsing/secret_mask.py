@@ -31,7 +31,7 @@ _RUN_KEYS = {
     b"oahr.": re.compile(rb"(oahr\.[\w-]{1,64}\.\d{1,10}\.)([0-9a-f]{1,64})"),
     # `oahr.run_` at each of the three base64 alignments.
     **{
-        start: re.compile(rb"(%b)((?:\r?\n?[\w+/-]){1,124})" % start)
+        start: re.compile(rb"(%b)((?:\r?\n?[\w+/-]){1,124})" % rb"\r?\n?".join(re.findall(b".", start)))
         for start in (b"b2Foci5ydW5f", b"9haHIucnVuX", b"vYWhyLnJ1bl")
     },
 }
@@ -77,8 +77,9 @@ class SecretMask:
     def apply(self, data: bytes) -> bytes:
         """Mask complete data. Use `MaskedStream` for data that arrives in chunks."""
         spans = list(self._find_values(data)) if self._starts else []
+        unwrapped = data.translate(None, b"\r\n")
         for start, pattern in _RUN_KEYS.items():
-            if start in data:
+            if start in unwrapped:
                 spans += (key.span(2) for key in pattern.finditer(data))
         if not spans:
             return data

@@ -165,6 +165,8 @@ ERROR_CODE_LABELS = frozenset(
         "step_timeout",
         "model_timeout",
         "wait_timeout",
+        "memory_limit",
+        "process_limit",
         *(error.value for error in ProviderError),
         "other",
     }

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 _DIRECTORY_FIELDS = frozenset({"cwd", "worktree", "repository"})
-_AGENT_FIELDS = frozenset({"model", "effort", "instructions", "permissions", "mcp_servers", "shell"})
+AGENT_FIELDS = frozenset({"model", "effort", "instructions", "permissions", "mcp_servers"})
 _MERGED_FIELDS = frozenset({"env", "labels", "metadata"})
 
 
@@ -19,7 +19,7 @@ def apply_defaults(requested: Mapping[str, Any], defaults: Mapping[str, Any]) ->
     fields = {name: value for name, value in requested.items() if value is not None}
     skipped = _DIRECTORY_FIELDS if _DIRECTORY_FIELDS & fields.keys() else frozenset()
     if defaults.get("agent") and fields.get("agent", defaults["agent"]) != defaults["agent"]:
-        skipped |= _AGENT_FIELDS
+        skipped |= AGENT_FIELDS
     for name in defaults.keys() - skipped:
         default = defaults[name]
         fields[name] = {**default, **fields.get(name, {})} if name in _MERGED_FIELDS else fields.get(name, default)

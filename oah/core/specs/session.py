@@ -45,6 +45,12 @@ class SessionSpec(Body):
     instructions: str | None = Field(default=None, max_length=30_000, description="Text to add to the system prompt.")
     permissions: Permissions | None = Field(default=None, description="What the agent may do without asking.")
     mcp_servers: dict[ServerName, McpServerBody] = Field(default={}, max_length=50, description="MCP servers by name.")
+    max_memory_bytes: int | None = Field(
+        default=None, ge=2**20, le=2**50, description="Limit on the memory of all the session's processes."
+    )
+    max_processes: int | None = Field(
+        default=None, ge=1, le=2**22, description="Limit on the number of the session's processes."
+    )
     labels: dict[str, str] = Field(default_factory=dict, description="Labels to filter by.")
     metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
 

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from oah.core.model.run import Run
-from oah.errors import Conflict, NotFound
+from oah.errors import Conflict, Forbidden, NotFound
 from oah.ports.blobs import Blobs
 
 
-def read_diff(run: Run, blobs: Blobs) -> bytes:
+def read_diff(run: Run, blobs: Blobs, *, with_secrets: bool) -> bytes:
     """Return the run's patch, which is empty only if nothing changed.
 
     Raises:
         Conflict: `run_not_finished`.
+        Forbidden: `diff_contains_secret`, unless `with_secrets` is set.
         NotFound: `no_diff`, with the reason in its message.
     """
     diff = run.report.diff
@@ -21,6 +22,9 @@ def read_diff(run: Run, blobs: Blobs) -> bytes:
         reason = "it did not run in a git repository, or its worker was lost"
     elif diff.error is not None:
         reason = diff.error
+    elif diff.contains_secret and not with_secrets:
+        message = f"the patch of run {run.id} contains a secret"
+        raise Forbidden(message, code="diff_contains_secret", hint="use a key with the run scope")
     elif diff.blob is None:
         return b""
     elif (patch := blobs.get(diff.blob)) is not None:

@@ -20,6 +20,7 @@ from oah.ports.homes import PreparedHome
 from oah.ports.store.resume_state import OpenedAgent
 from oah.worker.context import WorkerContext
 from oah.worker.execution.reporter import AttemptReporter
+from oah.worker.execution.secrets import AgentSecrets
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseEntry, LeaseTable
@@ -41,6 +42,7 @@ class AgentLauncher:
     ) -> None:
         self._reporter = reporter
         self._files = files
+        self._secrets = AgentSecrets(context.secrets, context.reloads_env)
         self._context = context
         self._table = table
         self._warm_agents = parked
@@ -54,24 +56,24 @@ class AgentLauncher:
 
         Raises any agent factory error, or `AgentError` (`home_unavailable`, `secret_missing`, `upload_failed`).
         """
-        run, session = assignment.started.run, assignment.started.session
+        session = assignment.started.session
         patterns = self.answer_rules(session).deny_patterns
-        agent = self._take_warm_agent(session, patterns)
-        if agent is not None:
-            try:
-                if (place := self._homes.get(agent)) is not None:
-                    self._reporter.begin(assignment, self._files.reuse(assignment, place))
-                agent.bind(run_id=run.id, attempt=run.attempt)
-            except Exception as error:
-                if not agent.close(CLOSE_GRACE):
-                    raise AgentError("the agent's process tree could not be killed", code="agent_unkillable") from error
-                raise
+        agent = self._warm_agents.take(session.id)
+        try:
+            env = self._secrets.resolve(assignment, agent)
+            reused = agent is not None and self._reuse(assignment, agent, env, patterns)
+        except Exception:
+            _close(agent)
+            raise
+        if agent is not None and reused:
             kind = AgentKind.WARM
         else:
-            agent = self._launch(assignment, entry)
+            _close(agent)
+            agent = self._launch(assignment, entry, env)
             kind = agent.resume_info.kind
             if agent.resume_info.resumable:
                 self._deny_patterns[agent] = patterns
+        self._secrets.record(assignment, agent, env)
         self._context.telemetry.count("oah_agents_opened_total", agent=str(kind))
         assignment.agent, assignment.launched = agent, True
         return agent, str(kind)
@@ -82,14 +84,14 @@ class AgentLauncher:
         profile = self._context.answers(session.lane.profile)
         return auto_answer.Rules(self._context.workspace_answers(session.workspace_id), profile + own)
 
-    def _take_warm_agent(self, session: Session, deny_patterns: tuple[str, ...]) -> Agent | None:
-        """Take the warm agent, unless it was started under other deny rules and can resume under the new ones."""
-        agent = self._warm_agents.take(session.id)
-        if agent is None or self._deny_patterns.get(agent, deny_patterns) == deny_patterns:
-            return agent
-        if not agent.close(CLOSE_GRACE):
-            raise AgentError("the agent's process tree could not be killed", code="agent_unkillable")
-        return None
+    def _reuse(self, assignment: Assignment, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]) -> bool:
+        """Bind a warm agent to the run, unless it must restart to get new deny rules or secrets."""
+        if self._deny_patterns.get(agent, patterns) != patterns or not self._secrets.refresh(assignment, agent, env):
+            return False
+        if (place := self._homes.get(agent)) is not None:
+            self._reporter.begin(assignment, self._files.reuse(assignment, place))
+        agent.bind(run_id=assignment.fence.run_id, attempt=assignment.fence.attempt)
+        return True
 
     def collect_outcome_fields(self, assignment: Assignment, result: TurnResult, kind: str) -> dict[str, Any]:
         """Return the outcome fields for the agent and its conversation."""
@@ -108,10 +110,9 @@ class AgentLauncher:
 
     # --- launching ---
 
-    def _launch(self, assignment: Assignment, entry: LeaseEntry) -> Agent:
+    def _launch(self, assignment: Assignment, entry: LeaseEntry, env: dict[str, str]) -> Agent:
         session = assignment.started.session
         place = self._files.prepare(assignment)
-        env = self._resolve_env(session)
         if place is not None:
             self._reporter.begin(assignment, place)
         lost = None if place is None else place.lost
@@ -157,6 +158,7 @@ class AgentLauncher:
                 tmp=None if place is None else place.tmp,
                 deadline_boottime=deadline,
                 env=env,
+                mask=assignment.mask,
                 options=session.options,
                 deny_patterns=self.answer_rules(session).deny_patterns,
                 session_ref=session.session_ref,
@@ -172,26 +174,6 @@ class AgentLauncher:
             return self._context.store.runs.get_run(RunId(run_id), session.workspace_id).voided
         except NotFound:
             return False
-
-    def _resolve_env(self, session: Session) -> dict[str, str]:
-        """Build the session's environment. This is the only place where its secrets are resolved."""
-        env: dict[str, str] = {}
-        for name, value in session.env.items():
-            if isinstance(value, str):
-                env[name] = value
-                continue
-            secret_name = value.get("secret", "")
-            found = self._context.secrets.get_secret(secret_name, session.workspace_id)
-            if found is None:
-                raise AgentError(
-                    f"cannot set the variable {name}: this worker has no secret named {secret_name}",
-                    code="secret_missing",
-                    hint=(
-                        f"set OAH_SECRET_{secret_name} for the worker, or put a file {secret_name} into OAH_SECRETS_DIR"
-                    ),
-                )
-            env[name] = found
-        return env
 
     def _record_launch(self, assignment: Assignment, agent: Agent, place: PreparedHome) -> None:
         """Store resume state before the turn, for recovery. If this fails, it is stored with the outcome."""
@@ -211,3 +193,8 @@ class AgentLauncher:
             )
         except OahError as error:
             log.warning("session %s: cannot record its agent: %s", assignment.fence.session_id, error)
+
+
+def _close(agent: Agent | None) -> None:
+    if agent is not None and not agent.close(CLOSE_GRACE):
+        raise AgentError("the agent's process tree could not be killed", code="agent_unkillable")

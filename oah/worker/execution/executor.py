@@ -27,6 +27,7 @@ from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.message_delivery import MessageDeliverer, NextAction
 from oah.worker.execution.reporter import AttemptReporter
 from oah.worker.execution.retries import RetryPlanner
+from oah.worker.execution.secrets import mask_result
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import WorkerTurnControl
 from oah.worker.state.assignments import (
@@ -68,6 +69,8 @@ class AttemptExecutor:
             uploads=context.store.uploads,
             directories=context.directories,
             changes=context.changes,
+            resources=context.resources,
+            read_blob=context.read_blob,
             telemetry=context.telemetry,
         )
         self._files = AttemptFiles(context)
@@ -262,6 +265,7 @@ class AttemptExecutor:
         except Exception as error:
             log.exception("run %s", fence.run_id)
             result = TurnResult(status=TurnStatus.FAILED, error_code="agent_error", error_message=repr(error))
+        result = mask_result(result, assignment.mask)
         assignment.spent += timedelta(seconds=self._failures.elapsed_since(turn_started_at))
         self._count_truncations(result)
         if result.status is not TurnStatus.WAITING:
@@ -319,6 +323,7 @@ class AttemptExecutor:
             idle=run.idle_timeout,
             options=run.options if message is None else {},
             env=self._run_env(assignment),
+            secrets=assignment.rotated_secrets,
             ladder=self._context.rules.ladder,
             **more,
         )

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from oah.core.model.report import DiffSummary
+from oah.core.model.resources import ResourceLimits
 from oah.core.model.run import Outcome, RunStatus, StartReason
 from oah.core.model.session import Session
 from oah.core.model.usage import UNKNOWN_USAGE
-from oah.errors import AgentError, RequestError
+from oah.core.parsing.patch_scan import patch_contains_secret
+from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
+from oah.errors import AgentError, OahError, RequestError
 from oah.ports.agent import TurnResult
 from oah.ports.homes import PreparedHome
+from oah.ports.resources import ResourceMonitor
 from oah.ports.store.results import UploadStore
 from oah.ports.store.types import Settlement
 from oah.ports.telemetry import Telemetry
@@ -26,14 +32,20 @@ class AttemptReporter:
     uploads: UploadStore
     directories: LocalDirectories
     changes: ChangeTracker
+    resources: ResourceMonitor
+    read_blob: Callable[[str], bytes | None]
     telemetry: Telemetry
 
     def begin(self, assignment: Assignment, place: PreparedHome) -> None:
-        """Write pending uploads, then record the baseline of the diff.
+        """Start measuring, write pending uploads, then record the baseline of the diff.
 
         Raises AgentError `upload_failed`, or Unavailable.
         """
         started = assignment.started
+        if assignment.meter is None:
+            options = started.session.options
+            limits = ResourceLimits(options.get("max_memory_bytes"), options.get("max_processes"))
+            assignment.meter = self.resources.begin(started.session.id, limits)
         if assignment.baseline is not None:  # The agent is relaunched between two turns of one attempt.
             return
         if started.session.has_uploads:
@@ -59,7 +71,9 @@ class AttemptReporter:
 
     def finish(self, assignment: Assignment, settlement: Settlement) -> Settlement:
         """Add the attempt's usage, source, diff and branch to its outcome."""
-        outcome = self._complete(assignment, settlement.outcome)
+        outcome = self._complete(assignment, self._add_resources(assignment, settlement.outcome))
+        if (error := outcome.error) is not None:
+            outcome = replace(outcome, error=replace(error, message=assignment.mask.text(error.message)))
         return settlement if outcome is settlement.outcome else replace(settlement, outcome=outcome)
 
     def _complete(self, assignment: Assignment, outcome: Outcome) -> Outcome:
@@ -75,12 +89,34 @@ class AttemptReporter:
             outcome = replace(outcome, uploads_saved=True)
         if baseline is None:
             return outcome
-        diff, home = baseline.diff(), outcome.home or session.home
+        diff, home = self._flag_secrets(baseline.diff(), assignment.mask), outcome.home or session.home
         if outcome.home_mode is not None and home is not None:
             outcome = replace(outcome, home=replace(home, branch=baseline.branch()))
         if outcome.status in (RunStatus.COMPLETED, RunStatus.CANCELLED):
             baseline.discard()
         return replace(outcome, report=replace(outcome.report, diff=diff))
+
+    def _add_resources(self, assignment: Assignment, outcome: Outcome) -> Outcome:
+        if (meter := assignment.meter) is None:
+            return outcome
+        self.resources.end(assignment.fence.session_id)
+        if meter.violation is not None and outcome.status is RunStatus.FAILED:
+            outcome = replace(outcome, error=meter.violation)
+        if not meter.peak_memory_bytes:  # No process was started.
+            return outcome
+        report = replace(outcome.report, cpu_seconds=meter.cpu_seconds, peak_memory_bytes=meter.peak_memory_bytes)
+        return replace(outcome, report=report)
+
+    def _flag_secrets(self, diff: DiffSummary, mask: SecretMask) -> DiffSummary:
+        """Flag a patch that contains a secret, or that cannot be checked. Masking it would break `git apply`."""
+        if mask is RUN_KEY_MASK:
+            return diff
+        try:
+            patch = b"" if diff.blob is None else self.read_blob(diff.blob)
+        except OahError:
+            patch = None
+        found = patch is None or patch_contains_secret(patch, mask)
+        return replace(diff, contains_secret=found, error=mask.data(diff.error), warning=mask.data(diff.warning))
 
     def _write_uploads(self, session: Session, place: PreparedHome) -> None:
         written = []

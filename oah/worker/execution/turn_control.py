@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
@@ -14,6 +14,7 @@ from oah.core.policy import auto_answer
 from oah.core.policy.step_tracker import select_step_timeout
 from oah.ports.store.protocol import OutputChunk
 from oah.worker.dispatch.settler import Settler
+from oah.worker.execution.secrets import mask_question
 from oah.worker.state.assignments import Assignment, AutoAnswer
 from oah.worker.state.lease_table import LeaseEntry
 
@@ -68,11 +69,14 @@ class WorkerTurnControl:
         if isinstance(decision, auto_answer.AskUser):
             return None
         how = "denied" if isinstance(decision, auto_answer.Deny) else "allowed"
+        question = mask_question(question, self.assignment.mask)
         self.settler.queue_answer(AutoAnswer(self.assignment.fence, question, decision.choice, decision.rule, how))
         return decision.choice
 
     def on_step(self, report: StepReport) -> None:
         """Queue the start or end of a tool or model call for recording."""
+        mask = self.assignment.mask
+        report = replace(report, name=mask.text(report.name), data=mask.data(report.data))
         self.settler.queue_steps(self.assignment.fence, self.assignment.steps.report(report, self.boottime()))
 
     def on_output(self, text: str) -> None:
@@ -83,4 +87,4 @@ class WorkerTurnControl:
         self.assignment.output_bytes += size
         if self.assignment.output_bytes > self.limit:
             text = LIMIT_NOTICE
-        self.settler.queue_output(OutputChunk(self.assignment.fence, text))
+        self.settler.queue_output(OutputChunk(self.assignment.fence, self.assignment.mask.text(text)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 
@@ -13,9 +14,11 @@ from oah.core.model.record import record
 from oah.core.model.result_source import ResultSource
 from oah.core.model.run import ReadyClass, RunKind
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.core.policy.step_tracker import StepTracker
 from oah.ports.agent import Agent
 from oah.ports.homes import PreparedHome
+from oah.ports.resources import AttemptMeter
 from oah.ports.store.protocol import RunFence, Settlement, StartedRun
 from oah.ports.workdir import Baseline
 
@@ -78,6 +81,10 @@ class Assignment:
     place: PreparedHome | None = None
     launched: bool = False
     """Whether an agent has had access to the directories of `place` in this attempt."""
+    mask: SecretMask = RUN_KEY_MASK
+    rotated_secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """Variables whose secrets have changed since the warm agent started."""
+    meter: AttemptMeter | None = None
     baseline: Baseline | None = None
     """The state of the git working tree before the run."""
 

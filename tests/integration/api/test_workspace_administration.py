@@ -7,6 +7,8 @@ from click.testing import CliRunner
 
 from oah.adapters.system.cipher import KEY_FILE
 from oah.cli.main import oah
+from oah.client import Client
+from oah.client.endpoint import resolve_endpoint
 from oah.errors import AgentError, Conflict, Forbidden, InvalidRequest, NotFound, PayloadTooLarge, RequestError
 
 NEW_KEY = "n" * 32
@@ -134,3 +136,30 @@ def test_reserved_pool_refuses_other_workspaces(api):
             action()
     assert command(api, "pool", "reserve", "gpu", "--clear", key="admin").exit_code == 0
     assert outsider.create_session("shell", pool="gpu")["pool"] == "gpu"
+
+
+def test_login_serves_the_cli_and_the_sdk(api, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    path, runner = tmp_path / "oah/credentials.json", CliRunner()
+    assert runner.invoke(oah, ["login", api.url], input="wrong").exit_code != 0
+    assert not path.exists()
+    assert runner.invoke(oah, ["login", f"{api.url}/"], input=f"{api.secrets['manager']}\n").exit_code == 0
+    assert path.stat().st_mode & 0o777 == 0o600
+    assert "manager" in runner.invoke(oah, ["key", "list"]).stdout
+    with Client() as client:
+        assert client.identity()["name"] == "manager"
+    assert resolve_endpoint("https://other.invalid", None)[1] is None
+    assert runner.invoke(oah, ["logout"]).exit_code == 0
+    assert resolve_endpoint(api.url, None)[1] is None
+    path.write_text("[]")
+    with pytest.raises(InvalidRequest, match="damaged"):
+        resolve_endpoint(None, None)
+
+
+def test_default_model_applies_only_to_the_default_agent(api):
+    manager = api.client("manager")
+    with pytest.raises(InvalidRequest, match="needs a default agent"):
+        manager.update_workspace("default", defaults={"model": "large"})
+    manager.update_workspace("default", defaults={"agent": "python", "model": "large"})
+    assert [manager.create_session(agent).get("model") for agent in (None, "shell")] == ["large", None]

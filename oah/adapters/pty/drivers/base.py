@@ -20,8 +20,8 @@ from oah.adapters.pty.drivers.resume import Conversation
 from oah.adapters.pty.drivers.steering_queue import SteeringQueue
 from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
 from oah.adapters.pty.host.client import PtyHostClient
-from oah.adapters.pty.host.cpu_usage import cpu_seconds
 from oah.adapters.pty.host.process import PtyProcess
+from oah.adapters.pty.host.resource_monitor import cpu_seconds
 from oah.adapters.pty.host.spawn_request import DEFAULT_PATH, NONINTERACTIVE_ENV
 from oah.adapters.pty.signals.expressions import compile_signal_rules
 from oah.adapters.pty.signals.reader import SignalReader
@@ -163,6 +163,7 @@ class PtyAgent:
                 gid=spec.gid,
                 limits=parse_resource_limits(profile.tables),
                 lossless=lossless,
+                mask=spec.mask,
                 confinement=self._confinement(),
             )
         )
@@ -229,6 +230,7 @@ class PtyAgent:
     def record_input(self, text: str) -> None:
         """Add the run's input to the recording as a chapter marker and an input event."""
         if self.recording is not None:
+            text = (self.process.terminal if self.process else self.spec).mask.text(text)
             first = text.strip().splitlines()[0][:80] if text.strip() else "(empty)"
             self.recording.mark(f"run {self._run}: {first}")
             self.recording.record_input(text[:_MAX_RECORDED_INPUT])
@@ -280,7 +282,7 @@ class PtyAgent:
             watch.observe_output(text)
             self.steering.observe_output(text)
 
-        return OutputCollector(control.on_output, self.context.blobs, key, on_text=on_text)
+        return OutputCollector(control.on_output, self.context.blobs, key, on_text=on_text, mask=self.spec.mask)
 
     def watch_input(self, request: TurnRequest, control: TurnControl, collector: OutputCollector) -> BlockedInput:
         """Watch for a script that blocks on terminal input. A run with a time limit may wait until that limit."""

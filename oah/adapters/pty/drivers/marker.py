@@ -179,7 +179,8 @@ class MarkerAgent(PtyAgent):
         process = self.started_process
         text = request.input if request.input.endswith("\n") else request.input + "\n"
         self.write_scratch_file("input", text)
-        self.write_run_env(request.env)
+        process.terminal.mask = process.terminal.mask.including(request.secrets.values())
+        self.write_run_env({**request.secrets, **request.env})
         self.record_input(request.input)
         line = render_turn_command(
             self.profile.inject,

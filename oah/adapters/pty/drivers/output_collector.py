@@ -8,6 +8,7 @@ from collections.abc import Callable
 from oah.adapters.pty.drivers.result_buffer import CollectedOutput, ResultBuffer
 from oah.core.dialogue.terminal.live_output import LiveOutputLimiter
 from oah.core.dialogue.terminal.text import LineCleaner, StreamCleaner
+from oah.core.parsing.secret_mask import RUN_KEY_MASK, MaskedStream, SecretMask
 from oah.ports.blobs import Blobs
 
 PROGRESS_SECONDS = 0.25
@@ -18,11 +19,19 @@ class OutputCollector:
     """Collect the output of one turn. Used only by the slot thread."""
 
     def __init__(
-        self, on_output: Callable[[str], None], blobs: Blobs, key: str, *, on_text: Callable[[str], None]
+        self,
+        on_output: Callable[[str], None],
+        blobs: Blobs,
+        key: str,
+        *,
+        on_text: Callable[[str], None],
+        mask: SecretMask = RUN_KEY_MASK,
     ) -> None:
         self._on_output = on_output
         self._on_text = on_text
         self._result = ResultBuffer(blobs, key)
+        self._mask = mask
+        self._progress = MaskedStream(mask)
         self._lines = LineCleaner()
         self._live = StreamCleaner()
         self._limiter = LiveOutputLimiter()
@@ -30,14 +39,14 @@ class OutputCollector:
         self._published_at = 0.0
 
     def write(self, text: str) -> None:
-        """Clean terminal output and add it to both the result and the progress stream."""
+        """Clean terminal output, which the terminal has masked, and add it to the result and the progress stream."""
         self._on_text(text)
-        self.append_result(self._lines.feed(text))
+        self._result.append(self._lines.feed(text))
         self.append_progress(self._live.feed(text))
 
     def append_result(self, text: str) -> None:
-        """Append text to the result unchanged."""
-        self._result.append(text)
+        """Append complete text to the result."""
+        self._result.append(self._mask.text(text))
 
     def append_progress(self, text: str) -> None:
         """Queue human-readable progress text, up to the turn's limit."""
@@ -56,9 +65,9 @@ class OutputCollector:
         if self._pending_progress and time.monotonic() - self._published_at >= PROGRESS_SECONDS:
             self.publish_progress()
 
-    def publish_progress(self) -> None:
+    def publish_progress(self, *, final: bool = False) -> None:
         """Publish queued progress text now."""
-        text, self._pending_progress = "".join(self._pending_progress), []
+        text, self._pending_progress = self._progress.feed_text("".join(self._pending_progress), final=final), []
         self._published_at = time.monotonic()
         if text:
             self._on_output(text)
@@ -66,6 +75,6 @@ class OutputCollector:
     def finish(self) -> CollectedOutput:
         """Flush all output and return the result."""
         self._pending_progress.append(self._limiter.finish())
-        self.publish_progress()
+        self.publish_progress(final=True)
         self.append_result(self._lines.finish())
         return self._result.finish()

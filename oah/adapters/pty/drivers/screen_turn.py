@@ -171,7 +171,7 @@ class ScreenTurn:
         if isinstance(planned, injection.InputRejection):
             raise InputRefused(planned.reason, code=planned.code)
         self._input_line = _input_line_number(screen, classify_screen(screen, rules.screen))
-        self._text = planned.text
+        self._text = self.screen.terminal.mask.text(planned.text)
         self.screen.submitted_at = time.monotonic()
         self._previous_reply = self._extract_reply(screen)
         self.signals = self._on_submit(planned.text)

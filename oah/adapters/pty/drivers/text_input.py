@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import timedelta
 
 from oah.adapters.pty.terminal.screen_terminal import PUMP_INTERVAL, ScreenTerminal
@@ -34,6 +35,7 @@ def submit_text(
     None at EOF, when `stop` returns True, or when `is_cancelled` returns True before submission. Raises AgentError.
     """
     rules = screen.rules.injection
+    plan = replace(plan, text=screen.terminal.mask.text(plan.text))  # The echo of a secret is masked too.
     screen.placeholder = ""
     screen.write(plan.data, WRITE_TIMEOUT, stop=lambda: stop() or unwanted())
     delivery = InjectionState(plan, time.monotonic(), live=live)

@@ -20,10 +20,12 @@ from oah.adapters.pty.host import orphan_cleanup
 from oah.adapters.pty.host.connection import Connection, boottime
 from oah.adapters.pty.host.oom import prefer_as_oom_victim
 from oah.adapters.pty.host.process import PtyProcess
+from oah.adapters.pty.host.resource_monitor import ProcResourceMonitor
 from oah.adapters.pty.host.spawn_request import build_spawn_error, build_spawn_request
 from oah.adapters.pty.hostside import libc
 from oah.adapters.pty.hostside.tree import TAG_BLOCK, Scanner, Tree, kill_round, read_process
 from oah.adapters.pty.terminal.io import BUFFER_BYTES, PtyTerminal, TerminalReader
+from oah.core.model.resources import UNLIMITED, ResourceLimits
 from oah.errors import AgentError, Unavailable
 from oah.ports.terminal import UNKILLABLE_AFTER, ExitCause, ExitNotice, HostLost, SpawnSpec, SweepReport
 
@@ -49,7 +51,9 @@ class PtyHostClient:
         margin: timedelta,
         deadman_enabled: bool = True,
         buffer_bytes: int = BUFFER_BYTES,
+        limits: ResourceLimits = UNLIMITED,
     ) -> None:
+        self.resources = ProcResourceMonitor(limits, lambda agent_id: self.kill(agent_id, timeout=timedelta(0)))
         self._state_dir = state_dir
         self._margin = margin.total_seconds()
         self._enabled = deadman_enabled
@@ -91,6 +95,7 @@ class PtyHostClient:
         self._incarnation.begin()
         self._reader.start()
         self._host_reader.start()
+        threading.Thread(target=self.resources.run, args=(self._stopping,), name="resources", daemon=True).start()
         self._connect()
 
     def _connect(self) -> None:
@@ -178,10 +183,11 @@ class PtyHostClient:
         """Register a spawned process. This runs in the reader thread, so it precedes the process's exit message."""
         if answer[0] == "refused":
             raise build_spawn_error(spec, str(answer[2]), int(answer[3]))
-        terminal = PtyTerminal(fds[0], buffer_bytes=self._buffer_bytes, lossless=spec.lossless)
+        terminal = PtyTerminal(fds[0], buffer_bytes=self._buffer_bytes, lossless=spec.lossless, mask=spec.mask)
         process = PtyProcess(spec.agent_id, Tree(answer[2], answer[3], tag), terminal)
         with self._lock:
             self._processes[spec.agent_id] = process
+        self.resources.add(spec.session_id, spec.agent_id, process.tree)
         self._reader.add(terminal)
         return process
 
@@ -285,7 +291,8 @@ class PtyHostClient:
 
     def _handle_message(self, message: tuple[Any, ...]) -> None:
         match message:
-            case ("exit", agent_id, cause, status, empty):
+            case ("exit", agent_id, cause, status, empty, usage):
+                self.resources.remove(agent_id, *usage)
                 self._handle_exit(agent_id, ExitNotice(agent_id, ExitCause(cause), status, bool(empty)))
             case ("emptied", agent_id):
                 self._handle_exit(agent_id, None)
@@ -335,6 +342,7 @@ class PtyHostClient:
         dead = self._kill_without_host(processes)
         for process in processes:
             notice = ExitNotice(process.agent_id, ExitCause.HOST_LOST, None, process in dead)
+            self.resources.remove(process.agent_id)
             self._handle_exit(process.agent_id, notice)
         connection.recovered.set()
         if self._stopping.is_set():

@@ -21,7 +21,7 @@ Host to worker:
     ack number
     frozen timestamp seconds_late
     thawed
-    exit id cause status empty
+    exit id cause status empty usage
     emptied id
     signalled number done
     log text
@@ -67,6 +67,8 @@ class Agent:
         self.cause: str | None = None
         self.dying_since = 0.0
         self.status: int | None = None
+        self.usage = (0.0, 0)
+        """CPU seconds and peak resident bytes of the reaped root process and its reaped descendants."""
         self.reported = False
 
 
@@ -286,7 +288,7 @@ class Host:
         roots = {agent.forked.pid: agent for agent in self.agents.values() if agent.status is None}
         for _ in range(_REAP_BATCH_SIZE):
             try:
-                pid, status = os.waitpid(-1, os.WNOHANG)
+                pid, status, usage = os.wait4(-1, os.WNOHANG)
             except ChildProcessError:
                 return
             if pid == 0:
@@ -294,6 +296,7 @@ class Host:
             agent = roots.pop(pid, None)
             if agent is not None:
                 agent.status = status
+                agent.usage = (usage.ru_utime + usage.ru_stime, usage.ru_maxrss * 1024)
                 self.schedule_kill(agent, "exited")
 
     def kill_scheduled(self) -> None:
@@ -316,7 +319,7 @@ class Host:
     def report_exit(self, agent: Agent, *, empty: bool) -> None:
         if not agent.reported:
             agent.reported = True
-            self.send(("exit", agent.agent_id, agent.cause, agent.status, empty))
+            self.send(("exit", agent.agent_id, agent.cause, agent.status, empty, agent.usage))
         elif empty:
             self.send(("emptied", agent.agent_id))
 

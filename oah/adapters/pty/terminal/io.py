@@ -23,8 +23,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 
-from oah.core.dialogue.terminal.key_mask import RunKeyMask
 from oah.core.dialogue.terminal.ring_buffer import RingBuffer
+from oah.core.parsing.secret_mask import RUN_KEY_MASK, MaskedStream, SecretMask
 from oah.errors import AgentError
 from oah.ports.terminal import OutputSink
 
@@ -47,7 +47,9 @@ _log = logging.getLogger(__name__)
 class PtyTerminal:
     """`Terminal` implementation over a PTY master."""
 
-    def __init__(self, fd: int, *, buffer_bytes: int = BUFFER_BYTES, lossless: bool = False) -> None:
+    def __init__(
+        self, fd: int, *, buffer_bytes: int = BUFFER_BYTES, lossless: bool = False, mask: SecretMask = RUN_KEY_MASK
+    ) -> None:
         os.set_blocking(fd, False)
         self.fd = fd
         self._cap = buffer_bytes
@@ -56,7 +58,7 @@ class PtyTerminal:
         self._chunks: deque[bytes] = deque()
         self._size = 0
         self._replay_buffer = RingBuffer()
-        self._key_mask = RunKeyMask()
+        self._output, self._displayed = MaskedStream(mask), MaskedStream(mask)
         self.bytes_written = 0
         self.position = 0
         """Stream offset after the last consumed byte, counting dropped bytes."""
@@ -78,6 +80,15 @@ class PtyTerminal:
         self._lossless = lossless
         self._paused = False
         self._reader: TerminalReader | None = None
+
+    @property
+    def mask(self) -> SecretMask:
+        """The secrets that are removed from output before the driver, viewers or the recording receive it."""
+        return self._output.mask
+
+    @mask.setter
+    def mask(self, mask: SecretMask) -> None:
+        self._output.mask = self._displayed.mask = mask
 
     # Consumer
 
@@ -210,8 +221,8 @@ class PtyTerminal:
 
     def display(self, text: str) -> None:
         """Show text to viewers and in the recording. The program and the consumer do not receive it."""
-        data = text.replace("\n", "\r\n").encode(errors="replace")
         with self._filled:
+            data = self._displayed.feed(text.replace("\n", "\r\n").encode(errors="replace"))
             if self._sink is not None:
                 self._sink.feed(data)
             self._replay_buffer.append(data)
@@ -356,11 +367,12 @@ class PtyTerminal:
                     return True
                 except OSError:
                     data = b""
+                if masked := self._output.feed(data, final=not data):
+                    self._buffer_output(masked)
                 if not data:
                     self._ended = True
                     self._notify()
                     return False
-                self._buffer_output(self._key_mask.feed(data))
         return True
 
     def _detect_prompt(self, size: int) -> None:

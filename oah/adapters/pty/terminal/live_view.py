@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 import time
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Protocol
 
@@ -136,11 +137,13 @@ class LiveView:
 
     def snapshot(self) -> Snapshot:
         """Return the escape sequences that repaint the screen, and the offset at which output continues."""
-        return self._current_emulator().snapshot()
+        snapshot = self._current_emulator().snapshot()
+        return replace(snapshot, paint=self._terminal.mask.apply(snapshot.paint))
 
     def screen(self) -> Screen:
-        """Return the current screen contents."""
-        return self._current_emulator().capture()
+        """Return the current screen contents. They are masked again, because a program may draw a secret in pieces."""
+        screen, mask = self._current_emulator().capture(), self._terminal.mask.text
+        return replace(screen, lines=tuple(map(mask, screen.lines)), above=tuple(map(mask, screen.above)))
 
     def _current_emulator(self) -> ScreenEmulator:
         if self._lazy_emulator is not None:

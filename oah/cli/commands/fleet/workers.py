@@ -36,6 +36,11 @@ def _format_cordon(cordon: Mapping[str, Any]) -> str:
     return f"by {cordon.get('by')}" + (f" until {until[:16]}Z" if until else "")
 
 
+_SESSION_COLUMNS = (
+    ("SESSION", field("session_id")),
+    ("MEMORY", lambda item: f"{item['memory_bytes'] / 2**20:.0f} MiB"),
+    ("PROCESSES", field("processes")),
+)
 _COLUMNS = (
     ("WORKER", field("id")),
     ("HOST", field("host")),
@@ -108,8 +113,13 @@ def list_(connection: Connection, /, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def show(connection: Connection, /, worker_id: str, *, as_json: bool) -> None:
-    """Show a worker."""
-    print_item(connection.client.worker(worker_id), as_json=as_json)
+    """Show a worker, and the memory and processes of its sessions."""
+    document: dict[str, Any] = dict(connection.client.worker(worker_id))
+    sessions = None if as_json else document.pop("session_resources", None)
+    print_item(document, as_json=as_json)
+    if sessions:
+        click.echo()
+        print_list(sessions, _SESSION_COLUMNS, as_json=False)
 
 
 @worker.command()

@@ -1,0 +1,85 @@
+"""Resolve a session's secrets for each attempt, and keep them out of the attempt's results."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from weakref import WeakKeyDictionary
+
+from oah.core.model.question import Question
+from oah.core.parsing.secret_mask import SecretMask
+from oah.ports.agent import Agent, TurnResult
+from oah.ports.secrets import Secrets, require_secret
+from oah.worker.state.assignments import Assignment
+
+_RESTARTED = "a secret changed, so the agent was restarted without the state of its earlier runs"
+
+
+@dataclass(frozen=True, slots=True)
+class _Given:
+    """The secrets of a running agent. `mask` also covers earlier values, which the agent may still print."""
+
+    env: Mapping[str, str]
+    rotated: Mapping[str, str]
+    mask: SecretMask
+
+
+class AgentSecrets:
+    """Tracks which values each agent has. `reloads_env` tells whether a profile reads variables before each run."""
+
+    def __init__(self, secrets: Secrets, reloads_env: Callable[[str], bool]) -> None:
+        self._secrets = secrets
+        self._reloads_env = reloads_env
+        self._given: WeakKeyDictionary[Agent, _Given] = WeakKeyDictionary()
+
+    def resolve(self, assignment: Assignment, warm: Agent | None) -> dict[str, str]:
+        """Return the session's current environment and set the attempt's mask. Raises AgentError or Unavailable."""
+        session, env, values = assignment.started.session, {}, []
+        for name, value in session.env.items():
+            if isinstance(value, str):
+                env[name] = value
+            else:
+                env[name] = require_secret(self._secrets, value.get("secret", ""), session.workspace_id)
+                values.append(env[name])
+        if values:
+            given = None if warm is None else self._given.get(warm)
+            assignment.mask = (given or assignment).mask.including(values)
+        return env
+
+    def refresh(self, assignment: Assignment, warm: Agent, env: Mapping[str, str]) -> bool:
+        """Arrange for a warm agent to get the changed values. Return False if only a restart can do that."""
+        if (given := self._given.get(warm)) is None:
+            return True
+        changed = {name: value for name, value in env.items() if value != given.env.get(name)}
+        one_line = all(value.isprintable() for value in changed.values())
+        if changed and not (one_line and self._reloads_env(assignment.started.session.lane.profile)):
+            if not warm.resume_info.resumable:
+                assignment.warnings += (_RESTARTED,)
+            return False
+        assignment.rotated_secrets = {**given.rotated, **changed}
+        return True
+
+    def record(self, assignment: Assignment, agent: Agent, env: Mapping[str, str]) -> None:
+        """Remember the values with which an agent executes this attempt."""
+        if env:
+            self._given[agent] = _Given(env, assignment.rotated_secrets, assignment.mask)
+
+
+def mask_result(result: TurnResult, mask: SecretMask) -> TurnResult:
+    """Mask a turn's text. Drivers also read logs and protocol messages, which the terminal's mask does not see."""
+    output = mask.text(result.output)
+    if output is result.output and not (result.error_message or result.question or result.warnings):
+        return result
+    return replace(
+        result,
+        output=output,
+        error_message=result.error_message and mask.text(result.error_message),
+        question=result.question and mask_question(result.question, mask),
+        warnings=tuple(map(mask.text, result.warnings)),
+    )
+
+
+def mask_question(question: Question, mask: SecretMask) -> Question:
+    """Mask a question's text and labels."""
+    choices = tuple(replace(choice, words=mask.text(choice.words)) for choice in question.choices)
+    return replace(question, text=mask.text(question.text), choices=choices)

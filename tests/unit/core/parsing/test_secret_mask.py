@@ -1,0 +1,78 @@
+"""Test the masking of secrets and run keys."""
+
+import base64
+import json
+import random
+from urllib.parse import quote, quote_plus
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from oah.core.parsing.patch_scan import patch_contains_secret
+from oah.core.parsing.secret_mask import RUN_KEY_MASK, MaskedStream, SecretMask
+from tests.support.git_repos import create_repository, git
+
+TOKEN = "sk-Zq81mVx07LbT4cRw9HyK2dNf6PgJ3sAe5UoX"
+PASSWORD = 'Pä55 w/rd&"+?~ with spaces'
+MASK = SecretMask([TOKEN, PASSWORD, "8-bytes!", "7-bytes", "line one of a key\nline two of a key\n"])
+RUN_KEY = b"oahr.run_" + b"0a" * 13 + b".1." + b"9f" * 32
+
+
+def stream(mask, data, size):
+    masked = MaskedStream(mask)
+    chunks = [masked.feed(data[start : start + size]) for start in range(0, len(data), size)]
+    return b"".join(chunks) + masked.feed(b"", final=True)
+
+
+@pytest.mark.parametrize("value", [TOKEN, PASSWORD, "8-bytes!"])
+def test_every_form_is_masked_at_every_chunk_size(value):
+    for form in (value, quote(value), quote(value, safe=""), quote_plus(value), json.dumps(value)[1:-1]):
+        data = form.encode()
+        for size in range(1, len(data) + 2):
+            padding = b"." * (size % 9)
+            assert MASK.apply(padding + data) == padding + b"*" * len(data)
+            assert stream(MASK, padding + data + b"\n", size)[len(padding) + 3 :] == b"*" * (len(data) - 3) + b"\n"
+
+
+@pytest.mark.parametrize("encode", [base64.b64encode, base64.urlsafe_b64encode, base64.encodebytes])
+def test_base64_is_masked_at_any_position(encode):
+    for offset in range(60):
+        masked = MASK.apply(encode(b"u" * offset + TOKEN.encode() + b"\n"))
+        beyond_line_break = 15 if encode is base64.encodebytes else 0
+        assert masked.count(b"*") >= len(TOKEN) * 4 // 3 - 1 - beyond_line_break
+        assert b"OWY5" not in RUN_KEY_MASK.apply(encode(b"u" * offset + RUN_KEY))
+
+
+def test_wrapped_token_and_converted_lines_are_masked():
+    assert MASK.text(f"{TOKEN[:20]}\r\n  {TOKEN[20:]}") == f"{'*' * 20}\r\n  {'*' * 19}"
+    assert MASK.text("+line one of a key\r\n+line two of a key") == f"+{'*' * 17}\r\n+{'*' * 17}"
+
+
+def test_run_key_is_masked_at_every_chunk_size():
+    for size in range(1, 120):
+        assert stream(RUN_KEY_MASK, (RUN_KEY + b"\n") * 3, size) == (RUN_KEY[:-64] + b"*" * 64 + b"\n") * 3
+
+
+@given(st.lists(st.sampled_from(["7-bytes", "8-byte", TOKEN[:15], "Pä55", "\n", "é"])), st.integers(1, 20))
+def test_other_output_is_unchanged(parts, size):
+    data = "".join(parts).encode()
+    assert stream(MASK, data, size) == data
+    assert not MASK.found_in(data)
+
+
+def test_only_a_possible_secret_is_held_back():
+    masked = MaskedStream(MASK)
+    assert [masked.feed_text(text) for text in ("Continue? yes", " sk-Zq", "!")] == ["Continue? yes", " ", "sk-Zq!"]
+
+
+def test_json_data_is_masked_throughout():
+    assert MASK.data({"8-bytes!": [1, None, {"a": "8-bytes!"}]}) == {"********": [1, None, {"a": "********"}]}
+
+
+def test_secret_is_found_in_a_binary_patch(tmp_path):
+    repository = create_repository(tmp_path / "project", {"cache.db": b"\0"})
+    (repository / "cache.db").write_bytes(random.Random(1).randbytes(50_000) + TOKEN.encode())
+    patch = git(repository, "diff", "--binary").encode() + b"\n"
+    assert patch_contains_secret(patch, MASK)
+    assert not patch_contains_secret(patch, SecretMask(["another secret"]))
