@@ -17,7 +17,7 @@ from oah.bootstrap.resources import (
     require_redis_server,
     run_process,
 )
-from oah.bus.loops import ReadLoop, WorkLoop
+from oah.bus.loops import Periodic, ReadLoop, Step, WorkLoop
 from oah.bus.retry import RetryPolicy
 from oah.bus.transports import open_transport
 from oah.controller.config import build_retention_rules
@@ -35,7 +35,7 @@ from oah.services.bus.agent_runtime import AgentRuntime
 from oah.services.bus.authorization import BatchAuthorizer
 from oah.services.bus.consumer import Consumer, Subscription
 from oah.services.bus.dispatcher import Dispatcher
-from oah.services.bus.gauges import BusGauges
+from oah.services.bus.gauges import report_backlog
 from oah.services.bus.relay import Relay
 from oah.settings import AuthMode, Settings
 
@@ -70,13 +70,15 @@ def build_relay(resources: ProcessResources) -> list[Loop]:
     signer = cache(lambda: Signer.from_secret(store.signing_secret()))
     relay, runtime = _build_relay_service(resources, signer), _build_runtime(resources, signer)
     rules = RetryPolicy(max_retries=settings.bus.max_retries, lease_seconds=settings.bus.lease_seconds).to_rules()
-    steps = [
-        Dispatcher(store.outbox(RELAY), transport, clock, rules).step,
+    steps: list[Step] = [
+        Dispatcher(store.outbox(RELAY), transport, clock, rules, is_suspended=relay.is_suspended).step,
         runtime.step,
-        Dispatcher(store.outbox(AGENTS), transport, clock, rules).step,
+        Dispatcher(store.outbox(AGENTS), transport, clock, rules, prepare=lambda batch: batch.sign(signer())).step,
         relay.expire_overdue,
-        BusGauges(store, clock, telemetry).step,
+        Periodic(lambda: report_backlog(store, telemetry), timedelta(seconds=10), clock),
     ]
+    if idle := timedelta(days=settings.bus.idle_route_days):
+        steps.append(Periodic(lambda: store.close_idle_routes(idle), min(idle, timedelta(minutes=10)), clock))
     subscriptions = {
         delivery_stream(AGENTS): Subscription(runtime.inbox, runtime.admit),
         RESPONSE_STREAM: Subscription(relay.inbox, relay.admit),

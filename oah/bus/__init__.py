@@ -4,6 +4,7 @@ See docs/how-to/event-bus.md.
 """
 
 from oah.adapters.sql.bus.application import metadata
+from oah.bus.async_caller import AsyncCaller
 from oah.bus.caller import Caller
 from oah.bus.messages import Request, Response, SendItem
 from oah.bus.retry import RetryPolicy
@@ -12,6 +13,7 @@ from oah.core.model.bus import MAX_PAYLOAD_BYTES, ResponseStatus
 
 __all__ = [
     "Caller",
+    "AsyncCaller",
     "Runtime",
     "SendItem",
     "Request",

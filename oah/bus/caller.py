@@ -6,17 +6,24 @@ import math
 import secrets
 import threading
 import weakref
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
 from oah.adapters.sql.bus.application import ApplicationEngine, ApplicationTransaction
 from oah.adapters.sql.bus.outbox import SentRequest
+from oah.adapters.sql.bus.unanswered import UnansweredMessages
+from oah.bus.follow_up import FollowUp
+from oah.bus.loops import Periodic, Step
 from oah.bus.messages import Request, Response, SendItem, to_request, to_response
 from oah.bus.participant import Participant
 from oah.bus.retry import RetryPolicy
 from oah.core.model.bus import (
     BATCH_SIZE,
+    OUTAGE_CODES,
     REQUEST_STREAM,
     Envelope,
     MessageKind,
@@ -29,9 +36,11 @@ from oah.core.policy.bus import Signer, build_response, extract_trace_id, valida
 from oah.core.specs.base import Body
 from oah.core.specs.run import BusRun
 from oah.core.specs.session import BusSession
-from oah.errors import Conflict, InvalidRequest, NotFound
-from oah.ports.store.bus import Arrival
+from oah.errors import Conflict, InvalidRequest, NotFound, Unavailable
+from oah.ports.bus import BusTransport
+from oah.ports.store.bus import Arrival, ClaimedBatch
 from oah.services.bus.consumer import Delivery
+from oah.services.bus.dispatcher import Dispatcher
 from oah.services.bus.pacing import WAITING
 
 _UNSENT_STATUSES = {OutboxState.DLQ: ResponseStatus.DEAD_LETTERED, OutboxState.EXPIRED: ResponseStatus.EXPIRED}
@@ -56,6 +65,14 @@ class Caller(Participant):
         retry: RetryPolicy | None = None,
     ) -> None:
         super().__init__(engine, bus_url, key=key, workspace=workspace, name=name, retry=retry)
+        # Unlike the other participants, a caller can report a wrong broker password to the application.
+        waits_for = set(OUTAGE_CODES) - {"bus_forbidden"} if retry is None or retry.wait_for_broker else ()
+        self._rules = replace(self._rules, waits_for=waits_for)
+        self._unanswered = UnansweredMessages(self._database, self._owner)
+        self._follow_up = FollowUp(self._unanswered, self._inbox, self._signer, self._clock)
+        # Reads are recorded later, because the reading thread may hold the database's write lock.
+        self._read: deque[str] = deque(maxlen=100_000)
+        self._recording_reads = threading.Lock()
         self._next_arrival = threading.Event()
         self._announced: Callable[[], object] = lambda: None
 
@@ -154,6 +171,8 @@ class Caller(Participant):
             NotFound: If this caller has no such committed request.
         """
         for message in self._inbox.find(MessageKind.RESPONSE, [request_id]):
+            if not message.attempts:
+                self._read.append(request_id)
             return to_response(message.envelope)
         with self._database.snapshot() as (connection, _):
             envelope, state, code, reason = self._find_request(connection, request_id)
@@ -192,9 +211,32 @@ class Caller(Participant):
         taken = self._inbox.take(self._database.join(connection), limit, self._now())
         return [to_response(message.envelope) for message in taken]
 
-    def prune(self, older_than: timedelta) -> int:
-        """Delete requests that were answered or expired this long ago, with their responses. Return their number."""
-        return sum(iter(lambda: self._operations.prune_answered(older_than), 0))
+    def prune(self, older_than: timedelta, *, unread: bool = False) -> int:
+        """Delete requests that were answered or expired this long ago, with their responses. Return their number.
+
+        A response that `take_responses`, `wait` and `get_response` have never returned is kept, unless `unread` is set.
+        """
+        self._record_reads()
+        return sum(iter(lambda: self._operations.prune_answered(older_than, unread=unread), 0))
+
+    def _record_reads(self) -> None:
+        with self._recording_reads, suppress(Unavailable):
+            while request_ids := [self._read.popleft() for _ in range(min(len(self._read), BATCH_SIZE))]:
+                self._inbox.mark_read(request_ids)
+
+    def _prepare(self, batch: ClaimedBatch) -> Sequence[bytes]:
+        return self._follow_up.link(batch.rows, batch.frames)
+
+    def _start(self, stack: ExitStack, dispatcher: Dispatcher, transport: BusTransport) -> list[Step]:
+        stack.callback(self._record_reads)
+        self._follow_up.start()
+        return [
+            dispatcher.step,
+            Periodic(self._unanswered.adopt, timedelta(minutes=10), self._clock),
+            Periodic(self._follow_up.expire, timedelta(seconds=2), self._clock),
+            Periodic(self._record_reads, timedelta(seconds=2), self._clock),
+            lambda: self._follow_up.repeat(transport),
+        ]
 
     def _build_request(
         self,
@@ -253,6 +295,7 @@ class Caller(Participant):
             if each.frame.envelope.kind is MessageKind.RESPONSE and each.frame.envelope.correlation_id in sent
             else each.as_poison(error)
             for each in deliveries
+            if self._follow_up.is_final(each.frame.envelope)
         ]
 
     def _on_received(self) -> None:
@@ -271,9 +314,7 @@ def _dump_spec(model: type[Body], fields: Mapping[str, Any] | None, name: str) -
 
 
 def _match_repeat(repeat: Envelope, stored: Envelope) -> Envelope:
-    if any(
-        getattr(repeat, name) != getattr(stored, name) for name in ("route", "capability", "payload", "session", "run")
-    ):
+    if not repeat.has_same_content(stored):
         message = f"idempotency key '{repeat.idempotency_key}' was used for a different request"
         raise Conflict(message, code="idempotency_conflict")
     return stored

@@ -17,6 +17,23 @@ Step = Callable[[], timedelta]
 MIN_POLL_SECONDS = 0.01
 
 
+class Periodic:
+    """A step that calls `work` once per interval, and again at once if it returns true. It never wakes an idle loop."""
+
+    def __init__(self, work: Callable[[], object], interval: timedelta, clock: Clock) -> None:
+        self._work = work
+        self._interval = interval
+        self._clock = clock
+        self._due_at = float("-inf")
+
+    def __call__(self) -> timedelta:
+        if self._clock.monotonic() >= self._due_at:
+            if self._work():
+                return PROGRESSED
+            self._due_at = self._clock.monotonic() + self._interval.total_seconds()
+        return IDLE
+
+
 class WorkLoop(Loop):
     """Runs steps until none progresses. It then pauses for a fifth of the quiet time, up to the steps' limit."""
 

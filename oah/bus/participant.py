@@ -20,7 +20,8 @@ from oah.bus.transports import open_transport, validate_bus_url
 from oah.core.model.bus import Envelope, to_microseconds
 from oah.core.policy.bus import Signer, encode_frame, validate_field
 from oah.errors import Conflict, InvalidRequest, Unavailable
-from oah.ports.store.bus import Arrival, BusStatus, Outgoing, TraceStep
+from oah.ports.bus import BusTransport
+from oah.ports.store.bus import Arrival, BusStatus, ClaimedBatch, Outgoing, TraceStep
 from oah.ports.telemetry import NullTelemetry
 from oah.runtime.group import ComponentGroup
 from oah.services.bus.consumer import Consumer, Delivery, Subscription
@@ -55,7 +56,7 @@ class Participant(ABC):
             key: An API key with the `run` scope. It signs messages and is never sent. Optional without authentication.
             workspace: The workspace's name or id. Defaults to that of the key, or `default` for an admin key.
             name: Processes with the same database and name share one outbox, inbox and stream.
-            retry: When to retry a failed publish.
+            retry: When to retry a failed publish. By default, messages wait for an unreachable broker.
 
         Raises:
             InvalidRequest: If an argument is invalid.
@@ -71,8 +72,8 @@ class Participant(ABC):
         self._rules = (retry or RetryPolicy()).to_rules()
         self._clock = SystemClock()
         self._database = application.ApplicationDatabase(engine)
-        owner = f"{self._role}:{name}"
-        self._outbox = SqlOutbox(self._database, owner, NullTelemetry())
+        self._owner = owner = f"{self._role}:{name}"
+        self._outbox = SqlOutbox(self._database, owner, NullTelemetry(), awaits_responses=self._role == "caller")
         self._inbox = SqlInbox(self._database, owner, self._outbox)
         self._operations = BusOperations(self._database, owner=owner)
         self._running: ExitStack | None = None
@@ -113,11 +114,12 @@ class Participant(ABC):
         self._database.require_durable()
         telemetry = NullTelemetry()
         with ExitStack() as stack:
+            stack.callback(self._database.disconnect)
             transport = stack.enter_context(closing(open_transport(self._bus_url)))
             subscriptions = {self._stream(): Subscription(self._inbox, self._admit)}
-            dispatcher = Dispatcher(self._outbox, transport, self._clock, self._rules)
+            dispatcher = Dispatcher(self._outbox, transport, self._clock, self._rules, prepare=self._prepare)
             stack.callback(self._flush, dispatcher)
-            steps = self._start(stack, dispatcher)
+            steps = self._start(stack, dispatcher, transport)
             consumer = Consumer(transport, subscriptions, telemetry, self._on_received)
             # Other processes add rows without notifying this one, so the pause stays short.
             work = WorkLoop(steps, self._clock, telemetry, max_pause=WAITING)
@@ -146,9 +148,13 @@ class Participant(ABC):
     def _on_received(self) -> None:
         """React to new inbox rows."""
 
-    def _start(self, stack: ExitStack, dispatcher: Dispatcher) -> list[Step]:
+    @abstractmethod
+    def _prepare(self, batch: ClaimedBatch) -> Sequence[bytes]:
+        """Return the frames to publish for a batch."""
+
+    @abstractmethod
+    def _start(self, stack: ExitStack, dispatcher: Dispatcher, transport: BusTransport) -> list[Step]:
         """Prepare to run, and return the steps of the work loop."""
-        return [dispatcher.step]
 
     def _flush(self, dispatcher: Dispatcher) -> None:
         """Publish committed messages before stopping. The rest stays in the outbox for the next start."""

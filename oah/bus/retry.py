@@ -14,13 +14,15 @@ from oah.services.bus.dispatcher import DispatchRules
 class RetryPolicy:
     """The delay doubles from `first_seconds` up to `max_seconds`. After `max_retries`, a message goes to the DLQ.
 
-    `lease_seconds` is how long the work of a process that has died stays reserved.
+    `lease_seconds` is how long the work of a process that has died stays reserved. A `Caller` that is given a
+    policy also spends its retries on an unreachable broker, unless `wait_for_broker` is set.
     """
 
     first_seconds: float = 0.1
     max_seconds: float = 60
     max_retries: int = 5
     lease_seconds: float = 10
+    wait_for_broker: bool = False
 
     def __post_init__(self) -> None:
         for name in ("first_seconds", "max_seconds", "lease_seconds"):

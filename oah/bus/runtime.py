@@ -2,31 +2,45 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import secrets
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
 from datetime import timedelta
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from oah.adapters.sql.bus.application import ApplicationEngine
-from oah.bus.loops import Step
+from oah.bus.loops import Periodic, Step
 from oah.bus.messages import Request, to_request
 from oah.bus.participant import Participant
 from oah.bus.retry import RetryPolicy
-from oah.core.model.bus import REQUEST_STREAM, RESPONSE_STREAM, Envelope, MessageKind, ResponseStatus, delivery_stream
-from oah.core.policy.bus import build_expiry, build_response, validate_field
+from oah.core.model.bus import (
+    REQUEST_STREAM,
+    RESPONSE_STREAM,
+    Envelope,
+    MessageKind,
+    ResponseStatus,
+    delivery_stream,
+    to_microseconds,
+)
+from oah.core.policy.bus import build_expiry, build_response, load_envelope, validate_field
 from oah.errors import InvalidRequest, Unavailable
-from oah.ports.store.bus import Arrival, Completion, InboxMessage
-from oah.services.bus.consumer import Delivery
+from oah.ports.bus import BusTransport
+from oah.ports.store.bus import Arrival, ClaimedBatch, Completion, InboxMessage, Outgoing
+from oah.services.bus.consumer import Delivery, drop_overtaking
 from oah.services.bus.dispatcher import Dispatcher
 from oah.services.bus.pacing import PROGRESSED, WAITING
 
 log = logging.getLogger(__name__)
 
-Handler = Callable[[Request], str | None]
+Handler = Callable[[Request], str | Awaitable[str | None] | None]
+REGISTRATION_INTERVAL = timedelta(minutes=1)
+"""Registrations are repeated, in case OAH's database was restored, and to show other replicas that they are served."""
+UNSERVED_AFTER = timedelta(minutes=5)
+"""A request fails once no replica has served its capability for this long."""
 
 
 class _Call(NamedTuple):
@@ -41,6 +55,9 @@ class Runtime(Participant):
     `handlers` maps each capability to a function that takes a `Request` and returns the output. An exception produces a
     `failed` response. If the process dies during a call, the handler is called again, so it should be idempotent.
     `concurrency` limits simultaneous calls. The other arguments are those of `Caller`.
+
+    Inside `async with runtime:`, async handlers run on the application's event loop. Inside `with runtime:`, each call
+    gets its own loop.
     """
 
     _role = "runtime"
@@ -66,20 +83,52 @@ class Runtime(Participant):
         self._concurrency = concurrency
         self._calls: list[_Call] = []
         self._renew_at = 0.0
+        self._event_loop: asyncio.AbstractEventLoop | None = None
+
+    async def __aenter__(self) -> Self:
+        self._event_loop = asyncio.get_running_loop()
+        return await asyncio.to_thread(self.__enter__)
+
+    async def __aexit__(self, *_: object) -> None:
+        try:
+            await asyncio.to_thread(self.__exit__)
+        finally:
+            self._event_loop = None
 
     def prune(self, older_than: timedelta) -> int:
         """Delete messages that finished this long ago. Return their number."""
         return sum(iter(lambda: self._operations.prune(older_than), 0))
 
-    def _start(self, stack: ExitStack, dispatcher: Dispatcher) -> list[Step]:
+    def _start(self, stack: ExitStack, dispatcher: Dispatcher, transport: BusTransport) -> list[Step]:
         registrations = [self._sign(REQUEST_STREAM, self._build_registration(name)) for name in self._handlers]
-        with self._database.write() as connection:
-            self._outbox.add(connection, registrations, self._now())
+        register = Periodic(lambda: self._register(registrations), REGISTRATION_INTERVAL, self._clock)
+        register()
+        started_at = self._now()
         dispatcher.step()  # Publish now, so that the registrations precede any request sent after the start.
         self._calls = []
         pool = stack.enter_context(ThreadPoolExecutor(self._concurrency, thread_name_prefix="bus_handler"))
         stack.callback(self._drain)
-        return [lambda: self._step(pool), dispatcher.step]
+        fail_unserved = Periodic(lambda: self._fail_unserved(started_at), REGISTRATION_INTERVAL, self._clock)
+        return [lambda: self._step(pool), register, fail_unserved, dispatcher.step]
+
+    def _prepare(self, batch: ClaimedBatch) -> Sequence[bytes]:
+        """Sign responses with the current key. A registration keeps the key of the replica that made it."""
+        pairs = zip(batch.frames, batch.sign(self._signer), strict=True)
+        return [old if old == new or load_envelope(old).kind is MessageKind.REGISTER else new for old, new in pairs]
+
+    def _register(self, registrations: Sequence[Outgoing]) -> None:
+        with self._database.locked(self._owner) as (connection, now):
+            self._outbox.replace(connection, registrations, now, kind=MessageKind.REGISTER.value)
+
+    def _fail_unserved(self, started_at: int) -> int:
+        since = to_microseconds(self._clock.now() - UNSERVED_AFTER)
+        if started_at > since:
+            return 0
+        answers = []
+        for message in self._inbox.unserved({*self._handlers, *self._outbox.list_registered(since)}, UNSERVED_AFTER):
+            reason = f"the runtime no longer serves '{message.envelope.capability}'"
+            answers.append(self._answer(message, self._fail(message.envelope, "unknown_capability", reason)))
+        return self._inbox.complete(answers)
 
     def _build_registration(self, capability: str) -> Envelope:
         message_id = f"reg_{secrets.token_hex(16)}"
@@ -101,6 +150,7 @@ class Runtime(Participant):
 
     def _admit(self, deliveries: Sequence[Delivery]) -> list[Arrival]:
         error = InvalidRequest("a runtime only accepts requests and cancellations")
+        deliveries = drop_overtaking(self._inbox, deliveries)
         kinds = (MessageKind.REQUEST, MessageKind.CANCEL)
         return [each.as_work() if each.frame.envelope.kind in kinds else each.as_poison(error) for each in deliveries]
 
@@ -110,7 +160,9 @@ class Runtime(Participant):
     def _step(self, pool: ThreadPoolExecutor) -> timedelta:
         finished = self._supervise_calls()
         self._apply_cancellations()
-        while len(self._calls) < self._concurrency and (request := self._inbox.lease_request(self._rules.lease)):
+        while len(self._calls) < self._concurrency and (
+            request := self._inbox.lease_request(self._rules.lease, self._handlers)
+        ):
             cancelled = threading.Event()
             if self._inbox.find(MessageKind.CANCEL, [request.envelope.correlation_id]):
                 cancelled.set()
@@ -154,21 +206,29 @@ class Runtime(Participant):
 
     def _handle(self, message: InboxMessage, cancelled: threading.Event) -> Envelope:
         request = message.envelope
-        if request.capability not in self._handlers:
-            return self._fail(request, "unknown_capability", f"the runtime no longer serves '{request.capability}'")
         if message.attempts > self._rules.max_retries + 1:
             return self._fail(request, "handler_lost", f"the runtime died during {message.attempts - 1} attempts")
         if unwanted := self._answer_unwanted(request, cancelled):
             return unwanted
         try:
             output: object = self._handlers[request.capability](to_request(request, cancelled.is_set))
+            if isinstance(output, Awaitable):
+                output = self._await(output)
             if not isinstance(output, str | None):
                 raise TypeError(f"the handler must return str or None, got {type(output).__name__}")
             response = build_response(request, ResponseStatus.COMPLETED, source=self.address, output=output or "")
-        except (Exception, SystemExit) as error:
+        except BaseException as error:  # Includes CancelledError. Signals never arrive on a pool thread.
             log.exception("bus handler failed", extra={"request": request.correlation_id})
             response = self._fail(request, "handler_error", f"{type(error).__name__}: {error}")
         return self._answer_unwanted(request, cancelled) or response
+
+    def _await(self, output: Awaitable[object]) -> object:
+        async def result() -> object:
+            return await output
+
+        if self._event_loop is None:
+            return asyncio.run(result())
+        return asyncio.run_coroutine_threadsafe(result(), self._event_loop).result()
 
     def _answer_unwanted(self, request: Envelope, cancelled: threading.Event) -> Envelope | None:
         if request.is_expired(self._now()):

@@ -17,7 +17,9 @@ class BusSettings(Section):
     pool: str | None = None
     """Worker pool of the sessions that the bus creates. Defaults to `worker.pool`."""
     max_retries: int = Field(default=5, ge=0)
-    """Retries of a failed publish before the message goes to the DLQ. The delay doubles from 100 ms to at most 60 s."""
+    """Retries of a message that the broker refuses, before it goes to the DLQ. An outage uses none."""
+    idle_route_days: float = Field(default=7, ge=0, le=36_500)
+    """Time without a run after which a route's session is closed. 0 keeps sessions open."""
     lease_seconds: float = Field(default=10, gt=0, le=3600)
     """Time after which another relay takes over a batch from a relay that died while publishing it."""
     host: str = "127.0.0.1"

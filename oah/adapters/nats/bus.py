@@ -16,14 +16,15 @@ from concurrent.futures import CancelledError
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any, TypeVar
-from urllib.parse import parse_qs, urlsplit
 
 import nats.errors
 from nats.aio.client import Client
 from nats.js import JetStreamContext, api
-from nats.js.errors import BadRequestError, NotFoundError
+from nats.js.errors import BadRequestError, NotFoundError, ServiceUnavailableError
 
-from oah.errors import Forbidden, InvalidRequest, PayloadTooLarge, Unavailable
+from oah.adapters.nats.url import NatsUrl
+from oah.core.model.bus import REQUEST_STREAM, RESPONSE_STREAM
+from oah.errors import Forbidden, PayloadTooLarge, Unavailable
 from oah.ports.bus import DEFAULT_STREAM_LIMITS, MAX_READ_ENTRIES, StreamEntry, StreamLimits, StreamState
 
 log = logging.getLogger(__name__)
@@ -32,6 +33,7 @@ ResultT = TypeVar("ResultT")
 PREFIX = "oah-bus"
 TIMEOUT_SECONDS = 5
 MAX_ENTRY_BYTES = 1024 * 1024
+_MESSAGE_TOO_LARGE, _STREAM_EXISTS, _MAX_BYTES_REQUIRED = 10054, 10058, 10113
 
 
 def stream_name(stream: str) -> str:
@@ -43,14 +45,8 @@ class NatsBusTransport:
     """A `BusTransport` that runs the asynchronous NATS client on its own thread."""
 
     def __init__(self, url: str, limits: StreamLimits = DEFAULT_STREAM_LIMITS) -> None:
-        parts = urlsplit(url)
-        replicas = parse_qs(parts.query).get("replicas", ["1"])[-1]
-        if replicas not in {"1", "2", "3", "4", "5"}:
-            raise InvalidRequest(f"replicas in the bus URL must be 1 to 5, got {replicas!r}")
-        self._replicas = int(replicas)
-        self._url = parts._replace(query="").geturl()
-        self._inbox_prefix = f"_INBOX.{parts.username}" if parts.password else "_INBOX"
-        self._limits = limits
+        self._url = NatsUrl.parse(url)
+        self._limits = limits._replace(size_bytes=self._url.stream_mib << 20) if self._url.stream_mib else limits
         self._client = Client()
         self._subscribed: set[str] = set()
         self._interrupted = False
@@ -111,6 +107,11 @@ class NatsBusTransport:
         except nats.errors.MaxPayloadError as error:
             raise PayloadTooLarge("the NATS server's max_payload must be at least 1 MiB") from error
         except (nats.errors.Error, OSError, CancelledError) as error:
+            if isinstance(error, BadRequestError) and error.err_code == _MESSAGE_TOO_LARGE:
+                raise Unavailable(f"the bus broker refused the message: {error}", code="bus_refused") from error
+            if isinstance(error, ServiceUnavailableError) and error.code is None:
+                message = "JetStream does not answer: start the NATS server with --jetstream"
+                raise Unavailable(message, code="bus_unavailable") from error
             if "authorization" in str(error).lower():
                 raise Forbidden(f"the bus broker denied access: {error}", code="bus_forbidden") from error
             raise Unavailable(f"the bus broker is unavailable: {error}", code="bus_unavailable") from error
@@ -121,12 +122,11 @@ class NatsBusTransport:
                 self._client = Client()
                 self._subscribed.clear()
                 await self._client.connect(
-                    self._url,
+                    **self._url.connect_options(),
                     allow_reconnect=False,
                     max_reconnect_attempts=1,
                     reconnect_time_wait=0,
                     connect_timeout=TIMEOUT_SECONDS,
-                    inbox_prefix=self._inbox_prefix,
                     error_cb=_log_error,
                     closed_cb=self._wake,
                 )
@@ -140,15 +140,30 @@ class NatsBusTransport:
         jetstream = await self._connect()
         with suppress(NotFoundError):
             return await jetstream.stream_info(stream_name(stream))
-        with suppress(BadRequestError):  # Another process created it first.
+        # The server reserves a stream's whole byte limit. Streams that only the relay writes need none, because the
+        # relay checks their size before each publish.
+        reserved = self._url.stream_mib or stream in (REQUEST_STREAM, RESPONSE_STREAM)
+        limit = self._limits.size_bytes + MAX_ENTRY_BYTES
+        try:
+            return await self._create_stream(jetstream, stream, limit if reserved else None)
+        except BadRequestError as error:
+            if error.err_code != _MAX_BYTES_REQUIRED:
+                raise
+            return await self._create_stream(jetstream, stream, limit)
+
+    async def _create_stream(self, jetstream: JetStreamContext, stream: str, max_bytes: int | None) -> api.StreamInfo:
+        try:
             await jetstream.add_stream(
                 name=stream_name(stream),
                 subjects=[f"{PREFIX}.{stream}.{secrets.token_hex(8)}"],
                 discard=api.DiscardPolicy.NEW,
                 max_msgs=self._limits.entries,
-                max_bytes=self._limits.size_bytes + MAX_ENTRY_BYTES,
-                num_replicas=self._replicas,
+                max_bytes=max_bytes,
+                num_replicas=self._url.replicas,
             )
+        except BadRequestError as error:
+            if error.err_code != _STREAM_EXISTS:  # Otherwise another process created it first.
+                raise
         return await jetstream.stream_info(stream_name(stream))
 
     async def _publish(self, subject: str, data: bytes) -> int:

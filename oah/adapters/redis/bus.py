@@ -8,6 +8,7 @@ can lose recent entries while keeping the key.
 
 from __future__ import annotations
 
+import re
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -21,6 +22,8 @@ from oah.ports.bus import MAX_READ_ENTRIES, StreamEntry, StreamLimits, StreamSta
 
 TIMEOUT = timedelta(seconds=5)
 MAX_BLOCK = timedelta(seconds=15)
+_REFUSAL = re.compile("WRONGTYPE|invalid bulk length|too large|exhausted the last possible ID")
+"""Errors that waiting does not fix, unlike a full memory, a failover or a restart."""
 
 _READ_GROUP = """
 local key = KEYS[1]
@@ -38,10 +41,12 @@ if not group then
   redis.call('XGROUP', 'CREATE', key, ARGV[1], '0', 'MKSTREAM')
   group = read_group()
 end
-local generation = group.name .. (string.match(redis.call('INFO', 'server'), 'run_id:(%x%x%x%x%x%x%x%x)') or '')
+-- Managed services may disable INFO and MEMORY.
+local info = redis.pcall('INFO', 'server')
+local generation = group.name .. (type(info) == 'string' and string.match(info, 'run_id:(%x%x%x%x%x%x%x%x)') or '')
 local length = redis.call('XLEN', key)
-local full = length >= tonumber(ARGV[2])
-  or (length > 0 and redis.call('MEMORY', 'USAGE', key, 'SAMPLES', '0') >= tonumber(ARGV[3]))
+local size = length > 0 and redis.pcall('MEMORY', 'USAGE', key, 'SAMPLES', '0')
+local full = length >= tonumber(ARGV[2]) or (type(size) == 'number' and size >= tonumber(ARGV[3]))
 """
 _INSPECT = _READ_GROUP + _READ_STATE + "return {generation, group['last-delivered-id'], full and 1 or 0}"
 _PUBLISH = f"""{_READ_GROUP}{_READ_STATE}
@@ -134,4 +139,6 @@ def _translate_errors() -> Iterator[None]:
     except (redis.AuthenticationError, redis.exceptions.NoPermissionError) as error:
         raise Forbidden(f"the bus broker denied access: {error}", code="bus_forbidden") from error
     except (redis.RedisError, OSError) as error:
+        if _REFUSAL.search(str(error)):
+            raise Unavailable(f"the bus broker refused the message: {error}", code="bus_refused") from error
         raise Unavailable(f"the bus broker is unavailable: {error}", code="bus_unavailable") from error

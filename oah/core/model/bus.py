@@ -16,6 +16,8 @@ RESPONSE_STREAM = "resp_in"
 AGENTS = "agents"
 """Address of the built-in runtime, which turns requests into runs."""
 RELAY = "relay"
+OUTAGE_CODES = ("bus_unavailable", "backpressure", "bus_forbidden")
+"""Error codes that describe the broker and not the message."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -109,6 +111,15 @@ class Envelope(NamedTuple):
     """Fields of the session that a request to an agent opens."""
     run: dict[str, Any] | None = None
     """Fields of the run that a request to an agent starts."""
+    after: str | None = None
+    """The previous unanswered request of the route. A receiver that does not have it ignores this request."""
+    refused_signer: str | None = None
+    """In a rejection, the revoked or expired key that signed the request. Another key may sign it again."""
+
+    def has_same_content(self, other: Envelope) -> bool:
+        """Return whether both requests ask for the same work."""
+        names = ("route", "capability", "payload", "session", "run")
+        return all(getattr(self, name) == getattr(other, name) for name in names)
 
     def is_expired(self, now: int) -> bool:
         """Return whether the deadline has passed."""

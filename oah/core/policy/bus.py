@@ -36,9 +36,11 @@ _FORMATS = {
     "source": (re.compile(r"[a-z0-9-]{1,40}(\.[a-z0-9-]{1,40})?"), "a bus address"),
     "workspace": _TOKEN,
     "run_id": _TOKEN,
+    "after": _TOKEN,
+    "refused_signer": _TOKEN,
     "error_code": _TOKEN,
 }
-_OPTIONAL = frozenset({"workspace", "run_id", "error_code", "error_message", "deadline"})
+_OPTIONAL = frozenset({"workspace", "run_id", "error_code", "error_message", "deadline", "after", "refused_signer"})
 _AGENT_REQUEST_FIELDS = ("capability", "payload", "session", "run")
 _SIGNATURE = re.compile(rb"([0-9a-f]{16})\.([0-9a-f]{64}) ")
 _TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}")
@@ -128,7 +130,19 @@ def encode_frame(envelope: Envelope, signer: Signer | None = None) -> bytes:
     if envelope.session or envelope.run:
         nested = {name: fields.pop(name) for name in _AGENT_REQUEST_FIELDS if name in fields}
         fields.update(capability="upgrade-the-relay", agent_request=nested)
-    body = _encode_json(fields).encode()
+    return sign_frame(_encode_json(fields).encode(), signer)
+
+
+def signer_of(frame: bytes) -> str | None:
+    """Return the id of the key that signed a stored frame."""
+    return None if frame.startswith(b"{") else frame[:SIGNER_ID_LENGTH].decode()
+
+
+def sign_frame(frame: bytes, signer: Signer | None, *, after: str | None = None) -> bytes:
+    """Replace the signature of a stored frame, and optionally add the id of the request that it follows."""
+    body = frame[frame.index(b"{") :]
+    if after is not None:
+        body = body[:-1] + f',"after":"{after}"}}'.encode()
     return body if signer is None else f"{signer.id}.{signer.sign(body)} ".encode() + body
 
 
@@ -189,6 +203,7 @@ def build_response(
         kind=MessageKind.RESPONSE,
         source=source,
         deadline=None,
+        after=None,
         session=None,
         run=None,
         status=status,
@@ -200,9 +215,8 @@ def build_response(
     )
 
 
-def build_expiry(request: Envelope, *, source: str) -> Envelope:
+def build_expiry(request: Envelope, *, source: str, reason: str = "the request's deadline passed") -> Envelope:
     """Build the response to a request whose deadline has passed."""
-    reason = "the request's deadline passed"
     return build_response(
         request, ResponseStatus.EXPIRED, source=source, error_code="deadline_exceeded", error_message=reason
     )

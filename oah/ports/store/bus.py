@@ -10,6 +10,7 @@ from typing import NamedTuple, Protocol
 from oah.core.model.bus import Envelope, InboxState
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
+from oah.core.policy.bus import Signer, sign_frame, signer_of
 from oah.errors import OahError
 from oah.ports.bus import StreamState
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
@@ -30,6 +31,11 @@ class ClaimedBatch(NamedTuple):
     token: str
     rows: Sequence[int]
     frames: Sequence[bytes]
+
+    def sign(self, signer: Signer | None) -> list[bytes]:
+        """Return the frames, signed with the sender's current key."""
+        signer_id = signer.id if signer else None
+        return [frame if signer_of(frame) == signer_id else sign_frame(frame, signer) for frame in self.frames]
 
 
 class Arrival(NamedTuple):
@@ -144,6 +150,12 @@ class Outbox(Protocol):
     def mark_acked(self, batch: ClaimedBatch, generation: str, position: int) -> int:
         """Record that the broker accepted a batch. Return the number of rows still held under its token."""
 
+    def expire(self) -> None:
+        """Give up on messages whose deadline passed before they were first sent."""
+
+    def postpone(self, batch: ClaimedBatch, error: OahError, delay: timedelta) -> None:
+        """Schedule a batch's retry and return its attempt, because the broker was unavailable."""
+
     def mark_failed(self, batch: ClaimedBatch, error: OahError, delay: Callable[[int], timedelta | None]) -> None:
         """Schedule each row's retry after `delay(attempts)`, or move it to the DLQ if that is None."""
 
@@ -156,6 +168,9 @@ class Inbox(Protocol):
 
     def find(self, kind: str, correlation_ids: Collection[str]) -> list[InboxMessage]:
         """Return the messages of one kind with these correlation ids."""
+
+    def find_targets(self, request_ids: Collection[str]) -> dict[str, str | None]:
+        """Return the target of each stored request. One that may return with another key does not count."""
 
     def ready(self) -> list[InboxMessage]:
         """Return the oldest RECEIVED messages whose route is neither leased nor deferred."""
@@ -185,11 +200,20 @@ class BusStore(Protocol):
     def find_key_digest(self, signer_id: str) -> str | None:
         """Return the digest of the API key that a signer id names."""
 
-    def register_handler(self, workspace: str, capability: str, address: str, at: int) -> None:
+    def register_handler(self, workspace: str, capability: str, address: str, at: int, signer_id: str | None) -> None:
         """Route a capability to a runtime, unless a later registration exists. Raises Forbidden."""
 
     def find_handler(self, workspace: str, capability: str) -> str | None:
         """Return the address of the runtime that registered a capability."""
+
+    def find_runtime_signer(self, address: str) -> str | None:
+        """Return the id of the key that signed a runtime's latest registration, if it is known."""
+
+    def has_routes(self, workspace: str, capability: str) -> bool:
+        """Return whether the bus has opened a session with this agent."""
+
+    def close_idle_routes(self, idle: timedelta) -> int:
+        """Close a batch of route sessions that have no runs, holds or recent events. Return their number."""
 
     def find_sessions(self, routes: Collection[RouteKey]) -> dict[RouteKey, SessionId]:
         """Return the open sessions of these routes."""

@@ -25,16 +25,16 @@ from oah.core.policy import admission
 from oah.core.policy.bus import Signer, build_expiry, build_response, encode_frame
 from oah.core.specs.run import BusRun
 from oah.core.specs.session import BusSession
-from oah.errors import Conflict, LeaseError, NotFound, OahError, RequestError, Unauthorized, Unavailable
+from oah.errors import Conflict, LeaseError, OahError, RequestError, Unauthorized, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.bus import Arrival, Completion, EndedRun, Inbox, InboxMessage, Outgoing, RouteKey
 from oah.ports.store.protocol import Store
 from oah.ports.store.types import NewRun, SubmitLimits
-from oah.services.bus.consumer import Delivery
+from oah.services.bus.consumer import Delivery, drop_overtaking
 from oah.services.bus.pacing import IDLE, PROGRESSED, WAITING
 from oah.services.runs import sessions, submit
-from oah.services.runs.cancel import cancel
+from oah.services.runs.cancel import cancel_many
 
 ACTOR = "bus"
 SCAN_PAUSE_FACTOR = 20
@@ -66,7 +66,7 @@ class AgentRuntime:
             each.as_work()
             if signer.has_signed(each.frame) and each.frame.envelope.status is None
             else each.as_poison(error)
-            for each in deliveries
+            for each in drop_overtaking(self.inbox, deliveries)
         ]
 
     def step(self) -> timedelta:
@@ -84,10 +84,8 @@ class AgentRuntime:
         waiting = [request for request in self._find_related(cancels, MessageKind.REQUEST) if request.target is None]
         self.inbox.complete([self._answer_cancelled(request) for request in waiting])
         # Query again: another process may have started a run in the meantime.
-        for request in self._find_related(cancels, MessageKind.REQUEST):
-            if request.target is not None:
-                with suppress(NotFound):
-                    cancel(self.store, self.broker, self.epoch(), RunId(request.target), None, by=ACTOR)
+        started = [RunId(each.target) for each in self._find_related(cancels, MessageKind.REQUEST) if each.target]
+        cancel_many(self.store, self.broker, self.epoch(), started, None, by=ACTOR)
         self.inbox.complete([Completion(message) for message in cancels])
 
     def _find_related(self, messages: Sequence[InboxMessage], kind: MessageKind) -> list[InboxMessage]:

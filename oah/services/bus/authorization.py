@@ -44,6 +44,13 @@ class BatchAuthorizer:
             return "", NotFound(f"workspace '{named}' does not exist")
         return workspace, self._check_key(key) if key else None
 
+    def is_revoked(self, signer_id: str) -> bool:
+        """Return whether a key can no longer use the bus."""
+        if not self._require_keys:
+            return False
+        found = self._find_key(signer_id)
+        return found is None or self._check_key(found[1]) is not None
+
     def _check_key(self, key: ApiKey) -> RequestError | None:
         try:
             require_valid(self._clock, key)

@@ -8,7 +8,7 @@ from datetime import timedelta
 from itertools import groupby
 from typing import NamedTuple
 
-from oah.core.model.bus import BATCH_SIZE, InboxState
+from oah.core.model.bus import BATCH_SIZE, InboxState, MessageKind
 from oah.core.policy.bus import Frame, decode_frame, split_entry
 from oah.errors import OahError, RequestError
 from oah.ports.bus import BusTransport
@@ -35,6 +35,19 @@ class Delivery(NamedTuple):
         """Accept the frame for later processing."""
         envelope = self.frame.envelope
         return Arrival(self.data, self.position, envelope, InboxState.RECEIVED, envelope.workspace or "", open=True)
+
+
+def drop_overtaking(inbox: Inbox, deliveries: Sequence[Delivery]) -> list[Delivery]:
+    """Leave out requests whose predecessor was lost, as after a restore. The caller sends both again, in order."""
+    envelopes = [delivery.frame.envelope for delivery in deliveries]
+    known = set(inbox.find_targets({each.after for each in envelopes if each.after}))
+    kept = []
+    for delivery, envelope in zip(deliveries, envelopes, strict=True):
+        if envelope.after is None or envelope.after in known:
+            kept.append(delivery)
+            if envelope.kind is MessageKind.REQUEST:
+                known.add(envelope.correlation_id)
+    return kept
 
 
 class Subscription(NamedTuple):

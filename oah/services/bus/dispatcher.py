@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 
+from oah.core.model.bus import OUTAGE_CODES
 from oah.errors import OahError
 from oah.ports.bus import BusTransport
 from oah.ports.clock import Clock
@@ -17,6 +18,7 @@ from oah.services.bus.pacing import IDLE, PROGRESSED, WAITING, WATCHING
 log = logging.getLogger(__name__)
 
 CONFIRM_INTERVAL_SECONDS = 1.0
+OUTAGE_PAUSE = timedelta(seconds=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,12 +28,29 @@ class DispatchRules:
     lease: timedelta
     max_retries: int
     delay: Callable[[int], timedelta]
+    waits_for: Collection[str] = OUTAGE_CODES
+    """Error codes that use no attempt."""
 
 
 class Dispatcher:
-    """Sends one batch per stream and step. Any number of dispatchers may share an outbox."""
+    """Sends one batch per stream and step. Any number of dispatchers may share an outbox.
 
-    def __init__(self, outbox: Outbox, transport: BusTransport, clock: Clock, rules: DispatchRules) -> None:
+    `prepare` returns the frames to publish for a batch. Messages wait while their stream `is_suspended`.
+    """
+
+    def __init__(
+        self,
+        outbox: Outbox,
+        transport: BusTransport,
+        clock: Clock,
+        rules: DispatchRules,
+        *,
+        prepare: Callable[[ClaimedBatch], Sequence[bytes]] = lambda batch: batch.frames,
+        is_suspended: Callable[[str], bool] = lambda _: False,
+    ) -> None:
+        self._prepare = prepare
+        self._is_suspended = is_suspended
+        self._paused_until: dict[str, float] = {}
         self._outbox = outbox
         self._transport = transport
         self._clock = clock
@@ -60,27 +79,50 @@ class Dispatcher:
                     self._outbox.reconcile(stream, state)
 
     def _send(self, stream: str) -> bool:
+        if self._clock.monotonic() < self._paused_until.get(stream, float("-inf")):
+            return False
+        if self._is_suspended(stream):
+            self._pause(stream, "the runtime's API key is no longer valid")
+            return False
+        return self._send_batch(stream)
+
+    def _pause(self, stream: str, reason: str) -> None:
+        if stream not in self._paused_until:
+            log.warning("messages to bus stream %s are waiting: %s", stream, reason)
+        self._paused_until[stream] = self._clock.monotonic() + OUTAGE_PAUSE.total_seconds()
+        self._outbox.expire()
+
+    def _send_batch(self, stream: str) -> bool:
         lease, max_attempts = self._rules.lease, self._rules.max_retries + 1
         try:
             state = self._transport.inspect(stream)
         except OahError as error:
+            if error.code in self._rules.waits_for:
+                self._pause(stream, error.message)
+                return False
             if batch := self._outbox.claim(stream, None, lease, max_attempts):
                 self._record_failure(stream, batch, error)
             return batch is not None
         batch = self._outbox.claim(stream, state, lease, max_attempts)
         if batch is None:
             return False
+        entry = b"\n".join(self._prepare(batch))
         try:
-            position = self._transport.publish(stream, state.generation, b"\n".join(batch.frames))
+            position = self._transport.publish(stream, state.generation, entry)
         except OahError as error:
             self._record_failure(stream, batch, error)
         else:
             self._outbox.mark_acked(batch, state.generation, position)
+            self._paused_until.pop(stream, None)
         return True
 
     def _record_failure(self, stream: str, batch: ClaimedBatch, error: OahError) -> None:
         def delay(attempts: int) -> timedelta | None:
             return self._rules.delay(attempts) if error.retryable and attempts <= self._rules.max_retries else None
 
+        if error.code in self._rules.waits_for:
+            self._outbox.postpone(batch, error, OUTAGE_PAUSE)
+            self._pause(stream, error.message)
+            return
         log.warning("cannot publish %d message(s) to bus stream %s: %s", len(batch.rows), stream, error)
         self._outbox.mark_failed(batch, error, delay)

@@ -19,7 +19,7 @@ from oah.core.model.bus import (
     to_microseconds,
 )
 from oah.core.policy.bus import Signer, build_expiry, build_response, encode_frame
-from oah.errors import Forbidden, InvalidRequest, NotFound, RequestError
+from oah.errors import Forbidden, InvalidRequest, NotFound, RequestError, Unauthorized
 from oah.ports.clock import Clock
 from oah.ports.store.bus import Arrival, BusStore, Inbox, InboxMessage, Outgoing
 from oah.services.bus.authorization import BatchAuthorizer
@@ -44,7 +44,13 @@ class Relay:
     def admit(self, deliveries: Sequence[Delivery]) -> list[Arrival]:
         """Decide the effects of each delivery, in order."""
         batch = _Batch(self, deliveries)
-        return [batch.admit(delivery) for delivery in deliveries]
+        return [arrival for delivery in deliveries if (arrival := batch.admit(delivery)) is not None]
+
+    def is_suspended(self, stream: str) -> bool:
+        """Return whether the stream leads to a custom runtime whose key has been revoked or has expired."""
+        address = stream.removeprefix(delivery_stream(""))
+        signer_id = None if address in (stream, AGENTS) else self.store.find_runtime_signer(address)
+        return signer_id is not None and self.authorizer().is_revoked(signer_id)
 
     def expire_overdue(self) -> timedelta:
         """Answer requests whose custom runtime missed the deadline. Its late response then counts as a duplicate."""
@@ -71,19 +77,18 @@ class _Batch:
         self._now = to_microseconds(now)
         self._oldest = self._now - relay.max_age.total_seconds() * 1e6 if relay.max_age else 0
         self._find_runtime = cache(self._load_runtime)
-        envelopes = (delivery.frame.envelope for delivery in deliveries)
+        envelopes = [delivery.frame.envelope for delivery in deliveries]
+        self._predecessors = relay.inbox.find_targets({each.after for each in envelopes if each.after})
         related = {envelope.correlation_id for envelope in envelopes if envelope.kind is not MessageKind.REQUEST}
         found = relay.inbox.find(MessageKind.REQUEST, related)
         self._requests = {(request.workspace, request.envelope.correlation_id): request for request in found}
         self._targets = {key: request.target for key, request in self._requests.items()}
 
-    def admit(self, delivery: Delivery) -> Arrival:
+    def admit(self, delivery: Delivery) -> Arrival | None:
         envelope = delivery.frame.envelope
         workspace, error = self._authorize(delivery)
         if envelope.kind is MessageKind.REQUEST:
-            arrival = _refuse(delivery, workspace, error) if error else self._admit_request(delivery, workspace)
-            self._targets.setdefault((workspace, envelope.correlation_id), arrival.target)
-            return arrival
+            return self._admit_in_order(delivery, workspace, error)
         if error is not None:
             return delivery.as_poison(error, workspace)
         if envelope.kind is MessageKind.REGISTER:
@@ -91,6 +96,18 @@ class _Batch:
         if envelope.kind is MessageKind.CANCEL:
             return self._admit_cancel(delivery, workspace)
         return self._admit_response(delivery, workspace)
+
+    def _admit_in_order(self, delivery: Delivery, workspace: str, error: RequestError | None) -> Arrival | None:
+        """Ignore a request whose predecessor was lost, as after a restore. The caller sends both again, in order."""
+        envelope = delivery.frame.envelope
+        if error is None and envelope.after is not None and envelope.after not in self._predecessors:
+            return None
+        arrival = _refuse(delivery, workspace, error) if error else self._admit_request(delivery, workspace)
+        if not isinstance(error, Unauthorized):
+            self._predecessors.setdefault(envelope.correlation_id, arrival.target)
+        key = (workspace, envelope.correlation_id)
+        self._targets[key] = self._targets.get(key) or arrival.target
+        return arrival
 
     def _authorize(self, delivery: Delivery) -> tuple[str, RequestError | None]:
         frame = delivery.frame
@@ -141,7 +158,9 @@ class _Batch:
             reason = f"capability '{envelope.capability}' is an agent profile: choose another name"
             return delivery.as_poison(Forbidden(reason), workspace)
         try:
-            self._relay.store.register_handler(workspace, envelope.capability, envelope.source, envelope.created_at)
+            self._relay.store.register_handler(
+                workspace, envelope.capability, envelope.source, envelope.created_at, delivery.frame.signer_id
+            )
         except Forbidden as error:
             return delivery.as_poison(error, workspace)
         self._find_runtime.cache_clear()
@@ -150,12 +169,20 @@ class _Batch:
     def _forward(self, delivery: Delivery, workspace: str, target: str) -> Arrival:
         data, position, frame = delivery
         second = frame.envelope.second_hop(workspace)
+        if second.after is not None and self._predecessors.get(second.after) != target:
+            second = second._replace(after=None)
         signer = self._signer if target == AGENTS else None
         outgoing = Outgoing(delivery_stream(target), second, encode_frame(second, signer))
         return Arrival(data, position, frame.envelope, InboxState.RECEIVED, workspace, outgoing=outgoing, target=target)
 
     def _load_runtime(self, workspace: str, capability: str) -> str | None:
-        return AGENTS if self._relay.is_agent(capability) else self._relay.store.find_handler(workspace, capability)
+        if self._relay.is_agent(capability):
+            return AGENTS
+        # An existing route shows that the profile exists, even while no worker advertises it.
+        store = self._relay.store
+        return store.find_handler(workspace, capability) or (
+            AGENTS if store.has_routes(workspace, capability) else None
+        )
 
 
 def _reply(request: Envelope, response: Envelope, workspace: str) -> Outgoing:
@@ -173,6 +200,8 @@ def _refuse(
 ) -> Arrival:
     request = delivery.frame.envelope
     response = build_response(request, status, source=RELAY, error_code=error.code, error_message=error.message)
+    if workspace and isinstance(error, Unauthorized):
+        response = response._replace(refused_signer=delivery.frame.signer_id)
     rejected = delivery.as_poison(error, workspace)
     return rejected._replace(poison=not workspace, outgoing=_reply(request, response, workspace))
 

@@ -16,11 +16,13 @@ from oah.errors import InvalidRequest, Unavailable
 from oah.ports.store.dead_letters import NewDeadLetter
 
 if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
     from sqlalchemy.orm import Session
 
 log = logging.getLogger(__name__)
 
-ApplicationEngine: TypeAlias = Engine
+ApplicationEngine: TypeAlias = "Engine | AsyncEngine"
+AsyncTransaction: TypeAlias = "AsyncConnection | AsyncSession"
 ApplicationTransaction: TypeAlias = "Connection | Session"
 
 metadata = MetaData()
@@ -30,12 +32,17 @@ _TABLES = define_bus_tables(metadata, "oah_bus")
 class ApplicationDatabase(BusDatabase):
     """The database of a caller or a custom runtime."""
 
-    def __init__(self, engine: Engine) -> None:
-        if not isinstance(engine, Engine):
-            raise InvalidRequest(f"engine must be a synchronous SQLAlchemy Engine, got {type(engine).__name__}")
+    def __init__(self, engine: ApplicationEngine) -> None:
+        self._bind = bind = getattr(engine, "sync_engine", engine)
+        if not isinstance(bind, Engine):
+            raise InvalidRequest(f"engine must be a SQLAlchemy Engine or AsyncEngine, got {type(engine).__name__}")
+        engine = bind
         if engine.dialect.name not in ("postgresql", "sqlite"):
             raise InvalidRequest(f"unsupported database '{engine.dialect.name}': expected postgresql or sqlite")
         super().__init__(_TABLES, engine.dialect.name)
+        self._own_engine = None
+        if engine.dialect.is_async:
+            self._own_engine = engine = _open_synchronous(engine)
         self._engine = engine.execution_options(isolation_level="READ COMMITTED") if self.is_postgres else engine
         self._identity: str | None = None
 
@@ -59,6 +66,11 @@ class ApplicationDatabase(BusDatabase):
             metadata.create_all(connection)
         self.identity()
 
+    def disconnect(self) -> None:
+        """Close the connections that were opened beside an asynchronous engine."""
+        if self._own_engine is not None:
+            self._own_engine.dispose()
+
     def require_durable(self) -> None:
         """Refuse in-memory SQLite, which background threads cannot share safely."""
         if not self.is_postgres and self._engine.url.database in (None, "", ":memory:"):
@@ -78,9 +90,14 @@ class ApplicationDatabase(BusDatabase):
         """Return the connection of the application's current transaction."""
         if isinstance(transaction, Connection):
             return transaction
-        if not hasattr(transaction, "get_bind") or hasattr(transaction, "run_sync"):
+        if hasattr(transaction, "run_sync"):
+            raise InvalidRequest(f"an {type(transaction).__name__} needs oah.bus.AsyncCaller")
+        if not hasattr(transaction, "get_bind"):
             raise InvalidRequest(f"expected a SQLAlchemy Connection or Session, got {type(transaction).__name__}")
-        return transaction.connection()
+        try:
+            return transaction.connection()
+        except exc.UnboundExecutionError:  # The session binds each model to an engine.
+            return transaction.connection(bind_arguments={"bind": self._bind})
 
     @contextmanager
     def read(self) -> Iterator[Connection]:
@@ -101,6 +118,19 @@ class ApplicationDatabase(BusDatabase):
         """Log the failure. The outbox or inbox row is the lasting record."""
         if letters:
             log.error("%d bus message(s) failed permanently: %s", len(letters), letters[0].reason)
+
+    def report_redriven(self, connection: Connection, subjects: Sequence[str], *, by: str) -> None:
+        """Log the redrive."""
+        log.info("%d dead-lettered bus message(s) are sent again", len(subjects))
+
+
+def _open_synchronous(engine: Engine) -> Engine:
+    """Open an asynchronous engine's database for the background threads, which have no event loop."""
+    url = engine.url.set(drivername="sqlite" if engine.dialect.name == "sqlite" else "postgresql+psycopg")
+    if "ssl" in url.query:  # The option's name in asyncpg.
+        url = url.update_query_dict({"sslmode": str(url.query["ssl"])})
+    url = url.difference_update_query(["ssl", "prepared_statement_cache_size"])
+    return create_engine(url, execution_options=engine.get_execution_options())
 
 
 @contextmanager

@@ -45,6 +45,10 @@ class BusDatabase(ABC):
     def report_dead(self, connection: Connection, letters: Sequence[NewDeadLetter]) -> None:
         """Report DLQ and poison messages from within the transaction that records them."""
 
+    @abstractmethod
+    def report_redriven(self, connection: Connection, subjects: Sequence[str], *, by: str) -> None:
+        """Report that DLQ messages are being sent again."""
+
     @contextmanager
     def snapshot(self) -> Iterator[tuple[Connection, int]]:
         """Open a read-only transaction, and yield it with the database's time."""
@@ -78,7 +82,8 @@ class BusDatabase(ABC):
         if not rows:
             return 0
         as_arrays = self.is_postgres and len(rows) > 1
-        statement = _build_insert(table, tuple(rows[0]), as_arrays=as_arrays)
+        schema, quote = connection.schema_for_object(table), connection.dialect.identifier_preparer.quote_schema
+        statement = _build_insert(table, f"{quote(schema)}." if schema else "", tuple(rows[0]), as_arrays=as_arrays)
         parameters: Any = {name: [row[name] for row in rows] for name in rows[0]} if as_arrays else rows
         return connection.execute(statement, parameters).rowcount
 
@@ -96,7 +101,7 @@ def _array(column: ColumnElement[Any], values: list[Any]) -> ColumnElement[Any]:
 
 
 @cache
-def _build_insert(table: Table, names: tuple[str, ...], *, as_arrays: bool) -> Executable:
+def _build_insert(table: Table, schema_prefix: str, names: tuple[str, ...], *, as_arrays: bool) -> Executable:
     """Build an INSERT for a batch. With `as_arrays`, it takes one PostgreSQL array per column."""
     if as_arrays:
         types = {int: "bigint", str: "text", bytes: "bytea"}
@@ -104,4 +109,4 @@ def _build_insert(table: Table, names: tuple[str, ...], *, as_arrays: bool) -> E
         source = f"SELECT * FROM unnest({arrays})"
     else:
         source = f"VALUES ({', '.join(f':{name}' for name in names)})"
-    return text(f"INSERT INTO {table.name} ({', '.join(names)}) {source} ON CONFLICT DO NOTHING")
+    return text(f"INSERT INTO {schema_prefix}{table.name} ({', '.join(names)}) {source} ON CONFLICT DO NOTHING")

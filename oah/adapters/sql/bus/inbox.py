@@ -9,20 +9,24 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Connection, bindparam, select, update
+from sqlalchemy import Connection, bindparam, delete, false, func, or_, select, update
 
 from oah.adapters.sql.bus.database import BusDatabase
 from oah.adapters.sql.bus.outbox import DEAD_LETTER_PREFIX, SqlOutbox
+from oah.adapters.sql.bus.repeats import Repeats
 from oah.adapters.sql.columns import MICROSECOND
 from oah.adapters.sql.schema.bus_messages import OPEN, RECEIVED
 from oah.core.model.bus import BATCH_SIZE, InboxState, MessageKind
 from oah.core.model.ids import WorkspaceId
 from oah.core.policy.bus import load_envelope
+from oah.errors import Unauthorized
 from oah.ports.store.bus import Arrival, Completion, InboxMessage
 from oah.ports.store.dead_letters import DeadLetterKind, NewDeadLetter
 
 WORKSPACE_LIMIT = "workspace_limit"
 """Error code of a deferred request that makes all other requests of its workspace wait too."""
+LOCAL = "local"
+"""Target of a response that a caller made itself at a deadline."""
 
 _Identity = tuple[str, str, str]
 """Correlation id, kind and workspace."""
@@ -35,6 +39,7 @@ class SqlInbox:
         self._database = database
         self._owner = owner
         self._outbox = outbox
+        self._repeats = Repeats(database, owner, outbox)
         self._table = database.tables.inbox
         self._c = c = self._table.c
         self._owned = c.owner == owner
@@ -55,18 +60,32 @@ class SqlInbox:
         duplicates: Counter[_Identity] = Counter()
         states = []
         with self._database.locked(self._owner) as (connection, now):
-            positions = self._load_positions(connection, identities)
+            latest = dict(zip(identities, arrivals, strict=True))
+            positions = self._load_positions(connection, latest)
             for identity, arrival in zip(identities, arrivals, strict=True):
                 known = positions.get(identity)
                 states.append(arrival.state if known is None else InboxState.DUPLICATE_SUPPRESSED)
                 if known is None:
                     first[identity] = arrival
-                elif arrival.position > known:  # Otherwise another reader has just stored the same broker entry.
+                elif arrival.position != known:  # Otherwise another reader has just stored the same broker entry.
                     duplicates[identity] += 1
-                positions[identity] = max(arrival.position, known or 0)
+                positions[identity] = arrival.position
             self._store(connection, first, now)
             self._count_duplicates(connection, duplicates, positions)
+            if requests := [latest[identity] for identity in duplicates if identity[1] == MessageKind.REQUEST]:
+                self._repeats.answer(connection, requests, now)
         return states
+
+    def find_targets(self, request_ids: Collection[str]) -> dict[str, str | None]:
+        """Return the target of each stored request. One that may return with another key does not count."""
+        if not request_ids:
+            return {}
+        c = self._c
+        query = select(c.correlation_id, c.target, c.error_code).where(
+            self._database.among(c.correlation_id, request_ids), c.kind == MessageKind.REQUEST, self._owned
+        )
+        with self._database.snapshot() as (connection, _):
+            return {id_: target for id_, target, code in connection.execute(query) if code != Unauthorized.code}
 
     def find(self, kind: str, correlation_ids: Collection[str]) -> list[InboxMessage]:
         """Return the messages of one kind with these correlation ids."""
@@ -107,9 +126,9 @@ class SqlInbox:
                     self.update_rows(connection, [message.row], state=InboxState.REJECTED, **reason)
         return len(valid)
 
-    def lease_request(self, lease: timedelta) -> InboxMessage | None:
-        """Lease the oldest request of a route that has no other leased request."""
-        query = self._ready.where(self._c.kind == MessageKind.REQUEST).limit(1)
+    def lease_request(self, lease: timedelta, capabilities: Collection[str]) -> InboxMessage | None:
+        """Lease the oldest request for one of the capabilities whose route has no other leased request."""
+        query = self._ready.where(self._c.kind == MessageKind.REQUEST, self._is_for(capabilities)).limit(1)
         with self._database.snapshot() as (connection, now):
             if connection.execute(query, {"now": now}).first() is None:
                 return None
@@ -119,6 +138,23 @@ class SqlInbox:
                 self.update_rows(connection, [message.row], token=token, attempts=attempts, due_at=due_at)
                 return message._replace(token=token, attempts=attempts)
         return None
+
+    def unserved(self, capabilities: Collection[str], age: timedelta) -> list[InboxMessage]:
+        """Return requests for other capabilities that are not leased and have waited this long."""
+        query = self._ready.where(self._c.kind == MessageKind.REQUEST, ~self._is_for(capabilities))
+        with self._database.snapshot() as (connection, now):
+            return _load(connection, query.where(self._c.created_at <= now - age // MICROSECOND), now=now)
+
+    def _is_for(self, capabilities: Collection[str]) -> Any:
+        route = func.substr(self._c.route, func.length(self._c.workspace_id) + 2)
+        return or_(false(), *(func.substr(route, 1, len(name) + 1) == f"{name}/" for name in capabilities))
+
+    def mark_read(self, request_ids: Collection[str]) -> None:
+        """Record that responses were returned to the application, which allows pruning them."""
+        c = self._c
+        unread = select(c.seq).where(self._database.among(c.correlation_id, request_ids), self._owned, c.attempts == 0)
+        with self._database.write() as connection:
+            self.update_rows(connection, connection.scalars(unread.with_for_update(skip_locked=True)).all(), attempts=1)
 
     def renew(self, messages: Sequence[InboxMessage], lease: timedelta) -> set[int]:
         """Extend leases. Return the rows that are still held."""
@@ -154,12 +190,26 @@ class SqlInbox:
     def _close(self, connection: Connection, rows: Collection[int], now: int, **values: Any) -> None:
         self.update_rows(connection, rows, finished_at=now, deadline=None, due_at=None, token=None, **values)
 
-    def _load_positions(self, connection: Connection, identities: Sequence[_Identity]) -> dict[_Identity, int]:
+    def _load_positions(self, connection: Connection, arrivals: Mapping[_Identity, Arrival]) -> dict[_Identity, int]:
+        """Return the last position of each known message, after replacing the rows that were only provisional."""
         c = self._c
-        query = select(c.correlation_id, c.kind, c.workspace_id, c.position).where(
-            self._database.among(c.correlation_id, {identity[0] for identity in identities}), self._owned
+        query = select(c.correlation_id, c.kind, c.workspace_id, c.position, c.seq, c.target, c.error_code).where(
+            self._database.among(c.correlation_id, {identity[0] for identity in arrivals}), self._owned
         )
-        return {(row[0], row[1], row[2]): row[3] for row in connection.execute(query).all()}
+        positions = {}
+        for row in connection.execute(query).all():
+            if (arrival := arrivals.get(identity := (row[0], row[1], row[2]))) is None:
+                continue
+            if row.kind == MessageKind.RESPONSE and row.target == LOCAL:
+                self.update_rows(connection, [row.seq], frame=arrival.frame, target=arrival.target)
+            is_new = arrival.position != row.position
+            if row.kind == MessageKind.REQUEST and row.error_code == Unauthorized.code and is_new:
+                request = {"correlation_id": row.correlation_id, "workspace_id": row.workspace_id, "owner": self._owner}
+                for table in (self._table, self._database.tables.outbox):
+                    connection.execute(delete(table).filter_by(**request))
+            else:
+                positions[identity] = row.position
+        return positions
 
     def _store(self, connection: Connection, arrivals: Mapping[_Identity, Arrival], now: int) -> None:
         rows = [self._build_row(identity, arrival, now) for identity, arrival in arrivals.items()]

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Connection, Table, delete, func, select, update
+from sqlalchemy import Connection, Table, delete, exists, func, select, update
 
 from oah.adapters.sql.bus.database import BusDatabase
 from oah.adapters.sql.columns import MICROSECOND, from_us
-from oah.adapters.sql.schema.bus_messages import DEAD, OPEN, UNCONFIRMED, UNSENT
+from oah.adapters.sql.schema.bus_messages import AWAITING_RESPONSE, DEAD, OPEN, UNCONFIRMED, UNSENT, BusTables
 from oah.core.model.bus import AGENTS, BATCH_SIZE, InboxState, MessageKind, OutboxState
 from oah.ports.store.bus import BusStatus, TraceStep
 
@@ -34,10 +34,12 @@ class BusOperations:
             undelivered = [*self._count(connection, outbox, UNSENT), *self._count(connection, outbox, UNCONFIRMED)]
             sent = [*undelivered, *self._count(connection, outbox, DEAD)]
             received = unfinished = self._count(connection, inbox, OPEN)
+            awaited = (outbox.c.due_at == AWAITING_RESPONSE, outbox.c.state == OutboxState.ACKED)
+            unfinished = [*unfinished, *self._count(connection, outbox, *awaited, ~is_answered(self._database.tables))]
             if history:
                 finished = (outbox.c.finished_at.is_not(None), outbox.c.state != OutboxState.DLQ)
-                sent += self._count(connection, outbox, _is_recent(outbox), *finished)
-                received = [*received, *self._count(connection, inbox, _is_recent(inbox), inbox.c.finished_at > 0)]
+                sent += self._count(connection, outbox, is_recent(outbox), *finished)
+                received = [*received, *self._count(connection, inbox, is_recent(inbox), inbox.c.finished_at > 0)]
         inbox_counts = {state.value: sum(row.total for row in received if row.state == state) for state in InboxState}
         inbox_counts[InboxState.DUPLICATE_SUPPRESSED.value] = sum(row.duplicates for row in received)
         return BusStatus(
@@ -86,14 +88,19 @@ class BusOperations:
                     count += connection.execute(statement).rowcount
         return count
 
-    def prune_answered(self, age: timedelta) -> int:
-        """Delete a batch of a caller's requests that were answered or expired more than `age` ago."""
+    def prune_answered(self, age: timedelta, *, unread: bool) -> int:
+        """Delete a batch of a caller's requests that were answered or expired more than `age` ago.
+
+        A request whose response was neither taken nor read is kept, unless `unread` is set.
+        """
         outbox, inbox = self._outbox, self._inbox
         with self._database.locked("prune") as (connection, now):
             cutoff = now - age // MICROSECOND
             answered = select(inbox.c.correlation_id).where(
                 *self._scope(inbox), inbox.c.kind == MessageKind.RESPONSE, inbox.c.created_at <= cutoff
             )
+            if not unread:
+                answered = answered.where((inbox.c.state == InboxState.CONSUMED) | (inbox.c.attempts > 0))
             expired = select(outbox.c.correlation_id).where(
                 *self._scope(outbox), outbox.c.state == OutboxState.EXPIRED, outbox.c.finished_at <= cutoff
             )
@@ -119,7 +126,7 @@ class BusOperations:
             query = select(*(each for each in table.c if each.name != "frame"))
             query = query.where(table.c[column] == value, *self._scope(table)).limit(MAX_TRACE_ROWS)
             if column == "trace_id":
-                query = query.where(_is_recent(table))
+                query = query.where(is_recent(table))
             steps += [_build_step(box, row) for row in connection.execute(query).mappings()]
         return sorted(steps, key=lambda step: step.at)
 
@@ -130,7 +137,15 @@ def reset_dead_rows(connection: Connection, outbox: Table, *conditions: Any) -> 
     return connection.execute(reset.returning(outbox.c.seq, outbox.c.correlation_id)).all()
 
 
-def _is_recent(table: Table) -> Any:
+def is_answered(tables: BusTables) -> Any:
+    """Build the condition that an outbox row has a response in its owner's inbox."""
+    sent, received = tables.outbox.c, tables.inbox.c
+    same = (received.correlation_id == sent.correlation_id, received.owner == sent.owner)
+    return exists().where(*same, received.kind == MessageKind.RESPONSE)
+
+
+def is_recent(table: Table) -> Any:
+    """Build the condition that a row is among the latest `HISTORY_ROWS`."""
     return table.c.seq > select(func.max(table.alias().c.seq)).scalar_subquery() - HISTORY_ROWS
 
 

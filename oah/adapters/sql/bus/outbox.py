@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import timedelta
 from itertools import accumulate
 from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, Connection, Update, bindparam, func, select, update
+from sqlalchemy import ColumnElement, Connection, Update, bindparam, delete, func, select, update
 
 from oah.adapters.sql.bus.database import BusDatabase
 from oah.adapters.sql.columns import MICROSECOND
-from oah.adapters.sql.schema.bus_messages import UNCONFIRMED, UNSENT
+from oah.adapters.sql.schema.bus_messages import AWAITING_RESPONSE, UNCONFIRMED, UNSENT
 from oah.core.model.bus import BATCH_SIZE, RELAY, Envelope, InboxState, MessageKind, OutboxState
 from oah.core.policy.bus import load_envelope
 from oah.errors import LeaseError, OahError
@@ -41,19 +41,28 @@ def dead_letter_subject(row: Any) -> str:
     return f"{DEAD_LETTER_PREFIX}{row.correlation_id}:{row.seq}"
 
 
+def count_fitting(sizes: Iterable[int]) -> int:
+    """Return how many leading frames fit into one broker entry. The first always does."""
+    return max(1, sum(total <= MAX_BATCH_BYTES for total in accumulate(sizes)))
+
+
 class SqlOutbox:
     """The outbox rows of one owner.
 
     Rows are claimed by state, never by a high-water mark, because transactions commit out of sequence order.
     """
 
-    def __init__(self, database: BusDatabase, owner: str, telemetry: Telemetry) -> None:
+    def __init__(
+        self, database: BusDatabase, owner: str, telemetry: Telemetry, *, awaits_responses: bool = False
+    ) -> None:
         self._database = database
         self._owner = owner
         self._telemetry = telemetry
         self._table = database.tables.outbox
         self._c = self._table.c
         self._owned = self._c.owner == owner
+        self._sent = {**_UNLEASED, "due_at": AWAITING_RESPONSE if awaits_responses else None}
+        self._awaits_responses = awaits_responses
         self._next_stream = (
             select(self._c.stream)
             .where(self._owned, UNSENT, self._c.stream > bindparam("after"))
@@ -61,14 +70,14 @@ class SqlOutbox:
             .limit(1)
         )
 
-    def add(self, connection: Connection, messages: Sequence[Outgoing], now: int) -> int:
+    def add(self, connection: Connection, messages: Sequence[Outgoing], now: int, *, kind: str | None = None) -> int:
         """Insert messages in the caller's transaction, skipping those that exist. Return the number inserted."""
         rows = [
             {
                 "owner": self._owner,
                 "workspace_id": envelope.workspace or "",
                 "correlation_id": envelope.correlation_id,
-                "kind": str(envelope.kind),
+                "kind": kind or str(envelope.kind),
                 "message_id": envelope.id,
                 "trace_id": envelope.trace_id,
                 "route": envelope.route,
@@ -81,6 +90,22 @@ class SqlOutbox:
             for stream, envelope, frame, deadline in messages
         ]
         return self._database.insert_missing(connection, self._table, rows)
+
+    def replace(self, connection: Connection, messages: Sequence[Outgoing], now: int, *, kind: str) -> None:
+        """Insert messages in place of earlier ones with the same correlation id, workspace and kind."""
+        for envelope in (message.envelope for message in messages):
+            identity = {"correlation_id": envelope.correlation_id, "workspace_id": envelope.workspace or ""}
+            connection.execute(delete(self._table).where(self._owned).filter_by(kind=kind, **identity))
+        self.add(connection, messages, now, kind=kind)
+
+    def list_registered(self, since: int) -> set[str]:
+        """Return the capabilities that any process of this runtime has registered since a time."""
+        c = self._c
+        # Registration ids start with `reg_`, so the range uses the unique index in any collation.
+        recent = (c.correlation_id.between("reg", "reh"), c.kind == MessageKind.REGISTER, c.created_at >= since)
+        with self._database.snapshot() as (connection, _):
+            frames = connection.scalars(select(c.frame).where(self._owned, *recent))
+            return {load_envelope(frame).capability for frame in frames}
 
     def find_requests(self, connection: Connection, ids: Collection[str]) -> dict[str, SentRequest]:
         """Return the requests with these ids."""
@@ -134,16 +159,29 @@ class SqlOutbox:
         return ClaimedBatch(token, rows, [frames[row] for row in rows])
 
     def mark_acked(self, batch: ClaimedBatch, generation: str, position: int) -> int:
-        """Record that the broker accepted a batch. From now on the receiver enforces the deadline."""
+        """Record that the broker accepted a batch."""
         acked = self._update(self._held_by(batch)).values(
-            state=OutboxState.ACKED, generation=generation, position=position, deadline=None, **_UNLEASED, **_NO_ERROR
+            state=OutboxState.ACKED, generation=generation, position=position, **self._sent, **_NO_ERROR
         )
+        if not self._awaits_responses:
+            acked = acked.values(deadline=None)
         with self._database.locked(self._owner) as (connection, _):
             count = connection.execute(acked).rowcount
             if self._owner == RELAY:
                 self._consume_forwarded(connection, batch)
         self._count(OutboxState.ACKED, count)
         return count
+
+    def expire(self) -> None:
+        """Give up on messages whose deadline passed before they were first sent."""
+        with self._database.locked(self._owner) as (connection, now):
+            self._expire(connection, now)
+
+    def postpone(self, batch: ClaimedBatch, error: OahError, delay: timedelta) -> None:
+        """Schedule a batch's retry and return its attempt, because the broker was unavailable."""
+        with self._database.locked(self._owner) as (connection, now):
+            retry = self._schedule_retry(self._held_by(batch), error, now + delay // MICROSECOND)
+            connection.execute(retry.values(attempts=self._c.attempts - 1))
 
     def mark_failed(self, batch: ClaimedBatch, error: OahError, delay: Callable[[int], timedelta | None]) -> None:
         """Schedule each row's retry after `delay(attempts)`, or move it to the DLQ if that is None."""
@@ -154,14 +192,12 @@ class SqlOutbox:
                 if (pause := delay(attempts)) is None:
                     self._dead_letter(connection, rows, error, now)
                     continue
-                retry = self._update(rows).values(
-                    state=OutboxState.RETRY_SCHEDULED,
-                    token=None,
-                    due_at=now + pause // MICROSECOND,
-                    error_code=error.code,
-                    error_message=error.message,
-                )
+                retry = self._schedule_retry(rows, error, now + pause // MICROSECOND)
                 self._count(OutboxState.RETRY_SCHEDULED, connection.execute(retry).rowcount)
+
+    def _schedule_retry(self, rows: ColumnElement[bool], error: OahError, due_at: int) -> Update:
+        reason = {"error_code": error.code, "error_message": error.message}
+        return self._update(rows).values(state=OutboxState.RETRY_SCHEDULED, token=None, due_at=due_at, **reason)
 
     def _select_batch(self, connection: Connection, stream: str, now: int, max_attempts: int) -> list[int]:
         c, other = self._c, self._table.alias("other").c
@@ -174,20 +210,19 @@ class SqlOutbox:
             error = LeaseError("the sender stopped during the last permitted attempt")
             self._dead_letter(connection, self._database.among(c.seq, exhausted), error, now)
         sizes = {row: size for row, attempts, size in found if attempts < max_attempts}
-        fitting = sum(total <= MAX_BATCH_BYTES for total in accumulate(sizes.values()))
-        return list(sizes)[: max(1, fitting)]
+        return list(sizes)[: count_fitting(sizes.values())]
 
     def _expire(self, connection: Connection, now: int) -> None:
         # A DISPATCHING row may have reached the broker, so it is sent again and its receiver decides.
         c = self._c
         unsent = (c.state == OutboxState.PENDING) | (c.state == OutboxState.RETRY_SCHEDULED)
-        expire = self._update(self._owned, c.deadline <= now, unsent).values(
+        expire = self._update(self._owned, c.deadline <= now, c.generation.is_(None), unsent).values(
             state=OutboxState.EXPIRED,
             error_code="deadline_exceeded",
             error_message="the deadline passed before the request was sent",
             deadline=None,
             finished_at=now,
-            **_UNLEASED,
+            **self._sent,
         )
         self._count(OutboxState.EXPIRED, connection.execute(expire).rowcount)
 

@@ -7,18 +7,19 @@ from contextlib import AbstractContextManager
 from datetime import timedelta
 from functools import cached_property
 
-from sqlalchemy import Connection, bindparam, func, null, select, text, update
+from sqlalchemy import Connection, bindparam, exists, func, null, select, text, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.bus.database import BusDatabase
 from oah.adapters.sql.bus.inbox import WORKSPACE_LIMIT, SqlInbox
 from oah.adapters.sql.bus.operations import BusOperations, reset_dead_rows
 from oah.adapters.sql.bus.outbox import SqlOutbox, dead_letter_subject
-from oah.adapters.sql.columns import MICROSECOND, now
+from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.text import encode_json
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
+from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import BatchItem, SubmitBatch
 from oah.adapters.sql.schema.bus import bus_handlers, bus_routes, bus_tables
@@ -35,6 +36,7 @@ from oah.ports.store.dead_letters import DeadLetterKind, DeadLetterState, NewDea
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 from oah.ports.telemetry import Telemetry
 
+CLOSE_BATCH_SIZE = 100
 DEFERRAL = timedelta(seconds=1)
 _SESSION_REFUSALS = ("queue_full", "session_closed")
 _LIVE_STATUSES = ("queued", "running", "waiting_tool")
@@ -58,6 +60,12 @@ class _ServerDatabase(BusDatabase):
             row = {name: getattr(letter, name) for name in _LETTER_FIELDS}
             if upsert_dead_letter(Transaction(self._database, connection, ()), row, first_at=now()):
                 self._telemetry.count("oah_dead_letters_total", kind=letter.kind.value, what="added")
+
+    def report_redriven(self, connection: Connection, subjects: Sequence[str], *, by: str) -> None:
+        c = dead_letters.c
+        mark = update(dead_letters).values(state=DeadLetterState.REDRIVEN, redriven_at=now(), redriven_by=by)
+        mark = mark.where(c.kind == DeadLetterKind.OUTBOX, c.subject == bindparam("name"), text(DEAD))
+        connection.execute(mark, [{"name": subject} for subject in subjects])
 
 
 class BusRepository:
@@ -93,10 +101,10 @@ class BusRepository:
             )
         return digest
 
-    def register_handler(self, workspace: str, capability: str, address: str, at: int) -> None:
+    def register_handler(self, workspace: str, capability: str, address: str, at: int, signer_id: str | None) -> None:
         """Route a capability to a runtime. An address belongs to the first workspace that registers it."""
         c = bus_handlers.c
-        values = {"address": address, "registered_at": at}
+        values = {"address": address, "registered_at": at, "signer_id": signer_id, "signed_at": at}
         insert = self._bus.upsert(bus_handlers).values(workspace_id=workspace, capability=capability, **values)
         with self._bus.locked("handlers") as (connection, _):
             if connection.execute(select(c.address).where(c.address == address, c.workspace_id != workspace)).first():
@@ -105,7 +113,7 @@ class BusRepository:
                 )
             connection.execute(
                 insert.on_conflict_do_update(
-                    index_elements=["workspace_id", "capability"], set_=values, where=c.registered_at < at
+                    index_elements=["workspace_id", "capability"], set_=values, where=c.registered_at <= at
                 )
             )
 
@@ -115,6 +123,35 @@ class BusRepository:
         with self._bus.read() as connection:
             address: str | None = connection.scalar(query)
         return address
+
+    def find_runtime_signer(self, address: str) -> str | None:
+        """Return the id of the key that signed a runtime's latest registration, if it is known."""
+        query = select(bus_handlers).filter_by(address=address).order_by(bus_handlers.c.registered_at.desc())
+        with self._bus.read() as connection:
+            latest = connection.execute(query.limit(1)).first()
+        return latest.signer_id if latest and latest.signed_at == latest.registered_at else None
+
+    def has_routes(self, workspace: str, capability: str) -> bool:
+        """Return whether the bus has opened a session with this agent."""
+        query = select(bus_routes.c.route).filter_by(workspace_id=workspace, capability=capability)
+        with self._bus.read() as connection:
+            return connection.execute(query.limit(1)).first() is not None
+
+    def close_idle_routes(self, idle: timedelta) -> int:
+        """Close a batch of route sessions that have no runs, holds or recent activity. Return their number."""
+        s, cutoff = sessions.c, now_plus_us(-(idle // MICROSECOND))
+        in_use = exists().where(runs.c.session_id == s.id, runs.c.ended_at.is_(None) | (runs.c.ended_at > cutoff))
+        is_idle = (s.state == SessionState.OPEN, s.held == 0, s.unsettled == 0, s.created_at <= cutoff, ~in_use)
+        with self._bus.read() as connection:
+            found = connection.scalars(select(s.id).join(bus_routes).where(*is_idle).limit(CLOSE_BATCH_SIZE)).all()
+        if not found:
+            return 0
+        with self._bus.write() as connection:
+            transaction = Transaction(self._database, connection, sorted(found))
+            found = connection.scalars(select(s.id).where(s.id.in_(found), *is_idle)).all()
+            for session_id in found:
+                transitions.close_session(transaction, session_id)
+        return len(found)
 
     def find_sessions(self, routes: Collection[RouteKey]) -> dict[RouteKey, SessionId]:
         """Return the open sessions of these routes."""
@@ -210,13 +247,10 @@ class BusRepository:
 
     def redrive(self, request_id: str | None, workspace: str | None, *, by: str) -> int:
         """Return DLQ messages to PENDING and mark their dead letters as redriven."""
-        c = dead_letters.c
-        mark = update(dead_letters).values(state=DeadLetterState.REDRIVEN, redriven_at=now(), redriven_by=by)
-        mark = mark.where(c.kind == DeadLetterKind.OUTBOX, c.subject == bindparam("name"), text(DEAD))
         with self._bus.write() as connection:
             rows = BusOperations(self._bus, workspace=workspace).redrive_in(connection, request_id)
             if rows:
-                connection.execute(mark, [{"name": dead_letter_subject(row)} for row in rows])
+                self._bus.report_redriven(connection, [dead_letter_subject(row) for row in rows], by=by)
                 data = {"workspace_id": workspace, "count": len(rows)}
                 write_audit_entries(connection, [build_audit_entry(by, "bus.redriven", request_id or "all", data)])
         return len(rows)

@@ -17,6 +17,8 @@ RECEIVED = text("state = 'RECEIVED'")
 OPEN = text("finished_at IS NULL")
 DELAYED = text("due_at IS NOT NULL")
 HAS_DEADLINE = text("deadline IS NOT NULL")
+AWAITING_RESPONSE = 0
+"""The `due_at` of a caller's sent or expired message until it is answered. It is indexed, and delays nothing."""
 
 
 class BusTables(NamedTuple):
