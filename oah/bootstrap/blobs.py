@@ -47,4 +47,4 @@ def open_blobs_at(address: str, store: Store) -> Blobs:
             code="invalid_settings",
             hint='install OAH with the s3 extra: pip install ".[s3]"',
         ) from error
-    return S3Blobs(location.bucket, prefix=location.prefix, endpoint=location.endpoint, region=location.region)
+    return S3Blobs(**location._asdict())

@@ -18,10 +18,11 @@ class S3Location(NamedTuple):
     prefix: str
     endpoint: str | None
     region: str | None
+    addressing: str | None
 
 
 def parse_s3_url(url: str) -> S3Location:
-    """Parse `s3://BUCKET[/PREFIX][?endpoint=URL&region=NAME]`. Raises ValueError."""
+    """Parse `s3://BUCKET[/PREFIX][?endpoint=URL&region=NAME&addressing=STYLE]`. Raises ValueError."""
     parts = urlsplit(url)
     if parts.scheme != "s3":
         raise ValueError("expected s3://BUCKET/PREFIX or database://; for a directory, set OAH_BLOBS_DIR instead")
@@ -31,11 +32,13 @@ def parse_s3_url(url: str) -> S3Location:
         raise ValueError("expected a bucket name after s3://; name the server with ?endpoint=https://HOST:PORT")
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     endpoint, region = options.pop("endpoint", None), options.pop("region", None)
+    if (addressing := options.pop("addressing", None)) not in (None, "path", "virtual"):
+        raise ValueError(f"addressing must be path or virtual, got {addressing!r}")
     if options:
-        raise ValueError(f"unknown option {min(options)!r}: expected endpoint or region")
+        raise ValueError(f"unknown option {min(options)!r}: expected endpoint, region or addressing")
     if endpoint is not None and not re.fullmatch(r"https?://[A-Za-z0-9.:\[\]-]+(/\S*)?", endpoint):
         raise ValueError("the endpoint must be an http:// or https:// URL with a valid host name")
-    return S3Location(parts.netloc, unquote(parts.path).strip("/"), endpoint, region or None)
+    return S3Location(parts.netloc, unquote(parts.path).strip("/"), endpoint, region or None, addressing)
 
 
 def _validate(url: str | None) -> str | None:

@@ -15,7 +15,7 @@ from oah.cli.main import oah
 from oah.errors import PayloadTooLarge, RequestError, Unavailable
 from oah.ports.blobs import MAX_BYTES
 from oah.settings import Settings
-from tests.support.servers_s3 import BUCKET, CREDENTIALS, object_names, s3_client, seaweedfs
+from tests.support.servers_s3 import BUCKET, CREDENTIALS, object_names, rclone, s3_client, seaweedfs
 
 
 @pytest.fixture(scope="module")
@@ -150,3 +150,51 @@ def test_copy_command_is_repeatable(sqlite_url, tmp_path):
     runner.invoke(oah, ["blobs", "copy", str(tmp_path / "back")], env={"OAH_BLOBS_URL": "database://"})
     assert (tmp_path / "back/recordings/a/1.cast").read_bytes() == b"cast"
     assert runner.invoke(oah, ["blobs", "copy", "s3:/typo"]).exit_code == 2
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("omitted", "complete"),
+    [("nothing", True), ("*.last", True), ("*0600000", False), ("*1200000", False), (".segments/**", False)],
+)
+def test_copy_without_metadata_is_complete_or_an_error(endpoint, tmp_path, omitted, complete):
+    source, copy = (f"{BUCKET}/{secrets.token_hex(4)}" for _ in range(2))
+    parts, writer = [os.urandom(size) for size in (600_000, 600_000, 10)], s3_blobs(endpoint, source)
+    for key in ("r/output", "r/replaced"):
+        for part in parts:
+            writer.append(key, part)
+    writer.put("r/replaced", parts[1])
+    rclone(endpoint, "sync", f"s3:{source}", tmp_path, "--exclude", omitted)
+    rclone(endpoint, "sync", tmp_path, f"s3:{copy}")
+    reader = s3_blobs(endpoint, copy)
+    assert reader.get("r/replaced") == parts[1]
+    if complete:
+        assert reader.get("r/output") == b"".join(parts)
+    else:
+        with pytest.raises(Unavailable, match="segment is missing"):
+            reader.size("r/output")
+
+
+@pytest.mark.system
+def test_credentials_may_appear_after_the_start(endpoint, tmp_path, monkeypatch):
+    path = tmp_path / "credentials"
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(path))
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.delenv(name)
+    blobs = s3_blobs(endpoint, f"{BUCKET}/late")
+    with pytest.raises(Unavailable, match="credentials"):
+        blobs.put("a", b"x")
+    path.write_text("[default]\naws_access_key_id = test\naws_secret_access_key = testsecret\n")
+    blobs.put("a", b"x")
+    assert blobs.get("a") == b"x"
+
+
+def test_addressing_and_aws_variables_configure_the_client(monkeypatch):
+    variables = {"AWS_REGION": "eu-west-3", "AWS_REQUEST_CHECKSUM_CALCULATION": "when_supported"}
+    for name, value in (CREDENTIALS | variables).items():
+        monkeypatch.setenv(name, value)
+    client = s3_blobs("http://localhost:9&addressing=virtual", "bucket")._client
+    assert client.generate_presigned_url("get_object", {"Bucket": "bucket", "Key": "k"}).startswith(
+        "http://bucket.localhost:9/k"
+    )
+    assert [client.meta.region_name, client.meta.config.request_checksum_calculation] == list(variables.values())

@@ -37,6 +37,13 @@ def object_names(endpoint, prefix=""):
     ]
 
 
+def rclone(endpoint, *arguments):
+    """Run rclone with the remote `s3:` on this server."""
+    remote = {"TYPE": "s3", "PROVIDER": "Other", "ENDPOINT": endpoint, "ENV_AUTH": "true"}
+    env = {f"RCLONE_CONFIG_S3_{name}": value for name, value in remote.items()}
+    subprocess.run(["rclone", "--config", os.devnull, *arguments], env=env | CREDENTIALS, check=True)
+
+
 @contextlib.contextmanager
 def reserved_ports(count):
     """Keep ports from being handed to other tests. Servers that set SO_REUSEADDR can still listen on them."""

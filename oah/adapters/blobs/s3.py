@@ -4,21 +4,28 @@ A blob is the object `<prefix><key>`, so a blob directory can be copied into a b
 append rewrites the blob's last segment until that holds SEGMENT_BYTES, and then starts a new one. Later segments are
 the objects `<prefix>.segments/<key>/<version>/<offset>`. The version is a random token in the first object's metadata:
 replacing a blob changes it, which atomically detaches the old segments.
+
+Copying tools drop metadata. A blob with later segments therefore also has an index, `.<name>.last` beside its first
+object, with its version and the offset of its last segment. The index also reveals an incomplete copy.
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
+import posixpath
 import secrets
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import pairwise
 from typing import Any
 
 import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import ConnectionError as BotoConnectionError
 
 from oah.errors import Unavailable
 from oah.ports.blobs import MAX_BYTES, check_key, check_size, read_up_to
@@ -27,6 +34,7 @@ SEGMENT_BYTES = 512 * 1024
 _CACHED_TAILS = 64
 _SEGMENTS = ".segments/"
 _VERSION = "oah-version"
+_NO_VERSION = "0"
 _HINT = "check OAH_BLOBS_URL, the bucket and the AWS credentials with `oah doctor --direct`"
 
 
@@ -56,12 +64,14 @@ class S3Blobs:
         prefix: str = "",
         endpoint: str | None = None,
         region: str | None = None,
+        addressing: str | None = None,
         max_bytes: int = MAX_BYTES,
     ) -> None:
         self._bucket = bucket
         self._prefix = f"{prefix}/" if prefix else ""
         self._endpoint = endpoint
-        self._region = region
+        self._region = region or os.environ.get("AWS_REGION") or None
+        self._addressing = addressing
         self._max_bytes = max_bytes
         self._lock = threading.Lock()
         # A key has one writer, so its tail can be remembered instead of downloaded for every append.
@@ -75,8 +85,9 @@ class S3Blobs:
             retries={"mode": "standard", "total_max_attempts": 3},
             max_pool_connections=32,
             # Many S3-compatible servers reject the checksum trailers that boto3 otherwise adds.
-            request_checksum_calculation="when_required",
-            response_checksum_validation="when_required",
+            request_checksum_calculation=os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION") or "when_required",
+            response_checksum_validation=os.environ.get("AWS_RESPONSE_CHECKSUM_VALIDATION") or "when_required",
+            s3={"addressing_style": self._addressing} if self._addressing else None,
         )
         return boto3.Session().client("s3", endpoint_url=self._endpoint, region_name=self._region, config=config)
 
@@ -85,6 +96,8 @@ class S3Blobs:
         with self._access(key):
             self._take_tail(key)
             self._extend(key, _Tail(secrets.token_hex(8)), data)
+            if len(data) >= SEGMENT_BYTES:  # Without metadata, earlier segments would seem to continue it.
+                self._delete_segments(key)
 
     def append(self, key: str, data: bytes) -> int:
         """See ports.blobs.Blobs."""
@@ -106,7 +119,7 @@ class S3Blobs:
                 response = self._client.get_object(Bucket=self._bucket, Key=name, Range=f"bytes={skip}-")
                 with contextlib.closing(response["Body"]) as body:
                     yield from body.iter_chunks(size)
-                if _version(response) != segment.version:
+                if _version(response) not in (segment.version, _NO_VERSION):
                     return  # the blob was just replaced, and that object was all of the new one
 
     def size(self, key: str) -> int | None:
@@ -128,11 +141,15 @@ class S3Blobs:
         with self._access(key):
             self._take_tail(key)
             existed = self._first_segment(key) is not None
-            for name, _ in sorted(self._list(f"{self._prefix}{_SEGMENTS}{key}/"), reverse=True):
-                self._client.delete_object(Bucket=self._bucket, Key=name)
+            self._delete_segments(key)
             if existed:
                 self._client.delete_object(Bucket=self._bucket, Key=self._prefix + key)
         return existed
+
+    def _delete_segments(self, key: str) -> None:
+        if segments := sorted((name for name, _ in self._list(f"{self._prefix}{_SEGMENTS}{key}/")), reverse=True):
+            for name in (self._index_name(key), *segments):
+                self._client.delete_object(Bucket=self._bucket, Key=name)
 
     def _extend(self, key: str, tail: _Tail, data: bytes) -> int:
         body = tail.data + data
@@ -140,6 +157,11 @@ class S3Blobs:
         check_size(key, end, self._max_bytes)
         name = self._name(key, tail.version, tail.offset)
         self._client.put_object(Bucket=self._bucket, Key=name, Body=body, Metadata={_VERSION: tail.version})
+        if tail.offset and not tail.data:
+            # The segment is stored, so an error here must not make the caller append the data again.
+            with contextlib.suppress(BotoCoreError, ClientError):
+                index = f"{tail.version} {tail.offset}".encode()
+                self._client.put_object(Bucket=self._bucket, Key=self._index_name(key), Body=index)
         with self._lock:
             full = len(body) >= SEGMENT_BYTES
             self._tails[key] = _Tail(tail.version, end) if full else _Tail(tail.version, tail.offset, body)
@@ -175,9 +197,43 @@ class S3Blobs:
         first = self._first_segment(key)
         if first is None:
             return []
-        folder = self._folder(key, first.version)
-        later = sorted(self._list(folder)) if first.size >= SEGMENT_BYTES else []
-        return [first, *(_Segment(first.version, int(name.removeprefix(folder)), size) for name, size in later)]
+        if first.size < SEGMENT_BYTES:
+            return [first]
+        indexed_version, last_offset = self._read_index(key)  # Read first, because it is written last.
+        later = self._list_later_segments(key)
+        version = first.version if first.version != _NO_VERSION else indexed_version
+        if version is None:  # Release 0.2.0 wrote no index. Segments of several versions fail the check below.
+            version = later[0].version if later else _NO_VERSION
+        else:
+            later = [each for each in later if each.version == version]
+        segments = [_Segment(version, 0, first.size), *later]
+        has_gap = any(a.offset + a.size != b.offset or a.version != b.version for a, b in pairwise(segments))
+        if has_gap or (version == indexed_version and segments[-1].offset < last_offset):
+            raise Unavailable(
+                f"s3://{self._bucket}/{self._prefix}{key} is incomplete: a segment is missing",
+                code="blob_incomplete",
+                hint=f"copy {self._prefix}{_SEGMENTS} from the original bucket or a backup",
+            )
+        return segments
+
+    def _list_later_segments(self, key: str) -> list[_Segment]:
+        folder = f"{self._prefix}{_SEGMENTS}{key}/"
+        found = ((*name.removeprefix(folder).partition("/"), size) for name, size in sorted(self._list(folder)))
+        return [_Segment(version, int(offset), size) for version, _, offset, size in found if offset.isdecimal()]
+
+    def _read_index(self, key: str) -> tuple[str | None, int]:
+        try:
+            response = self._client.get_object(Bucket=self._bucket, Key=self._index_name(key))
+        except ClientError as error:
+            if error.response["ResponseMetadata"]["HTTPStatusCode"] != 404:
+                raise
+            return None, 0
+        version, offset = response["Body"].read().decode().split()
+        return version, int(offset)
+
+    def _index_name(self, key: str) -> str:
+        folder, name = posixpath.split(key)
+        return self._prefix + posixpath.join(folder, f".{name}.last")
 
     def _list(self, prefix: str) -> Iterator[tuple[str, int]]:
         for page in self._client.get_paginator("list_objects_v2").paginate(Bucket=self._bucket, Prefix=prefix):
@@ -198,10 +254,12 @@ class S3Blobs:
         try:
             yield
         except (BotoCoreError, ClientError, OSError, ValueError) as error:
+            if not isinstance(error, BotoConnectionError):
+                vars(self).pop("_client", None)  # A new client finds credentials that were added or replaced.
             message = f"cannot access s3://{self._bucket}/{self._prefix}{key}: {error}"
             raise Unavailable(message, code="blobs_unavailable", hint=_HINT) from error
 
 
 def _version(response: Any) -> str:
     """Objects uploaded by other tools have no version. Servers differ in the case of metadata names."""
-    return next((str(value) for name, value in response["Metadata"].items() if name.lower() == _VERSION), "0")
+    return next((str(value) for name, value in response["Metadata"].items() if name.lower() == _VERSION), _NO_VERSION)
