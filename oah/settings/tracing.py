@@ -13,7 +13,7 @@ class TracingSettings(Section):
     """OpenTelemetry traces, which the leading controller exports."""
 
     endpoint: str | None = None
-    """URL of an OTLP/HTTP collector, such as `http://localhost:4318`. Tracing is off without it."""
+    """URL of an OTLP/HTTP collector, such as `http://localhost:4318`. Defaults to `OTEL_EXPORTER_OTLP_ENDPOINT`."""
     sample_ratio: float = Field(default=1, ge=0, le=1)
     """Fraction of runs to trace. A run with a `traceparent` follows its caller's decision instead."""
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from datetime import datetime
 
+import requests
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import ReadableSpan
@@ -15,6 +17,11 @@ from opentelemetry.trace import SpanContext, Status, StatusCode, TraceFlags
 from oah.core.model.trace import Span
 from oah.errors import Unavailable
 
+log = logging.getLogger(__name__)
+
+_NO_RESPONSE = 0
+_RETRIED_STATUSES = (_NO_RESPONSE, 401, 403, 408, 429, 502, 503, 504)
+"""No response, or one that says nothing about the spans."""
 SPANS_PER_REQUEST = 512
 TIMEOUT_SECONDS = 4
 """Shorter than the controller's shutdown grace period."""
@@ -23,9 +30,12 @@ TIMEOUT_SECONDS = 4
 class OtlpSink:
     """`SpanSink` that takes headers, TLS options and resource attributes from the standard `OTEL_*` variables."""
 
-    def __init__(self, endpoint: str, *, version: str) -> None:
-        url = endpoint.rstrip("/").removesuffix("/v1/traces") + "/v1/traces"
-        self._exporter = OTLPSpanExporter(endpoint=url, timeout=TIMEOUT_SECONDS)
+    def __init__(self, endpoint: str | None, *, version: str) -> None:
+        url = endpoint and endpoint.rstrip("/").removesuffix("/v1/traces") + "/v1/traces"
+        self._status = _NO_RESPONSE
+        session = requests.Session()
+        session.hooks["response"].append(self._record_status)
+        self._exporter = OTLPSpanExporter(endpoint=url, timeout=TIMEOUT_SECONDS, session=session)
         defaults = Resource({"service.name": "oah", "service.version": version})
         self._resource = defaults.merge(OTELResourceDetector().detect())
         self._scope = InstrumentationScope("oah", version)
@@ -34,8 +44,14 @@ class OtlpSink:
         """Deliver the spans. Raises `Unavailable`, after the library has logged the reason."""
         for start in range(0, len(spans), SPANS_PER_REQUEST):
             batch = [self._convert(span) for span in spans[start : start + SPANS_PER_REQUEST]]
+            self._status = _NO_RESPONSE
             if self._exporter.export(batch) is not SpanExportResult.SUCCESS:
-                raise Unavailable("the collector at OAH_TRACING__ENDPOINT did not accept the spans")
+                if self._status in _RETRIED_STATUSES:
+                    raise Unavailable("the OpenTelemetry collector did not accept the spans")
+                log.warning("dropping %d spans that the collector refused with status %s", len(batch), self._status)
+
+    def _record_status(self, response: requests.Response, **_: object) -> None:
+        self._status = response.status_code
 
     def _convert(self, span: Span) -> ReadableSpan:
         return ReadableSpan(

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime
+from typing import NamedTuple
 
 from oah.core.model.run import Run
 from oah.core.model.trace import RunHistory, Span
@@ -14,12 +15,33 @@ from oah.core.model.trace import RunHistory, Span
 _TRACE_ID = re.compile(r"(?!0{32})[0-9a-f]{32}")
 _TRACEPARENT = re.compile(rf"00-({_TRACE_ID.pattern})-((?!0{{16}})[0-9a-f]{{16}})-([0-9a-f]{{2}})")
 _FAILURES = frozenset({"failed", "timed_out", "worker_lost"})
+_OPERATIONS = {"model": "chat", "tool": "execute_tool"}
 
 
-def build_spans(history: RunHistory, *, sample_ratio: float) -> list[Span]:
+class Sampler(NamedTuple):
+    """The fraction of traces to keep, and whether a caller's decision takes precedence."""
+
+    ratio: float
+    follow_parent: bool = True
+
+
+def parse_sampler(name: str, argument: str) -> Sampler:
+    """Read `OTEL_TRACES_SAMPLER` and its argument. As in the SDKs, invalid values select the default."""
+    try:
+        ratio = float(argument)
+    except ValueError:
+        ratio = 1.0
+    ratios = {"always_on": 1.0, "always_off": 0.0, "traceidratio": ratio if 0 <= ratio <= 1 else 1.0}
+    root = name.lower().removeprefix("parentbased_")
+    return Sampler(ratios[root], root != name.lower()) if root in ratios else Sampler(1.0)
+
+
+def build_spans(history: RunHistory, *, sample_ratio: float, follow_parent: bool = True) -> list[Span]:
     """Return the run's spans, parents first, or an empty list if the run is not sampled."""
     run, usage = history.run, history.run.report.usage
-    trace_id, parent_id, sampled = _resolve_context(run, sample_ratio)
+    trace_id, parent_id, sampled = _resolve_context(run)
+    if sampled is None or not follow_parent:
+        sampled = trace_id % 2**64 < sample_ratio * 2**64
     if not sampled:
         return []
     root = Span(
@@ -38,6 +60,8 @@ def build_spans(history: RunHistory, *, sample_ratio: float) -> list[Span]:
             "oah.session.id": run.session_id,
             "oah.workspace.id": run.workspace_id,
             "oah.cost_usd": usage.cost_usd,
+            "gen_ai.operation.name": "invoke_agent",
+            "gen_ai.conversation.id": run.session_id,
             "gen_ai.agent.name": history.agent,
             "gen_ai.usage.input_tokens": usage.input_tokens,
             "gen_ai.usage.output_tokens": usage.output_tokens,
@@ -47,13 +71,13 @@ def build_spans(history: RunHistory, *, sample_ratio: float) -> list[Span]:
     return [root, *_build_children(root, history)]
 
 
-def _resolve_context(run: Run, sample_ratio: float) -> tuple[int, int | None, bool]:
-    """Return the trace ID, the caller's span ID and the sampling decision. Invalid metadata is ignored."""
+def _resolve_context(run: Run) -> tuple[int, int | None, bool | None]:
+    """Return the trace ID, and the caller's span ID and sampling decision. Invalid metadata is ignored."""
     if caller := _TRACEPARENT.fullmatch(str(run.metadata.get("traceparent"))):
         return int(caller[1], 16), int(caller[2], 16), bool(int(caller[3], 16) & 1)
     given = _TRACE_ID.fullmatch(str(run.metadata.get("trace_id")))
     trace_id = int(given[0], 16) if given else _hash(run.id, size=16)
-    return trace_id, None, trace_id % 2**64 < sample_ratio * 2**64
+    return trace_id, None, None
 
 
 def _build_children(root: Span, history: RunHistory) -> Iterator[Span]:
@@ -76,7 +100,12 @@ def _build_children(root: Span, history: RunHistory) -> Iterator[Span]:
                 yield replace(
                     _child(span, step.kind, step.number, step.at, step.ended_at),
                     failed=step.outcome in _FAILURES,
-                    attributes={"oah.step.name": step.name, "oah.outcome": step.outcome},
+                    attributes={
+                        "oah.step.name": step.name,
+                        "oah.outcome": step.outcome,
+                        "gen_ai.operation.name": _OPERATIONS.get(step.kind),
+                        "gen_ai.tool.name": step.name if step.kind == "tool" else None,
+                    },
                 )
         queued_since = span.end
     if not history.attempts:

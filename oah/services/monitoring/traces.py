@@ -32,6 +32,7 @@ class TraceExporter:
     database_time: Callable[[], float]
     sample_ratio: float = 1.0
     batch_size: int = 200
+    follow_parent: bool = True
     _cursor: HistoryCursor | None = field(default=None, init=False)
 
     def begin(self) -> None:
@@ -43,6 +44,9 @@ class TraceExporter:
         now = datetime.fromtimestamp(self.database_time(), UTC)
         self._cursor = after = max(self._cursor or HistoryCursor(now - LOOKBACK), HistoryCursor(now - MAX_BACKLOG))
         histories, cursor = self.store.list_ended(after, until=now - COMMIT_DELAY, limit=self.batch_size)
-        self.sink.send([span for each in histories for span in build_spans(each, sample_ratio=self.sample_ratio)])
+        traces = (
+            build_spans(each, sample_ratio=self.sample_ratio, follow_parent=self.follow_parent) for each in histories
+        )
+        self.sink.send([span for trace in traces for span in trace])
         self._cursor = cursor
         return timedelta(0) if len(histories) == self.batch_size else None

@@ -2,12 +2,15 @@
 
 import json
 import sys
+from datetime import timedelta
 from pathlib import Path
 
 from opentelemetry.propagate import inject
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.sdk.trace import TracerProvider
 
+from oah.bootstrap.tracing import build_trace_exporter
+from oah.settings.tracing import TracingSettings
 from tests.support import acp_agent, eventually
 from tests.support.receiver import receiving, status
 
@@ -50,3 +53,26 @@ def test_run_joins_the_callers_trace_despite_collector_errors(start_fleet, short
     attributes = {each.key: each.value for each in root.attributes}
     assert attributes["oah.run.id"].string_value == run["id"]
     assert attributes["gen_ai.usage.input_tokens"].int_value == 10
+    assert attributes["gen_ai.operation.name"].string_value == "invoke_agent"
+    assert attributes["gen_ai.conversation.id"].string_value == run["session_id"]
+    assert {each.key: each.value.string_value for each in spans["tool"].attributes}["gen_ai.tool.name"] == "build"
+
+
+def test_standard_variables_apply_and_a_refused_batch_is_dropped(store_driver, monkeypatch):
+    def build():
+        return build_trace_exporter(TracingSettings(), store_driver.store)
+
+    store_driver.submit(metadata={"traceparent": f"00-{'a' * 32}-{'b' * 16}-01"})
+    store_driver.settle(store_driver.start())
+    monkeypatch.setattr("oah.services.monitoring.traces.COMMIT_DELAY", timedelta(0))
+    with receiving() as collector:
+        collector.answers = [status(400)]
+        monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://127.0.0.1:{collector.port}")
+        export = build()
+        export()
+        export()
+        monkeypatch.setenv("OTEL_TRACES_SAMPLER", "always_off")
+        build()()
+        assert [request.path for request in collector.got] == ["/v1/traces"]
+    monkeypatch.setenv("OTEL_SDK_DISABLED", "true")
+    assert build() is None
