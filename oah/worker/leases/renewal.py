@@ -33,7 +33,7 @@ class HealthMonitor:
         self._lock = threading.Lock()
         self._requested_at: dict[str, float] = {}
         self._unconfirmed_since: dict[str, float] = {}
-        self._progress_at = context.clock.boottime()
+        self._progress_at = self._checked_at = context.clock.boottime()
         self.stopped = False
 
     def report_progress(self) -> None:
@@ -54,6 +54,7 @@ class HealthMonitor:
         age = now - self._unconfirmed_since.setdefault(witness, now)
         self._context.telemetry.gauge("oah_witness_age_seconds", age, witness=witness)
         rules, host = self._context.rules, self._context.agent_host
+        self._discount_suspension(now)
         if now - self._progress_at > rules.lease.total_seconds() / 2:
             if host.live_agent_ids():
                 host.abandon("the worker's main loop is stalled")
@@ -67,6 +68,14 @@ class HealthMonitor:
             host.abandon("the PTY host acknowledged no deadline for a full renewal period")
         host.extend({})  # request an acknowledgement for the next pass to check
         return True
+
+    def _discount_suspension(self, now: float) -> None:
+        """Restart the timers if neither confirmation thread has run either, as when the machine slept."""
+        with self._lock:
+            if now - self._checked_at > 2 * self._context.rules.period.total_seconds():
+                self._progress_at = now
+                self._requested_at.clear()
+            self._checked_at = now
 
 
 class LeaseRenewer:

@@ -45,7 +45,13 @@ class ProcessJournal:
         self.block = choose_tag_block()
         self._directory = directory
         self._path = directory / f"{self.block:x}{_SUFFIX}"
-        self._header = {"boot": _boot_id(), "worker": worker_id, "block": self.block}
+        self._header = {
+            "boot": _boot_id(),
+            "worker": worker_id,
+            "block": self.block,
+            "pid": os.getpid(),
+            "start": tree.start_time(os.getpid()),
+        }
         self._lock = threading.Lock()
         self._file: int | None = None
         self._living: dict[int, dict[str, object]] = {}
@@ -107,7 +113,7 @@ def sweep(directory: Path, *, limit_seconds: float) -> SweepReport:
     for path in sorted(directory.glob(f"*{_SUFFIX}")):
         incarnations += 1
         lines = _read_entries(path)
-        if not lines or lines[0].get("boot") != _boot_id():
+        if not lines or lines[0].get("boot") != _boot_id() or _has_live_worker(lines[0]):
             path.unlink(missing_ok=True)
             continue
         died, remaining = _kill(lines, time.monotonic() + limit_seconds)
@@ -116,6 +122,17 @@ def sweep(directory: Path, *, limit_seconds: float) -> SweepReport:
         if not remaining:
             path.unlink(missing_ok=True)
     return SweepReport(incarnations=incarnations, killed=killed, left=tuple(sorted(survivors)))
+
+
+def _has_live_worker(header: dict[str, object]) -> bool:
+    """Return whether the file was copied from the directory of another worker that is still running."""
+    pid = _int_or_zero(header.get("pid"))
+    if pid in (0, os.getpid()) or tree.start_time(pid) != header.get("start"):
+        return False
+    try:
+        return bool(Path(f"/proc/{pid}/cmdline").read_bytes())  # It is empty once the process exits.
+    except OSError:
+        return False
 
 
 def _kill(lines: list[dict[str, object]], end: float) -> tuple[int, set[int]]:

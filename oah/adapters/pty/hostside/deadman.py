@@ -5,7 +5,8 @@ Timestamps are CLOCK_BOOTTIME seconds. There are two rules:
 - A tree is killed at its deadline unless the deadline was extended.
 - If a clock reading is more than half a margin late, after subtracting planned sleep and the host's own CPU time, the
   host was suspended. All trees are then frozen. They are killed unless a SQL mark that began after the freeze arrives
-  within one margin. An older mark that was buffered in the socket does not prove ownership.
+  within one margin. An older mark that was buffered in the socket does not prove ownership. A frozen tree
+  can do no harm, so its deadline waits for that mark, which extends it if no other worker has taken the session.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Deadman:
     def plan_sleep(self, now: float) -> float:
         """Record and return the seconds to sleep until the next deadline, at most `TICK`."""
         due = [self.frozen_since + self.margin] if self.frozen_since is not None else []
-        if self.enabled:
+        if self.enabled and not due:
             due.extend(self.deadlines.values())
         self._sleep = max(0.0, min([TICK, *(timestamp - now for timestamp in due)]))
         return self._sleep
@@ -56,6 +57,8 @@ class Deadman:
         """
         gap = now - self._last - self._sleep - (used - self._cpu_time)
         self._last, self._cpu_time, self._sleep = now, used, 0.0
+        if self.frozen_since is not None and gap > self.margin:
+            self.frozen_since += gap  # The machine slept again before a mark could arrive.
         return gap if self.enabled and gap > self.margin / 2 else 0.0
 
     def freeze(self, now: float) -> None:
@@ -75,7 +78,9 @@ class Deadman:
         """Return (agent ID, cause) for each tree that must be killed now."""
         if not self.enabled:
             return []
-        if self.frozen_since is not None and now >= self.frozen_since + self.margin:
+        if self.frozen_since is not None:
+            if now < self.frozen_since + self.margin:
+                return []
             self.frozen_since = None
             return [(agent_id, "late") for agent_id in self.deadlines]
         return [(agent_id, "deadline") for agent_id, deadline in self.deadlines.items() if now >= deadline]

@@ -189,6 +189,8 @@ class Host:
 
     def mark(self, number: int, begun: float) -> None:
         if self.deadman.try_thaw(begun, boottime()):
+            for agent_id, cause in self.deadman.overdue(boottime()):  # The mark did not extend these.
+                self.schedule_kill(self.agents[agent_id], cause)
             tree.thaw([agent.tree for agent in self.agents.values() if agent.cause is None])
             self.send(("thawed",))
         self.send(("ack", number))
