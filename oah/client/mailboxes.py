@@ -52,6 +52,7 @@ class MailboxCalls(ClientBase):
         *,
         ttl: timedelta | float | None = None,
         description: str | None = None,
+        auto_ack: bool = False,
         workspace: Ref | None = None,
     ) -> documents.CreatedMailbox:
         """Create a mailbox. An existing mailbox is returned unchanged and keeps its TTL.
@@ -60,6 +61,7 @@ class MailboxCalls(ClientBase):
             address: Public address. If omitted, the mailbox is private and gets an unguessable address.
             ttl: Lifetime of the mailbox, as seconds or a timedelta.
             description: Purpose of the mailbox.
+            auto_ack: Acknowledge a message once it is written to a NATS queue subscriber.
             workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
 
         Returns:
@@ -69,7 +71,9 @@ class MailboxCalls(ClientBase):
             InvalidRequest: `invalid_address` if the address is malformed.
             LimitReached: If the mailbox limit is reached.
         """
-        body = omit_none(address=address, ttl_seconds=to_seconds(ttl), description=description)
+        body = omit_none(
+            address=address, ttl_seconds=to_seconds(ttl), description=description, auto_ack=auto_ack or None
+        )
         # Retrying without an address could leave an orphaned private mailbox.
         return self._fetch(
             documents.CreatedMailbox,

@@ -60,6 +60,9 @@ class MailboxBody(Body):
     address: str | None = Field(default=None, description="Public address; omit for a private mailbox.")
     ttl_seconds: Number | None = Field(default=None, description="Time until it expires.")
     description: str = Field(default="", description="Free text that states its purpose.")
+    auto_ack: bool = Field(
+        default=False, description="Acknowledge a message once it is written to a NATS queue subscriber."
+    )
 
 
 @router.post(
@@ -75,6 +78,7 @@ def create_mailbox(body: MailboxBody, state: ApiStateDep, caller: Caller, worksp
         public=body.address is not None,
         ttl=to_timedelta(body.ttl_seconds, "ttl_seconds"),
         description=body.description,
+        auto_ack=body.auto_ack,
     )
     headers = {"location": f"/v1/mailboxes/{created.mailbox.address}", "cache-control": "no-store"}
     return json_response(

@@ -139,10 +139,11 @@ def list_session_messages(
     "/{session_id}/messages/{message_id}", **returns(documents.AgentMessageDetail), **needs_mailbox_access(Scope.READ)
 )
 def get_session_message(session_id: PathId, message_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Get a session message with its text."""
-    session = _get_own_session(api_state, caller, session_id)
+    """Get a session message with its text. A run key can read the messages that its session sent or received."""
+    session = _get_session(api_state, caller, session_id)
     found = api_state.context.store.agent_messages.get_agent_message(MessageId(message_id), None)
-    if found.session_id != session.id:
+    is_visible = caller.fence is None or caller.fence.session_id in (found.session_id, found.sender.session_id)
+    if found.session_id != session.id or not is_visible:
         raise NotFound(f"message {message_id} not found in session {session.id}")
     return json_response(message_document(found, whole=True))
 

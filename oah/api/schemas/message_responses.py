@@ -34,6 +34,7 @@ def mailbox_document(mailbox: Mailbox) -> Document:
         "ttl_seconds": to_seconds(mailbox.ttl),
         "created_at": format_timestamp(mailbox.created_at),
         "expires_at": format_timestamp(mailbox.expires_at),
+        "auto_ack": mailbox.auto_ack,
         "max_messages": mailbox.max_messages,
         "messages": mailbox.messages,
         "last_seq": mailbox.last_seq,

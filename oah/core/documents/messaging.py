@@ -17,6 +17,7 @@ class Mailbox(TypedDict):
     ttl_seconds: Annotated[float | None, "Lifetime of the mailbox."]
     created_at: Annotated[Timestamp, "Creation time."]
     expires_at: Annotated[Timestamp | None, "Expiry time; null if never."]
+    auto_ack: Annotated[bool, "Whether writing a message to a NATS queue subscriber acknowledges it."]
     max_messages: Annotated[int, "Capacity in messages."]
     messages: Annotated[int, "Most recently recorded message count."]
     last_seq: Annotated[int, "Highest sequence number so far."]

@@ -34,6 +34,7 @@ class Mailbox:
     ttl: timedelta | None = None
     """The TTL requested at creation. None keeps the mailbox until it is deleted."""
     expires_at: datetime | None = None
+    auto_ack: bool = False
     max_messages: int = 0
     """Capacity. Further messages are rejected."""
     last_seq: int = 0

@@ -3,6 +3,8 @@
 One reader per group distributes messages round-robin to this gateway's writable members. A member holds a message until
 it deletes it, disconnects or loses the lease. Leases are extended while the member is responsive. A member that
 unsubscribes keeps its messages for one more lease period, so that a draining client can finish them.
+
+In an `auto_ack` mailbox, the gateway holds the lease itself and acknowledges each message that it has written.
 """
 
 from __future__ import annotations
@@ -115,6 +117,11 @@ class QueueGroup:
 
     async def _lease(self, member: Subscription, limit: int) -> list[LeasedMessage]:
         key = self.key
+        if self._mailbox.auto_ack:  # A disconnect must not release these leases before they are acknowledged.
+            receive, holder = self._mail.service.receive, f"{member.holder}.auto"
+            return await self._mail.call(
+                receive, key.mailbox_id, key.name, holder, limit=limit, priorities=key.priorities
+            )
         return await self._mail.lease(
             member.connection,
             member.holder,
@@ -135,13 +142,18 @@ class QueueGroup:
         return None
 
     async def _deliver_batch(self, member: Subscription, leased: Sequence[LeasedMessage]) -> None:
-        for at, each in enumerate(leased):
+        written = 0
+        for each in leased:
             subject = message_subject(self._mailbox.address, each.message.priority)
             block = message_codec.build_delivery_headers(each.message, attempt=each.attempt)
             if not member.deliver(subject, each.message.payload, block=block):
-                await self._mail.release_undelivered(self._mailbox.id, leased[at:])
-                return
+                break
+            written += 1
             self._mail.record_push()
+        await self._mail.release_undelivered(self._mailbox.id, leased[written:])
+        if self._mailbox.auto_ack:
+            for each in leased[:written]:
+                await self._mail.call(self._mail.service.settle, self._mailbox.id, each.lease_id, ack=True)
 
 
 class QueueGroups:

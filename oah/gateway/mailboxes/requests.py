@@ -83,6 +83,7 @@ class MailboxRequests:
             public=name is not None,
             ttl=ttl,
             description=request.desc,
+            auto_ack=request.auto_ack,
         )
         return responses.build_create_response(created.mailbox, new=created.new)
 

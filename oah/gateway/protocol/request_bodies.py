@@ -72,6 +72,7 @@ class CreateRequest(RequestBody):
     public: bool = Field(default=False, description="true or false")
     ttl: float | None = Field(default=None, ge=0, le=10**9, description=f"0 to {10**9} seconds")
     desc: Annotated[str, _max_characters(2_000)] = ""
+    auto_ack: bool = Field(default=False, description="true or false")
 
 
 class ListRequest(RequestBody):

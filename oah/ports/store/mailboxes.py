@@ -38,6 +38,7 @@ class NewMailbox:
     public: bool
     ttl: timedelta | None
     max_messages: int
+    auto_ack: bool = False
     description: str = ""
     session_id: SessionId | None = None
 

@@ -108,6 +108,7 @@ class MailboxService:
         public: bool = False,
         ttl: timedelta | None = None,
         description: str = "",
+        auto_ack: bool = False,
     ) -> CreateMailboxResult:
         """Create a private mailbox with a random address, or a public one at `address`.
 
@@ -128,6 +129,7 @@ class MailboxService:
             address=address,
             public=public,
             ttl=self._resolve_mailbox_ttl(ttl),
+            auto_ack=auto_ack,
             max_messages=self.rules.max_messages,
             description=_validate_text("description", description, 2_000),
         )

@@ -219,3 +219,17 @@ def test_two_gateways_share_a_group(gateways: MakeGateway) -> None:
     members[0].reset()
     back = collect(members[1:], len(got[0]))[0]
     assert sorted(each.number for each in back) == sorted(each.number for each in got[0])
+
+
+def test_auto_ack_mailbox_needs_no_delete(gateway):
+    box = gateway.box(auto_ack=True)
+    received = []
+    for _ in range(5):
+        fill(gateway, box, 2)
+        line = member(gateway, box)
+        received += [message.number for message in collect([line], 2)[0]]
+        line.close()
+    assert received == list(range(1, 11))
+    line = gateway.line()
+    eventually(lambda: line.ask(LIST + box)["messages"] == [], within=30)
+    assert not line.ask(f"{DELETE}{box}.1").get("error")

@@ -51,6 +51,7 @@ from oah.ports.store.types import Page, RunFence
 message_columns = agent_messages.c
 MAX_REPLY_CHARS = 2_000
 """Maximum number of characters of the agent's reply copied into the acknowledgement event."""
+_PRIORITY = select(messages.c.priority).where(messages.c.id == message_columns.message_id).scalar_subquery()
 _NO_DELAY = timedelta(0)
 
 
@@ -95,7 +96,7 @@ class AgentMessageRepository(Repository):
     # --- Called by the attempt that owns the session ---
 
     def take_messages(self, fence: RunFence, *, limit: int, most_attempts: int) -> TakenMessages:
-        """Claim pending messages for the attempt, dead-lettering those with no attempts left.
+        """Claim pending messages by priority and then by age, dead-lettering those with no attempts left.
 
         An initial unlocked read finds the senders of exhausted messages, whose sessions must be locked to receive the
         failure event.
@@ -119,7 +120,9 @@ class AgentMessageRepository(Repository):
             taken: list[Any] = []
             release_ended_claims(transaction, fence.session_id, event_numbers=event_numbers)
             found = (
-                select(agent_messages).where(*match_pending_messages(fence.session_id)).order_by(message_columns.seq)
+                select(agent_messages)
+                .where(*match_pending_messages(fence.session_id))
+                .order_by(_PRIORITY.desc(), message_columns.seq)
             )
             for row in transaction.connection.execute(found.limit(limit + 256)).all():
                 if len(taken) >= limit:

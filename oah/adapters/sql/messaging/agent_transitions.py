@@ -2,27 +2,29 @@
 
 The caller must have locked the recipient's and the sender's sessions. Each transition updates the row and appends an
 event. A final state decrements the session's unsettled count. A failure also writes a dead letter and an event in the
-sender's session.
+sender's session, and sends that session a notice.
 """
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
 
 from sqlalchemy import insert, select, update
 
-from oah.adapters.sql.columns import now
+from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
 from oah.adapters.sql.messaging.rows import decode_sender
-from oah.adapters.sql.messaging.wakes import new_id
+from oah.adapters.sql.messaging.wakes import new_id, reload_session
 from oah.adapters.sql.schema.maintenance import webhook_deliveries, webhooks
-from oah.adapters.sql.schema.messaging import agent_messages, messages
+from oah.adapters.sql.schema.messaging import agent_messages, mailboxes, messages
 from oah.adapters.sql.schema.runs import sessions
 from oah.core.lifecycle import MESSAGE
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.message import MessageState
+from oah.core.model.message import MessageMode, MessageState
+from oah.core.model.session import Session, SessionState
 from oah.ports.store.dead_letters import DeadLetterKind
 
 REASONS = {
@@ -34,6 +36,8 @@ REASONS = {
     "withdrawn": "the message was deleted from the mailbox",
     "run_not_started": "the run created for the message never started",
 }
+NOTICE_SENDER = "oah"
+NOTICE_TTL = timedelta(days=1)
 EventNumbers = dict[SessionId, int]
 """Highest event number written to each session."""
 
@@ -107,10 +111,12 @@ def fail_message(transaction: Transaction, row: Any, code: str, *, event_numbers
     reason = REASONS.get(code, code)
     state = MessageState.EXPIRED if code == "expired" else MessageState.DEAD
     transition_message(transaction, row, state, event_numbers=event_numbers, reason=code, attempts=row.attempts)
+    sender = decode_sender(row.sender)
+    if sender.get("notice_for"):
+        return  # The message that it reports already has a dead letter.
     content = transaction.connection.execute(
         select(messages.c.payload, messages.c.headers, messages.c.priority).where(messages.c.id == row.message_id)
     ).first()
-    sender = decode_sender(row.sender)
     letter: dict[str, Any] = {
         "id": f"dl_{row.delivery_id}",
         "workspace_id": row.workspace_id,
@@ -145,6 +151,58 @@ def fail_message(transaction: Transaction, row: Any, code: str, *, event_numbers
             SessionId(origin), EventType.MESSAGE_FAILED, run_id=sender.get("run_id"), data=data
         )
         track_event_number(event_numbers, SessionId(origin), number)
+        if origin != row.session_id:
+            _send_failure_notice(transaction, reload_session(transaction, SessionId(origin)), row, code)
+
+
+def _send_failure_notice(transaction: Transaction, sender: Session, failed: Any, code: str) -> None:
+    """Send the sender's agent a message about a failure, unless its session is closed or its mailbox is full.
+
+    The notice is stored as a delayed message that is already due. The leader then numbers and routes it, so this
+    transaction needs no lock on the sender's mailbox.
+    """
+    connection = transaction.connection
+    capacity = connection.scalar(select(mailboxes.c.max_messages).where(mailboxes.c.session_id == failed.session_id))
+    if sender.state is not SessionState.OPEN or capacity is None or sender.unsettled >= capacity:
+        return
+    message_id, expires_at = new_id("msg"), now_plus_us(NOTICE_TTL // MICROSECOND)
+    text = f"Your message {failed.message_id} to {failed.session_id} failed ({code}): {REASONS.get(code, code)}."
+    mailbox_id = create_session_mailbox(transaction, sender.workspace_id, sender.id, capacity)
+    content = {
+        "id": message_id,
+        "mailbox_id": mailbox_id,
+        "payload": text.encode(),
+        "headers": b"",
+        "sender": NOTICE_SENDER,
+    }
+    connection.execute(insert(messages).values(**content, sent_at=now(), due_at=now(), expires_at=expires_at))
+    delivery = {
+        "message_id": message_id,
+        "workspace_id": sender.workspace_id,
+        "session_id": sender.id,
+        "mode": MessageMode.WAIT.value,
+        "delivery_id": new_id("dlv"),
+        "sender": {"by": NOTICE_SENDER, "notice_for": failed.message_id},
+        "expires_at": expires_at,
+    }
+    insert_agent_message(transaction, delivery)
+
+
+def create_session_mailbox(transaction: Transaction, workspace_id: str, session_id: str, capacity: int) -> str:
+    """Create a locked session's mailbox unless it exists, and return its ID."""
+    mailbox_id = f"mbx_{session_id}"
+    transaction.insert_or_ignore(
+        mailboxes,
+        id=mailbox_id,
+        workspace_id=workspace_id,
+        address=session_id,
+        public=False,
+        description="",
+        session_id=session_id,
+        max_messages=capacity,
+        created_at=now(),
+    )
+    return mailbox_id
 
 
 def requeue_message(transaction: Transaction, row: Any, *, event_numbers: EventNumbers, by: str) -> None:

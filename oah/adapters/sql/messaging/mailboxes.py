@@ -215,6 +215,7 @@ def _build_mailbox_row(new: NewMailbox) -> dict[str, object]:
         "description": new.description,
         "session_id": new.session_id,
         "ttl_ms": None if ttl is None else ttl // timedelta(milliseconds=1),
+        "auto_ack": new.auto_ack,
         "max_messages": new.max_messages,
         "created_at": now(),
         "expires_at": None if ttl is None else now_plus_us(ttl // MICROSECOND),

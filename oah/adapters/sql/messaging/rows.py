@@ -36,7 +36,7 @@ MAILBOX_COLUMNS: tuple[ColumnElement[Any], ...] = tuple(
         mailboxes,
         (
             "id", "workspace_id", "address", "public", "description", "session_id", "ttl_ms", "max_messages",
-            "last_seq", "messages", "turn", "created_at", "expires_at",
+            "auto_ack", "last_seq", "messages", "turn", "created_at", "expires_at",
         ),
     )
 )  # fmt: skip
@@ -65,6 +65,7 @@ def mailbox_from_row(row: Any) -> Mailbox:
         description=row.description,
         session_id=None if row.session_id is None else SessionId(row.session_id),
         ttl=decode_or(duration_from_ms, row.ttl_ms, None),
+        auto_ack=bool(row.auto_ack),
         max_messages=row.max_messages,
         last_seq=row.last_seq,
         messages=row.messages,

@@ -13,11 +13,12 @@ from typing import Any
 
 from sqlalchemy import Connection, insert, select, text, update
 
-from oah.adapters.sql.columns import in_values, now
+from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.text import is_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.messaging.agent_enqueue import queue_for_agent
+from oah.adapters.sql.messaging.agent_transitions import create_session_mailbox
 from oah.adapters.sql.messaging.rows import (
     TOMBSTONE_SEPARATOR,
     delete_message_rows,
@@ -141,17 +142,7 @@ def _ensure_session_mailbox(transaction: Transaction, name: MailboxKey, session_
     row = transaction.sessions.get(address)
     if row is None or session_from_row(row).workspace_id != workspace_id:
         return False
-    transaction.insert_or_ignore(
-        mailboxes,
-        id=f"mbx_{address}",
-        workspace_id=workspace_id,
-        address=address,
-        public=False,
-        description="",
-        session_id=address,
-        max_messages=session_messages,
-        created_at=now(),
-    )
+    create_session_mailbox(transaction, workspace_id, address, session_messages)
     return True
 
 

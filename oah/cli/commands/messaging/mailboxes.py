@@ -61,6 +61,12 @@ def mailbox() -> None:
 @click.argument("address", required=False)
 @click.option("--ttl", type=DURATION, help="Lifetime of the mailbox, such as 90m. Default: 24h.")
 @click.option("--description", help="Description of the mailbox's purpose.")
+@click.option(
+    "--auto-ack",
+    is_flag=True,
+    default=None,
+    help="Acknowledge a message once it is written to a NATS queue subscriber.",
+)
 @workspace_option
 @json_option
 @pass_connection

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.ids import MessageId, SessionId
-from oah.core.model.message import MessageMode, MessageState, Sender
+from oah.core.model.message import MessageMode, MessageState, Priority, Sender
 from oah.core.model.run import RunKind, RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy.wake import Rules
@@ -566,3 +566,21 @@ def test_state_changes_go_to_callback_webhook(mail: AgentMail) -> None:
     mail.deliver_all(fence)
     told = [each.type for each in mail.store.deliveries.list_deliveries(hook.id, None).items]
     assert sorted(told) == ["message.acked", "message.delivered"]
+
+
+def test_messages_are_delivered_by_priority_and_then_by_age(mail):
+    for text in ("normal 1", "urgent 1", "critical 1", "normal 2", "critical 2"):
+        mail.eager().send(text, priority=Priority[text.split()[0].upper()])
+    assert mail.deliver_all(mail.start()[1]) == ["critical 1", "critical 2", "urgent 1", "normal 1", "normal 2"]
+    assert mail.store.agent_messages.get_message_cursors(mail.session).acked == 5
+
+
+def test_sending_agent_receives_a_notice_of_the_failure(mail):
+    origin = AgentMail(mail.store_driver, mail.store_driver.session("ses_origin")).eager()
+    [sent] = mail.send("late", sender=Sender(by="k", session_id=origin.session))
+    mail.expire(sent.message_id)
+    mail.sweep()
+    mail.store.message_expiry.sweep_mailboxes()
+    [notice] = origin.deliver_all(origin.start()[1])
+    assert f"{sent.message_id} to {mail.session} failed (expired)" in notice
+    mail.audit()
