@@ -20,7 +20,7 @@ from sqlalchemy import Connection, inspect, text
 from oah import __version__
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.errors import is_lock_conflict
-from oah.errors import Broken, Unavailable
+from oah.errors import Broken, InvalidRequest, Unavailable
 
 if TYPE_CHECKING:
     from alembic.config import Config
@@ -112,7 +112,19 @@ def _upgrade(connection: Connection) -> None:
     configuration.attributes["connection"] = connection
     if (current := _read_current_revision(connection)) is not None:
         command.stamp(configuration, current)
+    elif connection.dialect.name == "postgresql":
+        _require_utf8(connection)
     command.upgrade(configuration, "head")
+
+
+def _require_utf8(connection: Connection) -> None:
+    """Refuse to create the tables in an unsuitable PostgreSQL database. Existing deployments keep working."""
+    if (encoding := connection.scalar(text("SHOW server_encoding"))) != "UTF8":
+        raise InvalidRequest(
+            f"the database has the encoding {encoding}, which cannot store all output of agents",
+            code="invalid_settings",
+            hint="create it with: CREATE DATABASE oah ENCODING 'UTF8' TEMPLATE template0",
+        )
 
 
 def alembic_configuration() -> Config:

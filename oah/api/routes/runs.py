@@ -138,7 +138,9 @@ def get_run_result(run_id: PathId, state: ApiStateDep, caller: Caller) -> Respon
             "status": run.status,
             "output": run.result,
             "structured_output": parse_structured_output(run),
-            "output_complete": run.result_blob is None and not (run.result or "").startswith(TRUNCATION_NOTICE),
+            "output_complete": run.status.terminal
+            and run.result_blob is None
+            and not (run.result or "").startswith(TRUNCATION_NOTICE),
             "exit_code": run.exit_code,
             "error": error_document(run),
             **report_fields(run.report),

@@ -185,7 +185,7 @@ def _check_budget(view: View) -> WaitReason | None:
 
 def _check_broker(view: View) -> WaitReason | None:
     if view.broker_unavailable:
-        return WaitReason(WaitCode.BROKER_AWAY, "Redis is unavailable; dispatch resumes when it is back")
+        return WaitReason(WaitCode.BROKER_AWAY, "Redis is unavailable or full; dispatch resumes when it is back")
     if view.rebuilding:
         return WaitReason(WaitCode.REBUILDING, "the queues are being rebuilt")
     return None

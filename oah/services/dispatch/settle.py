@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import TypeVar
 
 from oah.core.model.ids import ClaimToken, EpochId, SessionId
 from oah.core.model.record import record
+from oah.core.model.run import Outcome, RunError, RunStatus
 from oah.core.model.session import HoldReason
-from oah.errors import Backpressure, InDoubt, Unavailable
+from oah.errors import Backpressure, InDoubt, RequestError, Unavailable
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker, EnqueueRequest, FreeRequest, TargetPlacement
 from oah.ports.store.protocol import DeferredRun, OutputChunk, RunFence, RunTransitionResult, Settlement, Store
 from oah.ports.store.questions import NewQuestion, RecordedQuestion
 from oah.ports.telemetry import Telemetry
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
+
+log = logging.getLogger(__name__)
+ItemT = TypeVar("ItemT")
+ReplyT = TypeVar("ReplyT")
+_NOT_APPLIED = RunTransitionResult(applied=False, waiting=None)
 
 
 @record
@@ -42,8 +51,23 @@ class SettleRuns:
         """Commit a batch of outcomes. After `Unavailable`, call again with `repeated` set.
 
         An uncertain commit is resolved by reading the rows under lock. On a repeated call, rejected writes are looked
-        up too, because the first call may have committed them.
+        up too, because the first call may have committed them. An outcome that the database rejects fails its run.
         """
+        return _isolate_rejections(batch, lambda part: self._commit(part, repeated=repeated), self._fail_rejected)
+
+    def _fail_rejected(self, settlement: Settlement, error: RequestError) -> RunTransitionResult:
+        """Record a failure without the agent's text. The recording, conversation and files stay available."""
+        outcome, reason = settlement.outcome, error.message.partition("\n")[0]
+        message = f"the attempt ended as {outcome.status}, but the database rejected its result: {reason!a:.300}"
+        bare = Outcome(
+            status=RunStatus.FAILED, error=RunError("outcome_rejected", message), exit_code=outcome.exit_code
+        )
+        for fallback in (replace(outcome, status=bare.status, error=bare.error, output="", report=bare.report), bare):
+            with suppress(RequestError):
+                return self._commit([replace(settlement, outcome=fallback, retry=None)], repeated=True)[0]
+        return _NOT_APPLIED
+
+    def _commit(self, batch: Sequence[Settlement], *, repeated: bool) -> list[RunTransitionResult]:
         try:
             replies = self.store.attempts.settle(batch)
         except InDoubt:
@@ -75,6 +99,9 @@ class SettleRuns:
 
     def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
         """Requeue runs without counting a failure. The caller must have verified that their processes are gone."""
+        return _isolate_rejections(fences, self._release, lambda *_: _NOT_APPLIED)
+
+    def _release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
         try:
             replies = self.store.attempts.release(fences)
         except InDoubt:
@@ -87,6 +114,9 @@ class SettleRuns:
 
     def record_questions(self, questions: Sequence[NewQuestion]) -> list[RecordedQuestion]:
         """Record questions and mark their runs as waiting. Keys make retrying after `Unavailable` safe."""
+        return _isolate_rejections(questions, self._record_questions, lambda *_: RecordedQuestion(_NOT_APPLIED))
+
+    def _record_questions(self, questions: Sequence[NewQuestion]) -> list[RecordedQuestion]:
         try:
             return self.store.questions.record_questions(questions)
         except InDoubt:
@@ -94,7 +124,7 @@ class SettleRuns:
 
     def record_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
         """Append `run.output` events and count the writes that the fence rejects."""
-        numbers = self.store.attempts.append_output(chunks)
+        numbers = _isolate_rejections(chunks, self.store.attempts.append_output, lambda *_: None)
         for number in numbers:
             if number is None:
                 self.telemetry.count("oah_writes_refused_total", write="event")
@@ -147,3 +177,19 @@ class SettleRuns:
                 item.session_id, item.token, TargetPlacement.READY, after.waiting, priority=after.priority
             )
         return FreeRequest(item.session_id, item.token, TargetPlacement.IDLE)
+
+
+def _isolate_rejections(
+    items: Sequence[ItemT],
+    write: Callable[[Sequence[ItemT]], list[ReplyT]],
+    on_rejected: Callable[[ItemT, RequestError], ReplyT],
+) -> list[ReplyT]:
+    """Write a batch. If the database rejects a value, write each item alone, so that only its own run is affected."""
+    try:
+        return write(items)
+    except RequestError as error:
+        if len(items) > 1:
+            return [_isolate_rejections([item], write, on_rejected)[0] for item in items]
+        # Later lines of a database error can quote the rejected value.
+        log.error("the database rejected a run's data: %s", error.message.partition("\n")[0])
+        return [on_rejected(items[0], error)]

@@ -42,6 +42,7 @@ class DispatchState:
 def read_dispatch_state(broker: Broker) -> DispatchState:
     """Read the epoch state, workers and leader. An outage is reported in the result."""
     try:
+        broker.check()
         view = broker.read_epoch()
         rebuilding = view.state is not EpochState.OPEN
         return DispatchState(tuple(broker.list_workers()), rebuilding=rebuilding, leader=broker.leader() is not None)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import timedelta
 
 from oah.core.model.ids import SessionId
+from oah.errors import RequestError
 from oah.ports.agent import Agent
 from oah.ports.store.protocol import RunFence
 from oah.ports.store.questions import NewQuestion
@@ -45,7 +47,9 @@ class QuestionRecorder:
             each = self._answers[0]
             data = {"by": "policy", "rule": each.rule, "how": each.how, "choice": each.choice}
             question = {"name": each.question.name, "kind": each.question.kind.value, "text": each.question.text}
-            number = self._context.store.questions.record_auto_answer(each.fence, {**data, "question": question})
+            number = 0
+            with suppress(RequestError):  # The answer was given, and only its event is lost.
+                number = self._context.store.questions.record_auto_answer(each.fence, {**data, "question": question})
             with self._lock:
                 self._answers.popleft()
             self._context.telemetry.count("oah_questions_total", kind=each.question.kind.value, outcome=each.how)

@@ -1,7 +1,7 @@
--- purpose: Write and read each data type on a scratch key, to reveal a replica or an ACL that prevents dispatch.
+-- purpose: Write and read each data type on a scratch key, to reveal a replica, a full memory or a missing permission.
 -- epoch: none
 -- repeatable: yes, it deletes the key again
--- over maxmemory: yes
+-- over maxmemory: no
 -- returns: OK, then the commands that were refused
 
 -- redis.acl_check_cmd is avoided on purpose: it can crash the server for a user with key patterns.

@@ -26,6 +26,8 @@ def translate_sql_error(error: BaseException) -> BaseException:
         return _from_postgres(error)
     if isinstance(error, sqlite3.Error):
         return _from_sqlite(error)
+    if isinstance(error, UnicodeEncodeError):
+        return InvalidRequest(f"the text cannot be stored: {error.reason}")
     if isinstance(error, exc.TimeoutError):
         return Unavailable(f"no free database connection: {error}")
     if isinstance(error, exc.SQLAlchemyError):
@@ -47,7 +49,10 @@ def _from_postgres(error: BaseException) -> OahError:
         return Unavailable(f"{NOT_MIGRATED}: {message}", code="not_migrated", hint=MIGRATE_HINT)
     if isinstance(error, psycopg.errors.DuplicateTable):
         return Broken(message, hint="give OAH its own schema: add ?options=-csearch_path%3Doah to the database URL")
-    if isinstance(error, psycopg.DataError) or "number of parameters must be between" in message:
+    if (
+        isinstance(error, psycopg.DataError | psycopg.errors.ProgramLimitExceeded)
+        or "number of parameters must be between" in message
+    ):
         return InvalidRequest(message)
     if isinstance(error, psycopg.IntegrityError):
         return Conflict(message)

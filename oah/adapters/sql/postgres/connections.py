@@ -10,6 +10,7 @@ sent with every BEGIN and statements are not prepared.
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -118,6 +119,10 @@ class BoundedConnection(psycopg.Connection[Any]):
         if self.behind_pooler:
             self.prepare_threshold = None
             self._begin_statements = (*BEGIN, self._render_settings(settings, local=True).decode())
+
+    def sees_tables(self) -> bool:
+        """Return whether OAH's tables are on the current search path."""
+        return self._query(b"SELECT to_regclass('dispatch_epochs')")[0] is not None
 
     def begin(self, timeout: float | None = None) -> None:
         """Begin a transaction in one round trip. Raises `OperationalError` unless the server accepts writes."""
@@ -228,7 +233,9 @@ class Connector:
     def __init__(self, url: str) -> None:
         self.generation = 0
         self._info = _parse_url(url)
-        self._overrides, self._info["options"] = split_options(str(self._info.get("options") or ""))
+        options = self._info.get("options")
+        self._overrides, self._info["options"] = split_options(str(options or os.environ.get("PGOPTIONS", "")))
+        self._environment_search_path = None if options else self._overrides.pop("search_path", None)
         hosts = str(self._info.get("host") or "")
         # A single host may be a pooler, which can announce an outdated role. BEGIN checks the role in any case.
         if not hosts or "," in hosts:
@@ -256,6 +263,7 @@ class Connector:
             "application_name": "oah",
             **KEEPALIVE_SETTINGS,
             **self._info,
+            "client_encoding": "UTF8",
         }
         limit = timeout_seconds("statement_timeout", settings["statement_timeout"]) or UNLIMITED_SECONDS
         connection = BoundedConnection.connect(**parameters, autocommit=autocommit, prepare_threshold=prepare)
@@ -263,6 +271,9 @@ class Connector:
         connection.answer_within = answer_within or limit + RESPONSE_MARGIN_SECONDS
         connection.adapters.register_loader("timestamptz", ClampingTimestampLoader)
         try:
+            # Earlier releases ignored PGOPTIONS, so their tables can be on the default search path.
+            if self._environment_search_path and not connection.sees_tables():
+                settings["search_path"] = self._environment_search_path
             connection.configure(settings)
         except BaseException:
             connection.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sqlalchemy import Connection, text
 
-SETTINGS = ("server_version", "fsync", "synchronous_commit", "max_connections", "statement_timeout")
+SETTINGS = ("server_version", "server_encoding", "fsync", "synchronous_commit", "max_connections", "statement_timeout")
 
 # Each of these keeps vacuum from removing dead rows. Other roles' start times are NULL without pg_read_all_stats.
 OLDEST_SNAPSHOT = text("""

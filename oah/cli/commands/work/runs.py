@@ -275,7 +275,7 @@ def result(connection: Connection, /, run_id: str, *, full: bool, as_json: bool)
         print_warning(f"the run is {response['status']} and has no result yet; wait with: oah run wait {run_id}")
     elif response["status"] != "completed":
         print_warning(f"the run's status is {response['status']}; see: oah run show {run_id}")
-    truncated = response.get("output_complete") is False
+    truncated = response.get("output_complete") is False and response.get("output") is not None
     text = connection.client.output(run_id) if full and truncated else str(response.get("output") or "")
     write_text(_ensure_newline(text))
     if truncated and not full:
