@@ -1,5 +1,6 @@
 """Applications use the event bus of a default `oah up`."""
 
+import asyncio
 import json
 import os
 import re
@@ -14,8 +15,9 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
-from oah.bus import MAX_PAYLOAD_BYTES, Caller, Runtime
+from oah.bus import MAX_PAYLOAD_BYTES, AsyncCaller, Caller, Runtime
 from oah.bus.transports import open_transport
 from oah.cli.main import oah
 from oah.cli.supervisor.stack import free_port
@@ -241,3 +243,74 @@ def test_python_handlers_answer_fail_cancel_and_expire(stack, caller, engine):
     assert (short.status, short.output, short.truncated) == ("completed", "éé", False)
     assert (failed.status, failed.error_code) == ("failed", "handler_error")
     assert (len(long.output.encode()), long.truncated) == (MAX_PAYLOAD_BYTES, True)
+
+
+def test_pruned_key_repeats_its_response_and_unread_responses_are_kept(caller, engine):
+    first = ask(caller, engine, idempotency_key="sync-42")
+    assert caller.prune(timedelta(0)) == 1
+    assert ask(caller, engine, "other", idempotency_key="sync-42").error_code == "idempotency_conflict"
+    assert caller.prune(timedelta(0)) == 1
+    with caller:
+        request = send(caller, engine, idempotency_key="sync-42")
+        eventually(lambda: caller.status().inbox["RECEIVED"], within=WAIT)
+    assert caller.prune(timedelta(0)) == 0
+    assert caller.get_response(request.id) == first
+
+
+def test_replaced_key_never_moves_a_request_to_another_workspace(stack, caller, engine):
+    stack.client.create_workspace("neighbour")
+    old, other = (stack.client.create_key("k", workspace=name, scopes=["run"]) for name in ("default", "neighbour"))
+    request = send(Caller(engine, stack.bus, key=old["secret"]), engine)
+    stack.client.revoke_key(old["id"])
+    with Caller(engine, stack.bus, key=other["secret"]) as neighbour:
+        assert neighbour.wait(request.id, WAIT).error_code == "workspace_mismatch"
+
+
+def test_requests_wait_while_the_key_of_their_runtime_is_revoked(stack, caller, engine):
+    key = stack.client.create_key("k", workspace="default", scopes=["run"])
+    with Runtime(engine, stack.bus, key=key["secret"], handlers={"who": lambda _: "old"}):
+        assert ask(caller, engine, capability="who").output == "old"
+        stack.client.revoke_key(key["id"])
+        request = send(caller, engine, capability="who")
+        assert ask(caller, engine).status == "completed"
+        assert [step["state"] for step in stack.client.bus_trace(request.id)] == ["RECEIVED", "PENDING"]
+    with caller, Runtime(engine, stack.bus, key=stack.key, handlers={"who": lambda _: "new"}):
+        assert caller.wait(request.id, WAIT).output == "new"
+
+
+def test_replicas_lease_their_own_capabilities_and_fail_removed_ones(stack, caller, engine, monkeypatch):
+    monkeypatch.setattr("oah.bus.runtime.REGISTRATION_INTERVAL", timedelta(seconds=0.3))
+    with caller, Runtime(engine, stack.bus, key=stack.key, handlers={"h": str}):
+        with Runtime(engine, stack.bus, key=stack.key, handlers={"h": str, "h2": str}):
+            requests = [send(caller, engine, capability="h2", route=f"r{number}") for number in range(20)]
+            assert {caller.wait(request.id, WAIT).status for request in requests} == {"completed"}
+        monkeypatch.setattr("oah.bus.runtime.UNSERVED_AFTER", timedelta(0))
+        assert caller.wait(send(caller, engine, capability="h2").id, WAIT).error_code == "unknown_capability"
+
+
+def test_async_session_and_handlers(stack, postgres_fresh_url):
+    async def application():
+        loop = asyncio.get_running_loop()
+
+        async def handle(request):
+            if request.payload == "cancel":
+                raise asyncio.CancelledError
+            return str(asyncio.get_running_loop() is loop)
+
+        engine = create_async_engine(postgres_fresh_url.replace("postgresql:", "postgresql+psycopg:"))
+        caller = AsyncCaller(engine, stack.bus, key=stack.key)
+        await caller.create_tables()
+        async with caller, Runtime(engine, stack.bus, key=stack.key, handlers={"aio": handle}):
+            async with AsyncSession(engine) as session:
+                await caller.send(session, route="r", capability="aio", payload="rolled back")
+                await session.rollback()
+                for payload in ("cancel", "answer"):
+                    request = await caller.send(session, route="r", capability="aio", payload=payload)
+                await session.commit()
+            await caller.wait(request.id, WAIT)
+            async with engine.begin() as connection:
+                responses = await caller.take_responses(connection)
+        await engine.dispose()
+        return [(response.status, response.output) for response in responses]
+
+    assert asyncio.run(application()) == [("failed", ""), ("completed", "True")]

@@ -25,7 +25,6 @@ from oah.bus import Caller, RetryPolicy, Runtime
 from oah.settings import Settings
 from tests.support.bus import open_engine
 
-RETRY = RetryPolicy(lease_seconds=1, max_seconds=1, max_retries=100)
 STREAMS = ("req", "deliver.agents", "deliver.default", "resp_in", "resp_out.default")
 OWNERS = ("caller:default", "relay", "agents", "runtime:default")
 STEPS = {
@@ -68,12 +67,14 @@ def install_faults(steps: Path) -> None:
 def serve(role: str, database: str) -> None:
     if role == "relay":
         sys.exit(run_relay(Settings()))
+    lease = os.environ.get("OAH_BUS__LEASE_SECONDS")
+    retry = lease and RetryPolicy(lease_seconds=float(lease), wait_for_broker=True)
     cls, options = (
         (Caller, {}) if role == "caller" else (Runtime, {"handlers": {"echo": lambda request: request.payload}})
     )
     with (
         open_engine(database) as engine,
-        cls(engine, os.environ["OAH_BUS__URL"], key=os.environ["OAH_API_KEY"], retry=RETRY, **options),
+        cls(engine, os.environ["OAH_BUS__URL"], key=os.environ["OAH_API_KEY"], retry=retry, **options),
     ):
         threading.Event().wait()
 

@@ -55,7 +55,8 @@ def test_exactly_once_under_faults(kind, database, request, start_fleet, tmp_pat
         with Runtime(engine, broker.url, key=fleet.key, handlers={"echo": str}) as runtime:
             eventually(lambda: runtime.status().outbox["ACKED"], within=60)
 
-        settings = {"URL": broker.url, "PORT": "0", "LEASE_SECONDS": "1", "MAX_RETRIES": "100"}
+        # Each crash costs one lease period, so only the full run has the default lease.
+        settings = {"URL": broker.url, "PORT": "0", **({} if FULL else {"LEASE_SECONDS": "1"})}
         env = fleet.plan.environment() | {f"OAH_BUS__{name}": value for name, value in settings.items()}
         env["OAH_API_KEY"] = fleet.key
         command = [sys.executable, "-m", "tests.support.bus_chaos", tmp_path, application_url]

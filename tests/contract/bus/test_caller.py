@@ -1,4 +1,4 @@
-"""A caller works on the application's own engine, with no broker running."""
+"""A caller works on the application's own engine, with no relay running."""
 
 from datetime import datetime, timedelta
 
@@ -9,7 +9,8 @@ from sqlalchemy.orm import Session
 
 from oah.bus import MAX_PAYLOAD_BYTES, Caller, RetryPolicy, metadata
 from oah.errors import Conflict, InvalidRequest, NotFound, PayloadTooLarge, Unavailable
-from tests.support.bus import open_engine, send
+from tests.support.bus import open_engine, running_broker, send
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -77,7 +78,7 @@ def test_invalid_arguments_are_refused_by_name(caller, engine):
     assert caller.status().outbox["PENDING"] == 1
 
 
-def test_unreachable_broker_ends_in_dlq_after_five_retries(caller, engine):
+def test_explicit_policy_spends_its_retries_on_an_unreachable_broker(caller, engine):
     request, late = send(caller, engine), send(caller, engine, deadline=-1)
     with caller:
         assert caller.wait(request.id, 60).status == "dead_lettered"
@@ -103,3 +104,36 @@ def test_generated_migration_needs_no_import_from_oah():
         code = render_python_code(produce_migrations(MigrationContext.configure(connection), metadata).upgrade_ops)
     assert code.count("op.create_table") == 3
     assert "oah." not in code
+
+
+def test_outage_uses_no_attempt_and_deadlines_hold_before_and_after_it(caller, engine, tmp_path, monkeypatch):
+    def take():
+        with engine.begin() as connection:
+            return [(each.request_id, each.status) for each in caller.take_responses(connection)]
+
+    with running_broker("redis", tmp_path) as broker:
+        broker.stop()
+        caller = Caller(engine, broker.url)
+        sent, unsent = (send(caller, engine, deadline=seconds) for seconds in (3600, -1))
+        with caller:
+            assert eventually(take, within=60) == [(unsent.id, "expired")]
+        assert [(step.state, step.attempts) for step in caller.trace(sent.id)] == [("PENDING", 0)]
+        broker.start()
+        with caller:
+            eventually(lambda: caller.status().open_requests == 1, within=60)
+        monkeypatch.setattr("oah.bus.follow_up.DEADLINE_GRACE_SECONDS", -3600)
+        with caller:
+            assert eventually(take, within=60) == [(sent.id, "expired")]
+    assert caller.status().open_requests == 0
+
+
+def test_translated_schema_and_session_with_binds(postgres_fresh_url):
+    with open_engine(postgres_fresh_url) as plain:
+        with plain.begin() as connection:
+            connection.exec_driver_sql('CREATE SCHEMA "My Shop"')
+        engine = plain.execution_options(schema_translate_map={None: "My Shop"})
+        caller = Caller(engine, "unix:///absent.sock")
+        caller.create_tables()
+        with Session(binds={metadata.tables["oah_bus_inbox"]: engine}) as session, session.begin():
+            caller.send(session, route="r", capability="noop", payload="a")
+        assert caller.status().outbox["PENDING"] == 1

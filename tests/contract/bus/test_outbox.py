@@ -1,6 +1,7 @@
 """The outbox and inbox keep their state machines on SQLite and PostgreSQL."""
 
 from contextlib import closing
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
@@ -13,10 +14,11 @@ from oah.core.policy.bus import encode_frame, load_envelope, split_entry
 from oah.core.policy.retention import RetentionKind
 from oah.errors import Unavailable
 from oah.ports.bus import StreamState
-from oah.ports.store.bus import Arrival, Outgoing
-from oah.ports.store.dead_letters import DeadLetterFilter
+from oah.ports.store.bus import Arrival, Outgoing, RouteKey
+from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterState
 from oah.services.bus.dispatcher import Dispatcher
 from tests.support.bus import make_envelope, running_broker
+from tests.support.waiting import eventually
 
 HOUR, ELAPSED = timedelta(hours=1), timedelta(seconds=-1)
 EMPTY = StreamState("g1", 0, full=False)
@@ -130,3 +132,32 @@ def test_retention_keeps_unconsumed_and_recent_messages(store, outbox):
     outbox.reconcile("s", EMPTY._replace(consumed=1))
     assert prune(ELAPSED) == 1
     assert states(store, "a1") == []
+
+
+def test_refused_message_gets_five_retries_and_its_caller_a_final_error(store, outbox, tmp_path):
+    with running_broker("redis", tmp_path) as broker, closing(open_transport(broker.url)) as transport:
+        broker.client().set("oah-bus:s", "not a stream")
+        dispatcher = Dispatcher(outbox, transport, SystemClock(), RetryPolicy(first_seconds=0.001).to_rules())
+        eventually(lambda: dispatcher.step() and states(store, "a1")[1] == "DLQ", within=60)
+        assert store.bus.trace("a1", None)[1].attempts == 6
+        deliver(store, "a1", position=2)
+        dispatcher.step()
+        response = load_envelope(transport.read(["resp_out.test.1"], HOUR)[0].data)
+    assert (response.status, response.error_code) == ("dead_lettered", "bus_refused")
+
+
+def test_duplicate_resumes_message_that_an_older_relay_gave_up_on(store, outbox):
+    outbox.mark_failed(outbox.claim("s", EMPTY, HOUR, 1), Unavailable("down", code="bus_unavailable"), lambda _: None)
+    deliver(store, "a1", position=2)
+    assert names(outbox.claim("s", EMPTY, HOUR, 1)) == ["a1"]
+    assert store.dead_letters.list_dead_letters(DeadLetterFilter(state=DeadLetterState.DEAD)).items == []
+
+
+def test_only_idle_routes_are_closed(store, store_driver):
+    template = store.sessions.get_session(store_driver.session("no-route"), None)
+    routes = {RouteKey("default", "custom", name): replace(template, id=name) for name in ("idle", "busy")}
+    store.bus.create_sessions(routes)
+    store_driver.submit("busy")
+    assert (store.bus.close_idle_routes(HOUR), store.bus.close_idle_routes(ELAPSED)) == (0, 1)
+    assert list(store.bus.find_sessions(routes).values()) == ["busy"]
+    assert [store.bus.has_routes("default", name) for name in ("custom", "other")] == [True, False]

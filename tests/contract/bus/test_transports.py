@@ -2,6 +2,7 @@
 
 import re
 import secrets
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import timedelta
@@ -11,6 +12,7 @@ import pytest
 from oah.bootstrap.bus_url import resolve_bus_url
 from oah.bus import MAX_PAYLOAD_BYTES
 from oah.bus.transports import open_transport
+from oah.cli.supervisor.stack import free_port
 from oah.core.policy.bus import encode_frame
 from oah.errors import OahError, Unavailable
 from oah.ports.bus import StreamLimits
@@ -161,3 +163,37 @@ def test_documented_permissions_confine_a_caller(kind, tmp_path, monkeypatch):
             with pytest.raises(OahError) as denied:
                 stranger.inspect("req")
             assert not denied.value.retryable
+
+
+def test_redis_works_without_info_and_memory(tmp_path):
+    with running_broker("redis", tmp_path) as server, closing(open_transport(server.url)) as transport:
+        server.client().execute_command("ACL", "SETUSER", "default", "-info", "-memory")
+        publish(transport, "req", b"a", b"b")
+        assert peek(transport, "req") == [b"a", b"b"]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("password", ["p/w@d", "p%2Fw%40d"])
+def test_small_nats_server_with_client_certificates_serves_many_applications(tmp_path, password):
+    cert, key = tmp_path / "cert.pem", tmp_path / "key.pem"
+    command = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
+    subprocess.run([*command.split(), "-out", cert, "-keyout", key], check=True, capture_output=True)
+    config = f"""jetstream {{ store_dir: "{tmp_path}", max_file_store: 200MB }}
+        authorization {{ user: me, password: "p/w@d" }}
+        tls {{ cert_file: "{cert}", key_file: "{key}", ca_file: "{cert}", verify: true }}"""
+    with running_broker("nats", tmp_path, config) as server:
+        url = f"tls://me:{password}@127.0.0.1:{free_port()},127.0.0.1:{server.port}?ca={cert}&cert={cert}&key={key}"
+        with closing(open_transport(url)) as transport:
+            for stream in ("req", "resp_in", *(f"resp_out.app.{number}" for number in range(10))):
+                publish(transport, stream, b"a")
+                assert peek(transport, stream) == [b"a"]
+
+
+@pytest.mark.system
+def test_nats_without_jetstream_names_the_fix(tmp_path):
+    with (
+        running_broker("nats", tmp_path, "jetstream: disabled") as server,
+        closing(open_transport(server.url)) as transport,
+        pytest.raises(Unavailable, match="--jetstream"),
+    ):
+        transport.inspect("req")
