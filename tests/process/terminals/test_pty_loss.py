@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -124,14 +125,19 @@ def test_next_worker_sweeps_after_worker_and_host_are_killed(workers: Any) -> No
     assert none_left(7206)
 
 
-def test_agents_survive_when_worker_and_host_are_stopped(workers: Any) -> None:
-    """This is a documented risk. Once both are killed, the sweep removes the agents."""
-    worker = workers(life=3.0)
-    worker.spawn_tree(7207)
-    with stopped(worker.process.pid, worker.host):
-        pass_time(4)
-        assert len(sleeping_pids(7207)) == 3
-    eventually(lambda: none_left(7207), within=5, what="the host woke up and killed first")
+def test_agent_outlives_a_stopped_host_only_if_its_lease_is_confirmed(tmp_path: Path) -> None:
+    frozen: list[float] = []
+    with pty_host(tmp_path, margin=6.0) as host:
+        _start_again(host, frozen)
+        specs = [replace(spec("sleep", "600"), deadline_boottime=boottime() + 3) for _ in range(2)]
+        kept, lost = map(host.spawn, specs)
+        with stopped(host.host_pid):
+            pass_time(3.5)
+        eventually(lambda: frozen, what="the worker is notified")
+        host.extend({specs[0].agent_id: boottime() + 60})
+        host.confirm_mark(begun_boottime=boottime())
+        eventually(lambda: lost.poll() is not None, what="the unconfirmed agent is killed")
+        eventually(lambda: processes.state(kept.pid) == "S", what="the confirmed agent continues")
 
 
 def test_the_sweep_ends_a_host_that_still_stands_stopped(workers: Any) -> None:

@@ -62,7 +62,18 @@ def test_host_without_agents_is_not_abandoned() -> None:
 def test_hung_main_loop_stops_renewals_and_marks() -> None:
     clock = ManualClock()
     watch, host = make_monitor(clock, acknowledged_at=[lambda: clock.seconds])
-    clock.seconds += 3 * PERIOD + 0.1
+    for _ in range(3):
+        assert watch.check("renew")
+        clock.seconds += PERIOD + 0.1
     assert not watch.check("renew")
     assert not watch.check("mark")
     assert host.called("abandon") == 2
+
+
+def test_suspend_of_the_whole_worker_is_not_a_hang():
+    clock = ManualClock()
+    watch, host = make_monitor(clock, acknowledged_at=[0.0])
+    assert watch.check("mark")
+    clock.seconds += 3600
+    assert watch.check("renew") and watch.check("mark")
+    assert host.called("abandon") == 0

@@ -74,10 +74,13 @@ def test_second_freeze_needs_newer_mark_but_keeps_deadline() -> None:
     assert sorted(deadman.overdue(106.0)) == [("a", "late"), ("b", "late")]
 
 
-def test_a_passed_deadline_kills_frozen_trees_too() -> None:
+def test_deadline_of_a_frozen_tree_waits_for_the_mark() -> None:
     deadman = make()
-    deadman.freeze(109.5)
-    assert deadman.overdue(110.1) == [("a", "deadline")]
+    deadman.freeze(500.0)
+    assert deadman.overdue(500.1) == []
+    deadman.extend("b", 530.0)
+    assert deadman.try_thaw(500.1, 500.2)
+    assert deadman.overdue(500.2) == [("a", "deadline")]
 
 
 def test_disabled_deadman_never_fires() -> None:
