@@ -116,7 +116,7 @@ def test_s3_reads_a_copied_file_and_deletes_every_segment(endpoint):
     blobs = s3_blobs(endpoint, f"{BUCKET}/copied")
     blobs.append("a", b"x")
     assert blobs.get("a") == bytes(600_000) + b"x"
-    assert len(object_names(endpoint, "copied/")) == 2
+    assert object_names(endpoint, "copied/") == ["copied/.a.last", "copied/.segments/a/0/000000600000", "copied/a"]
     blobs.delete("a")
     assert object_names(endpoint, "copied/") == []
 

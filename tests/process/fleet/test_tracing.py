@@ -15,7 +15,10 @@ from tests.support import acp_agent, eventually
 from tests.support.receiver import receiving, status
 
 PROMPT = [
-    ["update", {"sessionUpdate": "tool_call", "toolCallId": "t", "title": "build", "status": "completed"}],
+    [
+        "update",
+        {"sessionUpdate": "tool_call", "toolCallId": "t", "title": "build", "kind": "execute", "status": "completed"},
+    ],
     ["say", "confidential"],
     [
         "respond",
@@ -55,7 +58,7 @@ def test_run_joins_the_callers_trace_despite_collector_errors(start_fleet, short
     assert attributes["gen_ai.usage.input_tokens"].int_value == 10
     assert attributes["gen_ai.operation.name"].string_value == "invoke_agent"
     assert attributes["gen_ai.conversation.id"].string_value == run["session_id"]
-    assert {each.key: each.value.string_value for each in spans["tool"].attributes}["gen_ai.tool.name"] == "build"
+    assert {each.key: each.value.string_value for each in spans["tool"].attributes}["gen_ai.tool.name"] == "execute"
 
 
 def test_standard_variables_apply_and_a_refused_batch_is_dropped(store_driver, monkeypatch):
