@@ -39,6 +39,7 @@ ERRORS = {  # status: Anthropic type, OpenAI code, Google status, message
     500: ("api_error", "server_error", "INTERNAL", "Internal server error"),
 }
 _DIRECTIVE = re.compile(r"\[\[(say|script|long|wait|fail|use):(.*?)\]\](?!\])", re.DOTALL)
+_COMPACTION = "compaction_trigger"
 _PLAN = re.compile(r"\[\[plan:(\d+)\]\]")
 _CONTEXT = re.compile(r"<([A-Za-z_-]+)>.*?</\1>", re.DOTALL)
 """Matches tagged context that agent programs add to user messages."""
@@ -127,6 +128,8 @@ def _texts(items: list[Json]) -> tuple[str, ...]:
 
 
 def _answer(items: list[Json], texts: tuple[str, ...], scripts: list[str]) -> Response:
+    if items and items[-1].get("type") == _COMPACTION:
+        return Response(tool=_COMPACTION)
     last = texts[-1] if texts else ""
     # Programs merge an unanswered prompt into the next message, so only the last line with directives counts.
     directives = dict(_DIRECTIVE.findall(last[last.rfind("\n", 0, max(last.rfind("[["), 0)) + 1 :]))
@@ -188,7 +191,9 @@ def _tool_call_item(answer: Response, number: int) -> Json:
 
 def _responses(answer: Response, number: int) -> tuple[Json, list[Event]]:
     part = {"type": "output_text", "text": answer.text, "annotations": []}
-    if answer.tool:
+    if answer.tool == _COMPACTION:
+        item: Json = {"type": "compaction", "id": f"cmp_{number}", "encrypted_content": "summary"}
+    elif answer.tool:
         item = _tool_call_item(answer, number)
     else:
         item = {"type": "message", "id": f"msg_{number}", "role": "assistant", "status": "completed", "content": [part]}
@@ -202,12 +207,12 @@ def _responses(answer: Response, number: int) -> tuple[Json, list[Event]]:
     ]
     if "input" in item:
         events.append({"type": "response.output_item.added", "output_index": 0, "item": {**item, "input": ""}})
-    elif answer.tool:
+    elif "arguments" in item:
         events += [
             {"type": "response.output_item.added", "output_index": 0, "item": {**item, "arguments": ""}},
             {"type": "response.function_call_arguments.done", **where, "arguments": item["arguments"]},
         ]
-    else:
+    elif "content" in item:
         where["content_index"] = 0
         opened = {**item, "status": "in_progress", "content": []}
         events.append({"type": "response.output_item.added", "output_index": 0, "item": opened})
@@ -408,6 +413,12 @@ class MockModel:
         for_title = not request.tools or '"title"' in json.dumps(request.body.get("text"))
         responses = self._plans[int(numbers[-1])] if numbers and not for_title else None
         return responses.popleft() if responses else None
+
+    def forget(self) -> None:
+        """Drop the recorded requests and the unused responses of all plans."""
+        self.asked.clear()
+        for responses in self._plans:
+            responses.clear()
 
     def hold(self, *words: str) -> None:
         """Block requests whose user messages contain any of `words` until `let_go` is called."""

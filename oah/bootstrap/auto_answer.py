@@ -12,7 +12,7 @@ from oah.adapters.pty.terminal.matching import compile_re2
 from oah.core.dialogue.config.profile import Profile
 from oah.core.model.ids import WorkspaceId
 from oah.core.policy.answer_schema import parse_answer_rules
-from oah.core.policy.auto_answer import Rule
+from oah.core.policy.auto_answer import Action, Rule
 from oah.errors import InvalidRequest, OahError
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import AccessStore
@@ -48,8 +48,8 @@ def build_wait_timeouts(settings: Settings, catalogue: Mapping[str, Profile]) ->
 class WorkspaceRuleCache:
     """Cache of all workspaces' auto-answer rules.
 
-    Slot threads wait for at most one SQL read per `CACHE_TTL_SECONDS`. If a reload fails, the stale rules are
-    discarded, and questions that they would have answered go to a person.
+    Slot threads wait for at most one SQL read per `CACHE_TTL_SECONDS`. If a reload fails, only the stale deny rules
+    are kept, and questions that the others would have answered go to a person.
     """
 
     def __init__(self, store: AccessStore, clock: Clock) -> None:
@@ -73,7 +73,9 @@ class WorkspaceRuleCache:
             workspaces = self._store.list_workspaces()
         except OahError as error:
             log.warning("cannot load workspace answer rules: %s", error.message)
-            return {}
+            return {
+                key: tuple(rule for rule in rules if rule.action is Action.DENY) for key, rules in self._rules.items()
+            }
         for workspace in workspaces:
             try:
                 found[workspace.id] = compile_workspace_rules(workspace.answers or ())

@@ -14,6 +14,8 @@ from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from oah.adapters.pty.profiles import load_profiles
 from oah.client import Client
 from tests.support.mock_llm import MockModel, ModelRequest
@@ -40,7 +42,7 @@ BEHAVIOURS = {
     "rollback": "Rollback removes the voided prompt",
     "context_too_long": "An oversized prompt fails as `provider_context_too_long`",
     "idle_timeout": "The idle timeout ends a hung model call",
-    "model_timeout": "The step timeout ends a hung model call",
+    "model_timeout": "The model timeout ends a hung model call",
     "step_timeout": "The step timeout ends a hung tool",
     "forced_cancel": "A forced cancel kills a detached child",
     "recovery": "After `kill -9` of the worker, the agent dies and the conversation resumes",
@@ -52,6 +54,46 @@ BEHAVIOURS = {
     "check": "`oah agent check` passes",
 }
 
+DAILY_AGENTS = [name + suffix for name in ("claude-code", "codex") for suffix in ("-acp", "", "-headless")]
+DAILY_WORK = {
+    "subagent": "A run waits for its subagent, relays its question and counts its tokens",
+    "background": "A background command ends within the run, or is stopped with a warning",
+    "tall_command": "A question has the whole of a command that is taller than the screen",
+    "deny_rule": "A deny rule stops a command, also in a subagent and with `permissions=all`",
+    "odd_prompts": "Prompts with `@path`, markup, tabs or a final backslash arrive, or the run warns",
+    "slash_text": "A prompt that starts with `/clear` never runs as a command",
+    "blocked_prompt": "A prompt that a hook refuses fails as `prompt_blocked`",
+    "cancel_command": "Cancel stops the running command and leaves no files",
+    "failed_command": "A failed command is one `failed` step with its text",
+    "broken_stream": "A broken stream gives the accepted text once, or a retryable error",
+    "output_limit": "A reply at the output limit is continued exactly, or fails",
+    "error_kinds": "An exhausted quota and a refusal are not retried",
+    "compaction": "`/compact` returns no earlier reply",
+    "compaction_usage": "The tokens of a compaction are counted",
+    "questions": "Questions take a choice, several choices or free text",
+    "plan": "The approval of a plan has the whole plan",
+    "startup_dialog": "A repository's MCP servers or hooks are a named question; cancel changes no settings",
+    "worktree": "`EnterWorktree` keeps the reply",
+    "options": "`model`, `effort` and `instructions` reach the provider, also after a resume",
+    "permissions": "`read_only` changes nothing; `edit` edits without a question",
+    "mcp_server": "`mcp_servers` adds a tool, with a variable from the session",
+    "attachments": "An attached text and image reach the model",
+    "output_schema": "Structured output is validated and returned as JSON",
+    "arguments": "`OAH_AGENT_ARGS` applies to every run, or is refused",
+    "project_instructions": "`CLAUDE.md` or `AGENTS.md` is loaded",
+    "skill": "A skill of the repository can be invoked",
+    "custom_subagent": "A subagent that the repository defines is used",
+    "stop_hook": "A `Stop` hook can demand more work",
+    "tool_hook": "A repository's `PostToolUse` hook runs",
+    "project_settings": "The repository's settings select the model",
+    "git_commit": "A commit by the agent is in the diff",
+    "large_output": "A command with 5 MB of output completes",
+    "large_edit": "A 200-line file can be approved and written",
+    "image_tool": "The agent can look at an image in the repository",
+    "review": "`/review` returns its reply and tokens",
+    "new_conversation": "`/clear` or `/new` starts a conversation",
+}
+
 # Profiles, behaviours and the reason why they do not apply.
 LIMITS = [
     ("*-headless", "attach approval", "Headless mode has no screen and asks no questions."),
@@ -60,6 +102,9 @@ LIMITS = [
     ("pi*", "approval denial", "The program never asks for permission."),
     ("llm", "long_prompt", "The program reads one line at a time, so OAH rejects the prompt."),
     ("*-acp", "attach", "The terminal shows a log of the turn and takes no input."),
+    ("*-headless", "tall_command questions plan startup_dialog large_edit", "Headless mode asks no questions."),
+    ("*-acp", "startup_dialog", "The adapter has no startup dialogs."),
+    ("codex*", "plan worktree", "The model has no such tool."),
 ]
 
 COMPACTS = "opencode*"
@@ -78,7 +123,10 @@ DEFAULT_CELLS = [
     ("claude-code codex gemini", "repeated_reply long_prompt approval tool_and_diff cancel rollback idle_timeout"),
     ("gemini *-headless", "wrong_key"),
     ("codex", "attach recovery message rate_limit check"),
-    ("claude-code", "step_timeout"),
+    ("claude-code", "step_timeout tall_command slash_text blocked_prompt"),
+    ("claude-code codex", "subagent odd_prompts"),
+    ("claude-code-acp codex-acp", "deny_rule output_schema"),
+    ("claude-code-acp", "questions output_limit"),
 ]
 
 # The settings below are those that docs/how-to/drive-real-agents.md gives.
@@ -105,17 +153,17 @@ def limit_of(agent: str, behaviour: str) -> int | None:
     return next(found, None)
 
 
-def selected_cells() -> list[tuple[str, str]]:
-    """Return the (agent, behaviour) pairs to test, grouped by agent."""
+def selected_cells(behaviours: dict[str, str]) -> list[Any]:
+    """Return the (agent, behaviour) parameters to test, grouped by agent."""
     profiles = load_profiles()
     agents = [name + suffix for name in chosen() for suffix in DRIVERS.values() if name + suffix in profiles]
-    cells = [(agent, name) for agent in agents for name in BEHAVIOURS if limit_of(agent, name) is None]
-    if os.environ.get("OAH_TEST_FULL"):
-        return cells
     return [
-        (agent, name)
-        for agent, name in cells
-        if any(matches(agent, agents) and name in names.split() for agents, names in DEFAULT_CELLS)
+        pytest.param(agent, name, id=f"{agent}:{name}")
+        for agent in agents
+        for name in behaviours
+        if limit_of(agent, name) is None and (name in BEHAVIOURS or agent in DAILY_AGENTS)
+        if os.environ.get("OAH_TEST_FULL")
+        or any(matches(agent, patterns) and name in names.split() for patterns, names in DEFAULT_CELLS)
     ]
 
 
@@ -142,13 +190,10 @@ def render_page() -> str:
         "See [Run coding agents](../how-to/drive-real-agents.md) for the configuration and for running the suite.",
     ]
     profiles = load_profiles()
+    lines += ["", "## Claude Code and Codex", "", *_table(DAILY_AGENTS, BEHAVIOURS | DAILY_WORK)]
     for driver, suffix in DRIVERS.items():
-        names = [name for name in PROGRAMS if name + suffix in profiles]
-        rows = [["", *names], ["---"] * (len(names) + 1)]
-        packages = [PACKAGES[package_of(name + suffix)].package for name in names]
-        rows.append(["Version", *(each.replace("==", "@").rpartition("@")[2] for each in packages)])
-        rows += [[text, *(_cell(name + suffix, key) for name in names)] for key, text in BEHAVIOURS.items()]
-        lines += ["", f"## {driver} (`NAME{suffix}`)", "", *(f"| {' | '.join(row)} |" for row in rows)]
+        agents = [name + suffix for name in PROGRAMS if name + suffix in profiles.keys() - DAILY_AGENTS]
+        lines += ["", f"## Other programs: {driver}", "", *_table(agents, {key: f"`{key}`" for key in BEHAVIOURS})]
     lines += ["", "## Limits", "", *(f"{number}. {limit[2]}" for number, limit in enumerate(LIMITS, 1))]
     lines += [
         "",
@@ -159,6 +204,13 @@ def render_page() -> str:
         "§ The interrupted prompt cannot be removed, so it is sent again with a note to continue.",
     ]
     return "\n".join(lines) + "\n"
+
+
+def _table(agents: list[str], behaviours: dict[str, str]) -> list[str]:
+    versions = [PACKAGES[package_of(agent)].package.replace("==", "@").rpartition("@")[2] for agent in agents]
+    rows = [["", *agents], ["---"] * (len(agents) + 1), ["Version", *versions]]
+    rows += [[text, *(_cell(agent, key) for agent in agents)] for key, text in behaviours.items()]
+    return [f"|{'|'.join(row)}|" for row in rows]
 
 
 def _cell(agent: str, behaviour: str) -> str:
@@ -181,7 +233,16 @@ class AgentSession:
     """A session of a real agent in a new git repository."""
 
     def __init__(
-        self, client: Client, model: MockModel, agent: str, root: Path, *, key: str = "dummy", url: str = "", **env: str
+        self,
+        client: Client,
+        model: MockModel,
+        agent: str,
+        root: Path,
+        *,
+        key: str = "dummy",
+        url: str = "",
+        options: dict[str, Any] | None = None,
+        **env: str,
     ):
         self.client, self.model, self.agent = client, model, agent
         self.program = PROGRAMS[program_of(agent)]
@@ -190,9 +251,24 @@ class AgentSession:
         provider = environment(agent, url or model.url, root / "config", key=key)
         del provider["PATH"]  # The worker has to find the program.
         env = {**provider, "OAH_AGENT_ARGS": ASK_FOR_TOOLS.get(agent, ""), **env}
-        self.id = client.create_session(agent, cwd=str(self.repository), env=env)["id"]
+        self.id = client.create_session(agent, cwd=str(self.repository), env=env, **(options or {}))["id"]
         self.allows_tools = env["OAH_AGENT_ARGS"] == ALLOW_TOOLS.get(agent)
         self.questions: list[dict[str, Any]] = []
+
+    def write(self, name: str, content: str | dict[str, Any]) -> Path:
+        file = self.repository / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(content if isinstance(content, str) else json.dumps(content))
+        return file
+
+    def next_question(self, run_id: str) -> dict[str, Any]:
+        def find() -> dict[str, Any] | None:
+            run = self.client.run(run_id)
+            if run["ended_at"]:
+                raise RuntimeError(f"the run ended without a question: {self.client.result(run_id)}")
+            return run["question"] if run["question"] and not run["question"]["answered"] else None
+
+        return eventually(find, within=SECONDS, every=0.3, what="a question")
 
     def submit(self, prompt: str, **options: Any) -> str:
         return self.client.submit(self.id, prompt, **options)["id"]
@@ -205,9 +281,7 @@ class AgentSession:
             if question["kind"] != "permission":
                 raise RuntimeError(f"unexpected question: {question}")
             self.questions.append(question)
-            labels = ("yes", "allow") if allow else ("no", "reject")
-            choice = next(each for each in question["choices"] if each["words"].lower().startswith(labels))
-            self.client.send_input(run_id, choice["key"])
+            self.client.send_input(run_id, "yes" if allow else "no")
         if run["status"] in ("queued", "running", "waiting_tool"):
             return None
         return {**run, "output": self.client.result(run_id)["output"]}

@@ -21,6 +21,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from oah.adapters.mock_model import Response
 from oah.adapters.pty.mock_provider import configure_mock_provider
 from oah.adapters.pty.profiles import load_profiles
 
@@ -40,6 +41,22 @@ class Program:
     oldest: str = ""
     pip: bool = False
     shell: str = ""
+
+    def call_shell(self, command: str, *, escalate: bool = True, background: bool = False) -> Response:
+        """Return a call of the shell tool that the program offers. With `escalate`, Codex asks to leave its sandbox."""
+        if self.shell != "exec_command":
+            extra = {"run_in_background": True} if background else {}
+            return Response(tool=self.shell, arguments={"command": command, "description": "make a file", **extra})
+        arguments = {"cmd": command, "yield_time_ms": 250 if background else 30_000}
+        if escalate:
+            arguments |= {"sandbox_permissions": "require_escalated", "justification": "may I?"}
+        return Response(tool="exec", arguments=f"text(await tools.exec_command({json.dumps(arguments)}));")
+
+    def call_subagent(self, prompt: str) -> Response:
+        """Return a call that starts a subagent with the program's default arguments."""
+        if self.binary == "codex":
+            return Response(tool="collaboration.spawn_agent", arguments={"task_name": "part", "message": prompt})
+        return Response(tool="Agent", arguments={"description": "one part", "prompt": prompt})
 
     def run_command(self, command: str) -> str:
         """Return a mock model directive that runs a shell command, asking for permission if the program can."""

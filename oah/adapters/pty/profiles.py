@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import re
 import tomllib
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib import resources
 from pathlib import Path
 from typing import Any
@@ -56,6 +56,7 @@ def read_catalogue(*directories: Path) -> ProfileCatalogue:
         if entry.name.endswith(".toml"):
             profile = parse_profile(entry.read_text(encoding="utf-8"), source=entry.name)
             catalogue.profiles[profile.name] = profile
+    catalogue.profiles = {name: _inherit_signals(profile) for name, profile in catalogue.profiles.items()}
     for directory in directories:
         for path in sorted(directory.glob("*.toml")):
             _add_file(catalogue, path)
@@ -75,11 +76,12 @@ def read_profile(path: Path) -> Profile:
     source = str(path)
     try:
         table = _normalize(tomllib.loads(decode_text(path.read_bytes(), source="the file")))
-        profile = profile_from_table({"name": path.stem.lower(), **table}, source=source)
+        profile = _inherit_signals(profile_from_table({"name": path.stem.lower(), **table}, source=source))
+        derive_headless_profile(profile)
         # A worker compiles the rules of all profiles when it starts, and an error at that point would stop it.
         parse_answer_rules(profile.answers, compile_re2, source=profile.name)
         compile_signal_rules(profile)
-    except (InvalidRequest, OSError, ValueError, TypeError, OverflowError) as error:
+    except (InvalidRequest, OSError, ValueError, TypeError, OverflowError, RecursionError) as error:
         prefix = f"profile {source}: "
         raise InvalidRequest(prefix + str(error).removeprefix(prefix), code="invalid_profile") from None
     return profile
@@ -93,6 +95,19 @@ def describe_name_clash(profile: Profile, others: dict[str, Profile]) -> str | N
     return (
         f"{profile.source} replaces the agent '{profile.name}'; to add a new agent, set name = \"{stem}\" in the file"
     )
+
+
+def _inherit_signals(profile: Profile) -> Profile:
+    """Resolve `signals.like`. Raises ValueError."""
+    own = profile.tables.get("signals", {})
+    if "like" not in own:
+        return profile
+    files = {entry.name: entry for entry in resources.files(builtin).iterdir()}
+    if (file := files.get(f"{own['like']}.toml")) is None:
+        raise ValueError(f"signals.like: {own['like']!r} is not a built-in profile")
+    base = tomllib.loads(file.read_text(encoding="utf-8"))
+    signals = {"root": base.get("resume", {}).get("root", ""), **base.get("signals", {}), **own}
+    return replace(profile, tables={**profile.tables, "signals": signals})
 
 
 def _add_file(catalogue: ProfileCatalogue, path: Path) -> None:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from oah.core.dialogue.config.signals import Signal
+from oah.core.dialogue.tool_calls import MAX_ERROR_CHARACTERS, ToolCalls
 from oah.core.model.provider_error import ProviderError, classify_provider_error
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
-MAX_ERROR_CHARACTERS = 2_000
 _ERROR_LINES = 6
 
 
@@ -29,21 +29,25 @@ class TurnLog:
         ended: The latest event ends the turn. A retry, tool call or steering message can still reopen it.
         error: Code and message of a provider error that no later response has superseded.
         fatal: The program is retrying `error`, but retries cannot help.
-        denied: The name of the last tool, if its call was denied.
+        prompt: The first prompt, as the program logged it.
+        last_message: The model's last message, joined with those that it continues.
     """
 
     def __init__(self) -> None:
         self.started = self.ended = self.fatal = False
         self.error: tuple[str, str] | None = None
-        self.denied: str | None = None
+        self.prompt = self.last_message = ""
+        self.tools = ToolCalls()
+        self._subagents: set[str] = set()
+        self._background: set[str] = set()
+        self._result = ""
+        self._cut = self._provisional = self._woken = False
         self._prompts: set[str] = set()
         self._messages: dict[str, str] = {}
         self._earlier_replies: list[str] = []
         self._reply: list[str] = []
         self._commentary = ""
         self._usage: dict[str | int, Usage] = {}
-        self._tools: dict[str, str] = {}
-        self._running_tools: set[str] = set()
         self._model_calls = 0
         self._model_running = False
         self._steps: list[StepReport] = []
@@ -52,7 +56,23 @@ class TurnLog:
     @property
     def reply(self) -> str:
         """The text after the last tool call, or else the text before it. A steered turn can have several replies."""
-        return "\n\n".join(filter(None, [*self._earlier_replies, "".join(self._reply) or self._commentary]))
+        replies = [*self._earlier_replies, "".join(self._reply) or self._commentary]
+        return self._result or "\n\n".join(filter(None, replies))
+
+    @property
+    def denied(self) -> str | None:
+        """The name of the last tool, if its call was denied."""
+        return self.tools.denied
+
+    @property
+    def awaits_subagent(self) -> bool:
+        """Whether a subagent is working."""
+        return bool(self._subagents)
+
+    @property
+    def has_background_commands(self) -> bool:
+        """Whether a command is running for which the model did not wait."""
+        return bool(self._background) or any(call.nested for call in self.tools.open.values())
 
     @property
     def usage(self) -> Usage:
@@ -62,12 +82,12 @@ class TurnLog:
     @property
     def used_tools(self) -> bool:
         """Whether the model called a tool."""
-        return bool(self._tools)
+        return bool(self.tools.seen)
 
     @property
     def awaits_tool(self) -> bool:
         """Whether the turn is waiting for a tool's result."""
-        return bool(self._running_tools) and not self.ended
+        return self.tools.block_model and not self.ended
 
     def apply(self, signal: Signal) -> None:
         """Apply the next event."""
@@ -86,7 +106,7 @@ class TurnLog:
 
     def start_model_call(self) -> None:
         """Open a model step. Programs log only responses, so a call is assumed whenever no tool is running."""
-        if not self._model_running and not self._running_tools:
+        if not self._model_running and not self.tools.block_model:
             self._model_calls += 1
             self._model_running = True
             self._steps.append(StepReport(f"model-{self._model_calls}", StepKind.MODEL, "model"))
@@ -111,15 +131,29 @@ class TurnLog:
         self._unread_text.append(text)
         self._record_response()
 
+    def _demote_reply(self) -> None:
+        self._commentary, self._reply = "".join(self._reply) or self._commentary, []
+        self.ended = self._cut = self._provisional = self._woken = False
+
+    def _on_begin(self, _: Signal) -> None:
+        self._woken = self.ended
+        self.ended = False
+
+    def _on_blocked(self, signal: Signal) -> None:
+        if not self.started:
+            self.error = "prompt_blocked", signal.text().strip()[:MAX_ERROR_CHARACTERS]
+            self.ended = True
+
     def _on_prompt(self, signal: Signal) -> None:
         key = signal.text("id")
         if not signal.text() or (key and key in self._prompts):
             return
         self._prompts.add(key)
-        if self.ended and self._reply:
+        self.prompt = self.prompt or signal.text()
+        if (self.ended or self._woken) and self._reply:
             self._earlier_replies.append("".join(self._reply))
             self._reply, self._commentary = [], ""
-        self.started, self.ended = True, False
+        self.started, self.ended, self._woken, self._provisional = True, False, False, False
         self.start_model_call()
 
     def _on_message(self, signal: Signal) -> None:
@@ -127,14 +161,21 @@ class TurnLog:
         known = self._messages.get(key, "") if key else ""
         if text.strip() and text != known:
             self._messages[key] = text
-            self._append_text(text.removeprefix(known), "" if known else "\n\n")
+            if self._woken or self._provisional:
+                self._demote_reply()
+            self._append_text(text.removeprefix(known), "" if known or self._cut else "\n\n")
+            self.last_message = self.last_message + text if self._cut else text
+            self._cut, self._provisional = bool(signal.values.get("cut")), bool(signal.values.get("provisional"))
             self.ended = False
+
+    def _on_result(self, signal: Signal) -> None:
+        self._result = signal.text()
 
     def _on_line(self, signal: Signal) -> None:
         self._append_text(signal.text(), "\n")
 
     def _on_usage(self, signal: Signal) -> None:
-        cost = signal.values.get("cost")
+        cost, self._provisional = signal.values.get("cost"), False
         self._usage[signal.text("id") or len(self._usage)] = Usage(
             input_tokens=signal.count("input"),
             output_tokens=signal.count("output"),
@@ -144,34 +185,35 @@ class TurnLog:
         ).sanitized()
 
     def _on_tool_start(self, signal: Signal) -> None:
-        call, name = signal.text("id"), signal.text("name")
-        if not call or not name or call in self._tools:
+        if not self.tools.is_new(signal):
             return
-        self._record_response()
-        self._commentary, self._reply = "".join(self._reply) or self._commentary, []
-        self.ended = False
-        self._tools[call] = name
-        self._running_tools.add(call)
-        self._steps.append(StepReport(call, StepKind.TOOL, name, data={"input": signal.values.get("input")}))
+        if not signal.values.get("nested"):
+            self._record_response()
+            self._demote_reply()
+        self._steps += self.tools.start(signal)
 
     def _on_tool_end(self, signal: Signal) -> None:
         self._on_tool_start(signal)
-        call = signal.text("id")
-        if call not in self._running_tools:
-            return
-        self._running_tools.remove(call)
-        name, outcome = self._tools[call], StepOutcome.FAILED if signal.values.get("failed") else StepOutcome.COMPLETED
-        self.denied = None
-        if signal.values.get("denied"):
-            self.denied, outcome = name, StepOutcome.DENIED
-        data = {} if outcome is StepOutcome.COMPLETED else {"error": signal.text()[:MAX_ERROR_CHARACTERS]}
-        self._steps.append(StepReport(call, StepKind.TOOL, name, outcome, data))
-        if not self.ended:
-            self.start_model_call()
+        if signal.text("id") in self.tools.open:
+            self._steps += self.tools.end(signal)
+            if not self.ended:
+                self.start_model_call()
+
+    def _on_task_start(self, signal: Signal) -> None:
+        if key := signal.text("id"):
+            (self._background if signal.values.get("background") else self._subagents).add(key)
+
+    def _on_task_end(self, signal: Signal) -> None:
+        text = signal.text()
+        self._background = {key for key in self._background if key not in text}
+        self._subagents = {key for key in self._subagents if key not in text and not signal.values.get("subagents")}
 
     def _on_error(self, signal: Signal) -> None:
         message = signal.text()[:MAX_ERROR_CHARACTERS] or "the model request failed"
-        self.error = classify_provider_error(message, status=signal.count("status")).value, message
+        self.error = (
+            classify_provider_error(message, status=signal.count("status"), kind=signal.text("kind")).value,
+            message,
+        )
         self.ended, self.fatal = True, bool(signal.values.get("fatal"))
         self._end_model_call(StepOutcome.FAILED)
 
@@ -180,6 +222,11 @@ class TurnLog:
 
 
 _HANDLERS: Mapping[str, Callable[[TurnLog, Signal], None]] = {
+    "begin": TurnLog._on_begin,
+    "blocked": TurnLog._on_blocked,
+    "result": TurnLog._on_result,
+    "task_start": TurnLog._on_task_start,
+    "task_end": TurnLog._on_task_end,
     "prompt": TurnLog._on_prompt,
     "message": TurnLog._on_message,
     "line": TurnLog._on_line,

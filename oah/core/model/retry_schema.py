@@ -33,16 +33,22 @@ def _check_retryable(code: str) -> str:
 
 
 class RetryTable(Schema):
-    """Retry options as users write them."""
+    """Options for [retries](../explanation/retries.md)."""
 
     max_retries: int | None = Field(default=None, ge=0, le=MAX_RETRIES, description=f"0 to {MAX_RETRIES}")
+    """Most retries."""
     initial_seconds: _Delay = None
+    """First delay."""
     factor: float | None = Field(default=None, ge=1, le=1_000, description="1 to 1000")
+    """Multiplier for each further delay."""
     max_seconds: _Delay = None
+    """Longest delay."""
     jitter: float | None = Field(default=None, ge=0, le=1, description="0 to 1")
+    """Fraction by which delays vary."""
     on: Sequence[Annotated[str, AfterValidator(_check_retryable)]] | None = Field(
         default=None, max_length=MAX_RETRY_CODES, description=f"a list of at most {MAX_RETRY_CODES} error codes"
     )
+    """Error codes to retry."""
 
     def to_options(self) -> RetryOptions:
         """Convert the table to the form that the retry policy uses."""

@@ -25,6 +25,7 @@ from oah.worker.execution.agent_launcher import AgentLauncher
 from oah.worker.execution.failures import CLOSE_GRACE, FailureHandler
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.message_delivery import MessageDeliverer, NextAction
+from oah.worker.execution.output_schema import apply_output_schema
 from oah.worker.execution.reporter import AttemptReporter
 from oah.worker.execution.retries import RetryPlanner
 from oah.worker.execution.secrets import mask_result
@@ -294,10 +295,10 @@ class AttemptExecutor:
         suspended, answer = assignment.waited, assignment.answer
         assignment.waited = assignment.answer = None
         if suspended is None:
-            return agent.run_turn(request, control)
+            return apply_output_schema(agent.run_turn(request, control), request.options)
         assignment.steps.restart_timers(self._context.clock.boottime())
         try:
-            result = agent.resume(request, answer, control)
+            result = apply_output_schema(agent.resume(request, answer, control), request.options)
         except InvalidRequest as error:
             # The dialog or its choices changed after it was answered, so nothing was typed.
             log.warning("run %s: the answer was rejected: %s", assignment.fence.run_id, error.message)

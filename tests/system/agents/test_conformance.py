@@ -10,35 +10,27 @@ import os
 import socket
 import subprocess
 import sys
-import tempfile
-from collections.abc import Iterator
-from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
 
-import psutil
 import pytest
 
 from oah.adapters.pty.signals.checkpoint import REPEAT_NOTE
-from oah.errors import OahError
-from oah.testing.fleet import Fleet
+from tests.support.agent_stack import Stack, processes_in
 from tests.support.conformance import (
-    ALLOW_TOOLS,
+    BEHAVIOURS,
     COMPACTS,
     KEEPS_PROMPT,
     NO_REWIND,
     SECONDS,
     AgentSession,
     matches,
-    record_result,
     selected_cells,
     unique,
 )
-from tests.support.mock_llm import TOKENS, WRONG_KEY, MockModel, mock_model
+from tests.support.mock_llm import TOKENS, WRONG_KEY
 from tests.support.real_agents import chosen, chosen_adapters, path
 from tests.support.viewers import Watcher
 from tests.support.waiting import eventually
-from tests.support.warm import warm
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -52,63 +44,9 @@ REPLY = "\n".join(
 )
 
 
-@dataclass
-class Stack:
-    fleet: Fleet
-    model: MockModel
-    root: Path
-    shared: AgentSession | None = None
-    temporary: list[AgentSession] = field(default_factory=list)
-
-    def session(self, agent: str) -> AgentSession:
-        """Return the agent's shared session."""
-        if self.shared is None or self.shared.agent != agent:
-            self.discard_shared()
-            self.shared = AgentSession(self.fleet.client, self.model, agent, self.root / unique())
-        return self.shared
-
-    def new_session(self, agent: str, **options: str) -> AgentSession:
-        self.temporary.append(AgentSession(self.fleet.client, self.model, agent, self.root / unique(), **options))
-        return self.temporary[-1]
-
-    def tool_session(self, agent: str) -> AgentSession:
-        """Return a session that may run shell commands, after a question if the driver can ask one."""
-        return (
-            self.new_session(agent, OAH_AGENT_ARGS=ALLOW_TOOLS[agent]) if agent in ALLOW_TOOLS else self.session(agent)
-        )
-
-    def discard_shared(self) -> None:
-        self.temporary += filter(None, [self.shared])
-        self.shared = None
-
-
-@pytest.fixture(scope="module")
-def stack() -> Iterator[Stack]:
-    with tempfile.TemporaryDirectory(prefix="oah-r-", ignore_cleanup_errors=True) as name, mock_model() as model:
-        env = {"OAH_WORKER__PATH": path(*chosen(), *chosen_adapters())}
-        with Fleet(
-            Path(name, "d"), workers=1, lease_seconds=30, env=env, ready_within=SECONDS, starter=warm()
-        ) as fleet:
-            yield Stack(fleet, model, Path(name))
-
-
-@pytest.mark.parametrize(("agent", "behaviour"), [pytest.param(*cell, id=":".join(cell)) for cell in selected_cells()])
+@pytest.mark.parametrize(("agent", "behaviour"), selected_cells(BEHAVIOURS))
 def test_conformance(stack: Stack, agent: str, behaviour: str) -> None:
-    assert any(each["name"] == agent and each["workers"] for each in stack.fleet.client.agents())
-    try:
-        globals()[f"verify_{behaviour}"](stack, agent)
-        record_result(agent, behaviour, passed=True)
-    except BaseException:
-        record_result(agent, behaviour, passed=False)
-        stack.discard_shared()
-        for session in stack.temporary:
-            with suppress(OahError):
-                print("\n".join(filter(None, session.client.screen(session_id=session.id)["lines"])))
-        raise
-    finally:
-        stack.model.let_go()
-        while stack.temporary:
-            stack.fleet.client.close_session(stack.temporary.pop().id, cancel=True)
+    stack.verify(agent, behaviour, globals()[f"verify_{behaviour}"])
 
 
 def verify_exact_reply(stack: Stack, agent: str) -> None:
@@ -161,10 +99,9 @@ def _script(session: AgentSession, body: str) -> str:
     """Return a prompt that runs a script. No program considers an unknown script safe."""
     name = f"{unique()}.sh"
     (session.repository / name).write_text(body + "\n")
-    directive = session.program.run_command(f"sh {name}")
-    if session.agent == "codex-headless" and session.allows_tools:
-        directive = directive.replace("require_escalated", "use_default")
-    return f"run it {directive}[[say:Ran it.]]"
+    escalate = not (session.agent == "codex-headless" and session.allows_tools)
+    call = session.program.call_shell(f"sh {name}", escalate=escalate)
+    return f"run it {session.model.plan(call, 'Ran it.')}"
 
 
 def verify_approval(stack: Stack, agent: str) -> None:
@@ -243,8 +180,7 @@ def verify_context_too_long(stack: Stack, agent: str) -> None:
         assert session.complete("too much [[fail:400]]")["output"].startswith("ANSWER")
     else:
         _assert_ends(session, session.submit("too much [[fail:400]]"), "failed", "provider_context_too_long")
-    if not matches(agent, "codex*"):  # It would compact the conversation, which the mock model cannot do.
-        assert session.complete("less [[say:Better.]]")["output"] == "Better."
+    assert session.complete("less [[say:Better.]]")["output"] == "Better."
 
 
 def _assert_hung_call_ends(stack: Stack, agent: str, option: str, code: str) -> None:
@@ -264,34 +200,30 @@ def verify_idle_timeout(stack: Stack, agent: str) -> None:
 
 
 def verify_model_timeout(stack: Stack, agent: str) -> None:
-    _assert_hung_call_ends(stack, agent, "step_timeout", "model_timeout")
+    _assert_hung_call_ends(stack, agent, "model_timeout_seconds", "model_timeout")
 
 
 def verify_step_timeout(stack: Stack, agent: str) -> None:
     session = stack.tool_session(agent)
-    prompt = _script(session, "sleep 600").replace('{"cmd"', '{"yield_time_ms": 30000, "cmd"')
+    prompt = _script(session, "sleep 600")
     run_id = session.submit(prompt, step_timeout=20)
     if (session.wait(run_id)["error"] or {}).get("code") == "model_timeout":  # The program was still starting.
-        run_id = session.submit(prompt, step_timeout=60)
+        run_id = session.submit(_script(session, "sleep 600"), step_timeout=60)
     _assert_ends(session, run_id, "timed_out", "step_timeout")
-
-
-def _processes_in(directory: Path) -> list[str]:
-    return [each.info["name"] for each in psutil.process_iter(["cwd", "name"]) if each.info["cwd"] == str(directory)]
 
 
 def verify_forced_cancel(stack: Stack, agent: str) -> None:
     session = stack.tool_session(agent)
     run_id = session.submit(_script(session, "setsid sleep 600 & sleep 600"))
     eventually(
-        lambda: session.poll(run_id) or _processes_in(session.repository).count("sleep") == 2,
+        lambda: session.poll(run_id) or processes_in(session.repository).count("sleep") == 2,
         within=SECONDS,
         every=0.5,
         what="both children run",
     )
     session.client.cancel(run_id, force=True)
     assert session.wait(run_id)["status"] == "cancelled"
-    assert "sleep" not in _processes_in(session.repository)
+    assert "sleep" not in processes_in(session.repository)
 
 
 def verify_recovery(stack: Stack, agent: str) -> None:
@@ -300,7 +232,7 @@ def verify_recovery(stack: Stack, agent: str) -> None:
     run_id = session.start_blocked(interrupted)
     stack.fleet.kill("worker-1")
     try:
-        eventually(lambda: not _processes_in(session.repository), within=SECONDS, every=0.3, what="the agent is gone")
+        eventually(lambda: not processes_in(session.repository), within=SECONDS, every=0.3, what="the agent is gone")
     finally:
         stack.model.asked.clear()
         stack.model.let_go()

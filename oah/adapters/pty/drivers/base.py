@@ -24,7 +24,6 @@ from oah.adapters.pty.host.process import PtyProcess
 from oah.adapters.pty.host.resource_monitor import cpu_seconds
 from oah.adapters.pty.host.spawn_request import DEFAULT_PATH, NONINTERACTIVE_ENV
 from oah.adapters.pty.signals.expressions import compile_signal_rules
-from oah.adapters.pty.signals.reader import SignalReader
 from oah.adapters.pty.terminal.idle_pump import IdlePump
 from oah.adapters.pty.terminal.live_view import LiveView, LiveViewRegistry
 from oah.adapters.pty.terminal.matching import Matcher, TerminalEof
@@ -251,13 +250,6 @@ class PtyAgent:
         return self.finish_recording()
 
     # Turn monitoring and results
-
-    def begin_logged_turn(self, prompt: str) -> SignalReader | None:
-        """Save a checkpoint before the prompt is sent, and return a reader if the profile describes a log."""
-        self.conversation.save_checkpoint(self._run)
-        if self.signal_rules is None:
-            return None
-        return SignalReader(self.signal_rules, self.spec, self.scratch, prompt, ref=self.resume_info.session_ref)
 
     def create_monitor(self, process: PtyProcess, request: TurnRequest, control: TurnControl) -> TurnMonitor:
         """Create the monitor for a turn that starts now."""

@@ -59,10 +59,16 @@ class BlockedInput:
             return
         waited, limit = now - self._blocked_at, self._eof_after
         if waited >= HINT_SECONDS and not self._hinted:
-            self._hinted = True
-            self._notify(f"the program is waiting for input; send it with `{self._command}`, or cancel the run")
+            self._hint()
         if reads_lines and limit is not None and (self._sent_eof or waited >= limit.total_seconds()):
             self._end_input(limit)
+
+    def _hint(self) -> None:
+        silence = timedelta(seconds=HINT_SECONDS)
+        idle = self._control.idle_for(silence)
+        self._hinted = idle is not None
+        if idle is not None and idle >= silence:  # Otherwise the run has announced its question.
+            self._notify(f"the program is waiting for input; send it with `{self._command}`, or cancel the run")
 
     def _end_input(self, limit: timedelta) -> None:
         if not self._terminal.is_canonical():

@@ -11,6 +11,7 @@ from oah.adapters.pty.drivers.command import CommandAgent
 from oah.adapters.pty.drivers.headless import HeadlessAgent
 from oah.adapters.pty.drivers.marker import MarkerAgent
 from oah.core.dialogue.config.profile import Kind, Profile
+from oah.core.policy.agent_options import require_support
 from oah.errors import NotFound
 from oah.ports.agent import AgentSpec
 
@@ -65,6 +66,7 @@ class PtyAgentFactory:
             raise NotFound(
                 f"unknown agent {spec.profile!r}", code="unknown_agent", hint=f"known: {', '.join(self.profiles())}"
             )
+        require_support(profile.name, spec.options, profile.supported_options)
         agent = _DRIVERS[profile.kind](spec, profile, self._context)
         agent.start()
         return agent

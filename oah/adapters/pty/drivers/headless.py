@@ -13,7 +13,9 @@ from pathlib import Path
 
 from oah.adapters.pty.confined_files import ConfinedFile
 from oah.adapters.pty.drivers.agent_files import session_arguments, write_start_files
-from oah.adapters.pty.drivers.base import DriverContext, PtyAgent
+from oah.adapters.pty.drivers.attachments import load_attachments
+from oah.adapters.pty.drivers.base import DriverContext
+from oah.adapters.pty.drivers.coding_agent import CodingAgent
 from oah.adapters.pty.drivers.output_collector import OutputCollector
 from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
 from oah.adapters.pty.signals.files import STDOUT_FILE
@@ -50,7 +52,7 @@ _MAX_STDERR_CHARACTERS = 16_384
 _TREE_EXIT_TIMEOUT = timedelta(seconds=10)
 
 
-class HeadlessAgent(PtyAgent):
+class HeadlessAgent(CodingAgent):
     """Agent for profiles of kind `headless`. Each turn starts a process that resumes the conversation by reference."""
 
     def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
@@ -75,6 +77,7 @@ class HeadlessAgent(PtyAgent):
         self.begin_recording()
         try:
             write_start_files(self.spec, self.rules.files)
+            self.write_launch_files()
             self.conversation.begin()
             if self.conversation.is_resuming:
                 self._ref = self.conversation.opening.session_ref
@@ -87,7 +90,10 @@ class HeadlessAgent(PtyAgent):
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         """See ports.agent.Agent."""
-        request = self.conversation.mark_repeat(request)
+        try:
+            request = self.extend_prompt(self.conversation.mark_repeat(request), load_attachments(self.spec, request))
+        except AgentError as error:
+            return self.fail_turn(error)
         text = self._sanitize_input(request.input, command=request.command)
         if isinstance(text, InputRejection):
             return self.fail_turn(AgentError(text.reason, code=text.code))
@@ -127,7 +133,9 @@ class HeadlessAgent(PtyAgent):
             if self._headless.stdin:
                 self.write_scratch_file("prompt", text)
             signals = self.begin_logged_turn(text)
-            process = self.spawn(self._build_argv(text, stdout_path), {**self._headless.env, **request.env})
+            process = self.spawn(
+                self._build_argv(text, stdout_path), {**self._headless.env, **self.launch.env, **request.env}
+            )
         except (AgentError, Unavailable) as error:
             return self.fail_turn(error)
         request.delivered(InjectionOutcome.CONFIRMED)
@@ -151,16 +159,21 @@ class HeadlessAgent(PtyAgent):
         if self._was_resume_refused(facts, stderr.text() + stdout) and process.wait_empty(_TREE_EXIT_TIMEOUT):
             return None
         self.conversation.confirm_ref(signals.ref if signals else None)
-        return self._build_result(
-            monitor, collector, facts, signals.log if signals else TurnLog(), (stdout, stderr.text())
-        )
+        log = signals.log if signals else TurnLog()
+        if log.ended and not (log.started or log.error or request.command):
+            log.error = "prompt_blocked", "the program refused the prompt, as it does for a UserPromptSubmit hook"
+        warnings = self.check_enforcement(used_tools=log.used_tools or not log.started)
+        result = self._build_result(monitor, collector, facts, log, (stdout, stderr.text()))
+        return self.stop_leftovers(replace(result, warnings=warnings), signals)
 
     def _build_argv(self, text: str, answer: Path) -> tuple[str, ...]:
         rules = self._headless
         argv = rules.resume if self._ref is not None and rules.resume else rules.argv
-        filled = (part.replace("{ref}", self._ref or "").replace("{input}", text) for part in argv)
+        filled = [part.replace("{ref}", self._ref or "").replace("{input}", text) for part in argv]
+        position = argv.index("{arguments}") if "{arguments}" in argv else len(argv)
+        filled[position : position + 1] = [*self.launch.argv, *session_arguments(self.spec)]
         stdin = str(self.scratch / "prompt") if rules.stdin else os.devnull
-        return ("sh", "-c", _REDIRECT_SCRIPT, "sh", str(answer), stdin, *filled, *session_arguments(self.spec))
+        return ("sh", "-c", _REDIRECT_SCRIPT, "sh", str(answer), stdin, *filled)
 
     def _was_resume_refused(self, facts: TurnFacts, output: str) -> bool:
         resume = self.rules.resume

@@ -136,6 +136,7 @@ class MarkerAgent(PtyAgent):
             return TurnResult(status=TurnStatus.CANCELLED, keep_warm=self.warm, recording=self.finish_recording())
         self._idle = False
         self._turn += 1
+        self.conversation.save_checkpoint(request.run_id)
         monitor = self.create_monitor(process, request, control)
         collector = self.create_collector(request, control, monitor)
         try:

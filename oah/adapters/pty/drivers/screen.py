@@ -14,7 +14,9 @@ from dataclasses import replace
 from datetime import timedelta
 
 from oah.adapters.pty.drivers.agent_files import session_arguments, write_start_files
-from oah.adapters.pty.drivers.base import DRAIN_SECONDS, DriverContext, PtyAgent
+from oah.adapters.pty.drivers.attachments import load_attachments
+from oah.adapters.pty.drivers.base import DRAIN_SECONDS, DriverContext
+from oah.adapters.pty.drivers.coding_agent import CodingAgent
 from oah.adapters.pty.drivers.recorded_reply import read_recorded_reply
 from oah.adapters.pty.drivers.screen_turn import InputRefused, ScreenTurn, summarize_screen
 from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
@@ -40,7 +42,7 @@ _INTERRUPTED = 130
 """Status of an interrupted turn after which the program is ready again. Shells use the same value for SIGINT."""
 
 
-class ScreenAgent(PtyAgent):
+class ScreenAgent(CodingAgent):
     """Agent for profiles of kind `screen`."""
 
     _idle = False
@@ -94,7 +96,9 @@ class ScreenAgent(PtyAgent):
         self.begin_recording()
         try:
             write_start_files(self.spec, self.rules.files)
-            process = self.spawn((*self.profile.argv, *self.conversation.begin(), *session_arguments(self.spec)))
+            self.write_launch_files()
+            arguments = (*self.launch.argv, *self.conversation.begin(), *session_arguments(self.spec))
+            process = self.spawn((*self.profile.argv, *arguments), self.launch.env)
             self._screen = ScreenTerminal(process.terminal, self.model, self.rules)
             self._await_ready(self._screen)
         except BaseException:
@@ -177,9 +181,10 @@ class ScreenAgent(PtyAgent):
         self._idle = False
         try:
             self.write_run_env(request.env)
+            files = load_attachments(self.spec, request)
         except AgentError as error:
             return self.fail_turn(error)
-        request = self.conversation.mark_repeat(request)
+        request = self.extend_prompt(self.conversation.mark_repeat(request), files)
         self.record_input(request.input)
         monitor = self.create_monitor(self.process, request, control)
         collector = self.create_collector(request, control, monitor)
@@ -248,6 +253,8 @@ class ScreenAgent(PtyAgent):
             facts = replace(facts, fault=screen_turn.failure)
         elif self.signal_rules is not None and facts.exited and (facts.exit_code or 0) > 0:
             facts = replace(facts, fault=find_provider_error(self.model.capture().text))
+        elif screen_turn.delivery is None and facts.exited and facts.exit_code == 0:
+            facts = replace(facts, signalled=True, fault=("agent_exited", "the program exited before it got the input"))
         return self._build_result(screen_turn, facts)
 
     def _ensure_exited(self, screen_turn: ScreenTurn, error: AgentError | None) -> None:
@@ -260,7 +267,16 @@ class ScreenAgent(PtyAgent):
     def _build_result(self, screen_turn: ScreenTurn, facts: TurnFacts) -> TurnResult:
         signals = screen_turn.signals
         self.conversation.confirm_ref(signals.ref if signals else None)
+        warnings = self.check_enforcement(used_tools=signals is None or signals.log.used_tools)
+        if (
+            signals
+            and signals.log.started
+            and "\t" in screen_turn.request.input.strip()
+            and "\t" not in signals.log.prompt
+        ):
+            warnings += ("the program replaced the prompt's tabs with spaces; attach the text or use an ACP profile",)
         result = self.finish_turn(screen_turn.monitor, screen_turn.collector, facts)
+        result = self.stop_leftovers(replace(result, warnings=warnings), signals)
         result = replace(result, source=screen_turn.source, usage=signals.log.usage if signals else result.usage)
         result = replace(result, delivery=screen_turn.delivery, output_cut=screen_turn.truncated)
         if self.steering.may_have_unread_input:  # unread steering text would leak into the next run
@@ -303,6 +319,8 @@ class ScreenAgent(PtyAgent):
 
     def request_quit(self, process: PtyProcess, grace: timedelta) -> None:
         """Type the quit command and wait for the exit. The submit key is sent separately, as in a turn."""
+        if self.screen.classify().dialog is not None:  # The keys would answer it.
+            return
         text, submit = self.profile.quit, self.rules.injection.submit.decode()
         keys = [text.removesuffix(submit), submit] if text.endswith(submit) else [text]
         end = time.monotonic() + grace.total_seconds()

@@ -31,9 +31,16 @@ from oah.core.dialogue.screens.classify import (
     classify_screen,
 )
 from oah.core.dialogue.screens.partial_reply import PartialReply
-from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE, extract_reply, is_reply_truncated
+from oah.core.dialogue.screens.reply import (
+    TRUNCATION_NOTICE,
+    extract_new_text,
+    extract_reply,
+    is_reply_truncated,
+    shows_echo,
+)
+from oah.core.dialogue.screens.tool_question import complete_question, needs_tool_input
 from oah.core.dialogue.terminal.progress import ScreenProgress
-from oah.core.dialogue.terminal.screen import Screen
+from oah.core.dialogue.terminal.screen import Screen, fold_text
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import DialogKind, Question
 from oah.core.model.result_source import ResultSource
@@ -43,11 +50,12 @@ from oah.ports.agent import TurnControl, TurnRequest
 from oah.ports.store.commands import InputDelivery
 
 MAX_AUTO_ANSWERS = 100
-"""Maximum questions per turn that a policy may answer. Further questions go to a user."""
+"""Maximum questions that a policy may answer without progress in the log. Further questions go to a user."""
 
 _DIALOG_STATES = (InputReadiness.ASKS, InputReadiness.BLOCKED, InputReadiness.UNKNOWN)
 _PATIENCE_FACTOR = 3
 _STATUS_LINES = 4
+_LOG_LAG_SECONDS = 3
 _KEY_PAUSE = timedelta(seconds=0.1)
 
 
@@ -102,6 +110,8 @@ class ScreenTurn:
         self._input_line = 0
         self._text = ""
         self._previous_reply = ""
+        self._screen_before = screen.capture()
+        self._prompt_verified = request.command
         self._partial_reply = PartialReply()
         self._screen_progress = ScreenProgress()
         self._latest_reply = ""
@@ -116,6 +126,7 @@ class ScreenTurn:
     def begin(self, watch: TurnMonitor, control: TurnControl) -> None:
         """Set the monitor and control to use when the turn starts or resumes."""
         self.monitor, self.control = watch, control
+        watch.may_interrupt = lambda: self.delivery is not None or self.screen.classify().dialog is None
         self.collector.set_progress_callback(control.on_output)
 
     def run(self) -> Question | None:
@@ -173,7 +184,7 @@ class ScreenTurn:
         self._input_line = _input_line_number(screen, classify_screen(screen, rules.screen))
         self._text = self.screen.terminal.mask.text(planned.text)
         self.screen.submitted_at = time.monotonic()
-        self._previous_reply = self._extract_reply(screen)
+        self._previous_reply, self._screen_before = self._extract_reply(screen), screen
         self.signals = self._on_submit(planned.text)
         result = submit_text(
             self.screen,
@@ -281,23 +292,39 @@ class ScreenTurn:
             return verdict
         self._read_log(self.signals, force=isinstance(verdict, turn.NeedsAnswer))
         self._check_fatal_error(self.signals, screen, reading)
+        self._verify_prompt(self.signals)
         if self._is_over(self.signals, reading) and not self._read_log(self.signals, force=True):
-            return turn.TurnFinished() if self.signals.log.started or self._state.worked else turn.NoActivity()
+            reacted = self.signals.log.started or self.signals.log.ended or self._state.worked or self.request.command
+            return turn.TurnFinished() if reacted else turn.NoActivity()
         return verdict if isinstance(verdict, turn.NeedsAnswer) else turn.TurnInProgress(0)
 
     def _read_log(self, signals: SignalReader, *, force: bool) -> bool:
         changed = signals.poll(self.control, force=force)
         if changed:
+            self._auto_answers = 0
             self.monitor.record_progress()
             self.collector.append_progress(signals.log.take_text())
         self.collector.tick()
         return changed
 
+    def _verify_prompt(self, signals: SignalReader) -> None:
+        """Raise AgentError `prompt_changed` if the model got another prompt, for example through a completion."""
+        if signals.rules.verify_prompt and signals.log.started and not self._prompt_verified:
+            self._prompt_verified = True
+            logged = self.screen.terminal.mask.text(signals.log.prompt)
+            if not signals.rules.is_same_prompt(self._text, logged):
+                reason = f"the program changed the prompt to {logged[-300:]!r}; use its ACP profile"
+                raise AgentError(reason, code="prompt_changed")
+
     def _is_over(self, signals: SignalReader, reading: ScreenClassification) -> bool:
+        if signals.holds_turn and not self.monitor.cancelled:
+            return False
         # Programs do not reliably log the end of an interrupted turn or of a command.
         unlogged = self.monitor.cancelled or (self.request.command and reading.condition is ScreenState.READY)
         # A program can look idle while it initialises with the prompt queued, or blocks on a tool.
-        may_be_busy = not unlogged and (signals.log.awaits_tool or not (signals.log.started or self._state.worked))
+        may_be_busy = not unlogged and (
+            signals.log.awaits_tool or not (signals.log.started or signals.log.ended or self._state.worked)
+        )
         if may_be_busy and self.screen.quiet_seconds < _PATIENCE_FACTOR * self.screen.rules.turn.unseen.total_seconds():
             return False
         return turn.is_logged_turn_over(
@@ -359,8 +386,8 @@ class ScreenTurn:
             raise AgentError(f"{dialog.name}: {summarize_screen(dialog.text)}", code="agent_blocked")
         if self.monitor.cancelled:
             return None  # cancellation keeps escalating until the program leaves the dialog
-        question = dialog.question if dialog is not None else build_unknown_question(self.screen.capture())
         self._pending_question.track(dialog)
+        question = self._build_question(dialog) if dialog is not None else build_unknown_question(self.screen.capture())
         auto_answer = self.control.answer(question) if self._auto_answers < MAX_AUTO_ANSWERS else None
         if auto_answer is None or self._plan_answer_keys(question, auto_answer) is None:
             self._pending_question.question = question
@@ -368,6 +395,17 @@ class ScreenTurn:
         self._auto_answers += 1
         self._type_answer(question, auto_answer)
         return None
+
+    def _build_question(self, dialog: Dialog) -> Question:
+        """Return the dialog's question, with any hidden part of its tool call taken from the log."""
+        if self.signals is None or not needs_tool_input(dialog):
+            return dialog.question
+        deadline = time.monotonic() + _LOG_LAG_SECONDS
+        while True:
+            self._read_log(self.signals, force=True)
+            question = complete_question(dialog, self.signals.log.tools.open.values())
+            if question.whole or time.monotonic() > deadline or not self.screen.pump(PUMP_INTERVAL):
+                return question
 
     def validate_answer(self, text: str) -> None:
         """Raise InvalidRequest `answer_unfit` if the text is not a valid answer to the pending question."""
@@ -472,18 +510,18 @@ class ScreenTurn:
 
     def finish(self) -> None:
         """Collect the final reply. After a cancellation, clear the composer, or kill the program if that fails."""
-        if self._text and not self._collect_logged_reply():
+        if self._text and self.signals is None:
             self._collect_screen_reply()
+        elif self.signals is not None and not self._collect_logged_reply(self.signals):
+            self._collect_unlogged_reply(self.signals)
         if self.completed and self.monitor.cancelled and not self.monitor.killed and not clear_composer(self.screen):
             self.completed = False
             self.monitor.kill()
 
-    def _collect_logged_reply(self) -> bool:
+    def _collect_logged_reply(self, signals: SignalReader) -> bool:
         """Take the result from the program's log. Return False if it has to be read from the screen."""
-        if self.signals is None:
-            return False
-        self._read_log(self.signals, force=True)
-        log = self.signals.log
+        self._read_log(signals, force=True)
+        log = signals.log
         if self.completed and log.awaits_tool:
             self.failure = "no_reply", "the agent became idle in the middle of a tool call"
             return True
@@ -492,6 +530,25 @@ class ScreenTurn:
             self.collector.append_result(log.reply)
             return True
         return self.monitor.cancelled or not self.completed
+
+    def _collect_unlogged_reply(self, signals: SignalReader) -> None:
+        """End a turn whose log has no reply. Only text that is known to be new may stand in for one."""
+        screen, rules, log = self.screen.capture(), self.screen.rules, signals.log
+        text = extract_new_text(screen, self._screen_before, self._text, rules.reply, rules.screen.composer)
+        unreadable_log = not (log.started or signals.rules.verify_prompt)
+        if self.request.command:
+            self.source = ResultSource.SCREEN
+            self.collector.append_result(text)
+        elif log.ended and not log.started:
+            self.failure = "prompt_blocked", f"the program refused the prompt: {summarize_screen(text)}"
+        elif (
+            unreadable_log
+            and shows_echo(screen, self._text, rules.reply)
+            and _is_part_of(self._extract_reply(screen), text)
+        ):
+            self._collect_screen_reply()
+        else:
+            self.failure = "no_reply", f"no reply in the agent's log; its screen shows: {summarize_screen(text)}"
 
     def _collect_screen_reply(self) -> None:
         screen = self.screen.capture()
@@ -510,6 +567,10 @@ class ScreenTurn:
             self.collector.append_progress(self._partial_reply.finish(text))
         elif self.signals is not None and not self.request.command:
             self.failure = "no_reply", f"no reply in the agent's log or on its screen: {summarize_screen(screen.text)}"
+
+
+def _is_part_of(part: str, text: str) -> bool:
+    return fold_text(part) in fold_text(text)
 
 
 def summarize_screen(text: str) -> str:

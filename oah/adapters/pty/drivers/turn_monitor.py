@@ -61,6 +61,8 @@ class TurnMonitor:
         self.timed_out: TimeoutReason | None = None
         self.killed = False
         self.empty = True
+        self.may_interrupt: Callable[[], bool] = lambda: True
+        """Returns False while the interrupt key would answer a dialog. A cancel then kills the program."""
 
     @property
     def cancelled(self) -> bool:
@@ -128,7 +130,7 @@ class TurnMonitor:
             elapsed, key=escalation.key, interrupt=escalation.interrupt, terminate=escalation.terminate
         )
         limit = self._control.kill_after()
-        if limit is not None and elapsed >= limit:
+        if (limit is not None and elapsed >= limit) or not self.may_interrupt():
             self._step = step = EscalationStep.KILL
             self._apply_step(step)
         while self._step < step:

@@ -85,7 +85,11 @@ class Checkpoint:
             marks = {name: (max(int(size), 0), digest) for name, (size, digest) in saved["files"].items()}
         except (OSError, LookupError, TypeError, ValueError, AttributeError, OverflowError):
             return Rewind.UNCHANGED
-        files = {file: marks.get(file.name, (0, "")) for file in self._transcripts(self._spec.session_ref)}
+        moved = {Path(name).name: mark for name, mark in marks.items() if str(self._spec.session_ref) in name}
+        files = {
+            file: marks.get(file.name) or moved.get(file.path.name, (0, ""))
+            for file in self._transcripts(self._spec.session_ref)
+        }
         repeated = run_id == self._spec.run_id
         self._kept_run = run_id if repeated else None
         unanswered = repeated and (saved.get("answered") is False or self._is_unanswered(files))

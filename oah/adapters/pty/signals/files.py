@@ -60,13 +60,13 @@ class FileTail:
     """Reads complete lines from an offset onwards. A line that is not a JSON object is split at its first space."""
 
     def __init__(self, file: ConfinedFile, offset: int) -> None:
-        self._file, self._offset = file, offset
+        self.file, self._offset = file, offset
         self._word = self._previous_word = ""
 
     def read(self, limit: int = MAX_READ_BYTES) -> list[dict[str, Any]]:
         """Return the new records. An unreadable file has none."""
         try:
-            with self._file.open() as file:
+            with self.file.open() as file:
                 size = file.seek(0, os.SEEK_END)
                 self._offset = file.seek(min(self._offset, size))
                 data = file.read(min(size - self._offset, limit))

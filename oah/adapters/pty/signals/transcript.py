@@ -9,6 +9,7 @@ from oah.adapters.pty.confined_files import ConfinedFile
 from oah.adapters.pty.signals.files import MAX_READ_BYTES, FileTail, LogFiles
 from oah.core.dialogue.config.signals import Signal, SignalRules
 from oah.core.dialogue.terminal.screen import fold_text
+from oah.core.dialogue.transcripts.resume_rules import is_valid_session_ref
 
 
 class TranscriptSource:
@@ -21,19 +22,51 @@ class TranscriptSource:
         self.ref = ref
         self._files, self._rules = files, rules
         self._prompt, self._cwd = fold_text(prompt), os.path.realpath(cwd)
-        self._initial_sizes = files.find((*rules.files, *rules.extra_files))
+        self._initial_sizes = files.find((*rules.files, *rules.extra_files, *rules.subagent_files))
         self._tails: dict[ConfinedFile, FileTail] = {}
-        self._directories: defaultdict[ConfinedFile, set[str]] = defaultdict(set)
+        self._unclaimed: defaultdict[ConfinedFile, list[Signal]] = defaultdict(list)
+        self._subagents: list[str] = []
         self._transcript: ConfinedFile | None = None
 
     def read(self) -> list[Signal]:
-        """Return the new events. Those of the transcript come last, so that they decide the outcome."""
+        """Return the new events. Those of the extra files come first, so that the transcript decides the outcome."""
+        self._follow_move()
         signals = self._find_prompt() if self._transcript is None else self._read(self._transcript)
         if self._transcript is None:
             return []
+        signals += self._read_subagents(signals)
         extra_files = self._files.find(self._rules.extra_files, self.ref)
         signals = [signal for file in extra_files for signal in self._read(file)] + signals
         return [self._with_turn_cost(signal, self._transcript) for signal in signals]
+
+    def _follow_move(self) -> None:
+        """Continue at the same offsets if the conversation has moved, as when the program enters a worktree."""
+        if self.ref is None or (self._transcript is not None and os.path.lexists(self._transcript.path)):
+            return
+        known = {file.path.name: file for file in (*self._initial_sizes, *self._tails) if self.ref in file.name}
+        for file in self._files.find((*self._rules.files, *self._rules.extra_files), self.ref):
+            old = known.get(file.path.name, file)
+            if old != file and not os.path.lexists(old.path):
+                self._initial_sizes[file] = self._initial_sizes.pop(old, 0)
+                self._tails[file] = self._tails.pop(old, FileTail(file, self._initial_sizes[file]))
+                self._tails[file].file = file
+                self._transcript = file if old == self._transcript else self._transcript
+
+    def _read_subagents(self, signals: list[Signal]) -> list[Signal]:
+        """Return the usage, tool results and state of subagents. Their messages are not part of the reply."""
+        self._add_subagents(signals)
+        found = []
+        for ref in self._subagents:  # The list grows if a subagent has started others.
+            own = [each for file in self._files.find(self._rules.subagent_files, ref) for each in self._read(file)]
+            self._add_subagents(own)
+            state = {"begin": Signal("task_start", {"id": ref}), "end": Signal("task_end", {"text": ref})}
+            found += [state.get(each.event, each) for each in own if each.event in ("usage", "tool_end", *state)]
+        return found
+
+    def _add_subagents(self, signals: list[Signal]) -> None:
+        for ref in (each.text("id") for each in signals if each.event == "subagent"):
+            if ref != self.ref and ref not in self._subagents and is_valid_session_ref(ref):
+                self._subagents.append(ref)
 
     def _with_turn_cost(self, signal: Signal, transcript: ConfinedFile) -> Signal:
         """Turn a conversation's total cost into this turn's, by subtracting the total saved before the turn."""
@@ -62,12 +95,22 @@ class TranscriptSource:
             is_own = not self._files.shared or (ref is not None and ref == self.ref)
             if not is_own and (self.ref is not None or file in self._initial_sizes):
                 continue
-            signals = self._read(file)
-            self._directories[file] |= {os.path.normpath(each.text()) for each in signals if each.event == "directory"}
+            signals = self._unclaimed[file]
+            signals += self._read(file)
+            directories = {os.path.normpath(each.text()) for each in signals if each.event == "directory"}
             prompts = [index for index, each in enumerate(signals) if each.event == "prompt" and each.text()]
             exact = [index for index in prompts if fold_text(signals[index].text()) == self._prompt]
             # Programs may rewrite a prompt, so only a transcript of unknown origin has to match it.
-            if prompts and (is_own or (exact and self._directories[file] <= {self._cwd})):
+            if prompts and (is_own or (exact and directories <= {self._cwd})):
                 self._transcript, self.ref = file, ref or self.ref
                 return signals[exact[-1] if exact else prompts[0] :]
+            if is_own and ref == (self.ref or ref) and _ended_without_prompt(signals):
+                self._transcript, self.ref = file, ref or self.ref
+                return signals
         return []
+
+
+def _ended_without_prompt(signals: list[Signal]) -> bool:
+    """Return whether the events are those of a command or a refused prompt."""
+    events = [each.event for each in signals]
+    return "blocked" in events or ("begin" in events and "end" in events[events.index("begin") :])

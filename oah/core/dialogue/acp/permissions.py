@@ -11,10 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from oah.core.dialogue.acp.fields import Json, get_list, get_text
-from oah.core.model.question import Choice, DialogKind, Question
+from oah.core.model.question import MAX_QUESTION_CHARACTERS, Choice, DialogKind, Question
 from oah.errors import InvalidRequest
 
-MAX_QUESTION_CHARACTERS = 8_000
 _LABELS = {"allow_once": "Yes", "allow_always": "Always", "reject_once": "No", "reject_always": "Never"}
 
 
@@ -66,6 +65,8 @@ def _describe(call: Json) -> str:
     lines = [f"Allow this tool call ({kind})?"]
     if kind == "execute" and command:
         lines.append(command)
+    elif kind == "switch_mode" and (plan := get_text(call, "rawInput", "plan")):
+        lines.append(plan)
     else:
         paths = [get_text(each, "path") for key in ("locations", "content") for each in get_list(call, key)]
         lines += [get_text(call, "title"), *paths]

@@ -9,6 +9,7 @@ from oah.core.dialogue.acp.rules import AcpRules
 from oah.core.dialogue.acp.steps import StepLog
 from oah.core.dialogue.terminal.text import format_gap
 from oah.core.dialogue.transcripts.json_paths import parse_selector
+from oah.core.dialogue.turn_log import TurnLog
 from oah.core.model.provider_error import classify_provider_error
 
 MAX_REPLY_CHARACTERS = 32 * 1024 * 1024
@@ -58,6 +59,7 @@ class TurnState:
         self._omitted_bytes = 0
         self._message_key: tuple[str, int] | None = None
         self._failed = False
+        self._notice = ""
 
     @property
     def reply(self) -> str:
@@ -80,6 +82,10 @@ class TurnState:
                 text = get_text(update, "content", "text") or get_text(update, "content", "uri")
                 if text and not text.startswith(tuple(self._rules.notice_prefixes)):
                     return self._add_text(text, get_text(update, "messageId"))
+            case "notice":
+                self._notice = f": {get_text(update, 'title')} {get_text(update, 'description')}"[
+                    :_MAX_ERROR_CHARACTERS
+                ]
             case _:
                 pass
         return ""
@@ -96,8 +102,30 @@ class TurnState:
             self._omitted_bytes += len(text.encode(errors="replace"))
         return separator + text
 
-    def end(self, response: Json | RpcError) -> TurnEnding:
-        """Interpret the response to the prompt."""
+    def agrees_with(self, log: TurnLog) -> bool:
+        """Return whether the program's log has caught up with the protocol's last message."""
+        reply, logged = self.reply.strip(), log.last_message.strip()
+        return log.ended and (
+            log.error is not None or logged.endswith(reply) or bool(logged and reply.endswith(logged))
+        )
+
+    def end(self, response: Json | RpcError, log: TurnLog | None = None) -> TurnEnding:
+        """Interpret the response to the prompt.
+
+        The program's log adds what the protocol lacks: the provider's own error text, the start of a continued
+        message, and which text was accepted after a broken stream.
+        """
+        ending = self._interpret(response)
+        if log is None or not self.agrees_with(log) or ending.error_code == "agent_stopped":
+            return ending
+        if log.error is not None:
+            return TurnEnding(log.last_message, *log.error)
+        if not (log.started or self._command):
+            return TurnEnding("", "prompt_blocked", "the program refused the prompt" + self._notice)
+        differs = ending.error_code is None and log.last_message.strip() != ending.reply.strip()
+        return TurnEnding(log.last_message) if differs else ending
+
+    def _interpret(self, response: Json | RpcError) -> TurnEnding:
         if isinstance(response, RpcError):
             return self._end_with_error(response)
         if self._failed:
@@ -109,7 +137,7 @@ class TurnState:
         if reason != "end_turn" and not (reason == "cancelled" and self.steps.denied):
             return TurnEnding(self.reply, "agent_stopped", f"the agent stopped early: {reason or 'no reason given'}")
         if not (self.answered or self._command):
-            return TurnEnding("", "no_reply", "the agent ended its turn without a reply or a tool call")
+            return TurnEnding("", "no_reply", "the agent ended its turn without a reply or a tool call" + self._notice)
         return TurnEnding(self.reply)
 
     def _end_with_error(self, error: RpcError) -> TurnEnding:
@@ -118,9 +146,10 @@ class TurnState:
         if error.needs_authentication:  # the provider's own text, if any, arrives as a message
             return _provider_failure(f"{error}: {self.reply}" if self._chunks else str(error), status=401)
         reply = "" if self.reply.strip() in str(error) else self.reply
-        return _provider_failure(str(error), status=error.code if error.code > 0 else None, reply=reply)
+        kind = get_text(error.data, "errorKind") or get_text(error.data, "codexErrorInfo")
+        return _provider_failure(str(error), status=error.code if error.code > 0 else None, reply=reply, kind=kind)
 
 
-def _provider_failure(message: str, *, status: int | None = None, reply: str = "") -> TurnEnding:
-    code = classify_provider_error(message, status=status)
+def _provider_failure(message: str, *, status: int | None = None, reply: str = "", kind: str = "") -> TurnEnding:
+    code = classify_provider_error(message, status=status, kind=kind)
     return TurnEnding(reply, code.value, message.strip()[:_MAX_ERROR_CHARACTERS])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from oah.core.dialogue.acp.fields import Json, get_object, get_text, get_value
+from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text, get_value
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
 
@@ -15,6 +15,8 @@ class UsageMeter:
         self._cumulative_tokens = cumulative_tokens
         self._previous_totals = UNKNOWN_USAGE
         self._streamed = UNKNOWN_USAGE
+        self._compacted = False
+        self._all_models = self._charged = UNKNOWN_USAGE
         self._cost: float | None = None
         self._charged_cost: float | None = 0.0
 
@@ -30,15 +32,32 @@ class UsageMeter:
         amount = get_value(update, "cost", "amount")
         if isinstance(amount, int | float) and get_text(update, "cost", "currency") == "USD":
             self._cost = amount
+        self._compacted |= get_text(update, "_meta", "claudeCode", "toolName") == "compact"
         self._streamed += parse_tokens(get_object(update, "_meta", "usage"))
 
-    def take(self, response: Json) -> Usage:
-        """Return the usage since the previous call. A cost of zero means that the model has no known price."""
+    def take(self, response: Json, logged: Usage = UNKNOWN_USAGE) -> Usage:
+        """Return the usage since the previous call. A cost of zero means that the model has no known price.
+
+        Each source omits some calls, such as those of subagents, so the one with the most tokens counts.
+        """
         tokens = parse_tokens(get_object(response, "usage"))
         if tokens and self._cumulative_tokens:
             tokens, self._previous_totals = _subtract(tokens, self._previous_totals), tokens
         streamed, self._streamed = self._streamed, UNKNOWN_USAGE
-        return replace(tokens or streamed, cost_usd=self._take_cost() or None).sanitized()
+        sources = (tokens or streamed, logged, self._take_compaction(response))
+        tokens = max(sources, key=lambda usage: usage.total_tokens or 0)
+        self._charged += tokens
+        return replace(tokens, cost_usd=self._take_cost() or None).sanitized()
+
+    def _take_compaction(self, response: Json) -> Usage:
+        """After a compaction, return all uncharged tokens. Claude Code counts it only in its totals per model."""
+        for row in get_list(response, "_meta", "quota", "model_usage"):
+            counts = get_object(row, "token_count")
+            self._all_models += parse_tokens({**counts, "cachedReadTokens": counts.get("cachedInputTokens")})
+        compacted, self._compacted = self._compacted, False
+        if compacted and (self._all_models.total_tokens or 0) > (self._charged.total_tokens or 0):
+            return _subtract(self._all_models, self._charged)
+        return UNKNOWN_USAGE
 
     def _take_cost(self) -> float | None:
         if self._cost is None:

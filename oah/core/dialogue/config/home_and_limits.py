@@ -1,14 +1,4 @@
-"""Parse the home directory, worktree and resource limit tables of a profile.
-
-`[home]`: `mode` is `local`, `archived` or `shared` (see `HomeMode`) and defaults to the deployment's setting. `exclude`
-lists globs to leave out of archives.
-
-`[worktree]`: sessions without a working directory get a git worktree of `repo`, starting at `ref`.
-
-`[limits]`: setrlimit values for each process. The keys are `open_files`, `processes` (per user), `memory_bytes`
-(address space), `file_bytes` (per file), `cpu_seconds` and `core_bytes`. Core dumps are disabled by default; other
-limits are inherited from the worker.
-"""
+"""Parse the home directory, worktree and resource limit tables of a profile."""
 
 from __future__ import annotations
 
@@ -24,17 +14,21 @@ _Limit = Annotated[int, Field(ge=0, lt=2**62, description="a whole number, 0 or 
 
 
 class HomeTable(Schema):
-    """The `[home]` table."""
+    """The session's [home](../explanation/homes.md)."""
 
     mode: HomeMode = Field(default=HomeMode.LOCAL, strict=False, description=f"one of {', '.join(HomeMode)}")
+    """If unset, the deployment's setting applies."""
     exclude: list[str] = Field(default=[], description="a list of strings")
+    """Globs to leave out of archives."""
 
 
 class WorktreeTable(Schema):
-    """The `[worktree]` table."""
+    """A git worktree for sessions without a directory."""
 
     repo: str = Field(pattern=r"^/[^\x00]*$", description="an absolute path")
+    """The repository."""
     ref: str = Field(default="HEAD", description="a string")
+    """Where to start."""
 
     @field_validator("ref")
     @classmethod
@@ -45,14 +39,20 @@ class WorktreeTable(Schema):
 
 
 class LimitsTable(Schema):
-    """The `[limits]` table. Only the keys that a profile sets are applied; see `parse_resource_limits`."""
+    """Limits for each process. Unset ones are the worker's."""
 
     open_files: _Limit = 0
+    """Descriptors."""
     processes: _Limit = 0
+    """Per user."""
     memory_bytes: _Limit = 0
+    """Address space."""
     file_bytes: _Limit = 0
+    """Per file."""
     cpu_seconds: _Limit = 0
+    """CPU time."""
     core_bytes: _Limit = 0
+    """Core dumps are off by default."""
 
 
 def parse_home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:

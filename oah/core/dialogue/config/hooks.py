@@ -16,24 +16,29 @@ MAX_HOOK_TIMEOUT_SECONDS = 3600.0
 
 
 class HookTable(Schema):
-    """One `[[hooks]]` entry."""
+    """One [hook](../how-to/hooks.md), with `command` or `url`."""
 
     name: str = Field(
         pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$", description="1 to 64 letters, digits, '.', '_' or '-'"
     )
+    """Name in events."""
     when: Sequence[Annotated[HookTrigger, Field(strict=False)]] = Field(
         min_length=1, description=f"one or more of {', '.join(HookTrigger)}"
     )
+    """Triggers."""
     command: Sequence[Annotated[str, Field(min_length=1)]] | None = Field(
         default=None, min_length=1, description="a list of words: the program and its arguments"
     )
+    """Program and arguments."""
     url: str | None = Field(default=None, pattern=r"(?i)^https?://", description="an http:// or https:// URL")
+    """Address to post to."""
     timeout_seconds: float = Field(
         default=10,
         gt=0,
         le=MAX_HOOK_TIMEOUT_SECONDS,
         description=f"more than 0 and at most {MAX_HOOK_TIMEOUT_SECONDS:g}",
     )
+    """Time limit."""
 
     @field_validator("when", mode="before")
     @classmethod

@@ -112,40 +112,63 @@ _RAW_TABLES = (
 
 
 class RecoveryTable(Schema):
-    """The `[recovery]` table."""
+    """Defaults for [recovery](../how-to/recover-runs.md)."""
 
     strategy: Annotated[RecoveryStrategy, Field(strict=False)] | None = Field(
         default=None, description=f"one of {', '.join(RecoveryStrategy)}"
     )
+    """Action when the worker is lost."""
     max_attempts: int | None = Field(default=None, ge=0, description="a whole number; 0 disables recovery")
+    """Most recoveries."""
 
 
 class ProfileTable(Schema):
-    """The top level of a profile file. Each driver validates the contents of its own tables."""
+    """The top level of a profile."""
 
     name: str = Field(
         pattern=r"^[a-z0-9][a-z0-9._-]{0,63}$", description="1 to 64 lower case letters, digits, '.', '_' or '-'"
     )
+    """Defaults to the file's name."""
     kind: Kind = Field(strict=False, description=f"one of {', '.join(Kind)}")
+    """The driver. `command` starts a process per run, and `marker` keeps an interpreter."""
     argv: list[str] = Field(default=[], description="a list of strings")
+    """The command, with `{python}`, `{package}`, `{scratch}`, `{home}`, `{cwd_quoted}` and a `command`'s `{input}`."""
     env: dict[str, str] = Field(default={}, description="a table of strings")
+    """Variables, with the same placeholders."""
     provider_env: list[str] = Field(default=[])
+    """Variables that the private server of `oah exec` takes from its caller."""
     boot: _String = ""
+    """Text written to `{scratch}/boot` before startup."""
     inject: _String = ""
+    """Required for `marker`: the line that starts turn `{turn}`, with `{run}` and `{attempt}`."""
     interrupt_key: _String = "\x03"
+    """Interrupts a turn, which must then not report status 0."""
     quit: _String = ""
+    """Input that ends the program."""
     failed_code: _String = "exit_nonzero"
+    """Error code for a nonzero status."""
     rows: Annotated[float, _POSITIVE] = 40
+    """Terminal height."""
     cols: Annotated[float, _POSITIVE] = 100
+    """Terminal width."""
     ready_seconds: Annotated[float, _POSITIVE] = 30
+    """Startup timeout."""
     interrupt_again_seconds: Annotated[float | None, _POSITIVE] = None
+    """Delay before a second interrupt key."""
     idle_timeout_seconds: Annotated[float | None, _POSITIVE] = None
+    """Default [idle timeout](../explanation/timeouts.md)."""
     wait_timeout_seconds: Annotated[float | None, _POSITIVE] = None
+    """Longest wait for an answer."""
     input_eof_seconds: Annotated[float | None, _POSITIVE] = None
+    """When a script that waits for input gets end-of-file."""
     cpu_is_progress: _Flag = False
+    """CPU use resets the idle timeout."""
     steer: _Flag = False
+    """Text may be sent during a turn. The program must drop unread input afterwards."""
     messages: bool | None = Field(default=None, description="true or false")
+    """It receives messages. Off for `marker` and `command`, which would execute them."""
     slot_weight: int = Field(default=1, gt=0, description="a whole number greater than 0")
+    """Worker slots per agent."""
     recovery: RecoveryTable = Field(default_factory=RecoveryTable)
     retry: RetryTable = Field(default_factory=RetryTable)
     home: HomeTable | None = None

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Any, Self
 
 from pydantic import AfterValidator, model_validator
 
 from oah.core.dialogue.config.fields import Strings, parse_table
 from oah.core.dialogue.screens.classify import Pattern
+from oah.core.dialogue.terminal.screen import fold_text
 from oah.core.parsing.validation import Schema
 from oah.errors import InvalidRequest
 
@@ -63,7 +64,7 @@ class SignalsTable(Schema):
     """Further logs of the turn. `{stdout}` is a headless program's output."""
     subagent_files: Sequence[_Glob] = ()
     """Logs of the subagent `{ref}`, which works from `begin` to `end`."""
-    database: _Glob | Literal[""] = ""
+    database: str = ""
     """A SQLite file, instead of `files`."""
     query: str = ""
     """Selects one JSON record per row, with `:since` (Unix time) and `:prompt`."""
@@ -80,6 +81,8 @@ class SignalsTable(Schema):
     def _require_one_source(self) -> Self:
         if bool(self.files) == bool(self.database) or bool(self.database) != bool(self.query):
             raise ValueError("set either files, or database and query")
+        if self.database:
+            _check_glob(self.database)
         return self
 
 
@@ -137,6 +140,12 @@ class SignalRules:
     subagent_files: tuple[str, ...] = ()
     verify_prompt: bool = False
     prompt_noise: tuple[Pattern, ...] = ()
+
+    def is_same_prompt(self, typed: str, logged: str) -> bool:
+        """Return whether both have the same letters and digits, apart from the markup that the program adds."""
+        for pattern in self.prompt_noise:
+            typed, logged = pattern.sub("", typed), pattern.sub("", logged)
+        return fold_text(typed) == fold_text(logged)
 
     def extract(self, record: Mapping[str, Any]) -> list[Signal]:
         """Return the events in a record."""

@@ -44,15 +44,16 @@ def build_answer_keys(
     is sanitized, joined into one line and submitted, unless it consists of key names such as `<enter>`.
     """
     choice = question.match_choice(answer)
-    if choice is not None and menu is not None:
-        return AnswerKeys(key=b"\r", moves=menu.keys_for(choice))
+    line = " ".join(sanitize_input(answer).split())
+    if menu is not None and (choice is not None or (menu.takes_text and line)):
+        chosen, own = question.split_answer(line)
+        return AnswerKeys(key=b"\r", moves=menu.keys_for(chosen, own.encode("utf-8", "replace")))
     if choice is not None:
         overrides = keys.get(question.name, {})
         by_label = (
             text for name, text in overrides.items() if name.endswith("*") and choice.words.startswith(name[:-1])
         )
         return AnswerKeys(key=overrides.get(choice.key, next(by_label, choice.key)).encode())
-    line = " ".join(sanitize_input(answer).split())
     names = line.lower().replace("><", "> <").split()
     if question.free and 0 < len(names) <= _MAX_NAMED_KEYS and all(name in _NAMED_KEYS for name in names):
         return AnswerKeys(moves=tuple(_NAMED_KEYS[name] for name in names))

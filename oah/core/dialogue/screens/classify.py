@@ -36,6 +36,8 @@ class Pattern(Protocol):
 
     def search(self, text: str, /) -> PatternMatch | None: ...
 
+    def sub(self, replacement: str, text: str, /) -> str: ...
+
 
 class ScreenState(StrEnum):
     """The program's state as shown on its screen."""
@@ -151,6 +153,7 @@ class Dialog:
     whole: bool = True
     rows: tuple[str, ...] = ()
     menu: Menu | None = None
+    tool: str = ""
 
     @property
     def fingerprint(self) -> dialog_identity.DialogFingerprint:
@@ -161,7 +164,13 @@ class Dialog:
     def question(self) -> Question:
         """The dialog as a question for the user."""
         return Question(
-            name=self.name, kind=self.kind, text=self.text, choices=self.choices, free=self.free, whole=self.whole
+            name=self.name,
+            kind=self.kind,
+            text=self.text,
+            choices=self.choices,
+            free=self.free or bool(self.menu and self.menu.takes_text),
+            whole=self.whole,
+            multiple=bool(self.menu and self.menu.checked is not None),
         )
 
 
@@ -337,9 +346,10 @@ def _match_dialog(rule: DialogRule, screen: Screen, search_rows: int) -> Dialog 
         for line, is_title in zip(static_lines, title_flags, strict=True)
     )
     choices = _parse_choices(rule, lines)
-    menu = None if choices or rule.free else find_menu(screen.lines[region.first : region.end])
+    menu = None if choices or rule.free else find_menu(screen.lines[region.first : region.end], other=rule.other)
     choices = menu.choices if menu else choices
-    return Dialog(rule.name, rule.kind, text, choices, rule.free or not choices, region.whole, rows, menu)
+    whole = region.whole and not any(pattern.search(line) for line in lines for pattern in rule.shortened)
+    return Dialog(rule.name, rule.kind, text, choices, rule.free or not choices, whole, rows, menu, rule.tool)
 
 
 def _match_unknown_dialog(screen: Screen) -> Dialog | None:

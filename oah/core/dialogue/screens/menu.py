@@ -10,20 +10,38 @@ from oah.core.model.question import Choice
 
 _SELECTED = re.compile(r"[ │]*[❯›●>] (?=\S)")
 _NUMBERED = re.compile(r"(\d+)\. +(.*)")
+_CHECKBOX = re.compile(r"\[(.)\] +(.*)")
 _KEY_HINT = re.compile(r"(?i)\b(?:enter (?:to )?(?:confirm|continue|select)|esc to (?:cancel|decline)$)")
 
 
 @dataclass(frozen=True, slots=True)
 class Menu:
-    """A menu's entries, numbered from 1, and the index of the highlighted one."""
+    """A menu's entries, numbered from 1, and the index of the highlighted one.
+
+    Attributes:
+        takes_text: One more entry, below `choices`, takes free text.
+        checked: The keys of the ticked entries, if the menu has checkboxes. A button below all entries submits it.
+    """
 
     choices: tuple[Choice, ...]
     selected: int
+    takes_text: bool = False
+    checked: frozenset[str] | None = None
 
-    def keys_for(self, choice: Choice) -> tuple[bytes, ...]:
-        """Return the arrow keys that move the highlight to a choice."""
-        distance = [each.key for each in self.choices].index(choice.key) - self.selected
-        return (b"\x1b[B" if distance > 0 else b"\x1b[A",) * abs(distance)
+    def keys_for(self, chosen: Sequence[Choice], text: bytes = b"") -> tuple[bytes, ...]:
+        """Return the keys that select the choices and enter the text, up to the final Enter."""
+        wanted, count = {each.key for each in chosen}, len(self.choices)
+        toggled, action = (wanted, b"") if self.checked is None else (wanted ^ self.checked, b" ")
+        stops = [(row, action) for row, each in enumerate(self.choices) if each.key in toggled]
+        if text:
+            stops.append((count, text))
+        if self.checked is not None:
+            stops.append((count + 1, b""))
+        keys, position = [], self.selected
+        for row, key in stops:
+            keys += [b"\x1b[B" if row > position else b"\x1b[A"] * abs(row - position) + [key]
+            position = row
+        return tuple(filter(None, keys))
 
 
 def has_key_hint(line: str) -> bool:
@@ -31,8 +49,8 @@ def has_key_hint(line: str) -> bool:
     return _KEY_HINT.search(line) is not None
 
 
-def find_menu(lines: Sequence[str]) -> Menu | None:
-    """Find the lowest highlighted row and the adjacent rows that are aligned with it."""
+def find_menu(lines: Sequence[str], *, other: str = "") -> Menu | None:
+    """Find the lowest highlighted row and the adjacent rows that are aligned with it. `other` labels a text entry."""
     marked = [(row, match.end()) for row, line in enumerate(lines) if (match := _SELECTED.match(line))]
     if not marked:
         return None
@@ -52,5 +70,15 @@ def find_menu(lines: Sequence[str]) -> Menu | None:
         entries = {row: found[2] for row, label in entries.items() if (found := _NUMBERED.match(label))}
     if len(entries) < 2 or selected not in entries:
         return None
-    choices = tuple(Choice(str(number), label) for number, label in enumerate(entries.values(), 1))
-    return Menu(choices, list(entries).index(selected))
+    return _build_menu(list(entries.values()), list(entries).index(selected), other)
+
+
+def _build_menu(labels: list[str], selected: int, other: str) -> Menu:
+    takes_text, checked = bool(other) and other in labels[-1], None
+    if takes_text:
+        labels = labels[:-1]
+        if boxes := [box for label in labels if (box := _CHECKBOX.match(label))]:
+            labels = [box[2] for box in boxes]
+            checked = frozenset(str(number) for number, box in enumerate(boxes, 1) if box[1] != " ")
+    choices = tuple(Choice(str(number), label) for number, label in enumerate(labels, 1))
+    return Menu(choices, selected, takes_text, checked)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import takewhile
 
 from oah.core.dialogue.screens.classify import ComposerRule, Pattern, find_composer
 from oah.core.dialogue.terminal.screen import Screen, fold_text
@@ -54,6 +55,24 @@ def extract_reply(screen: Screen, text: str, rules: ReplyRules, composer: Compos
             reply_lines = _collect_reply_lines(rest, replace(rules, begin=None))
             return textwrap.dedent("\n".join(reply_lines)).strip("\n")
     return _dedent_reply(reply_lines, rules).strip("\n")
+
+
+def extract_new_text(screen: Screen, before: Screen, text: str, rules: ReplyRules, composer: ComposerRule) -> str:
+    """Return the lines after the echo of `text`. Without an echo, return those that were not shown `before`."""
+    found = find_composer(screen, composer)
+    lines = _trim_lines([*screen.above, *screen.lines[: found.first if found else None]], rules)
+    if echo_end := _find_echo_end(lines, text, rules, first=False):
+        lines = lines[echo_end:]
+    else:
+        earlier = {fold_text(line) for line in _trim_lines([*before.above, *before.lines], rules)}
+        lines = list(takewhile(lambda line: (fold_text(line) or "-") not in earlier, reversed(lines)))[::-1]
+    kept = [line for line in _collect_reply_lines(lines, replace(rules, begin=None)) if fold_text(line)]
+    return textwrap.dedent("\n".join(kept))
+
+
+def shows_echo(screen: Screen, text: str, rules: ReplyRules) -> bool:
+    """Return whether the screen or its scrollback repeats the prompt."""
+    return bool(_find_echo_end(_trim_lines([*screen.above, *screen.lines], rules), text, rules, first=False))
 
 
 TRUNCATION_NOTICE = "[... the beginning has scrolled off the program's screen; the recording has it ...]"

@@ -96,7 +96,7 @@ def test_rules_match_the_command_and_choose_a_one_time_option(command: str, chos
 
 
 def test_truncated_question_is_not_offered_to_patterns() -> None:
-    assert not PermissionPrompt({"title": "x" * 10_000}, OPTIONS).question.whole
+    assert not PermissionPrompt({"title": "x" * 300_000}, OPTIONS).question.whole
 
 
 @pytest.mark.parametrize(("sent", "generated"), [(100, 20), (30, 20), (100, 15), (30, 15)])

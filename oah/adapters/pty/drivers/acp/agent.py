@@ -2,33 +2,39 @@
 
 from __future__ import annotations
 
+import json
 import re
 import time
 from dataclasses import replace
 from datetime import timedelta
 
-from oah.adapters.pty.drivers.acp.client import AcpClient, Call, PermissionRequest
+from oah.adapters.pty.drivers.acp.client import AcpClient, Call, UserRequest
 from oah.adapters.pty.drivers.acp.handshake import Handshake
 from oah.adapters.pty.drivers.acp.pipes import redirect_command
 from oah.adapters.pty.drivers.acp.turn import DRAIN_SECONDS, MAX_DRAIN_POLLS, AcpTurn
 from oah.adapters.pty.drivers.agent_files import session_arguments, write_start_files
-from oah.adapters.pty.drivers.base import DriverContext, PtyAgent
+from oah.adapters.pty.drivers.attachments import load_attachments
+from oah.adapters.pty.drivers.base import DriverContext
+from oah.adapters.pty.drivers.coding_agent import CodingAgent
 from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
 from oah.adapters.pty.signals.checkpoint import Checkpoint, Rewind
 from oah.adapters.pty.terminal.io import BUFFER_BYTES
 from oah.adapters.pty.terminal.matching import SLICE_SECONDS
+from oah.core.dialogue.acp.content import build_file_block
 from oah.core.dialogue.acp.fields import Json, get_object
 from oah.core.dialogue.acp.rules import parse_acp_rules
 from oah.core.dialogue.acp.turn import RpcError, TurnEnding, TurnState
 from oah.core.dialogue.acp.usage import UsageMeter
 from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.config.program import parse_start_files
+from oah.core.dialogue.launch import merge_config
 from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.terminal.text import strip_escapes
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.result_source import ResultSource
 from oah.core.model.step import StepOutcome
+from oah.core.model.usage import UNKNOWN_USAGE
 from oah.errors import AgentError, LeaseError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
 from oah.ports.store.commands import InputDelivery
@@ -36,11 +42,12 @@ from oah.ports.terminal import ExitCause
 
 _SLASH_COMMAND = re.compile(r"\s*(/[\w:-]+)(?:\s|\Z)")
 _COMMAND_NOT_FOUND = 127
+_EXIT_GRACE = timedelta(seconds=2)
 _STDERR_BYTES = 2_000
 _STEP_OUTCOMES = {TurnStatus.COMPLETED: StepOutcome.COMPLETED, TurnStatus.FAILED: StepOutcome.FAILED}
 
 
-class AcpAgent(PtyAgent):
+class AcpAgent(CodingAgent):
     """Agent for profiles of kind `acp`. Its terminal shows the program's standard error and a log of each turn."""
 
     def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
@@ -50,6 +57,7 @@ class AcpAgent(PtyAgent):
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
         self._checkpoint = Checkpoint(spec, self._rules.resume, None)
         self._prompted = False
+        self._prompt_capabilities: Json = {}
         self._opened_client: AcpClient | None = None
         self._turn: AcpTurn | None = None
 
@@ -77,7 +85,11 @@ class AcpAgent(PtyAgent):
             raise
 
     def _launch(self) -> None:
-        spec = self.spec
+        spec, arguments = self.spec, session_arguments(self.spec)
+        if arguments and self._rules.ignores_arguments:
+            reason = f"{self.profile.name} cannot apply OAH_AGENT_ARGS; use options such as --model and --permissions"
+            raise AgentError(reason, code="option_unsupported")
+        self.write_launch_files()
         if spec.fresh_because is None and self._checkpoint.restore() is Rewind.START_OVER:
             spec = replace(spec, fresh_because="rolled_back")
         write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
@@ -85,13 +97,27 @@ class AcpAgent(PtyAgent):
             self._opened_client = AcpClient(self.scratch, uid=self.spec.uid)
         except OSError as error:
             raise AgentError(f"cannot create the ACP pipes: {error}", code="spawn_failed") from error
-        self.spawn(redirect_command((*self.profile.argv, *session_arguments(spec)), self.scratch))
+        self.spawn(
+            redirect_command((*self.profile.argv, *self.launch.argv, *arguments), self.scratch), self._build_env()
+        )
         deadline = time.monotonic() + self.profile.ready.total_seconds()
         handshake = Handshake(self._client, self._rules, lambda call: self._await_startup(call, deadline))
-        self.conversation.opening = handshake.run(spec)
+        self.conversation.opening = handshake.run(spec, self.launch)
+        self._prompt_capabilities = get_object(handshake.capabilities, "promptCapabilities")
         self._skip_backlog()
         if self.conversation.is_resuming:
             self._meter.skip_history()
+
+    def _build_env(self) -> dict[str, str]:
+        """Return the options' variables. Their configuration extends any that the session or profile has."""
+        name = self._rules.config_env
+        if not name:
+            return self.launch.env
+        try:
+            own = dict(json.loads(self.spec.env.get(name) or self.profile.env.get(name) or "{}"))
+        except (ValueError, TypeError):
+            raise AgentError(f"{name} must be a JSON object", code="spawn_failed") from None
+        return {**self.launch.env, name: json.dumps(merge_config(own, self.launch.config), ensure_ascii=False)}
 
     def _await_startup(self, call: Call, deadline: float) -> Json | RpcError:
         while call.response is None:
@@ -123,7 +149,7 @@ class AcpAgent(PtyAgent):
         """Discard messages that belong to no turn, and return whether there were any."""
         messages = self._client.poll(seconds)
         for message in messages:
-            if isinstance(message, PermissionRequest):
+            if isinstance(message, UserRequest):
                 self._client.answer(message, None)
             else:
                 self._meter.observe(message)
@@ -144,11 +170,13 @@ class AcpAgent(PtyAgent):
             return self._skip_turn(TurnStatus.FAILED, *fault)
         try:
             self.write_run_env(request.env)
+            files = load_attachments(self.spec, request)
             self._skip_backlog()
         except AgentError as error:
             return self.fail_turn(error)
         process = self.started_process
-        request = self._checkpoint.mark_repeat(request)
+        request = self.extend_prompt(self._checkpoint.mark_repeat(request))
+        blocks = [build_file_block(file.path.as_uri(), file.data, self._prompt_capabilities) for file in files]
         first = not (self._prompted or self.conversation.is_resuming)
         self._checkpoint.save(request.run_id, self.resume_info.session_ref, first=first)
         self._checkpoint.set_answered(answered=False)
@@ -158,13 +186,15 @@ class AcpAgent(PtyAgent):
         monitor = self.create_monitor(process, request, control)
         self._turn = AcpTurn(
             self._client,
-            self._client.prompt(request.input),
+            self._client.prompt(request.input, blocks),
             TurnState(self._rules, command=request.command),
             meter=self._meter,
             checkpoint=self._checkpoint,
             collector=self.create_collector(request, control, monitor),
             terminal=process.terminal,
             steering=self.steering,
+            signals=self.begin_logged_turn(request.input),
+            hook=self.tool_hook,
         )
         request.delivered(InjectionOutcome.CONFIRMED)
         return self._drive(self._turn, monitor, control)
@@ -195,8 +225,11 @@ class AcpAgent(PtyAgent):
         finally:
             self.steering.end()
         if monitor.cancelled and (turn.state.steps.has_open_tools or control.kill_after() is not None):
+            if control.kill_after() is None:
+                self._request_exit(_EXIT_GRACE)
             monitor.kill()  # Some programs confirm a cancel and leave their commands running.
-        result = self._end_turn(turn, monitor, fault)
+        warnings = self.check_enforcement(used_tools=turn.state.steps.tool_count > 0)
+        result = self.stop_leftovers(replace(self._end_turn(turn, monitor, fault), warnings=warnings), turn.signals)
         if outcome := _STEP_OUTCOMES.get(result.status):
             turn.state.steps.end_model_call(outcome)
         turn.report_steps(control)
@@ -205,7 +238,8 @@ class AcpAgent(PtyAgent):
 
     def _end_turn(self, turn: AcpTurn, monitor: TurnMonitor, fault: tuple[str, str] | None) -> TurnResult:
         response, facts = turn.prompt.response, self.collect_facts(monitor)
-        ending = TurnEnding(turn.state.reply) if response is None else turn.state.end(response)
+        log = turn.signals.log if turn.signals else None
+        ending = TurnEnding(turn.state.reply) if response is None else turn.state.end(response, log)
         if response is None:
             facts = replace(facts, fault=fault or self._describe_exit(facts))
         else:  # the response decides, even if the process has exited since
@@ -220,7 +254,7 @@ class AcpAgent(PtyAgent):
             keep_warm=result.keep_warm and self.is_alive(),
             dropped_bytes=0,  # only standard error goes through the terminal's buffer
             session_ref=self.resume_info.session_ref,
-            usage=self._meter.take(get_object(response)),
+            usage=self._meter.take(get_object(response), log.usage if log else UNKNOWN_USAGE),
             source=ResultSource.ACP,
         )
 
@@ -239,9 +273,12 @@ class AcpAgent(PtyAgent):
     def close(self, grace: timedelta) -> bool:
         """See ports.agent.Agent."""
         if self.warm and grace > timedelta(0):
-            self._client.close()
-            self.started_process.wait(grace)
+            self._request_exit(grace)
         return super().close(grace)
+
+    def _request_exit(self, grace: timedelta) -> None:
+        self._client.close()
+        self.started_process.wait(grace)
 
     def release_resources(self) -> None:
         """Close the connection as well as the terminal."""

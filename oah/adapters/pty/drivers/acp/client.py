@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -35,12 +35,12 @@ class Call:
 
 
 @dataclass(frozen=True, slots=True)
-class PermissionRequest:
-    """A request from the program, to be answered with `AcpClient.answer`."""
+class UserRequest:
+    """A request for a permission or, if `options` is None, a form. Answer it with `AcpClient.answer`."""
 
-    tool_call: Json
-    options: tuple[PermissionOption, ...]
-    decision: asyncio.Future[PermissionOption | None]
+    params: Json
+    options: tuple[PermissionOption, ...] | None
+    response: asyncio.Future[Json]
 
 
 class AcpClient:
@@ -53,7 +53,7 @@ class AcpClient:
         self._loop = asyncio.new_event_loop()
         self._cleanup = ExitStack()
         self._arrived = asyncio.Event()
-        self._received: list[Json | PermissionRequest] = []
+        self._received: list[Json | UserRequest] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._disconnected = False
         try:
@@ -69,12 +69,14 @@ class AcpClient:
 
     # Messages to the program, which are sent by the next `poll`
 
-    def initialize(self) -> Call:
+    def initialize(self, *, subagents: bool) -> Call:
         """Negotiate the protocol. No file or terminal access is offered, so tools run with the agent's privileges."""
         session = schema.ClientSessionCapabilities(notices=schema.NoticeCapabilities())
         request = schema.InitializeRequest(
             protocol_version=PROTOCOL_VERSION,
-            client_capabilities=schema.ClientCapabilities(session=session),
+            client_capabilities=schema.ClientCapabilities.model_validate(
+                {"session": session, "elicitation": {"form": {}}, "subagents": {} if subagents else None}
+            ),
             client_info=schema.Implementation(name="oah", version=oah.__version__),
         )
         return self._call("initialize", request)
@@ -83,40 +85,42 @@ class AcpClient:
         """Select an authentication method."""
         return self._call("authenticate", schema.AuthenticateRequest(method_id=method))
 
-    def new_session(self, cwd: str) -> Call:
+    def new_session(self, settings: Json) -> Call:
         """Start a conversation."""
-        return self._call("session/new", schema.NewSessionRequest(cwd=cwd, mcp_servers=[]))
+        return self._call("session/new", schema.NewSessionRequest.model_validate(settings))
 
-    def load_session(self, session_id: str, cwd: str) -> Call:
-        """Resume a conversation. The program replays it as updates."""
-        return self._call("session/load", schema.LoadSessionRequest(session_id=session_id, cwd=cwd, mcp_servers=[]))
+    def load_session(self, settings: Json, *, replay: bool) -> Call:
+        """Resume the conversation `session_id`. With `replay`, the program repeats it as updates."""
+        request = schema.LoadSessionRequest.model_validate({**settings, "sessionId": self.session_id})
+        return self._call("session/load" if replay else "session/resume", request)
 
     def set_mode(self, mode: str) -> Call:
         """Select the session's mode."""
         return self._call("session/set_mode", schema.SetSessionModeRequest(session_id=self.session_id, mode_id=mode))
 
-    def prompt(self, text: str) -> Call:
+    def prompt(self, text: str, files: Sequence[Json] = ()) -> Call:
         """Start a turn. The response arrives when it ends."""
-        return self._call("session/prompt", self._build_prompt(text))
+        return self._call("session/prompt", self._build_prompt(text, files))
 
     def steer(self, text: str) -> Call:
         """Add text to the running turn through the steering extension, without ever starting another turn."""
         meta = {"steering": {"idleBehavior": "promptRequired"}}
-        return self._call("_session/steering", self._build_prompt(text, meta))
+        return self._call("_session/steering", self._build_prompt(text, (), meta))
 
     def cancel(self) -> None:
         """Ask the program to end the running turn."""
         self._start(lambda: self._connection.send_notification("session/cancel", {"sessionId": self.session_id}))
 
-    def answer(self, request: PermissionRequest, option: PermissionOption | None) -> None:
-        """Select an option, or dismiss the request with None. Does nothing if the program has withdrawn it."""
+    def answer(self, request: UserRequest, response: Json | None) -> None:
+        """Respond to a request, or dismiss it with None. Does nothing if the program has withdrawn it."""
+        dismissal: Json = {"action": "cancel"} if request.options is None else {"outcome": {"outcome": "cancelled"}}
         with self._lock:
-            if not request.decision.done():
-                request.decision.set_result(option)
+            if not request.response.done():
+                request.response.set_result(response or dismissal)
 
-    def _build_prompt(self, text: str, meta: dict[str, Any] | None = None) -> schema.PromptRequest:
-        block = schema.TextContentBlock(type="text", text=text)
-        return schema.PromptRequest(session_id=self.session_id, prompt=[block], field_meta=meta)
+    def _build_prompt(self, text: str, files: Sequence[Json], meta: Json | None = None) -> schema.PromptRequest:
+        blocks = [{"type": "text", "text": text}, *files]
+        return schema.PromptRequest.model_validate({"sessionId": self.session_id, "prompt": blocks, "_meta": meta})
 
     def _call(self, method: str, request: Any) -> Call:
         call, params = Call(), request.model_dump(mode="json", by_alias=True, exclude_none=True)
@@ -145,8 +149,8 @@ class AcpClient:
 
     # Messages from the program
 
-    def poll(self, seconds: float) -> list[Json | PermissionRequest]:
-        """Exchange messages for up to `seconds`, and return new session updates and permission requests in order.
+    def poll(self, seconds: float) -> list[Json | UserRequest]:
+        """Exchange messages for up to `seconds`, and return new session updates and requests in order.
 
         Raises AgentError `agent_protocol_error` if the connection is unusable.
         """
@@ -167,23 +171,26 @@ class AcpClient:
 
     async def _handle(self, method: str, params: Any, is_notification: bool) -> Json | None:  # noqa: FBT001
         if method == "session/request_permission":
-            return await self._ask(params)
+            offered = schema.RequestPermissionRequest.model_validate(params).options
+            return await self._ask(
+                params, tuple(PermissionOption(each.option_id, each.kind, each.name) for each in offered)
+            )
+        if method == "elicitation/create" and get_text(params, "mode") == "form":
+            return await self._ask(params, None)
         if not is_notification:
             raise RequestError.method_not_found(method)
-        if method == "session/update" and self.session_id in ("", get_text(params, "sessionId")):
+        # Of a subagent's session, only the tool calls belong to the turn.
+        is_own = self.session_id in ("", get_text(params, "sessionId"))
+        if method == "session/update" and (is_own or get_text(params, "update", "toolCallId")):
             self._received.append(get_object(params, "update"))
             self._arrived.set()
         return None
 
-    async def _ask(self, params: Any) -> Json:
-        offered = schema.RequestPermissionRequest.model_validate(params).options
-        options = tuple(PermissionOption(each.option_id, each.kind, each.name) for each in offered)
-        request = PermissionRequest(get_object(params, "toolCall"), options, self._loop.create_future())
+    async def _ask(self, params: Json, options: tuple[PermissionOption, ...] | None) -> Json:
+        request = UserRequest(params, options, self._loop.create_future())
         self._received.append(request)
         self._arrived.set()
-        option = await request.decision
-        outcome = {"outcome": "cancelled"} if option is None else {"outcome": "selected", "optionId": option.option_id}
-        return {"outcome": outcome}
+        return await request.response
 
     def close(self) -> None:
         """Close the pipes, which tells the program to exit. Idempotent."""

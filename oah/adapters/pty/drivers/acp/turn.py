@@ -1,17 +1,21 @@
-"""Drive one ACP prompt until it is answered or needs a user's permission."""
+"""Drive one ACP prompt until its work has ended or it needs a user's answer."""
 
 from __future__ import annotations
 
+import time
 from collections import deque
 
-from oah.adapters.pty.drivers.acp.client import AcpClient, Call, PermissionRequest
+from oah.adapters.pty.drivers.acp.client import AcpClient, Call, UserRequest
 from oah.adapters.pty.drivers.output_collector import OutputCollector
 from oah.adapters.pty.drivers.steering_queue import SteeringMessage, SteeringQueue
 from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
 from oah.adapters.pty.signals.checkpoint import Checkpoint
+from oah.adapters.pty.signals.reader import SignalReader
+from oah.adapters.pty.signals.tool_hook import ToolHook
 from oah.adapters.pty.terminal.io import PtyTerminal
 from oah.adapters.pty.terminal.matching import SLICE_SECONDS
-from oah.core.dialogue.acp.fields import Json, get_text
+from oah.core.dialogue.acp.fields import Json, get_object, get_text
+from oah.core.dialogue.acp.forms import FormPrompt
 from oah.core.dialogue.acp.permissions import PermissionPrompt
 from oah.core.dialogue.acp.turn import TurnState
 from oah.core.dialogue.acp.usage import UsageMeter
@@ -22,6 +26,9 @@ from oah.ports.store.commands import InputDelivery
 DRAIN_SECONDS = 0.01
 """Poll interval for messages that are already in the pipe."""
 MAX_DRAIN_POLLS = 100
+_LOG_LAG_SECONDS = 2
+_FOLLOW_UP_SECONDS = 300
+"""Longest silence of a model that a background command or a late answer has woken after the response."""
 _PROGRESS_UPDATES = frozenset({"agent_thought_chunk", "tool_call", "tool_call_update", "plan"})
 
 
@@ -39,28 +46,34 @@ class AcpTurn:
         collector: OutputCollector,
         terminal: PtyTerminal,
         steering: SteeringQueue,
+        signals: SignalReader | None,
+        hook: ToolHook,
     ) -> None:
         self.prompt = prompt
         self.state = state
         self.collector = collector
+        self.signals = signals
+        self._hook = hook
+        self._active_at = time.monotonic()
+        self._responded = self._extended = False
         self._client = client
         self._meter = meter
         self._checkpoint = checkpoint
         self._terminal = terminal
         self._steering = steering
-        self._permissions: deque[tuple[PermissionRequest, PermissionPrompt]] = deque()
+        self._requests: deque[tuple[UserRequest, PermissionPrompt | FormPrompt]] = deque()
         self._steered: dict[SteeringMessage, Call] = {}
         self._cancel_sent = False
 
     def run(self, monitor: TurnMonitor, control: TurnControl) -> Question | None:
         """Return the next question for a user, or None once the turn or the process has ended. Raises AgentError."""
         self.collector.set_progress_callback(control.on_output)
-        while self.prompt.response is None and not monitor.poll_finished():
+        while not self._is_over(monitor) and not monitor.poll_finished():
             if monitor.cancelled:
                 self._cancel()
             else:
                 self._forward_steering()
-            self._receive(SLICE_SECONDS, monitor)
+            self._receive(DRAIN_SECONDS if self._responded and not self._extended else SLICE_SECONDS, monitor)
             question = None if monitor.cancelled else self._next_question(control)
             self.report_steps(control)
             if question is not None:
@@ -69,31 +82,54 @@ class AcpTurn:
         for _ in range(MAX_DRAIN_POLLS):  # the program may have responded just before it exited
             if self.prompt.response is not None or not self._receive(DRAIN_SECONDS, monitor):
                 break
-        self._dismiss_permissions()
+        self._dismiss_requests()
         return None
 
+    def _is_over(self, monitor: TurnMonitor) -> bool:
+        """Return whether the prompt has its response, and the work that continues after it has ended."""
+        signals, responded = self.signals, self.prompt.response is not None
+        if signals is None:
+            return responded
+        if signals.read(force=responded and not self._extended) or responded != self._responded:
+            self._active_at, self._responded = time.monotonic(), responded
+            monitor.record_progress()
+        if not responded or monitor.cancelled:
+            return responded
+        if signals.holds_turn:
+            self._extended = True
+            return False
+        if self._extended and not signals.log.ended:
+            return not signals.log.awaits_tool and time.monotonic() - self._active_at > _FOLLOW_UP_SECONDS
+        return self.state.agrees_with(signals.log) or time.monotonic() - self._active_at > _LOG_LAG_SECONDS
+
     def answer(self, answer: str) -> None:
-        """Answer the oldest permission request. Raises InvalidRequest `answer_unfit`."""
-        request, prompt = self._permissions[0]
-        option = prompt.select(answer)
-        self._permissions.popleft()
-        self._client.answer(request, option)
-        self._terminal.display(f"[answer] {option.name}\n")
-        if option.denies:
-            self.state.steps.deny_tool(get_text(request.tool_call, "toolCallId"))
+        """Answer the oldest request. Raises InvalidRequest `answer_unfit`."""
+        request, prompt = self._requests[0]
+        if isinstance(prompt, FormPrompt):
+            response = prompt.answer(answer)
+        else:
+            option = prompt.select(answer)
+            response, answer = {"outcome": {"outcome": "selected", "optionId": option.option_id}}, option.name
+            if option.denies:
+                self.state.steps.deny_tool(get_text(request.params, "toolCall", "toolCallId"))
+        self._terminal.display(f"[answer] {answer}\n")
+        self._active_at = time.monotonic()
+        if response is not None:
+            self._client.answer(self._requests.popleft()[0], response)
 
     def report_steps(self, control: TurnControl) -> None:
         """Pass new step reports to the worker."""
+        self._hook.report_denials(control)
         for report in self.state.steps.take_reports():
             control.on_step(report)
 
     def _receive(self, seconds: float, monitor: TurnMonitor) -> bool:
         messages = self._client.poll(seconds)
         for message in messages:
-            if isinstance(message, PermissionRequest):
-                prompt = PermissionPrompt(self.state.steps.update_tool(message.tool_call), message.options)
-                self._permissions.append((message, prompt))
-                self._terminal.display(f"\n[permission] {prompt.question.text}\n")
+            if isinstance(message, UserRequest):
+                prompt = self._build_prompt(message)
+                self._requests.append((message, prompt))
+                self._terminal.display(f"\n[{prompt.question.kind}] {prompt.question.text}\n")
             else:
                 self._apply(message, monitor)
         if self.state.answered:
@@ -102,10 +138,16 @@ class AcpTurn:
         self.collector.tick()
         return bool(messages)
 
+    def _build_prompt(self, request: UserRequest) -> PermissionPrompt | FormPrompt:
+        if request.options is None:
+            return FormPrompt(request.params)
+        return PermissionPrompt(self.state.steps.update_tool(get_object(request.params, "toolCall")), request.options)
+
     def _apply(self, update: Json, monitor: TurnMonitor) -> None:
         kind, text = get_text(update, "sessionUpdate"), self.state.apply(update)
         self._meter.observe(update)
         if text or kind in _PROGRESS_UPDATES:
+            self._active_at = time.monotonic()
             monitor.record_progress()
         if text:
             self.collector.append_progress(text)
@@ -115,11 +157,11 @@ class AcpTurn:
 
     def _next_question(self, control: TurnControl) -> Question | None:
         """Apply the answer rules to the oldest request, and return its question if a user must answer it."""
-        if not self._permissions or self.prompt.response is not None:
+        if not self._requests or (self.prompt.response is not None and not self._extended):
             return None
-        request, prompt = self._permissions[0]
-        if request.decision.done() or not request.options:
-            self._client.answer(self._permissions.popleft()[0], None)
+        request, prompt = self._requests[0]
+        if request.response.done() or request.options == ():
+            self._client.answer(self._requests.popleft()[0], None)
             return None
         answer = control.answer(prompt.question)
         if answer is None:
@@ -131,11 +173,11 @@ class AcpTurn:
         if not self._cancel_sent:
             self._cancel_sent = True
             self._client.cancel()
-        self._dismiss_permissions()
+        self._dismiss_requests()
 
-    def _dismiss_permissions(self) -> None:
-        while self._permissions:
-            self._client.answer(self._permissions.popleft()[0], None)
+    def _dismiss_requests(self) -> None:
+        while self._requests:
+            self._client.answer(self._requests.popleft()[0], None)
 
     def _forward_steering(self) -> None:
         while (message := self._steering.pop()) is not None:

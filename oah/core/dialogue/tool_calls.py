@@ -1,0 +1,107 @@
+"""Track the tool calls in a program's log, and report them as steps."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from oah.core.dialogue.config.signals import Signal
+from oah.core.dialogue.terminal.screen import fold_text
+from oah.core.model.step import StepKind, StepOutcome, StepReport
+
+MAX_ERROR_CHARACTERS = 2_000
+
+
+@dataclass(slots=True)
+class ToolCall:
+    """A call without a result.
+
+    Attributes:
+        script: It runs code that calls other tools. Those calls are the steps.
+        nested: A script or subagent made it, so the model may not be waiting for it.
+    """
+
+    id: str
+    name: str
+    input: object
+    script: bool = False
+    nested: bool = False
+
+    @property
+    def text(self) -> str:
+        """The strings in the input, each on its own lines."""
+        return "\n".join(_find_strings(self.input))
+
+
+def _find_strings(value: object) -> Iterator[str]:
+    pending = [value]
+    while pending:
+        match pending.pop():
+            case str() as text:
+                yield text
+            case dict() as table:
+                pending += reversed(table.values())
+            case list() as items:
+                pending += reversed(items)
+            case _:
+                pass
+
+
+class ToolCalls:
+    """The tool calls of one turn. `denied` is the name of the last tool, if its call was denied."""
+
+    def __init__(self) -> None:
+        self.open: dict[str, ToolCall] = {}
+        self.seen: set[str] = set()
+        self.denied: str | None = None
+        self._nested_failed = False
+
+    @property
+    def block_model(self) -> bool:
+        """Whether the model is waiting for a result."""
+        return any(not call.nested for call in self.open.values())
+
+    def is_new(self, signal: Signal) -> bool:
+        """Return whether the event starts a call. A hook may have reported a call of the model as nested."""
+        key = signal.text("id")
+        if key in self.open:
+            return self.open[key].nested and signal.event == "tool_start" and not signal.values.get("nested")
+        return bool(key and signal.text("name")) and key not in self.seen
+
+    def start(self, signal: Signal) -> list[StepReport]:
+        """Open a new call."""
+        values, key = signal.values, signal.text("id")
+        call = ToolCall(
+            key, signal.text("name"), values.get("input"), bool(values.get("script")), bool(values.get("nested"))
+        )
+        reports = (
+            []
+            if call.script or key in self.seen
+            else [StepReport(key, StepKind.TOOL, call.name, data={"input": call.input})]
+        )
+        self.seen.add(key)
+        self.open.setdefault(key, call).nested = call.nested
+        return reports
+
+    def end(self, signal: Signal) -> list[StepReport]:
+        """Close an open call."""
+        call = self.open.pop(signal.text("id"))
+        outcome = StepOutcome.FAILED if signal.values.get("failed") else StepOutcome.COMPLETED
+        outcome = StepOutcome.DENIED if signal.values.get("denied") else outcome
+        self.denied = call.name if outcome is StepOutcome.DENIED else None
+        failed = outcome is not StepOutcome.COMPLETED
+        data = {"error": signal.text()[:MAX_ERROR_CHARACTERS]} if failed else {}
+        ended = [call]
+        if call.script:
+            ended = self._end_failed_script(call) if failed else []
+        self._nested_failed = failed and call.nested
+        return [StepReport(each.id, StepKind.TOOL, each.name, outcome, data) for each in ended]
+
+    def _end_failed_script(self, script: ToolCall) -> list[ToolCall]:
+        """Return the calls that failed with a script. A call that was refused has no result of its own."""
+        source = fold_text(script.text.replace("\\n", "").replace("\\t", ""))
+        nested = [call for call in self.open.values() if call.nested]
+        own = [call for call in nested if fold_text(call.text) in source]
+        if not own and not self._nested_failed:
+            return [self.open.pop(nested[-1].id)] if nested else [script]
+        return [self.open.pop(call.id) for call in own]

@@ -1,0 +1,65 @@
+"""A fleet with the real agent programs and a mock model, shared by the conformance tests."""
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import psutil
+
+from oah.errors import OahError
+from oah.testing.fleet import Fleet
+from tests.support.conformance import ALLOW_TOOLS, AgentSession, record_result, unique
+from tests.support.mock_llm import MockModel
+
+
+def processes_in(directory: Path) -> list[str]:
+    return [each.info["name"] for each in psutil.process_iter(["cwd", "name"]) if each.info["cwd"] == str(directory)]
+
+
+@dataclass
+class Stack:
+    fleet: Fleet
+    model: MockModel
+    root: Path
+    shared: AgentSession | None = None
+    temporary: list[AgentSession] = field(default_factory=list)
+
+    def session(self, agent: str) -> AgentSession:
+        """Return the agent's shared session."""
+        if self.shared is None or self.shared.agent != agent:
+            self.discard_shared()
+            self.shared = AgentSession(self.fleet.client, self.model, agent, self.root / unique())
+        return self.shared
+
+    def new_session(self, agent: str, **options) -> AgentSession:
+        self.temporary.append(AgentSession(self.fleet.client, self.model, agent, self.root / unique(), **options))
+        return self.temporary[-1]
+
+    def tool_session(self, agent: str) -> AgentSession:
+        """Return a session that may run shell commands, after a question if the driver can ask one."""
+        return (
+            self.new_session(agent, OAH_AGENT_ARGS=ALLOW_TOOLS[agent]) if agent in ALLOW_TOOLS else self.session(agent)
+        )
+
+    def discard_shared(self) -> None:
+        self.temporary += filter(None, [self.shared])
+        self.shared = None
+
+    def verify(self, agent, behaviour, check) -> None:
+        """Run one cell of the matrix and record its result."""
+        assert any(each["name"] == agent and each["workers"] for each in self.fleet.client.agents())
+        try:
+            check(self, agent)
+            record_result(agent, behaviour, passed=True)
+        except BaseException:
+            record_result(agent, behaviour, passed=False)
+            self.discard_shared()
+            for session in self.temporary:
+                with suppress(OahError):
+                    print("\n".join(filter(None, session.client.screen(session_id=session.id)["lines"])))
+            raise
+        finally:
+            self.model.let_go()
+            self.model.forget()
+            while self.temporary:
+                self.fleet.client.close_session(self.temporary.pop().id, cancel=True)

@@ -1,0 +1,27 @@
+"""The fleet of the conformance tests."""
+
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from oah.testing.fleet import Fleet
+from tests.support.agent_stack import Stack
+from tests.support.conformance import SECONDS
+from tests.support.mock_llm import mock_model
+from tests.support.real_agents import chosen, chosen_adapters, path
+from tests.support.warm import warm
+
+
+@pytest.fixture(scope="module")
+def stack():
+    with tempfile.TemporaryDirectory(prefix="oah-r-", ignore_cleanup_errors=True) as name, mock_model() as model:
+        env = {"OAH_WORKER__PATH": path(*chosen(), *chosen_adapters())}
+        with Fleet(
+            Path(name, "d"), workers=1, lease_seconds=30, env=env, ready_within=SECONDS, starter=warm()
+        ) as fleet:
+            fleet.client.create_workspace("guarded")
+            fleet.client.update_workspace(
+                "guarded", answers=[{"action": "deny", "name": "no-rm", "matches": r"\brm victim"}]
+            )
+            yield Stack(fleet, model, Path(name))
