@@ -120,6 +120,13 @@ class AgentError(OahError):
     code = "agent_error"
 
 
+class RunFailed(AgentError):
+    """A run that the caller required to complete did not. `code` is the run's error code."""
+
+    run_id: str
+    output: str | None
+
+
 class Unavailable(OahError):
     """A dependency is unavailable. `retry_after` is the suggested delay before retrying."""
 

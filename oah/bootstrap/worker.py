@@ -206,11 +206,11 @@ def find_unusable_profiles(
     chosen = [catalogue[name] for name in profiles if name in catalogue]
     withdrawn = _find_profiles_missing_shared_home(settings, chosen)
     probe = VersionProbe(agent_path(settings))
-    withdrawn |= {profile.name: fault for profile in chosen if (fault := probe.locate(profile).fault)}
-    if withdrawn:
-        _log.info(
-            "profile not served: %s", "; ".join(f"{name} ({reason})" for name, reason in sorted(withdrawn.items()))
-        )
+    for name, reason in sorted(withdrawn.items()):
+        _log.info("profile not served: %s (%s)", name, reason)
+    if missing := {profile.name: fault for profile in chosen if (fault := probe.locate(profile).fault)}:
+        _log.info("%d profiles are not served because their program is missing; see oah worker show", len(missing))
+    withdrawn |= missing
     return withdrawn
 
 

@@ -6,6 +6,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, TypeVar
@@ -16,9 +17,13 @@ from oah.cli.errors import print_warning
 from oah.core.parsing.names import did_you_mean, match_name
 from oah.core.parsing.text import decode_text
 from oah.core.parsing.values import parse_duration, parse_list, parse_timestamp, unquote
+from oah.errors import PayloadTooLarge
 
 _T = TypeVar("_T")
 _F = TypeVar("_F", bound=Callable[..., Any])
+
+MAX_INPUT_BYTES = 16 * 1024 * 1024
+"""Most input that a command reads for one run. The API's own limit is lower."""
 
 _GENERATED_ID = re.compile(r"[a-z]+_[0-9a-z]{26}", re.IGNORECASE)
 _CREDENTIAL_PREFIX = re.compile(r"sk-|gh[pousr]_|github_pat_|glpat-|xox[a-z]-|AKIA|AIza|oahk_")
@@ -62,7 +67,7 @@ class ChoiceList(Choice):
         return [Choice.convert(self, item, param, ctx) for item in str(value).strip(", ").split(",")]
 
 
-def _parse_identifier(text: str) -> str:
+def parse_identifier(text: str) -> str:
     text = unquote(text)
     return text.lower() if _GENERATED_ID.fullmatch(text) else text
 
@@ -121,7 +126,7 @@ def _parse_address(text: str) -> tuple[str | None, int | None]:
 
 
 TEXT = Parsed("text", str)
-IDENTIFIER = Parsed("text", _parse_identifier)
+IDENTIFIER = Parsed("text", parse_identifier)
 DURATION = Parsed("duration", parse_duration)
 PAST_TIME = Parsed("time", lambda text: parse_timestamp(text, now=datetime.now(UTC), zone=None))
 FUTURE_TIME = Parsed("time", lambda text: parse_timestamp(text, now=datetime.now(UTC), zone=None, future=True))
@@ -154,11 +159,18 @@ def selection_options(command: _F) -> _F:
     return command
 
 
-def read_file(path: str | Path) -> str:
+def read_bytes(path: str | Path, *, limit: int | None = None) -> bytes:
+    """Read a file, or standard input for `-`. Raises PayloadTooLarge without reading far beyond `limit`."""
+    with nullcontext(sys.stdin.buffer) if path == "-" else Path(path).open("rb") as file:
+        data = file.read(-1 if limit is None else limit + 1)
+    if limit is not None and len(data) > limit:
+        raise PayloadTooLarge(f"{'standard input' if path == '-' else path} exceeds the limit of {limit} bytes")
+    return data
+
+
+def read_file(path: str | Path, *, limit: int | None = None) -> str:
     """Read a text file, or standard input for `-`. Raises InvalidRequest if it is not valid text."""
-    if path == "-":
-        return decode_text(sys.stdin.buffer.read(), source="standard input")
-    return decode_text(Path(path).read_bytes(), source=str(path))
+    return decode_text(read_bytes(path, limit=limit), source="standard input" if path == "-" else str(path))
 
 
 def read_credential(label: str) -> str:
@@ -180,7 +192,7 @@ def read_input(text: str | None, file: str | Path | None) -> str:
     """Return the input given as exactly one of a TEXT argument and `--file`."""
     if (text is None) == (file is None):
         raise click.UsageError("pass exactly one of TEXT, - for standard input, or --file")
-    return read_text(text or "") if file is None else read_file(file)
+    return read_text(text or "") if file is None and text != "-" else read_file(file or "-", limit=MAX_INPUT_BYTES)
 
 
 def read_ids(arguments: Sequence[str]) -> tuple[str, ...]:
@@ -191,7 +203,7 @@ def read_ids(arguments: Sequence[str]) -> tuple[str, ...]:
             items = parse_list(re.sub(r"(?m)(^|\s)#.*", "", read_text(argument)))
         except ValueError as error:
             raise click.BadParameter(str(error)) from None
-        ids += [_parse_identifier(word) for item in items for word in str(item).replace(";", " ").split()]
+        ids += [parse_identifier(word) for item in items for word in str(item).replace(";", " ").split()]
     if arguments and not ids:
         # Without IDs, the command would fall back to its filters and could select far more.
         raise click.BadParameter("the list of IDs is empty")

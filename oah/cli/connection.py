@@ -17,10 +17,10 @@ from urllib.parse import urlsplit
 import click
 
 from oah.cli.errors import print_warning
-from oah.cli.running_stack import read_published_settings
 from oah.core.parsing.masking import mask_url
 from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest
+from oah.runtime.running_stack import find_data_dir, read_published_settings
 
 if TYPE_CHECKING:
     from oah.client import Client
@@ -41,7 +41,7 @@ def load_settings(**overrides: Any) -> Settings:
 
 
 def load_client_settings(*, warn: bool = True) -> Settings:
-    """Load settings, taking those that the user has not set from an `oah up` on the same data directory."""
+    """Load settings, taking those that the user has not set from the project's running `oah up`."""
     from oah.client.credentials import load_credentials
     from oah.settings.sources import find_ignored
 
@@ -49,7 +49,10 @@ def load_client_settings(*, warn: bool = True) -> Settings:
     if warn and not is_inside_run():
         for warning in find_ignored(type(settings)).values():
             print_warning(warning)
-    published = read_published_settings(settings.data_dir)
+    data_dir = settings.data_dir if "data_dir" in settings.model_fields_set else find_data_dir()
+    published = read_published_settings(data_dir)
+    if data_dir != settings.data_dir and published:
+        published["data_dir"] = data_dir
     if not (published or "api_url" in settings.model_fields_set) and (login_url := load_credentials().url):
         published = {"api_url": login_url}
     unset = {name: value for name, value in published.items() if name not in settings.model_fields_set}
@@ -104,6 +107,12 @@ class Connection:
         """Override the configured API URL, unless `url` is None."""
         if url is not None:
             self._url = url
+
+    @property
+    def has_server(self) -> bool:
+        """Whether the user has named a server or its stores, is logged in, or runs `oah up`."""
+        named = self.settings.model_fields_set & {"api_url", "api_key", "database_url", "redis_url"}
+        return bool(self._url or named) or is_inside_run() or self._open_client is not _open_client
 
     @cached_property
     def settings(self) -> Settings:

@@ -13,9 +13,11 @@ import click
 
 from oah.cli.arguments import IDENTIFIER, TEXT, Choice, ChoiceList, read_ids
 from oah.cli.commands.serve import ServeCommand
+from oah.cli.completers import AGENT, RUN, SESSION
 from oah.cli.connection import Connection
 from oah.cli.environment import env_file_option, platform_env_option
 
+_COMPLETED = {"agent": AGENT, "spec_agent": AGENT, "session": SESSION, "session_id": SESSION, "run_id": RUN}
 _IDENTIFIERS = frozenset({"session", "parent", "letter", "lease", "workspace", "agent", "pool", "address"})
 
 
@@ -43,6 +45,8 @@ def _accept_common_forms(param: click.Parameter) -> None:
         param.type = IDENTIFIER if name.endswith("_id") or name in _IDENTIFIERS else TEXT
         if param.nargs == -1 and (name.endswith("_ids") or name == "letters"):
             param.callback = lambda ctx, _param, values: values if ctx.resilient_parsing else read_ids(values)
+    if param.type is IDENTIFIER:
+        param.type = _COMPLETED.get(name, IDENTIFIER)
 
 
 def _flatten(_ctx: click.Context, _param: click.Parameter, lists: Any) -> tuple[str, ...]:

@@ -65,6 +65,12 @@ def one_line(text: str) -> str:
     return "".join(c if c.isprintable() else " " for c in " ".join(text.split()))
 
 
+def print_run_warnings(run: Mapping[str, Any]) -> None:
+    """Print the limits that affected a run."""
+    for warning in run.get("warnings") or ():
+        print_warning(warning)
+
+
 def print_file_warnings(run: Mapping[str, Any]) -> None:
     """Print a run's warnings about lost or unsaved files on stderr."""
     for warning in run.get("file_warnings") or ():

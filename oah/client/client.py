@@ -23,6 +23,7 @@ import httpx
 
 from oah.client.access import AccessCalls
 from oah.client.agent_messages import AgentMessageCalls
+from oah.client.arguments import ExecuteOptions, OnBusy, RunFilters
 from oah.client.base import format_timestamp, omit_none, quote_id, to_seconds
 from oah.client.bus import BusCalls
 from oah.client.dead_letters import DeadLetterCalls
@@ -42,7 +43,7 @@ from oah.client.webhooks import WebhookCalls
 from oah.client.workers import WorkerCalls
 from oah.core import documents
 from oah.core.options import RunOptions, SessionOptions
-from oah.errors import AgentError, InvalidRequest, NotFound, OahError
+from oah.errors import InvalidRequest, NotFound, OahError, RunFailed
 
 __all__ = ["Client", "Event", "SubmitItem", "TERMINAL"]
 
@@ -72,7 +73,7 @@ class SubmitItem(RunOptions, total=False):
     retry: Mapping[str, Any]
     recovery: Mapping[str, Any]
     order: str
-    on_busy: str
+    on_busy: OnBusy
     parent_run_id: Ref
     command: bool
     priority: int
@@ -327,7 +328,7 @@ class Client(
         order: str | None = None,
         priority: int | None = None,
         recovery: Mapping[str, Any] | None = None,
-        on_busy: str | None = None,
+        on_busy: OnBusy | None = None,
         parent_run_id: Ref | None = None,
         command: bool = False,
         metadata: Mapping[str, Any] | None = None,
@@ -410,7 +411,7 @@ class Client(
         session: Ref | None = None,
         timeout: timedelta | float | None = None,
         check: bool = False,
-        **options: Any,
+        **options: Unpack[ExecuteOptions],
     ) -> documents.RunResult:
         """Run a prompt, wait for it and return its result with the full output.
 
@@ -429,18 +430,19 @@ class Client(
             The run's `id`, `status`, `output`, `exit_code` and `error`.
 
         Raises:
-            AgentError: With `check`, if the run did not complete. Its `code` is the run's error code.
+            RunFailed: With `check`, if the run did not complete. It has `code`, `run_id` and `output`.
             InvalidRequest: If both `agent` and `session` are given, or neither and there is no default agent.
             TimeoutError: If the timeout expires.
         """
         if agent is not None and session is not None:
             raise InvalidRequest("pass either agent or session, not both")
+        arguments: dict[str, Any] = dict(options)
         with ExitStack() as cleanup:
             if session is None:
-                settings = pop_session_arguments(options)
+                settings = pop_session_arguments(arguments)
                 session = self.create_session(agent, idempotency_key=options.get("idempotency_key"), **settings)
                 cleanup.callback(_try_cleanup, self.close_session, session, cancel=True)
-            run = self.submit(session, prompt, **options)
+            run = self.submit(session, prompt, **arguments)
             try:
                 self.wait(run, timeout=timeout)
             except BaseException:
@@ -453,7 +455,9 @@ class Client(
                     result["output"], result["output_complete"] = output, output != result["output"]
         if check and result["status"] != "completed":
             error = result["error"] or {"code": result["status"], "message": result["status"]}
-            raise AgentError(f"run {result['id']} did not complete: {error['message']}", code=error["code"])
+            failure = RunFailed(f"run {result['id']} did not complete: {error['message']}", code=error["code"])
+            failure.run_id, failure.output = result["id"], result["output"]
+            raise failure
         return result
 
     def submit_many(self, items: Sequence[SubmitItem]) -> list[documents.BatchEntry]:
@@ -486,7 +490,7 @@ class Client(
         """
         return self._fetch(documents.RunDetail, "GET", f"/v1/runs/{quote_id(run_id)}")
 
-    def runs(self, /, *, limit: int | None = None, **filters: Any) -> list[documents.ListedRun]:
+    def runs(self, /, *, limit: int | None = None, **filters: Unpack[RunFilters]) -> list[documents.ListedRun]:
         """List runs.
 
         Args:
@@ -498,9 +502,8 @@ class Client(
         Returns:
             The runs, newest first.
         """
-        if "run_class" in filters:
-            filters["class"] = filters.pop("run_class")
-        return self._list("/v1/runs", filters, limit=limit)
+        query = {"class" if name == "run_class" else name: value for name, value in filters.items()}
+        return self._list("/v1/runs", query, limit=limit)
 
     def wait(self, run_id: Ref, *, timeout: timedelta | float | None = None) -> documents.RunDetail:
         """Wait for a run to finish.

@@ -1,4 +1,4 @@
-"""Determine the API's URL and key from arguments, the environment and the stored login."""
+"""Determine the API's URL and key from arguments, the environment, a running `oah up` and the stored login."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from oah.core.parsing.masking import mask_url
 from oah.core.parsing.text import decode_text
 from oah.core.parsing.values import unquote
 from oah.errors import InvalidRequest
+from oah.runtime.running_stack import find_data_dir, read_published_settings
 
 DEFAULT_URL = "http://127.0.0.1:8787"
 
@@ -49,7 +50,11 @@ def read_text(value: str | Path) -> str:
 
 
 def _default_url() -> str:
-    return load_credentials().url or DEFAULT_URL
+    return read_published_settings(_data_dir()).get("api_url") or load_credentials().url or DEFAULT_URL
+
+
+def _data_dir() -> Path:
+    return Path(_read_variable("OAH_DATA_DIR") or find_data_dir()).expanduser()
 
 
 def _read_variable(name: str) -> str:
@@ -57,7 +62,7 @@ def _read_variable(name: str) -> str:
 
 
 def _find_admin_key(url: str) -> Path | None:
-    path = Path(_read_variable("OAH_DATA_DIR") or ".oah").expanduser() / "admin.key"
+    path = _data_dir() / "admin.key"
     return path if is_loopback(url) and os.access(path, os.R_OK) else None
 
 

@@ -96,6 +96,9 @@ def _parse_problem(response: httpx.Response) -> Json:
     try:
         document = response.json()
     except ValueError:
+        if response.text.lstrip().startswith("<"):
+            detail = f"HTTP {response.status_code}: {response.reason_phrase}"
+            return {"detail": detail, "hint": "a proxy or another server sent a web page; check the API URL"}
         return {"detail": f"HTTP {response.status_code}: {response.text[:200].strip()}"}
     return document if isinstance(document, dict) else {}
 
@@ -196,7 +199,7 @@ class Transport:
                 if response.is_success:
                     _issue_warnings(response)
                     return response
-                failure = error_from_response(response)
+                failure = self._explain(error_from_response(response))
                 if response.status_code not in RETRYABLE_STATUSES or (
                     once and not _was_not_processed(response, failure)
                 ):
@@ -205,6 +208,12 @@ class Transport:
             if tries > self._retries:
                 raise failure
             self.sleep(compute_retry_delay(tries, retry_after=wait))
+
+    def _explain(self, failure: OahError) -> OahError:
+        base, _, last = self.url.partition("#")[0].rstrip("/").rpartition("/")
+        if isinstance(failure, RequestError) and last in ("console", "v1", "docs") and not base.endswith("/"):
+            failure.hint = failure.hint or f"the API URL should probably be {mask_url(base)}, without /{last}"
+        return failure
 
     def _build_request(
         self, method: str, path: str, body: Any, params: Mapping[str, Any], headers: Mapping[str, str], timeout: float
@@ -255,10 +264,15 @@ class Transport:
 
     def connection_error(self, error: Exception) -> Unavailable:
         """Convert a connection failure to `Unavailable`."""
+        hint = "is the API running? `oah up` starts everything on this machine"
+        if "CERTIFICATE_VERIFY_FAILED" in str(error):
+            hint = (
+                "the server's certificate is not trusted; check the host name, or set SSL_CERT_FILE to your CA's file"
+            )
         return Unavailable(
             f"no answer from {mask_url(self.url)}: {mask_text(str(error)) or type(error).__name__}",
             code="api_unreachable",
-            hint="is the API running? `oah up` starts everything on this machine",
+            hint=hint,
         )
 
 

@@ -111,7 +111,7 @@ def _read_file(model: type[BaseModel]) -> Source:
     except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
         warning = {"OAH_CONFIG": f"OAH_CONFIG is ignored because {path} is not a file"}
         return Source(path.name, {}, warning if configured else {})
-    except tomllib.TOMLDecodeError as error:
+    except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise InvalidRequest(f"{path} is not valid TOML: {error}", code="invalid_settings") from None
     ignored = {}
     for key in [key for key in values if key not in model.model_fields]:

@@ -17,6 +17,7 @@ from oah.api.openapi.document import build_openapi
 from oah.client import Client
 from oah.core.model.event import EventType
 from tests.support.error_codes import error_codes
+from tests.support.profile_page import profile_keys, signal_events
 from tests.support.settings_page import settings
 from tests.support.source import PACKAGE, ROOT
 
@@ -111,6 +112,8 @@ TABLES: dict[str, tuple[Path, Callable[[], str]]] = {
     "sdk": (REFERENCE / "sdk.md", sdk),
     "routes": (REFERENCE / "http.md", routes),
     "agents": (REFERENCE / "agents.md", agents),
+    "profile-keys": (REFERENCE / "profiles.md", profile_keys),
+    "signal-events": (REFERENCE / "profiles.md", signal_events),
     "keys": (REFERENCE / "protocol.md", keys),
     "scripts": (REFERENCE / "protocol.md", scripts),
 }

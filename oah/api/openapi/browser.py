@@ -17,7 +17,8 @@ from oah.api.schemas.responses import json_bytes
 
 def install_docs(app: FastAPI, routers: Sequence[APIRouter], version: str) -> None:
     """Add the documentation routes. The document is built on first use, outside the event loop."""
-    encoded = cache(lambda: json_bytes(build_openapi(routers, version)))
+    # A relative server URL keeps the prefix of a proxy.
+    encoded = cache(lambda: json_bytes({**build_openapi(routers, version), "servers": [{"url": "."}]}))
 
     @app.get("/openapi.json", include_in_schema=False)
     def get_openapi() -> Response:

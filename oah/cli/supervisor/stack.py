@@ -9,8 +9,10 @@ from __future__ import annotations
 import os
 import signal
 import socket
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
@@ -107,8 +109,9 @@ class StackPlan:
             yield self.worker(worker_name(number))
 
     def worker(self, name: str) -> ChildSpec:
-        """Return the specification of a named worker."""
-        return ChildSpec(name, ["worker", "run", "--name", name], self.environment())
+        """Return the specification of a named worker. Only the first uses the default port."""
+        port = {} if name == worker_name(1) else {"OAH_WORKER__PORT": "0"}
+        return ChildSpec(name, ["worker", "run", "--name", name], port | self.environment())
 
 
 def worker_name(number: int) -> str:
@@ -125,6 +128,7 @@ def plan_from_settings(settings: Settings, *, workers: int, slots: int | None, g
     Health and metrics ports that are already in use are replaced by ephemeral ports.
     """
     probes = {
+        "OAH_WORKER__PORT": (settings.worker.host, settings.worker.port),
         "OAH_CONTROLLER__PORT": (settings.controller.host, settings.controller.port),
         "OAH_GATEWAY__PROBE_PORT": (settings.gateway.host, settings.gateway.probe_port),
     }
@@ -137,11 +141,12 @@ def plan_from_settings(settings: Settings, *, workers: int, slots: int | None, g
         port=settings.api_port,
         gateway_port=settings.gateway_listens_at if gateway else None,
         redis_url=EMBEDDED_URL if settings.in_process else settings.broker,
-        env={name: "0" for name, (host, port) in probes.items() if _is_port_in_use(host, port)},
+        env={name: "0" for name, (host, port) in probes.items() if is_port_in_use(host, port)},
     )
 
 
-def _is_port_in_use(host: str, port: int) -> bool:
+def is_port_in_use(host: str, port: int) -> bool:
+    """Return whether the port cannot be bound."""
     try:
         require_port(host, port)
     except Conflict:
@@ -290,10 +295,10 @@ class LocalStack:
         except OSError:
             return False
 
-    def wait_ready(self, *, within: float, every: float = 0.05) -> None:
-        """Block until the API is ready. Raises `Unavailable` on timeout or if a child exits."""
+    def wait_ready(self, *, within: float, every: float = 0.05, workers: bool = False) -> None:
+        """Block until the API and optionally a worker are ready. Raises `Unavailable` on a timeout or an exit."""
         deadline = self._clock() + within
-        while not self.ready():
+        while (workers and not self.can_run()) or not self.ready():
             dead = [name for name in sorted(self._desired) if self[name].exit_code is not None]
             if dead:
                 self[dead[0]].wait(1)
@@ -330,6 +335,23 @@ class LocalStack:
             elif now >= restart.restart_at:
                 self.start_one(name)
         return exits
+
+    @contextmanager
+    def supervised(self) -> Iterator[None]:
+        """Restart dead children from a thread. The caller must not use the stack within the block."""
+        done = threading.Event()
+
+        def supervise() -> None:
+            while not done.wait(0.5):
+                self.restart_dead()
+
+        thread = threading.Thread(target=supervise, name="supervisor", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            thread.join()
 
     def _record_exit(self, child: SupervisedProcess, restart: _RestartState, now: float) -> ChildExit:
         code = child.wait(1)

@@ -18,10 +18,10 @@ import click
 
 from oah.adapters.processes.state_file import PoolStateFile
 from oah.cli.errors import Exit, OneLineErrors, print_error
-from oah.cli.running_stack import publish_settings
 from oah.cli.supervisor.log_output import InterruptCounter, LogOutput, report_child_exit, stop_stack
 from oah.cli.supervisor.stack import EMBEDDED_URL, WORKER, ChildExit, LocalStack, StackPlan, key_path, shell_hint
 from oah.cli.supervisor.worker_pool import LocalWorkerPool
+from oah.runtime.running_stack import publish_settings
 
 _MAX_STARTUP_FAILURES = 3
 """Number of consecutive exits of one child after which startup is abandoned."""

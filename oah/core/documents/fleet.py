@@ -10,6 +10,8 @@ class Agent(TypedDict):
 
     name: Annotated[str, "Name to use when creating a session."]
     workers: Annotated[int, "Number of live workers that serve it."]
+    options: Annotated[list[str], "The portable options that it supports, if the API has its profile."]
+    recommended: Annotated[bool, "Whether it is the best profile for its program."]
 
 
 class Cordon(TypedDict):

@@ -93,11 +93,22 @@ def test_exec_fails_with_the_provider_error(fleet, repo):
     script = [["respond", {"error": {"code": 401, "message": "Invalid API key"}}]]
     result = cli(fleet, "exec", "--agent", "coder", json.dumps(script), code=1)
     assert "provider_authentication" in result.stderr and "Invalid API key" in result.stderr
+    requeued = fleet.client.requeue(fleet.client.runs(limit=1)[0])
+    assert fleet.client.wait(requeued, timeout=90)["status"] == "failed"
+
+
+def test_exec_shows_and_answers_an_announced_question(fleet, repo):
+    script = "from oah.client import OwnRun\nOwnRun().wait('May I push?')\nprint('got', input())"
+    command = [Path(sys.executable).with_name("oah"), "exec", "--agent", "python", script]
+    env = {"OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
+    done = subprocess.run(command, env=env, input="to main\n", capture_output=True, text=True, timeout=90)
+    assert "May I push?" in done.stderr
+    assert "got to main" in done.stdout
 
 
 def test_exec_reads_answers_and_records_a_denied_tool(fleet, repo):
     with start_exec(fleet, ["ask", "ls"], ["ask", "rm"]) as process:
-        reply, progress = process.communicate("nonsense\nyes\nno\n", timeout=90)
+        reply, progress = process.communicate("9\nyes\nno\n", timeout=90)
     assert process.returncode == 0 and reply.replace("\n", "").endswith("reject_once"), progress
     steps = fleet.client.steps(fleet.client.runs(limit=1)[0])
     assert [step["outcome"] for step in steps if step["kind"] == "tool"] == ["completed", "denied"]
@@ -108,7 +119,7 @@ def test_exec_yes_approves_once(fleet, repo):
     assert json.loads(result.stdout).items() >= {"output": "allow_once", "patch": ""}.items()
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_interrupting_exec_cancels_the_run_and_shows_its_changes(fleet, repo, number):
     with start_exec(fleet, ["shell", "echo half > b.txt"], ["say", "working\n"], ["wait"]) as process:
         assert any("working" in line for line in process.stderr)

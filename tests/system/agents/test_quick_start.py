@@ -1,80 +1,98 @@
-"""The README's quick start: `oah up` and `oah exec` in a new git repository, with default settings."""
+"""The README's quick start: one `oah exec` in a new repository, with only an agent installed and its key exported."""
 
 import json
-import re
-import shlex
-import subprocess
-import tempfile
-from collections.abc import Iterator
-from pathlib import Path
+import os
+import time
 
 import pytest
 
-from tests.process.up.test_system import OAH, Up
-from tests.support.doc_examples import console_examples
-from tests.support.mock_llm import TOKENS, WRONG_KEY, MockModel, mock_model
-from tests.support.real_agents import path
+from oah.adapters.mock_model import Response
+from tests.support.laptop import laptop as open_laptop
+from tests.support.mock_llm import TOKENS, WRONG_KEY, mock_model
+from tests.support.real_agents import PROGRAMS, package_of, path, program_of
 
-pytestmark = [pytest.mark.timeout(900), pytest.mark.parametrize("agent", ["codex", "claude-code"])]
+pytestmark = pytest.mark.timeout(900)
 
-README = [example.command for example in console_examples("README.md")]
+FULL = bool(os.environ.get("OAH_TEST_FULL"))
 REPLY = "Created **hello.txt**:\n\n```\nhello\n```"
 
 
-@pytest.fixture(scope="module")
-def model() -> Iterator[MockModel]:
+@pytest.fixture
+def model():
     with mock_model() as server:
         yield server
 
 
-@pytest.fixture(scope="module")
-def up() -> Iterator[Up]:
-    secrets = {found[1]: "dummy-key" for line in README if (found := re.fullmatch(r"(\w+)=\S+ oah up", line))}
-    env = {"PATH": path("codex", "claude-code"), **secrets, "OAH_SECRET_WRONG": WRONG_KEY}
-    with tempfile.TemporaryDirectory(prefix="oah-q-", ignore_cleanup_errors=True) as directory:
-        subprocess.run(["git", "init", "-q", directory], check=True)
-        stack = Up(Path(directory, ".oah"), env={**env, "OAH_LEASE_SECONDS": "30"})
-        try:
-            stack.wait_for("ready: ", within=120)
-            yield stack
-        finally:
-            stack.process.terminate()
-            stack.process.wait(120)
+@pytest.fixture
+def laptop(agent, model):
+    with open_laptop() as opened:
+        provider, suffix = ("OPENAI", "/v1") if agent.startswith("codex") else ("ANTHROPIC", "")
+        opened.env |= {f"{provider}_API_KEY": "dummy-exported-key", f"{provider}_BASE_URL": model.url + suffix}
+        opened.env["PATH"] = path(package_of(agent))
+        opened.options = ["--env", f"HTTPS_PROXY={model.url}"]  # Keeps requests for announcements on this machine.
+        yield opened
 
 
-def oah_exec(up: Up, model: MockModel, agent: str, *arguments: str, secret: str | None = None):
-    """Run the README's command for `agent` against the mock model, with `arguments` in place of its prompt."""
-    cwd = up.data_dir.parent
-    provider, url = ("OPENAI", f"{model.url}/v1") if agent == "codex" else ("ANTHROPIC", model.url)
-    [line] = [line for line in README if line.startswith(f"oah exec --agent {agent} ")]
-    if secret:
-        line = line.replace(f"={provider} ", f"={secret} ")
-    options = [*shlex.split(line)[2:-1], "--env", f"{provider}_BASE_URL={url}"]
-    if agent == "codex":  # Keep its request for an announcement on this machine.
-        options += ["--env", f"HTTPS_PROXY={model.url}"]
-    env = {**up.env, "OAH_API_URL": f"http://127.0.0.1:{up.port}"}
-    command = [*OAH, "exec", *options, *arguments]
-    return subprocess.run(command, cwd=cwd, env=env, input="", capture_output=True, text=True, timeout=400)
+@pytest.mark.parametrize("agent", ["claude-code-acp", "codex", *(["claude-code", "codex-acp"] if FULL else [])])
+def test_one_command_delegates_asks_once_and_returns_reply_diff_and_tokens(laptop, model, agent):
+    program = PROGRAMS[program_of(agent)]
+    (laptop.repository / "greet.sh").write_text("echo hello > hello.txt")
+    delegate = program.call_subagent(model.plan(program.call_shell("sh greet.sh"), "Part done."))
+    wait = Response(tool="collaboration.wait_agent") if program.binary == "codex" else "Started."
+    done = laptop.exec(f"Add a greeting {model.plan(delegate, wait, REPLY)}", input="yes\n")
+    assert done.stdout == REPLY + "\n", done.stderr
+    assert done.stderr.count("(permission)") == 1
+    for text in ("private server", f"using the agent {agent}\n", "_API_KEY, ", "+hello\n", f"{5 * TOKENS} input"):
+        assert text in done.stderr
+    assert laptop.processes() == []
+    assert not any(
+        b"dummy-exported-key" in file.read_bytes() for file in laptop.repository.glob(".oah/*.*") if file.is_file()
+    )
 
 
-def test_exec_edits_a_file_and_returns_reply_tokens_and_diff(up: Up, model: MockModel, agent: str):
-    file = up.data_dir.parent / "hello.txt"
-    if agent == "codex":
-        tool = 'exec_command {"cmd": "echo hello > hello.txt"}'
-    else:
-        tool = "Write " + json.dumps({"file_path": str(file), "content": "hello\n"})
-    done = oah_exec(up, model, agent, "--json", f"Create hello.txt [[use:{tool}]]{model.script(REPLY)}")
-    assert done.returncode == 0, done.stdout + done.stderr
-    run = json.loads(done.stdout)
-    assert (run["status"], run["output"], file.read_text()) == ("completed", REPLY, "hello\n")
-    assert (run["usage"]["input_tokens"], run["usage"]["output_tokens"]) == (2 * TOKENS, 2 * TOKENS)
-    assert run["patch"].count("diff --git") == 1
-    subprocess.run(["git", "apply", "--reverse"], input=run["patch"], text=True, cwd=file.parent, check=True)
-    assert not file.exists()
+@pytest.mark.parametrize("agent", ["codex"])
+def test_yes_approves_and_piped_text_reaches_the_model(laptop, model):
+    prompt = model.plan(PROGRAMS["codex"].call_shell("touch here"), REPLY)
+    assert json.loads(laptop.exec("--yes", "--json", prompt, input="id\n1\n2\n").stdout)["diff"]["files"] == 1
+    assert model.heard(f"{prompt}\n\nid\n1\n2")
 
 
-def test_exec_with_a_wrong_key_fails_with_the_reason(up: Up, model: MockModel, agent: str):
-    done = oah_exec(up, model, agent, "Create hello.txt", secret="WRONG")
-    assert (done.returncode, done.stdout) == (1, "")
+@pytest.mark.parametrize("agent", ["codex-acp"])
+def test_wrong_key_fails_with_the_providers_message(laptop):
+    laptop.env["OPENAI_API_KEY"] = WRONG_KEY
+    done = laptop.exec("Create hello.txt", code=1)
+    assert done.stdout == ""
     assert "provider_authentication" in done.stderr
     assert "Incorrect API key provided" in done.stderr
+
+
+LOGINS = [
+    ("claude-code-acp", "CLAUDE_CONFIG_DIR"),
+    ("claude-code", "CLAUDE_CODE_OAUTH_TOKEN"),
+    ("claude-code-acp", "CLAUDE_CODE_OAUTH_TOKEN"),
+]
+
+
+@pytest.mark.parametrize(("agent", "variable"), LOGINS if FULL else LOGINS[:1])
+def test_claude_subscription_needs_one_variable(laptop, model, variable):
+    directory, token = laptop.home / ".claude", "dummy-subscription-token"
+    directory.mkdir()
+    login = {"accessToken": token, "expiresAt": int(time.time() + 86_400) * 1000, "scopes": ["user:inference"]}
+    (directory / ".credentials.json").write_text(json.dumps({"claudeAiOauth": login}))
+    del laptop.env["ANTHROPIC_API_KEY"]
+    laptop.env[variable] = token if variable.endswith("TOKEN") else str(directory)
+    assert laptop.exec("hello [[say:Hi.]]").stdout == "Hi.\n"
+    assert model.heard("hello")[0].key == token
+
+
+@pytest.mark.parametrize("agent", ["codex-acp"])
+def test_codex_login_needs_one_variable(laptop, model):
+    directory = laptop.home / ".codex"
+    directory.mkdir()
+    (directory / "auth.json").write_text('{"OPENAI_API_KEY": "dummy-stored-login"}')
+    provider = f'name = "mock", base_url = "{model.url}/v1", requires_openai_auth = true'
+    (directory / "config.toml").write_text(f'model_provider = "mock"\nmodel_providers.mock = {{{provider}}}')
+    del laptop.env["OPENAI_API_KEY"]
+    laptop.env["CODEX_HOME"] = str(directory)
+    assert laptop.exec("hello [[say:Hi.]]").stdout == "Hi.\n"
+    assert model.heard("hello")[0].key == "dummy-stored-login"

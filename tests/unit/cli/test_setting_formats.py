@@ -11,7 +11,7 @@ from click.testing import CliRunner, Result
 
 from oah.cli.commands.serve import api_run
 from oah.cli.main import oah
-from oah.cli.running_stack import publish_settings
+from oah.runtime.running_stack import publish_settings
 from oah.settings import Settings
 from tests.support.source import ROOT
 

@@ -38,9 +38,9 @@ from oah.core.dialogue.screens.reply import (
     is_reply_truncated,
     shows_echo,
 )
-from oah.core.dialogue.screens.tool_question import complete_question, needs_tool_input
 from oah.core.dialogue.terminal.progress import ScreenProgress
 from oah.core.dialogue.terminal.screen import Screen, fold_text
+from oah.core.dialogue.tool_question import complete_question, needs_tool_input
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import DialogKind, Question
 from oah.core.model.result_source import ResultSource

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import stat
 import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -17,11 +18,13 @@ from oah.cli.arguments import (
     read_input,
     workspace_option,
 )
+from oah.cli.commands.start.private_server import POOL_PREFIX, PrivateServer, finds_server, load_local_profiles
 from oah.cli.commands.start.run_follower import RunFollower
+from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.commands.work.files import describe_diff
 from oah.cli.commands.work.usage import describe_usage
 from oah.cli.connection import Connection, is_inside_run, is_local, pass_connection
-from oah.cli.errors import Exit, print_error, print_file_warnings, print_warning
+from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_warning
 from oah.cli.output import Document, emit_json, json_option, write_text
 from oah.cli.spec_options import (
     Spec,
@@ -31,10 +34,13 @@ from oah.cli.spec_options import (
     to_submit_arguments,
 )
 from oah.cli.waiting import report_waiting
+from oah.core.policy.agent_choice import choose_agent
 from oah.errors import NotFound, OahError
+from oah.runtime.running_stack import read_published_settings
 
 if TYPE_CHECKING:
     from oah.client import Client
+    from oah.settings import Settings
 
 _MAX_PATCH_LINES = 200
 
@@ -46,6 +52,11 @@ _MAX_PATCH_LINES = 200
 @click.option("--keep", is_flag=True, help="Leave the new session open for further prompts.")
 @click.option("--no-cwd", is_flag=True, help="Let the worker provide the directory, as for a remote API.")
 @click.option("--yes", "-y", "approve", is_flag=True, help="Approve each permission request of the agent.")
+@click.option(
+    "--stdin",
+    type=click.Choice(["prompt", "answers", "ignore"]),
+    help="Use of piped input. Default: add it to a model's prompt, unless it has only answers such as yes.",
+)
 @click.option("--quiet", "-q", is_flag=True, help="Show no live output, diff or token count.")
 @session_options()
 @run_options()
@@ -65,24 +76,38 @@ def execute(
 ) -> None:
     """Run one prompt in the current directory.
 
+    Without a server, a private one runs until the command ends. Without --agent, the installed agent is used.
+
     The reply goes to standard output. Progress, questions, the diff and the token count go to standard error. Exits
     with 0 if the run completes and 1 otherwise. Ctrl-C cancels the run, and a second Ctrl-C kills the agent.
     """
     prompt = read_input(text, options.pop("file"))
     if not prompt.strip():
         raise click.UsageError("the prompt is empty")
-    client = connection.client
-    with _terminate_as_interrupt(), _open_session(connection, **options) as session_id:
-        run_id = client.submit(session_id, prompt, **to_submit_arguments(run_spec))["id"]
-        follower = RunFollower(client, run_id, approve=approve, quiet=quiet or as_json)
+    stdin, keep = StandardInput(options.pop("stdin")), options.pop("keep")
+    with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
+        private = (
+            PrivateServer(connection.settings, cleanup)
+            if _needs_private_server(connection, options["session"])
+            else None
+        )
+        client = private.start() if private else connection.client
+        session = _open_session(client, private, local=bool(private) or is_local(connection.url), **options)
+        closing = cleanup.enter_context(contextlib.ExitStack())
+        if not (keep or options["session"]):
+            closing.callback(_close_session, client, session["id"])
+        if private:
+            private.serve(session["agent"], session["pool"])
+        context = stdin.read_context(lambda: _is_model(client, (private or connection).settings, session["agent"]))
+        prompt += f"\n\n{context}" if context.strip() else ""
+        run_id = client.submit(session["id"], prompt, **to_submit_arguments(run_spec))["id"]
+        follower = RunFollower(client, run_id, stdin, approve=approve, quiet=quiet or as_json, shared=not private)
         interrupted = _follow_or_cancel(client, run_id, follower)
         run = _collect_result(client, run_id)
-        if as_json:
-            emit_json(run)
-        else:
-            _print_reply(run["output"] or "", follower.shown)
-            if not quiet:
-                _print_summary(run)
+        if keep or run["status"] in ("failed", "timed_out"):  # A run can be requeued only in an open session.
+            closing.pop_all()
+            cleanup.callback(click.echo, f"continue with: oah exec --session {session['id']} 'PROMPT'", err=True)
+        _print_result(run, follower.shown, quiet=quiet, as_json=as_json)
     if run["status"] != "completed":
         reason = f": {run['error']['code']}: {run['error']['message']}" if run["error"] else ""
         print_error(f"run {run_id} {run['status']}{reason}")
@@ -91,43 +116,87 @@ def execute(
 
 @contextlib.contextmanager
 def _terminate_as_interrupt() -> Iterator[None]:
-    """Treat SIGTERM like Ctrl-C, so that a cancelled CI job leaves no agent working."""
-    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that a cancelled job or a closed terminal leaves no agent working."""
+    previous = {signal.SIGTERM: signal.signal(signal.SIGTERM, signal.default_int_handler)}
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup
+        previous[signal.SIGHUP] = signal.signal(signal.SIGHUP, _hang_up)
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, previous)
+        for number, handler in previous.items():
+            signal.signal(number, handler)
 
 
-@contextlib.contextmanager
-def _open_session(connection: Connection, *, session: str | None, keep: bool, **options: Any) -> Iterator[str]:
+def _hang_up(_number: int, _frame: object) -> None:
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # Both the shell and the kernel send it.
+    for descriptor in (1, 2):
+        if stat.S_ISCHR(os.fstat(descriptor).st_mode):  # Writing to the closed terminal would fail.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
+    raise KeyboardInterrupt
+
+
+def _needs_private_server(connection: Connection, session_id: str | None) -> bool:
+    """Return whether there is no server, or the session began on a private one whose data `oah up` now serves."""
+    if not finds_server(connection):
+        return True
+    uses_local_data = read_published_settings(connection.settings.data_dir).get("api_url") == connection.url
+    return bool(
+        session_id and uses_local_data and connection.client.session(session_id)["pool"].startswith(POOL_PREFIX)
+    )
+
+
+def _open_session(
+    client: Client, private: PrivateServer | None, *, session: str | None, local: bool, **options: Any
+) -> Document:
     if session is not None:
         reject_session_options("--no-cwd", "--workspace")
-        yield session
-        return
-    session_id = _create_session(connection, **options)
-    try:
-        yield session_id
-    finally:
-        if keep:
-            click.echo(f"continue with: oah exec --session {session_id} 'PROMPT'", err=True)
-        else:
-            try:
-                connection.client.close_session(session_id, cancel=True)
-            except OahError as error:
-                print_warning(f"session {session_id} was not closed: {error.message}")
+        return client.session(session)
+    spec, workspace = options["session_spec"], options["workspace"]
+    _set_directory(spec, no_cwd=options["no_cwd"], local=local)
+    defaults = _get_workspace_defaults(client, workspace) if private or "agent" not in spec else {}
+    agent = spec.get("agent") or defaults.get("agent")
+    if agent is None and not is_inside_run():
+        agent = (
+            private.choose_agent()
+            if private
+            else choose_agent([each["name"] for each in client.agents() if each["workers"]])
+        )
+        click.echo(f"using the agent {agent}", err=True)
+        spec["agent"] = agent
+    if private:
+        spec |= private.session_fields(str(agent), spec.get("env", {}))
+    return client.create_session(**spec, **omit_unset(workspace=workspace))
 
 
-def _create_session(connection: Connection, *, session_spec: Spec, no_cwd: bool, workspace: str | None) -> str:
+def _get_workspace_defaults(client: Client, workspace: str | None) -> Document:
+    if is_inside_run():
+        return {}
+    return client.workspace(workspace or client.identity()["workspace_id"] or "default").get("defaults") or {}
+
+
+def _set_directory(session_spec: Spec, *, no_cwd: bool, local: bool) -> None:
     directories = no_cwd + len(session_spec.keys() & {"cwd", "worktree"})
     if directories > 1:
         raise click.UsageError("pass only one of --cwd, --no-cwd and --worktree")
     if not directories and not is_inside_run():
-        if is_local(connection.url):
+        if local:
             session_spec["cwd"] = os.getcwd()
         else:
             click.echo("the API is remote, so the agent works in a directory on the worker", err=True)
-    return str(connection.client.create_session(**session_spec, **omit_unset(workspace=workspace))["id"])
+
+
+def _close_session(client: Client, session_id: str) -> None:
+    try:
+        client.close_session(session_id, cancel=True)
+    except OahError as error:
+        print_warning(f"session {session_id} was not closed: {error.message}")
+
+
+def _is_model(client: Client, settings: Settings, agent: str) -> bool:
+    """Return whether the agent passes its input to a model. Only the server may know a custom profile."""
+    if (profile := load_local_profiles(settings).get(agent)) is not None:
+        return bool(profile.supported_options) or "signals" in profile.tables
+    return not is_inside_run() and any(each["name"] == agent and each.get("options") for each in client.agents())
 
 
 def _follow_or_cancel(client: Client, run_id: str, follower: RunFollower) -> bool:
@@ -136,8 +205,8 @@ def _follow_or_cancel(client: Client, run_id: str, follower: RunFollower) -> boo
         follower.follow()
         return False
     try:
-        click.echo("cancelling; press Ctrl-C again to kill the agent", err=True)
         client.cancel(run_id)
+        click.echo("cancelling; press Ctrl-C again to kill the agent", err=True)
         client.wait(run_id)
     except KeyboardInterrupt:
         client.cancel(run_id, force=True)
@@ -158,6 +227,16 @@ def _collect_result(client: Client, run_id: str) -> Document:
         except NotFound as error:
             print_warning(error.message)
     return run
+
+
+def _print_result(run: Document, shown: str, *, quiet: bool, as_json: bool) -> None:
+    if as_json:
+        emit_json(run)
+    else:
+        _print_reply(run["output"] or "", shown)
+        if not quiet:
+            _print_summary(run)
+    print_run_warnings(run)
 
 
 def _print_reply(reply: str, shown: str) -> None:

@@ -3,31 +3,32 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import select
-import sys
 from typing import TYPE_CHECKING
 
 import click
 
+from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.commands.work.run_steps import format_question
 from oah.cli.errors import print_error
 from oah.cli.output import Document, format_cell
-from oah.core.model.question import DialogKind, question_from_dict
+from oah.core.model.question import question_from_dict
 from oah.core.policy import auto_answer
 from oah.errors import Conflict, InvalidRequest
 
 if TYPE_CHECKING:
     from oah.client import Client, Event
 
-_POLL_SECONDS = 1.0
-_ALLOW = auto_answer.Rules((auto_answer.Rule(auto_answer.Action.ALLOW, "--yes", kinds=(DialogKind.PERMISSION,)),))
+_ALLOW = auto_answer.Rules(auto_answer.PERMISSION_RULES["all"])
 
 
 class RunFollower:
     """Follows one run. `shown` is the live output printed so far."""
 
-    def __init__(self, client: Client, run_id: str, *, approve: bool, quiet: bool) -> None:
+    def __init__(
+        self, client: Client, run_id: str, answers: StandardInput, *, approve: bool, quiet: bool, shared: bool
+    ) -> None:
+        """`shared` means that other commands can reach the server to answer a question."""
+        self._answers, self._shared = answers, shared
         self._client, self._run_id = client, run_id
         self._approve, self._quiet = approve, quiet
         self._mid_line = False
@@ -37,7 +38,7 @@ class RunFollower:
         """Return when the run has ended."""
         try:
             for event in self._client.stream(self._run_id):
-                if event.type == "run.waiting_tool":
+                if event.type == "run.waiting_tool" and not event.data.get("children"):
                     self._answer()
                 elif not self._quiet:
                     self._show(event)
@@ -61,19 +62,32 @@ class RunFollower:
         question = self._open_question()
         if question is None:
             return
-        decision = auto_answer.decide(question_from_dict(question), _ALLOW)
+        parsed = question_from_dict(question)
+        decision = auto_answer.decide(parsed, _ALLOW)
         if self._approve and isinstance(decision, auto_answer.Approve) and self._send(decision.choice, question):
             return
-        self._say("\n".join(format_question(question)))
+        self._say("\n".join(format_question(question)) if question["number"] else format_cell(question["text"]))
         try:
-            while (answer := self._read_answer(question)) is not None and not self._send(answer, question):
-                pass
+            while True:
+                answer = self._answers.read_answer(
+                    lambda: self._open_question() == question, approves=bool(parsed.choices)
+                )
+                if answer is None or self._send(answer, question):
+                    return
         except (EOFError, OSError):
-            self._say(f"no answer on standard input; waiting for: oah run input {self._run_id} --choice KEY")
+            if self._shared:
+                self._say(f"no answer on standard input; waiting for: oah run input {self._run_id} ANSWER")
+            elif question["number"]:
+                print_error("nobody can answer this question", hint="use a terminal, --yes or --permissions")
+                self._client.cancel(self._run_id)
 
     def _open_question(self) -> Document | None:
-        question: Document | None = self._client.run(self._run_id)["question"]
-        return question if question and not question["answered"] else None
+        """Return the agent's dialog, or the wait that a script has announced, which has no number."""
+        run = self._client.run(self._run_id)
+        if run["question"] is not None:
+            return None if run["question"]["answered"] else run["question"]
+        announced = run["wait_reason"].get("asked") if run["wait_reason"] else None
+        return {"number": None, "text": announced} if announced else None
 
     def _send(self, answer: str, question: Document) -> bool:
         """Send an answer. Return False if it matches none of the choices."""
@@ -84,24 +98,6 @@ class RunFollower:
             print_error(error.message, hint=error.hint)
             return False
         return True
-
-    def _read_answer(self, question: Document) -> str | None:
-        """Read a line, or return None if the question is closed meanwhile. Raises EOFError.
-
-        Reads are unbuffered, so that `select` still sees piped answers to later questions.
-        """
-        if sys.stdin.isatty():
-            click.echo("answer: ", nl=False, err=True)
-        line = b""
-        while not line.endswith(b"\n"):
-            if select.select([sys.stdin], [], [], _POLL_SECONDS)[0]:
-                byte = os.read(sys.stdin.fileno(), 1)
-                if not byte and not line:
-                    raise EOFError
-                line += byte or b"\n"
-            elif self._open_question() != question:
-                return None
-        return line.decode(errors="replace").strip()
 
     def _say(self, text: str) -> None:
         self._end_line()

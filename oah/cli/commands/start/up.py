@@ -17,6 +17,8 @@ from oah.cli.commands.serve import ServeCommand
 from oah.cli.connection import load_settings
 from oah.cli.supervisor.instance_lock import instance_lock
 from oah.cli.supervisor.stack import (
+    free_port,
+    is_port_in_use,
     key_path,
     plan_from_settings,
     require_port,
@@ -46,20 +48,39 @@ _GATEWAY_HINT = "choose another port with --gateway-port, or pass --no-gateway"
     type=click.Path(file_okay=False, path_type=Path),
     help="Directory for the database, keys and recordings. Default: .oah.",
 )
-@click.option("--port", "api_port", type=click.IntRange(1, 65535), help="API port. Default: 8787.")
+@click.option("--port", "api_port", type=click.IntRange(1, 65535), help="API port. Default: 8787, or any free one.")
 @click.option("--gateway/--no-gateway", default=True, show_default=True, help="Run the gateway for NATS clients.")
-@click.option("--gateway-port", type=click.IntRange(1, 65535), help="Port for NATS clients. Default: 4222.")
+@click.option(
+    "--gateway-port", type=click.IntRange(1, 65535), help="Port for NATS clients. Default: 4222, or any free one."
+)
 def up(*, workers: WorkerRange, slots: int | None, gateway: bool, **options: Any) -> None:
     """Run a complete OAH stack on this machine.
 
     Starts the broker, API, controller, event bus relay, gateway and workers. Ctrl-C stops them all.
     """
     settings = load_settings(**options)
+    settings = load_settings(**options | _replace_taken_ports(settings))
     with instance_lock(settings.data_dir) as lock:
         config = _configure(settings, workers=workers, slots=slots, gateway=gateway)
-        _create_default_database(settings)
-        _create_secrets_key(settings)
+        prepare_data_dir(settings)
         exec_supervisor(config, lock=lock)
+
+
+def _replace_taken_ports(settings: Settings) -> dict[str, int]:
+    """Return free ports for the defaults that another project is using."""
+    ports = {}
+    if not settings.model_fields_set & {"api_port", "api_url"} and is_port_in_use(settings.api_host, settings.api_port):
+        ports["api_port"] = free_port()
+    named = settings.gateway_port is not None or "port" in settings.gateway.model_fields_set
+    if not named and is_port_in_use(settings.gateway.host, settings.gateway.port):
+        ports["gateway_port"] = free_port()
+    return ports
+
+
+def prepare_data_dir(settings: Settings) -> None:
+    """Create the database and the key for secrets on the first start."""
+    _create_default_database(settings)
+    _create_secrets_key(settings)
 
 
 def _configure(settings: Settings, *, workers: WorkerRange, slots: int | None, gateway: bool) -> SupervisorConfig:

@@ -64,6 +64,10 @@ def format_question(question: Document) -> list[str]:
     heading = f"question {question['number']} ({question['kind']})"
     until = f", until {question['deadline']}" if question.get("deadline") else ""
     choices = [format_cell(f"  {each['key']}: {each['words']}") for each in question.get("choices") or ()]
+    if question.get("incomplete") and question["kind"] == "permission":
+        lines.append("(OAH could not read the whole request, so it approves nothing automatically)")
+    if question.get("multiple"):
+        choices.append("  or several, separated by commas")
     if question.get("free"):
         choices.append("  or any text")
     return [*lines, "", f"{heading}{until}{', answered' if question.get('answered') else ''}", *choices]

@@ -23,7 +23,7 @@ from oah.cli.commands.work.run_batch import batch
 from oah.cli.commands.work.run_control import cancel, steer
 from oah.cli.commands.work.run_steps import format_question, give_input, steps, wait_children
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import Exit, print_error, print_file_warnings, print_warning
+from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_warning
 from oah.cli.output import (
     Document,
     emit_json,
@@ -143,6 +143,7 @@ def _ensure_newline(text: str) -> str:
 def _report_outcome(ended: Document) -> Exit:
     """Return 0 for a completed run. Otherwise print the reason and return 1."""
     print_file_warnings(ended)
+    print_run_warnings(ended)
     if ended["status"] == "completed":
         return Exit.DONE
     error = ended.get("error") or {}

@@ -27,8 +27,8 @@ async function createSession({ secrets, ...values }) {
 
 function NewSession() {
   const agents = useApi("agents", {}, 0);
-  const agentOption = ({ name, workers }) =>
-    html`<option value=${name}>${name}${workers ? "" : " (no worker)"}</option>`;
+  const agentOption = ({ name, workers, recommended }) =>
+    html`<option value=${name}>${name}${recommended ? " (recommended)" : ""}${workers ? "" : " (no worker)"}</option>`;
   const defaultFirst = workspaces().toSorted((a, b) => (b.id === "default") - (a.id === "default"));
   return html`<${Dialog} title="New session" confirm="Create session" action=${useAction(createSession)}
     disabled=${!agents.data}>
@@ -38,7 +38,7 @@ function NewSession() {
         ${({ items }) => html`<label class="field">Agent
           <select name="agent" required>
             <option value="">Choose an agent</option>
-            ${items.toSorted((a, b) => !a.workers - !b.workers).map(agentOption)}
+            ${items.toSorted((a, b) => !a.workers - !b.workers || b.recommended - a.recommended).map(agentOption)}
           </select>
         </label>`}
       <//>

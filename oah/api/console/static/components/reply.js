@@ -8,7 +8,7 @@ import { Code, Download, ErrorNotice, Loaded, Notice, Time } from "./basics.js";
 import { Markdown } from "./markdown.js";
 
 /** Sources that hold a model's own text. Command output and screen text keep their layout instead. */
-const MARKDOWN_SOURCES = ["hook", "transcript", "acp"];
+const MARKDOWN_SOURCES = ["transcript", "acp"];
 
 export const needsAnswer = (run) => run.wait_reason?.code === "waiting_input";
 
@@ -32,14 +32,15 @@ function AnswerForm({ run, question }) {
     return html`<p role="status">Answered. The run resumes when a slot is free.</p>`;
   if (!can("run")) return html`<p class="muted">Answering needs a key with the run scope.</p>`;
   const choices = question?.choices ?? [];
+  const placeholder = question?.multiple ? "Several, such as 1, 3" : "Type an answer";
   const choice = ({ key, words }) =>
-    html`<button disabled=${answer.busy} onClick=${() => answer.run(key)}>${words}</button>`;
+    html`<button disabled=${answer.busy} onClick=${() => answer.run(key)}>${question.multiple && `${key}. `}${words}</button>`;
   return html`<div class="row">
       ${choices.map(choice)}
       ${
         (question?.free || !choices.length) &&
         html`<form class="row" onSubmit=${withValues(({ text }) => answer.run(text))}>
-        <input name="text" aria-label="Answer" placeholder="Type an answer" autocomplete="off" required />
+        <input name="text" aria-label="Answer" placeholder=${placeholder} autocomplete="off" required />
         <button class="primary" disabled=${answer.busy}>Answer</button>
       </form>`
       }
@@ -58,6 +59,7 @@ function Question({ id }) {
         ${question?.deadline && html`<small>Expires <${Time} at=${question.deadline} /></small>`}
       </div>
       <${Code} text=${question?.text ?? run.wait_reason.message} />
+      ${question?.incomplete && html`<p class="muted">This may be only part of the request.</p>`}
       <${AnswerForm} key="${run.attempt} ${question?.number}" run=${run} question=${question} />
     </div>`;
   }
@@ -68,5 +70,6 @@ export function RunNotices({ run }) {
   const notice = (tone, reason) =>
     reason && html`<${Notice} tone=${tone} title=${words(reason.code)}>${sentence(reason.message ?? "")}<//>`;
   return html`${notice(run.status === "cancelled" ? "neutral" : "bad", run.error)}
+    ${run.warnings?.map((message) => notice("info", { code: "warning", message }))}
     ${needsAnswer(run) ? html`<${Question} id=${run.id} />` : notice("info", run.wait_reason)}`;
 }

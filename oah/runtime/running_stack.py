@@ -1,9 +1,10 @@
-"""Let other commands find the `oah up` that is running on the same data directory."""
+"""Let commands and the SDK find a running `oah up`."""
 
 from __future__ import annotations
 
 import fcntl
 import json
+import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -33,3 +34,12 @@ def read_published_settings(data_dir: Path) -> dict[str, Any]:
     except (OSError, ValueError):
         pass
     return {}
+
+
+def find_data_dir() -> Path:
+    """Return the nearest `.oah` on which this user runs `oah up`, searching upwards as git does, or else `./.oah`."""
+    for directory in (Path.cwd(), *Path.cwd().parents):
+        data_dir = directory / ".oah"
+        if read_published_settings(data_dir) and data_dir.stat().st_uid == os.geteuid():
+            return data_dir
+    return Path.cwd() / ".oah"

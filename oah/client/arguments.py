@@ -1,0 +1,60 @@
+"""Types of the keyword arguments that SDK methods pass on."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Any, Literal, TypedDict
+
+from oah.client.encoding import Ref
+from oah.core.options import RunOptions, SessionOptions
+
+OnBusy = Literal["enqueue", "reject", "interrupt", "rollback", "steer"]
+_Duration = timedelta | float | None
+
+
+class RunFilters(TypedDict, total=False):
+    """The filters of `Client.runs`."""
+
+    status: str | Sequence[str] | None
+    workspace: Ref | None
+    session: Ref | None
+    parent: Ref | None
+    error_code: str | None
+    recovery_state: str | None
+    run_class: str | None
+    agent: str | None
+    label: str | Sequence[str] | Mapping[str, str] | None
+    created_after: datetime | str | None
+    since: datetime | timedelta | str | None
+    until: datetime | timedelta | str | None
+
+
+class ExecuteOptions(SessionOptions, RunOptions, total=False):
+    """The arguments of `Client.create_session` and `Client.submit` that `Client.execute` accepts."""
+
+    pool: str | None
+    workspace: Ref | None
+    title: str | None
+    cwd: str | Path | None
+    worktree: Mapping[str, str | Path] | None
+    env: Mapping[str, str | Path | Mapping[str, str]] | None
+    labels: Mapping[str, str] | None
+    session_metadata: Mapping[str, Any] | None
+    wake: str | None
+    run_class: str | None
+    delay: _Duration
+    run_at: datetime | None
+    deadline: datetime | None
+    start_timeout: _Duration
+    idle_timeout: _Duration
+    step_timeout: _Duration
+    max_retries: int | None
+    retry: Mapping[str, Any] | None
+    order: str | None
+    priority: int | None
+    recovery: Mapping[str, Any] | None
+    on_busy: OnBusy | None
+    parent_run_id: Ref | None
+    command: bool
+    metadata: Mapping[str, Any] | None
+    idempotency_key: str | None

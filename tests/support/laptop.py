@@ -1,0 +1,47 @@
+"""A user's home and a new git repository, without any OAH server or configuration."""
+
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+
+import psutil
+
+from oah.cli.supervisor.stack import free_port
+
+
+class Laptop:
+    def __init__(self, home):
+        self.home, self.repository = home, home / "repo"
+        subprocess.run(["git", "init", "-q", self.repository], check=True)
+        # With a port of its own, `oah exec` does not contact a server that the developer is running.
+        self.env = {"HOME": str(home), "PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "OAH_API_PORT": str(free_port())}
+        self.options = []
+
+    def start(self, *arguments, cwd=""):
+        command = [Path(sys.executable).with_name("oah"), "exec", *self.options, *arguments]
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        return subprocess.Popen(
+            command, cwd=self.repository / cwd, env=self.env, text=True, start_new_session=True, **pipes
+        )
+
+    def exec(self, *arguments, input="", code=0, cwd=""):  # noqa: A002
+        with self.start(*arguments, cwd=cwd) as process:
+            try:
+                output = process.communicate(input, timeout=200)
+            finally:
+                process.terminate()
+        assert process.returncode == code, output
+        return subprocess.CompletedProcess(arguments, code, *output)
+
+    def processes(self):
+        """Return the command lines of the processes that work below the home."""
+        found = (each.info for each in psutil.process_iter(["cwd", "cmdline"]))
+        return [each["cmdline"] for each in found if str(self.home) in f"{each['cwd']} {each['cmdline']}"]
+
+
+@contextmanager
+def laptop():
+    with tempfile.TemporaryDirectory(prefix="oah-l-", ignore_cleanup_errors=True) as home:
+        yield Laptop(Path(home))
