@@ -52,7 +52,9 @@ from oah.core.model.resources import ResourceLimits
 from oah.core.parsing.names import did_you_mean
 from oah.core.policy import claim_order, pressure, retry
 from oah.ports.blobs import Blobs
+from oah.runtime.gc_tuning import collect_garbage
 from oah.runtime.group import ComponentGroup
+from oah.runtime.loop import Loop
 from oah.settings import PressureSettings, Settings
 from oah.worker.context import WorkerContext, WorkerRules
 from oah.worker.control.drain import resolve_shutdown_grace
@@ -322,7 +324,8 @@ def run_worker(settings: Settings) -> int:
     )
     worker = build_worker(resources, endpoint=endpoint, on_drain=lambda: _request_stop(group))
     startup_gate = build_startup_gate(resources, "worker-prelude", resources.store.migrate, lambda: [worker])
-    group = ComponentGroup([endpoint.component, startup_gate], clock=resources.clock)
+    collector = Loop("gc", collect_garbage, interval=timedelta(minutes=1), clock=resources.clock)
+    group = ComponentGroup([collector, endpoint.component, startup_gate], clock=resources.clock)
     grace = timedelta(seconds=section.drain_grace_seconds)
     return run_process(resources, group, grace=resolve_shutdown_grace(section.drain_then, grace))
 

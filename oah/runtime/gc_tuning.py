@@ -29,3 +29,8 @@ def freeze_gc() -> None:
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS)
     gc.enable()
+
+
+def collect_garbage() -> None:
+    """Free reference cycles now. A quiet process rarely reaches the threshold, and closed agents hold large buffers."""
+    gc.collect()
