@@ -355,6 +355,24 @@ class TestTogether:
             extra = {"OAH_CONTROLLER__ELECTION", "OAH_WORKER__DRAIN_THEN"}  # the chart sets these defaults explicitly
             assert {name: value for name, value in said.items() if name not in extra} == told, process
 
+    def test_migration_takes_pod_options_and_follows_its_settings_under_argo_cd(self) -> None:
+        volume, mount = {"name": "ca", "secret": {"secretName": "ca"}}, {"name": "ca", "mountPath": "/certs"}
+        options = {"volumes": [volume], "volumeMounts": [mount], "tolerations": [{"operator": "Exists"}]}
+        documents = render({**GIVEN, "migration": {**options, "env": {"A": 1}, "podLabels": {"a": "b"}}})
+        (job,) = (each for each in documents if each["kind"] == "Job")
+        pod = pods_of(job)
+        assert (pod["volumes"][-1], pod["containers"][0]["volumeMounts"][-1]) == (volume, mount)
+        assert (pod["tolerations"], pod["containers"][0]["env"]) == (
+            options["tolerations"],
+            [{"name": "A", "value": "1"}],
+        )
+        assert job["metadata"]["annotations"]["argocd.argoproj.io/hook"] == "Sync"
+        waves = {
+            each["kind"]: int(each["metadata"].get("annotations", {}).get("argocd.argoproj.io/sync-wave", 0))
+            for each in documents
+        }
+        assert waves["ConfigMap"] == waves["ServiceAccount"] < waves["Job"] < waves["Deployment"]
+
     def test_migration_runs_only_as_pre_upgrade_hook(self) -> None:
         (job,) = (each for each in render(GIVEN, upgrade=True) if each["kind"] == "Job")
         assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade"

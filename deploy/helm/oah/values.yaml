@@ -32,6 +32,8 @@ migration:
   enabled: true
   backoffLimit: 3
   deadlineSeconds: 3600
+  # As for the API: nodeSelector, tolerations, affinity, priorityClassName, podAnnotations, podLabels, env, envFrom,
+  # volumes and volumeMounts.
 
 # A ReadWriteMany volume for recordings, long outputs, session archives and shared homes.
 sharedStorage:

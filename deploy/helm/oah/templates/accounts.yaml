@@ -6,8 +6,6 @@ kind: ServiceAccount
 metadata:
   name: {{ include "oah.fullname" $ }}{{ $component }}
   labels: {{ include "oah.labels" (dict "root" $ "component" "account") | nindent 4 }}
-  {{- with $.Values.serviceAccount.annotations }}
-  annotations: {{ toYaml . | nindent 4 }}
-  {{- end }}
+  annotations: {{ mergeOverwrite (dict "argocd.argoproj.io/sync-wave" "-2") (default dict $.Values.serviceAccount.annotations) | toYaml | nindent 4 }}
 automountServiceAccountToken: false
 {{- end }}

@@ -4,6 +4,7 @@ kind: ConfigMap
 metadata:
   name: {{ include "oah.fullname" . }}
   labels: {{ $labels | nindent 4 }}
+  annotations: {argocd.argoproj.io/sync-wave: "-2"}
 data:
   {{- range $name, $value := include "oah.config" . | fromJson }}
   {{ $name }}: {{ include "oah.text" $value | quote }}
@@ -15,6 +16,7 @@ kind: Secret
 metadata:
   name: {{ include "oah.fullname" . }}
   labels: {{ $labels | nindent 4 }}
+  annotations: {argocd.argoproj.io/sync-wave: "-2"}
 stringData:
   OAH_DATABASE_URL: {{ required "secret.existing, or secret.databaseUrl and secret.redisUrl" .Values.secret.databaseUrl | quote }}
   OAH_REDIS_URL: {{ required "secret.existing, or secret.databaseUrl and secret.redisUrl" .Values.secret.redisUrl | quote }}

@@ -1,5 +1,5 @@
 {{- if .Values.migration.enabled }}
-{{- $scope := dict "root" . "component" "migration" "of" (dict) }}
+{{- $scope := dict "root" . "component" "migration" "of" .Values.migration }}
 # The hook runs the new image with the previous release's ConfigMap and Secret.
 apiVersion: batch/v1
 kind: Job
@@ -9,12 +9,22 @@ metadata:
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    # Argo CD would run the Helm hook before the first sync, when the settings and the account (wave -2) are missing.
+    argocd.argoproj.io/hook: Sync
+    argocd.argoproj.io/sync-wave: "-1"
+    argocd.argoproj.io/hook-delete-policy: BeforeHookCreation,HookSucceeded
 spec:
   backoffLimit: {{ .Values.migration.backoffLimit }}
   activeDeadlineSeconds: {{ .Values.migration.deadlineSeconds }}
   template:
     metadata:
       labels: {{ include "oah.selector" $scope | nindent 8 }}
+        {{- with .Values.migration.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- with .Values.migration.podAnnotations }}
+      annotations: {{ toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       restartPolicy: Never
       serviceAccountName: {{ include "oah.fullname" . }}
@@ -27,8 +37,19 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [oah, db, upgrade]
           envFrom: {{ include "oah.envFrom" $scope | nindent 12 }}
+          {{- with .Values.migration.env }}
+          env: {{ include "oah.env" . | nindent 12 }}
+          {{- end }}
           {{- include "oah.confined" . | nindent 10 }}
           resources: {requests: {cpu: 100m, memory: 128Mi}, limits: {memory: 512Mi}}
-          volumeMounts: [{name: data, mountPath: /var/lib/oah}]
-      volumes: [{name: data, emptyDir: {}}]
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/oah}
+            {{- with .Values.migration.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      volumes:
+        - {name: data, emptyDir: {}}
+        {{- with .Values.migration.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
 {{- end }}
