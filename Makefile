@@ -22,7 +22,7 @@ RUN_OK := $(VENV)/.installed-run
 DEV_OK := $(VENV)/.installed-dev
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test system-packages test-system test-full agents test-agents chaos lint format reference docs coverage hooks bench clean
+.PHONY: help setup demo test system-packages test-system test-full test-image agents test-agents chaos lint format reference docs coverage hooks bench clean
 
 help: ## List the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 20
@@ -64,6 +64,9 @@ test-system: system-packages ## Install servers and agent programs, then run the
 
 test-full: system-packages ## Run all tests at full size: thousands of runs, 200 MB of output (about twice as long)
 	@OAH_TEST_FULL=1 $(PYTEST) $(ARGS)
+
+test-image: $(DEV_OK) ## Build both container images and complete a run in each (needs Docker, or root on Debian)
+	@tests/system/image.sh $(VENV)/bin/python
 
 agents: $(DEV_OK) ## Install the real agent programs below OAH_AGENTS_DIR (AGENTS="qwen pi" for some)
 	@$(VENV)/bin/python -m tests.support.real_agents $(AGENTS)
