@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
@@ -18,6 +19,7 @@ from oah import __version__
 from oah.cli.configuration import find_ignored_settings
 from oah.cli.connection import Connection, load_client_settings, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
+from oah.cli.doctor.bus import check_bus_status, examine_bus
 from oah.cli.doctor.consistency import check_consistency, check_epoch
 from oah.cli.doctor.execution import examine_blobs, examine_isolation, examine_spawn
 from oah.cli.doctor.files import examine_files, examine_stored_files
@@ -35,6 +37,7 @@ from oah.cli.doctor.findings import (
     warn,
 )
 from oah.cli.doctor.kubernetes import check_cluster, check_election
+from oah.cli.doctor.probe import probe_deployment
 from oah.cli.doctor.scaling import check_scaling
 from oah.cli.doctor.servers import check_database_server, check_redis_server
 from oah.cli.doctor.stuck import check_diagnosis
@@ -42,7 +45,7 @@ from oah.cli.errors import Exit
 from oah.cli.output import STATUS_COLOURS, Document, emit_json, json_option
 from oah.core.model.worker import describe_pressure
 from oah.core.parsing.masking import mask_text, mask_url
-from oah.errors import InvalidRequest, OahError
+from oah.errors import InvalidRequest, NotFound, OahError
 from oah.services.monitoring import wait_reasons
 
 if TYPE_CHECKING:
@@ -53,10 +56,11 @@ if TYPE_CHECKING:
 
 @click.command()
 @direct_option
+@click.option("--probe", is_flag=True, help="Also send a real run through each pool, the blob store and the bus.")
 @json_option
 @pass_connection
 @click.pass_context
-def doctor(ctx: click.Context, connection: Connection, /, *, direct: bool, as_json: bool) -> None:
+def doctor(ctx: click.Context, connection: Connection, /, *, direct: bool, probe: bool, as_json: bool) -> None:
     """Check the deployment for problems.
 
     Exits with 1 if any check reports an error.
@@ -66,6 +70,8 @@ def doctor(ctx: click.Context, connection: Connection, /, *, direct: bool, as_js
     findings += check_election(settings)
     findings += run_check("isolation", lambda: examine_isolation(settings))
     findings += examine_stores(settings) + examine_cluster(settings) if direct else examine_api(connection)
+    if probe:
+        findings += run_check("probe", lambda: probe_deployment(connection))
     worst = Level.ERROR if any(finding.level is Level.ERROR for finding in findings) else Level.OK
     if as_json:
         emit_json({"ok": worst is Level.OK, "findings": [finding.document() for finding in findings]})
@@ -116,6 +122,8 @@ def examine_api(connection: Connection) -> list[Finding]:
 
     def stuck() -> Iterator[Finding]:
         yield from check_diagnosis(client.diagnosis())
+        with suppress(NotFound):  # Release 0.1.0 has no bus.
+            yield from check_bus_status(client.bus_status())
 
     def scaling() -> Iterator[Finding]:
         yield from check_scaling(client.pools(), client.scale_decisions(limit=100))
@@ -235,6 +243,7 @@ def examine_stores(settings: Settings) -> list[Finding]:
             found.extend(run_check("blobs", lambda: examine_blobs(settings, store)))
             found.extend(run_check("spawn", lambda: examine_spawn(settings)))
             found.extend(run_check("broker", lambda: _examine_broker(settings, store)))
+            found.extend(run_check("bus", lambda: examine_bus(settings, asdict(store.bus.status(None)))))
 
     database_findings = run_check("database", database)
     return [*database_findings, *found]

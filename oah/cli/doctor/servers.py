@@ -17,9 +17,12 @@ OLD_SNAPSHOT_TRANSACTIONS = 10_000
 
 
 def check_database_server(facts: Mapping[str, str]) -> Iterator[Finding]:
-    """Report the kind of connection, a snapshot that blocks vacuum, and SQLite's known corruption bug."""
+    """Report the kind of connection, the encoding, a snapshot that blocks vacuum, and SQLite's corruption bug."""
     if "connection" in facts:
         yield ok("connection", f"{facts['connection']}, statement_timeout={facts['statement_timeout']}")
+    if (encoding := facts.get("server_encoding", "UTF8")) != "UTF8":
+        message = f"the database has the encoding {encoding}, so a run fails if it prints other characters"
+        yield fail("encoding", message, "dump it, and restore it into a database with ENCODING 'UTF8'")
     seconds, transactions = int(facts.get("snapshot_seconds", 0)), int(facts.get("snapshot_transactions", 0))
     if seconds >= OLD_SNAPSHOT_SECONDS or transactions >= OLD_SNAPSHOT_TRANSACTIONS:
         age = f"{transactions} transactions" + (f" and {seconds} s" if seconds else "")

@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 from oah import __version__
 from oah.cli.connection import Connection
+from oah.cli.doctor.bus import check_bus_status
 from oah.cli.doctor.command import check_cordons, check_leader, check_queue, check_workers
 from oah.cli.doctor.findings import (
     ClockReading,
@@ -266,3 +267,11 @@ def test_diagnosis_truncates_long_lists_and_passes_when_empty() -> None:
     assert finding.message.endswith("r4 (for 3m) …")
     [well] = check_diagnosis({})
     assert (well.check, well.level) == ("stuck", Level.OK)
+
+
+def test_dead_lettered_and_old_bus_messages_are_reported():
+    status = {"outbox": {"DLQ": 2}, "undelivered": 1, "oldest_undelivered_seconds": 301}
+    assert [(each.check, each.level) for each in check_bus_status(status)] == [
+        ("bus", "error"),
+        ("bus_backlog", "warning"),
+    ]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
 from sqlalchemy import Connection, Engine, MetaData, NullPool, create_engine, exc, false, make_url, update
@@ -122,6 +123,15 @@ class ApplicationDatabase(BusDatabase):
     def report_redriven(self, connection: Connection, subjects: Sequence[str], *, by: str) -> None:
         """Log the redrive."""
         log.info("%d dead-lettered bus message(s) are sent again", len(subjects))
+
+
+def create_scratch_engine(path: Path, identity: str) -> Engine:
+    """Create a throwaway database with a fixed identity, so that each use reads the same stream."""
+    engine = create_engine(f"sqlite:///{path}", poolclass=NullPool)
+    with engine.begin() as connection:
+        metadata.create_all(connection)
+        connection.execute(_TABLES.identity.insert().values(id=1, value=identity))
+    return engine
 
 
 def _open_synchronous(engine: Engine) -> Engine:

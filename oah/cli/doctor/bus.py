@@ -1,0 +1,46 @@
+"""Check the event bus without sending a request."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from oah.cli.doctor.findings import Finding, fail, ok, warn
+from oah.cli.output import Document, format_duration
+from oah.core.parsing.masking import mask_text
+from oah.errors import OahError
+
+if TYPE_CHECKING:
+    from oah.settings import Settings
+
+UNDELIVERED_SECONDS = 300
+
+
+def is_bus_used(settings: Settings, status: Document) -> bool:
+    """Return whether the bus is configured or has carried messages. Many deployments run no relay."""
+    return settings.bus.url is not None or settings.bus.in_controller or any(status["inbox"].values())
+
+
+def check_bus_status(status: Document) -> Iterator[Finding]:
+    """Report dead-lettered messages and those that their receiver does not read."""
+    if dead := status["outbox"]["DLQ"]:
+        hint = "oah dead-letter list shows the cause; fix it and run oah bus redrive"
+        yield fail("bus", f"{dead} bus message(s) are dead-lettered", hint)
+    else:
+        yield ok("bus", "no dead-lettered bus messages")
+    if (age := status["oldest_undelivered_seconds"]) > UNDELIVERED_SECONDS:
+        message = f"{status['undelivered']} bus message(s) have been undelivered for up to {format_duration(age)}"
+        yield warn("bus_backlog", message, "check that the relay and the applications run, with valid API keys")
+
+
+def examine_bus(settings: Settings, status: Document) -> Iterator[Finding]:
+    """Check the stored messages and the access to the bus broker."""
+    from oah.bootstrap.bus_probe import probe_bus_broker
+
+    yield from check_bus_status(status)
+    try:
+        probe_bus_broker(settings)
+    except OahError as error:
+        if (used := is_bus_used(settings, status)) or error.code == "bus_forbidden":
+            hint = "check OAH_BUS__URL; a Redis user needs the key pattern ~oah-bus:*"
+            yield (fail if used else warn)("bus_broker", mask_text(error.message), hint)
