@@ -10,6 +10,7 @@ from sqlalchemy import Connection, insert, select
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import MAX_PAGE_SIZE
+from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.maintenance import audit
 from oah.core.model.ids import WorkspaceId
@@ -83,5 +84,5 @@ def _entry_from_row(row: Any) -> AuditRow:
         action=row.action,
         subject=row.subject,
         workspace_id=None if row.workspace_id is None else WorkspaceId(row.workspace_id),
-        data=dict(row.data or {}),
+        data=decode_description(row.data),
     )

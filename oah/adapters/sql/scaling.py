@@ -12,6 +12,7 @@ from sqlalchemy.exc import IntegrityError
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
+from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.fleet.commands import insert_worker_command
 from oah.adapters.sql.schema.fleet import OPEN_DECISION
@@ -155,8 +156,8 @@ def _decision_from_row(row: Any) -> ScaleDecision:
         desired=row.desired,
         reason=row.reason,
         outcome=ScaleOutcome(row.outcome),
-        inputs=row.inputs,
-        detail=row.detail,
+        inputs=decode_description(row.inputs),
+        detail=decode_description(row.detail),
         going=_deserialize_removals(row.going),
         version=row.version,
     )

@@ -76,3 +76,14 @@ def test_unencoded_password_is_rejected_without_being_quoted(password):
     with pytest.raises(InvalidRequest) as error:
         open_store(f"postgresql://user:{password}@host/oah")
     assert "hunter" not in str(error.value) and "percent-encode" in error.value.hint
+
+
+@pytest.mark.parametrize(("template", "schema"), [("template0", "mine"), ("oah_template", "public")])
+def test_pgoptions_applies_but_does_not_hide_existing_tables(postgres_server, monkeypatch, template, schema):
+    name = postgres_server.create(template=template)
+    monkeypatch.setenv("PGOPTIONS", "-csearch_path=mine -cstatement_timeout=42s")
+    with postgres_server.connect(name) as connection, closing(open_store(postgres_server.url(name))) as store:
+        connection.execute("CREATE SCHEMA mine")
+        store.migrate()
+        assert store.server_info()["statement_timeout"] == "42s"
+        assert connection.execute("SELECT schemaname FROM pg_tables WHERE tablename = 'runs'").fetchall() == [(schema,)]

@@ -1,13 +1,19 @@
 """A row that cannot be decoded affects only requests for that row."""
 
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from oah.adapters.sql.store import open_store
+from oah.cli.doctor.servers import check_database_server
 from oah.core.model.group import Group, GroupKind
-from oah.errors import Conflict
-from oah.ports.store.protocol import NothingEligible, RunFilter
-from tests.support.store_driver import accepted, started
+from oah.core.model.run import Outcome, RunStatus
+from oah.errors import Conflict, InvalidRequest
+from oah.ports.store.protocol import NothingEligible, OutputChunk, RunFilter, Settlement
+from oah.ports.telemetry import NullTelemetry
+from oah.services.dispatch.settle import SettleRuns
+from tests.support.store_driver import StoreDriver, accepted, fence_of, started
 
 
 @pytest.mark.parametrize("damage", ["""holds = '{"unknown": null}'""", """holds = '[1]'"""])
@@ -115,3 +121,38 @@ def test_unknown_class_does_not_stop_other_sessions(store_driver):
     ]
     bad, good = store_driver.try_start(store_driver.claim("s1"), store_driver.claim("s2"))
     assert isinstance(bad, NothingEligible) and started(good).run.id == "good"
+
+
+def test_json_of_the_wrong_shape_hides_only_runs_that_cannot_execute(store_driver):
+    for column in ("metadata", "recovery", "retry", "options"):
+        store_driver.submit("s1", column)
+        store_driver.behind.query(f"UPDATE runs SET {column} = '[1]' WHERE id = '{column}'")
+    listed = store_driver.store.runs.list_runs(RunFilter()).items
+    assert {run.id: (run.metadata, run.recovery) for run in listed} == {"metadata": ({}, None), "recovery": ({}, None)}
+    assert [reply.result for reply in store_driver.store.cancellations.cancel_session("s1", by="me")] == ["removed"] * 4
+
+
+def open_encoded(server, encoding):
+    with server.connect("postgres") as connection:
+        connection.execute(f"CREATE DATABASE {encoding} ENCODING '{encoding}' LOCALE 'C' TEMPLATE template0")
+    return closing(open_store(server.url(encoding)))
+
+
+def test_new_deployment_needs_utf8(postgres_server):
+    with open_encoded(postgres_server, "sql_ascii") as store, pytest.raises(InvalidRequest, match="encoding SQL_ASCII"):
+        store.migrate()
+
+
+def test_outcome_that_the_database_rejects_fails_only_its_run(postgres_server, monkeypatch):
+    monkeypatch.setattr("oah.adapters.sql.migrate._require_utf8", lambda _: None)  # As earlier releases did.
+    with open_encoded(postgres_server, "latin1") as store:
+        store.migrate()
+        driver, fences = StoreDriver(store, postgres_server.url("latin1")), {}
+        for name, text in (("bad", "✓"), ("good", "é")):
+            driver.submit(driver.session(name), name)
+            fences[text] = fence_of(driver.start(name))
+        settle = SettleRuns(store, None, None, NullTelemetry())
+        assert settle.record_output([OutputChunk(fence, text) for text, fence in fences.items()]) == [None, 3]
+        settle.commit([Settlement(fence, Outcome(RunStatus.COMPLETED, text)) for text, fence in fences.items()])
+        assert (driver.run("bad").error.code, driver.run("good").result) == ("outcome_rejected", "é")
+        assert "encoding" in [each.check for each in check_database_server(store.server_info())]

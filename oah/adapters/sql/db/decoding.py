@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import lru_cache, wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -51,6 +52,15 @@ def decode_readable(decode: Callable[[Any], T], rows: Iterable[Any]) -> list[T]:
         except UnreadableRow as error:
             _log_once(f"skipping a row: {error.message}")
     return decoded
+
+
+@contextmanager
+def skip_unreadable() -> Iterator[None]:
+    """Leave the block, with a log entry, if it meets a row that cannot be decoded."""
+    try:
+        yield
+    except UnreadableRow as error:
+        _log_once(f"skipping a row: {error.message}")
 
 
 def load_json_or_text(text: str) -> Any:

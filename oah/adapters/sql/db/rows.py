@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from oah.adapters.sql.columns import from_us
-from oah.adapters.sql.db.decoding import row_decoder
+from oah.adapters.sql.db.decoding import decode_or, row_decoder
 from oah.core.model.event import Event
 from oah.core.model.home import session_home_from_dict, worktree_from_dict
 from oah.core.model.ids import ClaimToken, KeyId, RunId, SessionId, WorkerId, WorkspaceId
@@ -98,6 +98,33 @@ def decode_json(value: Any) -> Any:
     return value
 
 
+def decode_object(value: Any) -> Any:
+    """Decode a JSON column that must hold an object or null. Use this for values that affect execution."""
+    if isinstance(found := decode_json(value), dict | None):
+        return found
+    raise TypeError(f"expected a JSON object, got {type(found).__name__}")
+
+
+def decode_description(value: Any) -> dict[str, Any]:
+    """Decode a JSON object that only describes its row. An invalid one is read as empty."""
+    return decode_or(decode_object, value, None) or {}
+
+
+def decode_objects(value: Any) -> list[dict[str, Any]]:
+    """Decode a JSON list of objects that only describes its row. An invalid one is read as empty."""
+    return decode_or(lambda items: [{**each} for each in decode_json(items)], value, [])
+
+
+def _decode_recovery(value: Any) -> dict[str, Any] | None:
+    """Decode a run's recovery record, and check the parts that later recoveries build on."""
+    record: dict[str, Any] | None = decode_object(value)
+    if record:
+        counts = (record.get("manual_requeue_count", 0), *(record.get("total") or {}).values())
+        if not (all(type(count) is int for count in counts) and isinstance(record.get("history") or [], list)):
+            raise TypeError("the recovery record has an invalid counter or history")
+    return record
+
+
 def decode_holds(value: Any) -> dict[HoldReason, datetime | None]:
     """Decode the `holds` column into a mapping from reason to end time."""
     if value in ("{}", {}, None):
@@ -142,18 +169,18 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         result_blob=blob,
         exit_code=exit_code,
         error=None if error_code is None else RunError(error_code, error_message or ""),
-        recovery=decode_json(recovery),
+        recovery=None if recovery is None else decode_or(_decode_recovery, recovery, None),
         recovery_state=None if recovery_state is None else RecoveryState(recovery_state),
         note=note,
-        metadata=decode_json(metadata),
+        metadata=decode_description(metadata),
         priority=priority,
-        options=decode_json(options or "{}"),
-        report=report_from_dict(decode_json(report)),
+        options=decode_object(decode_json(options) or {}),
+        report=report_from_dict(decode_object(report)),
         order_mode=OrderMode(order_mode),
         start_by=to_optional_datetime(start_by),
         idle_timeout=duration_from_ms(idle_ms),
         step_timeout=duration_from_ms(step_ms),
-        retry=decode_json(retry),
+        retry=decode_object(retry),
         recovery_strategy=strategy,
         recovery_max_attempts=max_attempts,
         stop_reason=None if stop_reason is None else StopReason(stop_reason),
@@ -183,13 +210,13 @@ def session_from_row(row: Sequence[Any]) -> Session:
         event_seq=event_seq,
         holds=decode_holds(holds),
         session_ref=session_ref,
-        home=session_home_from_dict(decode_json(home)),
+        home=session_home_from_dict(decode_object(home)),
         cwd=cwd,
-        worktree=worktree_from_dict(decode_json(worktree)),
-        env=decode_json(env),
+        worktree=worktree_from_dict(decode_object(worktree)),
+        env=decode_object(env) or {},
         title=title,
-        labels=decode_json(labels),
-        metadata=decode_json(metadata),
+        labels=decode_description(labels),
+        metadata=decode_description(metadata),
         closed_at=to_optional_datetime(closed),
         wake=WakeMode(wake),
         wake_failures=wake_failures,
@@ -197,9 +224,9 @@ def session_from_row(row: Sequence[Any]) -> Session:
         wake_stopped=wake_stopped,
         wake_run_id=None if wake_run is None else RunId(wake_run),
         unsettled=unsettled,
-        usage=usage_from_dict(decode_json(usage)),
+        usage=usage_from_dict(decode_object(usage)),
         has_uploads=bool(has_uploads),
-        options=decode_json(options or "{}"),
+        options=decode_object(decode_json(options) or {}),
         parent_run_id=None if parent is None else RunId(parent),
     )
 
@@ -230,13 +257,13 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         weight=weight,
         runs_per_minute=per_minute,
         runs_burst=burst,
-        defaults=decode_json(defaults) or {},
+        defaults=decode_object(defaults) or {},
         max_active_runs=active,
         max_queued_runs=queued,
         recovery_strategy=known,
         recovery_max_attempts=max_attempts,
-        answers=tuple(decode_json(answers) or ()),
-        worktree=worktree_from_dict(decode_json(worktree)),
+        answers=tuple({**rule} for rule in decode_json(answers) or ()),
+        worktree=worktree_from_dict(decode_object(worktree)),
     )
 
 
@@ -259,7 +286,7 @@ def api_key_from_row(row: Sequence[Any]) -> ApiKey:
 def event_from_row(row: Sequence[Any]) -> Event:
     """Build an event from a row in `EVENT_COLUMNS` order."""
     session_id, number, run_id, attempt, kind, data, at = row
-    found: Mapping[str, Any] = decode_json(data)
+    found: Mapping[str, Any] = decode_description(data)
     run = None if run_id is None else RunId(run_id)
     return Event(SessionId(session_id), number, run, attempt, kind, found, to_datetime(at))
 
@@ -269,7 +296,7 @@ def step_from_row(row: Sequence[Any]) -> Step:
     """Build a step from a row in `STEP_COLUMNS` order."""
     run_id, number, attempt, kind, name, data, at, deadline, ended, outcome = row
     when = (to_datetime(at), to_optional_datetime(deadline), to_optional_datetime(ended))
-    return Step(RunId(run_id), number, attempt, kind, name, decode_json(data) or {}, *when, outcome)
+    return Step(RunId(run_id), number, attempt, kind, name, decode_description(data), *when, outcome)
 
 
 @row_decoder

@@ -16,6 +16,7 @@ from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
 from oah.adapters.sql.db.decoding import decode_or, row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
+from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.text import encode_json, require_storable, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.maintenance import job_items
@@ -248,5 +249,5 @@ def _get_job(connection: Connection, job_id: str, workspace_id: WorkspaceId | No
 
 @row_decoder
 def _job_from_row(row: Any) -> Job:
-    values = {**row._mapping, "result": None if row.result is None else dict(row.result)}
+    values = {**row._mapping, "result": None if row.result is None else decode_description(row.result)}
     return Job(**{**values, "state": JobState(row.state), "arguments": dict(row.arguments or {})})

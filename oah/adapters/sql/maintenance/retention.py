@@ -17,6 +17,7 @@ from sqlalchemy.sql.elements import TextClause
 
 from oah.adapters.sql.bus.repository import BusRepository
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
+from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.fleet import OPEN_DECISION, rollouts, scale_decisions
 from oah.adapters.sql.schema.maintenance import DEAD, audit, dead_letters, job_items, jobs, webhook_deliveries
@@ -220,7 +221,7 @@ class RetentionRepository(Repository):
             SessionId(row.id)
             for row in found
             if row.state == SessionState.CLOSED and row.closed_at is not None and row.closed_at < cutoff
-            if HoldReason.UNKILLABLE.value not in (row.holds or {})
+            if HoldReason.UNKILLABLE.value not in decode_description(row.holds)
         }
         known = {row.id for row in found}
         return RemovableSessions(

@@ -14,6 +14,7 @@ from typing import Any
 from sqlalchemy import Connection, Select, and_, exists, func, or_, select, text, update
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
+from oah.adapters.sql.db.decoding import skip_unreadable
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.messaging.agent_delivery import find_sender_sessions, message_columns
 from oah.adapters.sql.messaging.agent_enqueue import (
@@ -83,7 +84,7 @@ class MessageRecoveryRepository(Repository):
         for session_id in found:
             with self._database.read() as connection:
                 senders = find_sender_sessions(connection, [session_id])
-            with self._transaction({session_id, *senders}) as transaction:
+            with skip_unreadable(), self._transaction({session_id, *senders}) as transaction:
                 if session_id in transaction.sessions:
                     _sweep_session(transaction, session_id, rules, totals)
         return AgentMessageSweepResult(

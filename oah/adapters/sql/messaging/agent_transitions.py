@@ -13,6 +13,7 @@ from typing import Any
 from sqlalchemy import insert, select, update
 
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
+from oah.adapters.sql.db.decoding import skip_unreadable
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
 from oah.adapters.sql.messaging.rows import decode_sender
@@ -152,7 +153,8 @@ def fail_message(transaction: Transaction, row: Any, code: str, *, event_numbers
         )
         track_event_number(event_numbers, SessionId(origin), number)
         if origin != row.session_id:
-            _send_failure_notice(transaction, reload_session(transaction, SessionId(origin)), row, code)
+            with skip_unreadable():
+                _send_failure_notice(transaction, reload_session(transaction, SessionId(origin)), row, code)
 
 
 def _send_failure_notice(transaction: Transaction, sender: Session, failed: Any, code: str) -> None:

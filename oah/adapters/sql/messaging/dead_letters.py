@@ -15,7 +15,7 @@ from typing import Any
 from sqlalchemy import delete, insert, select, tuple_, update
 
 from oah.adapters.sql.columns import MICROSECOND
-from oah.adapters.sql.db.rows import decode_json
+from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
 from oah.adapters.sql.messaging.rows import (
@@ -78,7 +78,7 @@ def lock_redrive_mailboxes(transaction: Transaction, letters: Sequence[str]) -> 
         dead_letters.c.kind == DeadLetterKind.MESSAGE.value,
         dead_letters.c.session_id.is_(None),
     )
-    rows = [(row.workspace_id, decode_json(row.payload) or {}) for row in connection.execute(statement)]
+    rows = [(row.workspace_id, decode_description(row.payload)) for row in connection.execute(statement)]
     ids = {payload["mailbox_id"] for _, payload in rows if "mailbox_id" in payload}
     names = sorted({(workspace, payload["mailbox"]) for workspace, payload in rows if "mailbox_id" in payload})
     if names:

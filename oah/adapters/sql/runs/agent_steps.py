@@ -8,7 +8,7 @@ from typing import Any
 from sqlalchemy import func, insert, select
 
 from oah.adapters.sql.columns import now
-from oah.adapters.sql.db.rows import run_from_row
+from oah.adapters.sql.db.rows import decode_description, run_from_row
 from oah.adapters.sql.db.text import sanitize_json, sanitize_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs.steps import append_run_event, matches_fence, update_step
@@ -64,6 +64,8 @@ def _finish(transaction: Transaction, run: Run, report: StepReport) -> int | Non
         return None
     data = sanitize_json(report.data)
     step = {"name": sanitize_text(report.name) or row.name, "outcome": str(report.outcome)}
-    update_step(transaction, run.id, row.number, {**step, "data": {**row.data, **data}, "ended_at": now()})
+    update_step(
+        transaction, run.id, row.number, {**step, "data": {**decode_description(row.data), **data}, "ended_at": now()}
+    )
     event = {"step": row.number, "kind": row.kind, **step, "data": data}
     return append_run_event(transaction, run, EventType.RUN_STEP_FINISHED, event)

@@ -46,7 +46,7 @@ class RunRepository(Repository):
     def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
         """Return a run, or raise `NotFound` if it is missing or in another workspace."""
         with self._database.lookup() as sql:
-            return _get_run(sql, run_id, workspace_id)
+            return require_run(sql, run_id, workspace_id)
 
     def list_runs(self, where: RunFilter) -> Page[Run]:
         """List matching runs, newest first."""
@@ -141,14 +141,14 @@ class RunRepository(Repository):
             audit_data = {"note": note, "workspace_id": run.workspace_id}
             write_audit_entries(transaction.connection, [build_audit_entry(by, "run.noted", run_id, audit_data)])
             transaction.connection.execute(update(runs).where(runs.c.id == run_id).values(note=note))
-            return _get_run(transaction.hot, run_id, workspace_id)
+            return require_run(transaction.hot, run_id, workspace_id)
 
     @contextmanager
     def _locked_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Iterator[tuple[Transaction, Run]]:
         """Lock the run's session and yield the transaction with the run as read under the lock."""
         session_id = self.get_run(run_id, workspace_id).session_id
         with self._transaction([session_id]) as transaction:
-            yield transaction, _get_run(transaction.hot, run_id, workspace_id)
+            yield transaction, require_run(transaction.hot, run_id, workspace_id)
 
 
 def cancel_locked_runs(
@@ -180,8 +180,11 @@ def cancel_locked_runs(
 
 
 def load_runs(connection: Connection, *conditions: ColumnElement[bool]) -> list[Run]:
-    """Return matching runs in queue order, with an excerpt of the input and without the result."""
-    found = map(run_from_row, connection.execute(select(*EXCERPT_COLUMNS).where(*conditions)))
+    """Return matching runs in queue order, with the fields that a transition needs.
+
+    The other JSON columns are left out, so that a run can be stopped even if one of them cannot be decoded.
+    """
+    found = map(run_from_row, connection.execute(select(*_TRANSITION_COLUMNS).where(*conditions)))
     return sorted(found, key=lambda run: (run.session_id, run.position))
 
 
@@ -202,6 +205,10 @@ EXCERPT_COLUMNS = tuple(
     else column
     for column in pick_columns(runs, RUN_COLUMNS)
 )
+_TRANSITION_COLUMNS = tuple(
+    null() if name in ("options", "retry", "report") else column
+    for name, column in zip(RUN_COLUMNS, EXCERPT_COLUMNS, strict=True)
+)
 
 
 def _select_runs() -> Select[Any]:
@@ -219,7 +226,8 @@ def _run_with_heartbeat(row: Any) -> Run:
     return run_from_row(row[:-1], row[-1])
 
 
-def _get_run(sql: Statements, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
+def require_run(sql: Statements, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
+    """Return a run, or raise `NotFound` if it is missing or in another workspace."""
     row = sql.read_run(run_id)
     found = None if row is None else _run_with_heartbeat(row)
     if found is None or (workspace_id is not None and found.workspace_id != workspace_id):

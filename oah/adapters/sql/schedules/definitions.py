@@ -13,7 +13,7 @@ from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
-from oah.adapters.sql.db.rows import decode_json, to_datetime, to_optional_datetime
+from oah.adapters.sql.db.rows import decode_object, to_datetime, to_optional_datetime
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.fleet import schedule_firings, schedules
@@ -179,7 +179,7 @@ def schedule_from_row(row: RowMapping) -> Schedule:
         timezone=row["timezone"],
         overlap=Overlap(row["overlap"]),
         session_id=None if row["session_id"] is None else SessionId(row["session_id"]),
-        template=decode_json(row["template"]),
+        template=decode_object(row["template"]) or {},
         paused=bool(row["paused"]),
         next_at=to_optional_datetime(row["next_at"]),
         last_at=to_optional_datetime(row["last_at"]),

@@ -16,7 +16,7 @@ from sqlalchemy import Connection, case, exists, func, insert, or_, select, text
 from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us, to_us
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
-from oah.adapters.sql.db.rows import decode_json, to_datetime, to_optional_datetime
+from oah.adapters.sql.db.rows import decode_objects, to_datetime, to_optional_datetime
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
 from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
 from oah.adapters.sql.schema.maintenance import DEAD, dead_letters, webhook_deliveries, webhooks
@@ -277,7 +277,7 @@ def _time_until_due(connection: Connection, webhook: Webhook) -> timedelta | Non
 
 def _begin_attempt(connection: Connection, row: Any, timestamp: datetime, until: Any) -> ClaimedDelivery:
     tries = row.attempts + 1
-    log = [_mark_if_interrupted(entry) for entry in decode_json(row.log)]
+    log = [_mark_if_interrupted(entry) for entry in decode_objects(row.log)]
     log.append({"try": tries, "at": _format_timestamp(timestamp), "outcome": SENDING})
     body = row.body or build_webhook_payload(connection, row.id)
     connection.execute(
@@ -305,7 +305,7 @@ def _record_result(transaction: Transaction, webhook: Webhook, tried: DeliveryAt
     ).first()
     if row is None:
         return
-    log = [dict(entry) for entry in decode_json(row.log)]
+    log = [dict(entry) for entry in decode_objects(row.log)]
     if not log or log[-1].get("outcome") != SENDING:
         return  # a redelivery reused this attempt number and has already recorded its result
     values: dict[str, Any] = {}
@@ -426,7 +426,7 @@ def delivery_from_row(row: Sequence[Any]) -> WebhookDelivery:
         run_id=None if run_id is None else RunId(run_id),
         state=DeliveryState(state),
         tries=tries,
-        log=tuple(decode_json(log)),
+        log=tuple(decode_objects(log)),
         next_at=to_datetime(next_at),
         created_at=to_datetime(created_at),
         ended_at=to_optional_datetime(ended_at),

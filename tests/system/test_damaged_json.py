@@ -1,0 +1,147 @@
+"""A value of the wrong shape in any JSON column breaks neither a route nor a task of the leader."""
+
+import os
+import re
+import traceback
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from sqlalchemy import JSON
+
+from oah.adapters.sql.schema.runs import metadata
+from oah.bootstrap.resources import open_adapters
+from oah.bootstrap.schedules import build_scheduler
+from oah.controller.config import build_controller_config
+from oah.controller.process import ControllerContext, create_services
+from oah.core.model.rollout import RolloutRules
+from oah.core.policy.tracing import build_spans
+from oah.ports.store.commands import CommandKind
+from oah.ports.store.protocol import RecoveryAction
+from oah.ports.store.run_history import HistoryCursor
+from oah.ports.store.scaling import NewDecision, ScaleOutcome
+from oah.settings import Settings
+from tests.support.api import deploy
+from tests.support.bus import open_engine
+from tests.support.store_driver import StoreDriver
+
+FULL = bool(os.environ.get("OAH_TEST_FULL"))
+PAST = datetime(2020, 1, 1, tzinfo=UTC)
+STREAMS = re.compile("/(events|subscribe|stream|attach|wait|terminal)$")
+
+
+def populate(api, driver):
+    """Give every table with a JSON column a row, and the leader some work. Return values for path parameters."""
+    client, store = api.client(), driver.store
+    webhook = client.create_webhook("https://hooks.invalid/")
+    ended, active, waiting = (client.create_session("shell")["id"] for _ in range(3))
+    run, parent = driver.submit(ended), driver.submit(active)
+    for action in (RecoveryAction.REQUEUE, RecoveryAction.QUARANTINE):
+        driver.start(ended)
+        driver.recover(driver.owner(ended), action)
+    driver.submit(driver.session("closed"))
+    store.cancellations.cancel_session("closed", by="test")
+    driver.start(active)
+    for options in ({"parent_run_id": parent.id}, {"deadline_at": PAST}, {"delay": timedelta(milliseconds=1)}, {}):
+        driver.submit(waiting, **options)
+    store.runs.cancel(parent.id, None, by="test")
+    store.commands.send_session_command(active, CommandKind.CLOSE, by="test")
+    message = client.send_to_session(waiting, "expires", ttl=1)
+    client.send_to_session(waiting, "delayed", delay=0.001)
+    client.create_mailbox("box")
+    client.send_message("box", "hello")
+    schedule = client.create_schedule("s", "0 3 * * *", run={"input": "x"}, session={"agent": "shell"})
+    store.jobs.create_job("job_1", "requeue", workspace_id="default", arguments={}, total=0, by="test")
+    store.rollouts.create_rollout("rol_1", "default", [], RolloutRules(), by="test", reason=None)
+    decision = {"pool": "default", "target": "t", "holder": "h", "current": 1, "desired": 2, "reason": "scale_up"}
+    store.scaling.add_decision(NewDecision(id="dec_1", outcome=ScaleOutcome.BEGUN, **decision))
+    return {
+        "runs": run.id,
+        "sessions": waiting,
+        "messages": message["id"],
+        "mailboxes": "box",
+        "schedules": schedule["id"],
+        "webhooks": webhook["id"],
+        "jobs": "job_1",
+        "rollouts": "rol_1",
+        "dead-letters": client.dead_letters()[0]["id"],
+    }
+
+
+def list_leader_tasks(resources):
+    shared = ("store", "broker", "clock", "ids", "telemetry", "epochs", "holder", "decisions", "blobs")
+    rules = build_controller_config(resources.settings, resources.recovery_overrides())
+    context = ControllerContext(rules=rules, **{name: getattr(resources, name) for name in shared})
+    services, store, epoch = create_services(context), resources.store, resources.epochs.current
+
+    def export_traces():
+        histories, _ = store.run_history.list_ended(HistoryCursor(PAST), until=datetime.now(UTC), limit=99)
+        return [build_spans(history, sample_ratio=1) for history in histories]
+
+    return {
+        **{task.name: task.action for task in services.create_periodic_runner(context)._tasks},
+        "promote": lambda: services.promote(epoch()),
+        "relay": lambda: services.relay(epoch()),
+        "mail": services.mail,
+        "schedules": build_scheduler(resources),
+        "commands": lambda: store.commands.take_commands("w.1"),
+        "recover": lambda: services.recover(store.owners.list_owners(), cause="worker_lost", by="test"),
+        "traces": export_traces,
+        "prune": services.prune,
+    }
+
+
+def find_failures(http, paths, tasks):
+    for path in paths:
+        response = http.get(path)
+        is_list = path.count("/") == 2
+        if response.status_code == 500 or (is_list and "unreadable_row" in response.text):
+            yield f"GET {path}: {response.status_code}"
+    for name, task in tasks.items():
+        try:
+            task()
+        except Exception as error:
+            frames = [frame.name for frame in traceback.extract_tb(error.__traceback__)]
+            yield f"{name}: {error!r:.80} in {frames[-5:]}"
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("value", ["[1]", "7", '"text"', "null", '{"total": [1]}'] if FULL else ["[1]"])
+@pytest.mark.parametrize("database", ["sqlite_url", "postgres_fresh_url"] if FULL else ["sqlite_url"])
+def test_damaged_column_affects_only_its_rows(database, value, request, valkey_server, tmp_path):
+    url = request.getfixturevalue(database)
+    valkey_server.reset()
+    resources = open_adapters(
+        Settings(database_url=url, redis_url=valkey_server.url, data_dir=tmp_path), {}, process="controller"
+    )
+    tables, failures = metadata.sorted_tables, []
+    with (
+        closing(resources),
+        deploy(url, resources.broker, tmp_path) as api,
+        api.http() as http,
+        open_engine(url) as engine,
+    ):
+        ids = populate(api, StoreDriver(resources.store, url))
+        paths = [
+            re.sub(r"([\w-]+)/\{.*?\}", lambda match: f"{match[1]}/{ids.get(match[1], 'default')}", path)
+            for path, methods in http.get("/openapi.json").json()["paths"].items()
+            if "get" in methods and not STREAMS.search(path)
+        ]
+        with engine.begin() as connection:
+            connection.execute(metadata.tables["schedules"].update().values(next_at=PAST))
+            for table in tables:
+                for name in {"ended_at", "closed_at"} & set(table.c.keys()):
+                    connection.execute(table.update().where(table.c[name].is_not(None)).values({name: PAST}))
+                connection.exec_driver_sql(f"CREATE TABLE saved_{table.name} AS SELECT * FROM {table.name}")
+        assert list(find_failures(http, paths, list_leader_tasks(resources))) == []
+        for column in (each for table in tables for each in table.c if isinstance(each.type, JSON)):
+            with engine.begin() as connection:
+                for table in reversed(tables):
+                    connection.execute(table.delete())
+                for table in tables:
+                    connection.exec_driver_sql(f"INSERT INTO {table.name} SELECT * FROM saved_{table.name}")
+                spared = "WHERE workspace_id IS NOT NULL" if column.table.name == "api_keys" else ""
+                damage = f"UPDATE {column.table.name} SET {column.name} = '{value}' {spared}"
+                assert connection.exec_driver_sql(damage).rowcount, f"populate() must add a row to {column.table}"
+            failures += [f"{column}: {each}" for each in find_failures(http, paths, list_leader_tasks(resources))]
+        assert not failures, "\n".join(failures)
