@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -34,6 +34,36 @@ class JobCalls(ClientBase):
         """
         body = {"reason": reason} if reason is not None else None
         return self._fetch(documents.RunReceipt, "POST", f"/v1/runs/{quote_id(run_id)}/requeue", body=body, once=True)
+
+    def dismiss(self, run_id: Ref) -> documents.Run:
+        """Take a run out of quarantine without running it again, and purge its dead letter.
+
+        Args:
+            run_id: ID of the run.
+
+        Returns:
+            The run, which stays failed.
+
+        Raises:
+            Conflict: `not_quarantined` if the run is not in quarantine.
+        """
+        return self._fetch(documents.Run, "POST", f"/v1/runs/{quote_id(run_id)}/dismiss")
+
+    def cancel_many(
+        self, run_ids: Sequence[str], *, grace: timedelta | float | None = None, force: bool = False
+    ) -> list[documents.Cancellation]:
+        """Cancel runs and their children in one transaction, so that none starts in between.
+
+        Args:
+            run_ids: Up to 10,000 full run IDs.
+            grace: Time until the agents are killed. Defaults to the workers' signal escalation.
+            force: Kill the agents immediately.
+
+        Returns:
+            The result of `cancel` for each run that was found.
+        """
+        body = omit_none(run_ids=list(run_ids), grace_seconds=to_seconds(grace), force=force or None)
+        return list(self._request("POST", "/v1/runs/cancel", body=body)["items"])
 
     def requeue_many(
         self,

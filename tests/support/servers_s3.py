@@ -37,11 +37,16 @@ def object_names(endpoint, prefix=""):
     ]
 
 
-def rclone(endpoint, *arguments):
-    """Run rclone with the remote `s3:` on this server."""
+def rclone_environment(endpoint):
+    """Return the variables that give rclone the remote `s3:` on this server."""
     remote = {"TYPE": "s3", "PROVIDER": "Other", "ENDPOINT": endpoint, "ENV_AUTH": "true"}
-    env = {f"RCLONE_CONFIG_S3_{name}": value for name, value in remote.items()}
-    subprocess.run(["rclone", "--config", os.devnull, *arguments], env=env | CREDENTIALS, check=True)
+    return (
+        CREDENTIALS | {"RCLONE_CONFIG": os.devnull} | {f"RCLONE_CONFIG_S3_{key}": text for key, text in remote.items()}
+    )
+
+
+def rclone(endpoint, *arguments):
+    subprocess.run(["rclone", *arguments], env=rclone_environment(endpoint), check=True)
 
 
 @contextlib.contextmanager

@@ -74,6 +74,13 @@ def requeue_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: Reason
     return json_response(receipt_document(accepted), 202)
 
 
+@router.post("/runs/{run_id}/dismiss", **returns(documents.Run), **needs_scope(Scope.OPERATE))
+def dismiss_run(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+    """Take a run out of quarantine without running it again. It stays failed, and its dead letter is purged."""
+    run = state.context.store.dead_letters.dismiss_run(RunId(run_id), caller.workspace_id, by=caller.actor)
+    return json_response(run_document(run))
+
+
 @router.post(
     "/runs/requeue",
     **returns(documents.RequeueResult, other_statuses={202: "A job was started."}),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Request
-from pydantic import AwareDatetime, BeforeValidator
+from pydantic import AwareDatetime, BeforeValidator, Field
 from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response, StreamingResponse
 
@@ -43,7 +43,7 @@ from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.core.policy.children import resolve_parent
 from oah.errors import NotFound
-from oah.ports.store.protocol import RunFilter
+from oah.ports.store.protocol import CancelReply, RunFilter
 from oah.ports.store.short_ids import IdKind
 from oah.services.access import workspaces
 from oah.services.monitoring import wait_reasons as explain
@@ -227,8 +227,38 @@ def cancel_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: CancelB
         by=caller.actor,
         kill_after=None if body is None else body.kill_after,
     )
-    context.telemetry.count("oah_cancels_total", result=str(found.result))
-    return json_response({"id": found.run.id, "status": found.run.status, "result": found.result}, 202)
+    return json_response(_report_cancellation(state, found), 202)
+
+
+class BulkCancelBody(CancelBody):
+    """Runs to cancel together."""
+
+    run_ids: list[str] = Field(max_length=10_000, description="IDs of the runs.")
+
+
+@router.post("/runs/cancel", **returns_page(documents.Cancellation), **needs_scope(Scope.RUN))
+def cancel_runs(body: BulkCancelBody, state: ApiStateDep, caller: Caller) -> Response:
+    """Cancel several runs and their children in one transaction, so that none starts in between.
+
+    The response lists the runs that were found. IDs must not be abbreviated.
+    """
+    context = state.context
+    run_ids = [RunId(admission.validate_text(each, field_name="run_ids", limit=255)) for each in body.run_ids]
+    found = cancel.cancel_many(
+        context.store,
+        context.broker,
+        state.epoch(),
+        run_ids,
+        caller.workspace_id,
+        by=caller.actor,
+        kill_after=body.kill_after,
+    )
+    return page_response(_report_cancellation(state, found[each]) for each in dict.fromkeys(run_ids) if each in found)
+
+
+def _report_cancellation(state: ApiState, reply: CancelReply) -> documents.Cancellation:
+    state.context.telemetry.count("oah_cancels_total", result=str(reply.result))
+    return {"id": reply.run.id, "status": reply.run.status.value, "result": reply.result.value}
 
 
 @router.patch("/runs/{run_id}", **returns(documents.Run), **needs_scope(Scope.OPERATE))

@@ -8,7 +8,8 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any, Protocol
 
-from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.run import Run
 from oah.ports.store.jobs import JobFence
 from oah.ports.store.types import AcceptedRun, Page
 
@@ -151,6 +152,10 @@ class DeadLetterStore(Protocol):
         If `fence` is given, the same transaction updates that job's `done` and `failed` counts. Raises LeaseError
         `job_lost`.
         """
+        ...
+
+    def dismiss_run(self, run_id: RunId, workspace_id: WorkspaceId | None, *, by: str) -> Run:
+        """End a run's quarantine and purge its dead letter. Raises `NotFound` or `Conflict` (`not_quarantined`)."""
         ...
 
     def purge_chunk(

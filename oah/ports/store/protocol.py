@@ -351,6 +351,10 @@ class SessionStore(Protocol):
         """
         ...
 
+    def pause_unfinished(self) -> dict[SessionId, list[RunId]]:
+        """Pause every session with unfinished runs or pending messages, and return the runs of each in queue order."""
+        ...
+
     def hold_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason, *, until_in: timedelta | None
     ) -> Session: ...

@@ -209,3 +209,13 @@ def test_immediate_busy_policies_reject_delay(apis: Deployment) -> None:
             client.submit(of, "x", on_busy=on_busy, delay=timedelta(seconds=5))
     [answer] = client.submit_many([{"session_id": of, "input": "x", "on_busy": "steer"}])
     assert answer["error"]["code"] == "on_busy_unsupported"
+
+
+def test_bulk_cancel_reports_the_runs_of_the_callers_workspace(api):
+    client, session_id = api.client(), session(api)
+    active, queued = (client.submit(session_id, text)["id"] for text in "ab")
+    api.start(session_id)
+    assert client.result(active)["output_complete"] is False
+    assert api.client("foreigner").cancel_many([active, queued]) == []
+    results = client.cancel_many([active, "run_missing", queued])
+    assert [(each["id"], each["result"]) for each in results] == [(active, "signalled"), (queued, "removed")]

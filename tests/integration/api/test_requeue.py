@@ -19,6 +19,7 @@ from oah.runtime.loop import Loop
 from oah.services.maintenance import requeue
 from oah.services.maintenance.jobs import TASK, ReenqueueStalled, RunJob
 from tests.support.api import Deployment, deploy
+from tests.support.quarantine import quarantine
 from tests.support.servers_redis import FakeServer
 from tests.support.waiting import eventually
 
@@ -267,3 +268,15 @@ def test_requeue_by_filter_from_the_command_line(system: Deployment, call) -> No
     name = json.loads(second.stdout)["id"]
     eventually(lambda: json.loads(call("job", "show", name, "--json").stdout)["state"] == "completed")
     assert call("recovery").exit_code == 0 and "counts" in call("recovery", "--json").stdout
+
+
+def test_dismissed_run_leaves_quarantine_and_can_still_be_requeued(api, sqlite_url):
+    quarantine(sqlite_url, 2)
+    client = api.client("operator")
+    run = client.dismiss("q00000")
+    assert (run["status"], run["recovery"]["state"]) == ("failed", "failed")
+    assert [each["id"] for each in client.recovery()["quarantined"]] == ["q00001"]
+    assert [each["subject"] for each in client.dead_letters()] == ["q00001"]
+    with pytest.raises(Conflict, match="not in quarantine"):
+        client.dismiss("q00000")
+    assert client.requeue("q00000")["status"] == "queued"

@@ -27,12 +27,19 @@ from sqlalchemy import (
     update,
 )
 
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.bus.outbox import DEAD_LETTER_PREFIX
 from oah.adapters.sql.bus.repository import redrive_bus_message
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
-from oah.adapters.sql.db.rows import RUN_COLUMNS, decode_json, run_from_row, to_datetime, to_optional_datetime
+from oah.adapters.sql.db.rows import (
+    RUN_COLUMNS,
+    decode_description,
+    run_from_row,
+    to_datetime,
+    to_optional_datetime,
+)
 from oah.adapters.sql.db.text import encode_json, require_storable, sanitize_text
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
 from oah.adapters.sql.dead_letter_writer import audit_dead_letter, upsert_dead_letter
@@ -40,11 +47,13 @@ from oah.adapters.sql.maintenance.jobs import record_job_progress
 from oah.adapters.sql.maintenance.requeue import requeue_locked_run
 from oah.adapters.sql.messaging.agent_enqueue import redrive_for_agent
 from oah.adapters.sql.messaging.dead_letters import lock_redrive_mailboxes, redrive_group_message
+from oah.adapters.sql.runs.runs import require_run
 from oah.adapters.sql.schema.maintenance import DEAD, dead_letters, jobs
 from oah.adapters.sql.schema.runs import runs
 from oah.adapters.sql.webhooks.deliveries import requeue_delivery
 from oah.core.model.event import EventType
-from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.run import RecoveryState, Run
 from oah.errors import Conflict, NotFound, RequestError
 from oah.ports.store.dead_letters import (
     DeadLetter,
@@ -138,6 +147,26 @@ class DeadLetterRepository(Repository):
     ) -> list[DeadLetterResult]:
         """Delete dead letters in any state, leaving their subjects unchanged."""
         return self._process_chunk(ids, workspace_id, _make_purge_action, "purged", by=by, fence=fence)
+
+    def dismiss_run(self, run_id: RunId, workspace_id: WorkspaceId | None, *, by: str) -> Run:
+        """End a run's quarantine and purge its dead letter. Raises `NotFound` or `Conflict` (`not_quarantined`)."""
+        with self._database.lookup() as sql:
+            session_id = require_run(sql, run_id, workspace_id).session_id
+        with self._transaction([session_id]) as transaction:
+            connection, run = transaction.connection, require_run(transaction.hot, run_id, workspace_id)
+            if run.recovery_state is not RecoveryState.QUARANTINED:
+                raise Conflict(f"run {run_id} is not in quarantine", code="not_quarantined")
+            recovery = {**(run.recovery or {}), "state": RecoveryState.FAILED.value}
+            connection.execute(
+                update(runs).filter_by(id=run_id).values(recovery_state=RecoveryState.FAILED, recovery=recovery)
+            )
+            write_audit_entries(
+                connection, [build_audit_entry(by, "run.dismissed", run_id, {"workspace_id": run.workspace_id})]
+            )
+            letters = select(dead_letters.c.id).filter_by(kind=DeadLetterKind.RUN.value, subject=run_id).where(IS_DEAD)
+            for letter_id in connection.scalars(letters).all():
+                _process_one(transaction, letter_id, workspace_id, _make_purge_action(by))
+            return require_run(transaction.hot, run_id, workspace_id)
 
     def _process_chunk(
         self,
@@ -399,7 +428,7 @@ def _dead_letter_from_row(row: Sequence[Any]) -> DeadLetter:
         state=DeadLetterState(state),
         code=code,
         reason=reason,
-        payload=decode_json(payload) or {},
+        payload=decode_description(payload),
         payload_bytes=None if payload_bytes is None else bytes(payload_bytes),
         attempts=attempts,
         first_at=to_datetime(first_at),

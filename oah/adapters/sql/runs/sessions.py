@@ -17,8 +17,8 @@ from oah.adapters.sql.db.transaction import Repository, Transaction, pick_column
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
-from oah.adapters.sql.schema.runs import idempotency_keys, sessions, workspaces
-from oah.core.model.ids import SessionId, WorkspaceId
+from oah.adapters.sql.schema.runs import idempotency_keys, runs, sessions, workspaces
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.session import HoldReason, Session, SessionState
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import Page
@@ -178,6 +178,19 @@ class SessionRepository(Repository):
             end = None if until_in is None else queue_state.now_us + until_in // MICROSECOND
             transaction.hot.set_holds(session_id, {**queue_state.holds, reason.value: end})
             return _get_session(transaction.connection, session_id, workspace_id)
+
+    def pause_unfinished(self) -> dict[SessionId, list[RunId]]:
+        """Pause every session with unfinished runs or pending messages, and return the runs of each in queue order."""
+        live = select(runs.c.session_id, runs.c.id).where(runs.c.status.in_(("queued", "running", "waiting_tool")))
+        with self._database.read() as connection:
+            with_mail = connection.scalars(select(sessions.c.id).where(sessions.c.unsettled > 0))
+            found: dict[SessionId, list[RunId]] = {session_id: [] for session_id in with_mail}
+            for session_id, run_id in connection.execute(live.order_by(runs.c.session_id, runs.c.position)):
+                found.setdefault(session_id, []).append(run_id)
+        with self._transaction(found) as transaction:
+            for session_id, state in transaction.hot.read_queue_states(sorted(found)).items():
+                transaction.hot.set_holds(session_id, {**state.holds, HoldReason.PAUSED.value: None})
+        return found
 
     def unhold_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason) -> Session:
         """Remove the hold with the given reason, if present."""

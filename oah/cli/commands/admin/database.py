@@ -60,3 +60,21 @@ def prune(*, dry_run: bool, as_json: bool) -> None:
         return
     for kind, count in counts.items():
         click.echo(f"{kind}: {count}{' would be deleted' if dry_run else ''}")
+
+
+@db.command()
+@json_option
+def hold(*, as_json: bool) -> None:
+    """Pause all sessions with unfinished work, after a restore.
+
+    Their runs may have executed since the backup. Run this before starting OAH. Then cancel the runs that must not
+    repeat, and continue each session with `oah session resume`.
+    """
+    with direct_store(load_client_settings()) as store:
+        held = store.sessions.pause_unfinished()
+    if as_json:
+        emit_json({"items": [{"session_id": session_id, "run_ids": run_ids} for session_id, run_ids in held.items()]})
+        return
+    for session_id, run_ids in held.items():
+        click.echo(" ".join([session_id, *run_ids]))
+    click.echo(f"paused {len(held)} session(s)", err=True)

@@ -237,3 +237,13 @@ def list_quarantined(connection: Connection, /, *, limit: int, as_json: bool, **
 def note(connection: Connection, /, run_id: str, text: str, *, as_json: bool) -> None:
     """Set the operator note on a run."""
     print_item(connection.client.note(run_id, text), as_json=as_json, skip=("input",))
+
+
+@quarantine.command()
+@click.argument("run_id", metavar="RUN")
+@json_option
+@pass_connection
+def dismiss(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
+    """Take a run out of quarantine without running it again."""
+    run = connection.client.dismiss(run_id)
+    emit_json(run) if as_json else click.echo(f"{run['id']} dismissed")

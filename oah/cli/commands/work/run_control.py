@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -11,7 +12,7 @@ from oah.cli.arguments import DURATION, omit_unset, read_text, selection_options
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, exit_code, print_error
 from oah.cli.output import Document, emit_json, field, format_cell, json_option, print_list
-from oah.errors import InvalidRequest, OahError
+from oah.errors import Forbidden, InvalidRequest, OahError
 
 if TYPE_CHECKING:
     from oah.client import Client
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 
 _CANCELLABLE = ("queued", "running", "waiting_tool")
 _MAX_PREVIEW_RUNS = 5
+_MAX_RUNS_PER_REQUEST = 10_000
+_FULL_ID_LENGTH = 30
 
 
 @click.command()
@@ -92,12 +95,25 @@ def _confirm(runs: Sequence[Document], *, yes: bool) -> list[str]:
     return [run["id"] for run in runs]
 
 
+def _expand(client: Client, run_id: str) -> str:
+    with suppress(OahError):  # Cancelling the run reports the error.
+        if len(run_id) < _FULL_ID_LENGTH:
+            return client.run(run_id)["id"]
+    return run_id
+
+
 def _cancel_all(client: Client, run_ids: Sequence[str], *, grace: float | None, force: bool, as_json: bool) -> Exit:
     items: list[Document] = []
     code = Exit.DONE
+    run_ids = [_expand(client, run_id) for run_id in run_ids]
+    cancelled: dict[str, Document] = {}
+    with suppress(InvalidRequest, Forbidden):  # An older API and a run key cancel one run at a time.
+        for start in range(0, len(run_ids), _MAX_RUNS_PER_REQUEST):
+            batch = run_ids[start : start + _MAX_RUNS_PER_REQUEST]
+            cancelled |= {each["id"]: each for each in client.cancel_many(batch, grace=grace, force=force)}
     for run_id in run_ids:
         try:
-            items.append(client.cancel(run_id, grace=grace, force=force))
+            items.append(cancelled.get(run_id) or client.cancel(run_id, grace=grace, force=force))
         except OahError as error:
             code = code or exit_code(error)
             print_error(f"{run_id}: {error.message}", hint=error.hint)

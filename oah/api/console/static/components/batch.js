@@ -17,13 +17,10 @@ const OUTCOMES = {
 
 const idsOf = (rows) => rows.map((row) => row.id);
 
-async function cancelEach(runs) {
-  const items = [];
-  for (const { id } of runs) {
-    const { result, error } = await post(`runs/${id}/cancel`).catch((error) => ({ error }));
-    items.push({ id, outcome: result, error });
-  }
-  return { items };
+async function cancelAll(runs) {
+  const { items } = await post("runs/cancel", { run_ids: idsOf(runs) });
+  const results = new Map(items.map(({ id, result }) => [id, result]));
+  return { items: runs.map(({ id }) => ({ id, outcome: results.get(id) ?? "not_found" })) };
 }
 
 // `preview` and `apply` resolve to `{items: [{id, outcome, error}]}`. `apply` may return `{job}` instead.
@@ -35,7 +32,7 @@ export const CANCEL = {
   preview: (runs) => ({
     items: runs.map((run) => ({ id: run.id, outcome: isFinished(run) ? "too_late" : "cancelled" })),
   }),
-  apply: cancelEach,
+  apply: cancelAll,
 };
 
 export const REQUEUE = {
