@@ -41,7 +41,7 @@ import_base() {
   buildah add --quiet "$container" "$1" /
   buildah config --env PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin --env LANG=C.UTF-8 \
     --env PIP_CERT=/etc/host-ca.crt --env NODE_EXTRA_CA_CERTS=/etc/host-ca.crt "$container"
-  buildah commit --quiet --rm "$container" "docker.io/library/$2"
+  buildah commit --quiet --rm "$container" "$2"
 }
 
 debootstrap --variant=minbase --include=python3,python3-venv,python-is-python3,ca-certificates bookworm "$work/python" >/dev/null
