@@ -4,7 +4,6 @@ import os
 import sqlite3
 import subprocess
 import sys
-import time
 from contextlib import ExitStack, closing, contextmanager
 from itertools import count
 
@@ -15,6 +14,7 @@ from tests.compatibility.deployment import COMMITS
 from tests.support.bus import open_engine, send
 from tests.support.replicated import SentinelGroup
 from tests.support.source import ROOT
+from tests.support.terminals import pass_time
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(900)
@@ -82,7 +82,7 @@ def survive_full_memory_and_outage(shop, broker):
     [replica] = [node for node in broker.nodes if node is not primary]
     replica.stop()
     primary.stop()
-    time.sleep(OUTAGE_SECONDS)
+    pass_time(OUTAGE_SECONDS)
     primary.start()
     replica.start()
     shop.send()

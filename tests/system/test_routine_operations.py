@@ -6,7 +6,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -19,6 +18,7 @@ from oah.testing import processes
 from tests.support.bus import running_broker
 from tests.support.servers_s3 import BUCKET, rclone_environment, seaweedfs
 from tests.support.source import ROOT
+from tests.support.terminals import pass_time
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(600)
@@ -139,7 +139,7 @@ def test_suspend_and_a_running_copy_leave_agents_alone(short_tmp):
             for pid in reversed(tree):
                 with suppress(ProcessLookupError):
                     os.kill(pid, number)
-            time.sleep(seconds)  # After the suspend, the leader holds recovery for one lease.
+            pass_time(seconds)  # After the suspend, the leader holds recovery for one lease.
         (work / "go").touch()
         assert client.wait(run, timeout=60)["status"] == "completed"
         assert (work / "log").read_text().split() == ["start", "end"], (original / "log").read_text()

@@ -210,7 +210,7 @@ class RunStarter:
                 entry = self._table.record_start(reply, claim.token, begun_at=begun_at)
                 assert entry.fence is not None
                 self._record_metrics(claim, reply)
-                self._slots.assign(Assignment(reply, entry.fence, claim.ready_class, begun_at=begun_at))
+                self._slots.assign(Assignment(reply, entry.fence, ReadyClass(reply.run.run_class), begun_at=begun_at))
         if started:
             self.on_started([(claim.session_id, reply.event_number) for claim, reply in started])
 

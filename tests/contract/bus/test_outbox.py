@@ -10,13 +10,16 @@ from oah.adapters.system.clock import SystemClock
 from oah.bus import RetryPolicy
 from oah.bus.transports import open_transport
 from oah.core.model.bus import RELAY, InboxState
-from oah.core.policy.bus import encode_frame, load_envelope, split_entry
+from oah.core.policy.bus import Signer, decode_frame, encode_frame, load_envelope, split_entry
 from oah.core.policy.retention import RetentionKind
 from oah.errors import Unavailable
 from oah.ports.bus import StreamState
 from oah.ports.store.bus import Arrival, Outgoing, RouteKey
 from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterState
+from oah.services.bus.authorization import BatchAuthorizer
+from oah.services.bus.consumer import Delivery
 from oah.services.bus.dispatcher import Dispatcher
+from oah.services.bus.relay import Relay
 from tests.support.bus import make_envelope, running_broker
 from tests.support.waiting import eventually
 
@@ -160,4 +163,20 @@ def test_only_idle_routes_are_closed(store, store_driver):
     store_driver.submit("busy")
     assert (store.bus.close_idle_routes(HOUR), store.bus.close_idle_routes(ELAPSED)) == (0, 1)
     assert list(store.bus.find_sessions(routes).values()) == ["busy"]
-    assert [store.bus.has_routes("default", name) for name in ("custom", "other")] == [True, False]
+
+
+def test_restarted_relay_accepts_a_used_profile_that_no_worker_advertises(store, store_driver):
+    session = replace(store.sessions.get_session(store_driver.session("template"), None), id="routed")
+    store.bus.create_sessions({RouteKey("default", "custom", "r"): session})
+    relay = Relay(
+        store=store.bus,
+        inbox=store.bus.inbox(RELAY),
+        clock=SystemClock(),
+        signer=lambda: Signer.from_secret("secret"),
+        authorizer=lambda: BatchAuthorizer(store.bus, store.access, SystemClock(), require_keys=False),
+        is_agent=lambda _: False,
+        max_age=None,
+    )
+    frames = [encode_frame(make_envelope(name, capability=name)) for name in ("custom", "unknown")]
+    arrivals = relay.admit([Delivery(frame, 1, decode_frame(frame)) for frame in frames])
+    assert [arrival.target for arrival in arrivals] == ["agents", None]

@@ -173,6 +173,7 @@ HEALTHY = {
     "/v1/cordons": {"items": [], "next_cursor": None},
     "/v1/controller": {"leader": "c.1", "epoch": "e"},
     "/v1/queue": {"uniqueReadySessionCount": 0, "readySessionCount": 0},
+    "/v1/bus/status": {"outbox": {"DLQ": 0}, "oldest_undelivered_seconds": 0},
     "/v1/diagnosis": {"waiting": [], "silent": []},
     "/v1/sessions": {"items": [], "next_cursor": None},
     "/v1/pools": {"items": [], "next_cursor": None},
