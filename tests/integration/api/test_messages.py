@@ -127,3 +127,11 @@ def test_without_a_live_turn_steer_waits(api: Deployment) -> None:
     session, client = session_of(api), api.client("runner")
     sent = client.send_to_session(session, "listen", mode="steer")
     assert (sent["mode"], sent["state"], sent["outcome"]) == ("steer", "queued", None)
+
+
+def test_run_key_reads_only_the_foreign_messages_that_its_session_sent(api: Deployment) -> None:
+    recipient = session_of(api)
+    with begin(api, session_of(api))[1] as sender, begin(api, session_of(api))[1] as stranger:
+        location = sender.post(f"/v1/sessions/{recipient}/messages", json={"text": "hi"}).headers["location"]
+        assert sender.get(location).json()["state"] == "queued"
+        assert stranger.get(location).status_code == 404

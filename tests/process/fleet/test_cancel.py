@@ -216,3 +216,13 @@ def test_closing_session_stops_warm_agent(arena: FleetHarness) -> None:
     arena.wait_done(run, within=30)
     eventually(lambda: not any(o["session_id"] == session for o in arena.owners()), within=10, what="freed")
     assert sleeping_pids(7803) == [] and client.session(session)["state"] == "closed"
+
+
+def test_closing_a_session_with_cancel_starts_no_queued_run(arena: FleetHarness) -> None:
+    client, session = arena.client, arena.session()
+    active = client.submit(session, "sleep 100")
+    queued = [client.submit(session, "true") for _ in range(60)]
+    eventually(lambda: client.run(active)["status"] == "running", within=60)
+    client.close_session(session, cancel=True)
+    eventually(lambda: client.session(session)["state"] == "closed", within=60)
+    assert {(run["status"], run["attempt"]) for run in map(client.run, queued)} == {("cancelled", 0)}

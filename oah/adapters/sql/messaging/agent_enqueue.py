@@ -14,7 +14,7 @@ from typing import Any
 from sqlalchemy import and_, select, update
 
 from oah.adapters.sql.columns import MICROSECOND, now_plus_us
-from oah.adapters.sql.db.decoding import skip_unreadable
+from oah.adapters.sql.db.decoding import UnreadableRow
 from oah.adapters.sql.db.statements import CommandRow
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.messaging.agent_transitions import (
@@ -153,10 +153,12 @@ def activate_delayed_message(
     transaction.connection.execute(
         update(agent_messages).where(agent_messages.c.message_id == message_id).values(seq=seq)
     )
-    row, session = _read_row(transaction, message_id), None
-    with skip_unreadable():
+    row = _read_row(transaction, message_id)
+    try:
         session = reload_session(transaction, session_id)
-    if row is None or session is None or row.state != MessageState.QUEUED.value:
+    except UnreadableRow:  # The message stays queued, and those of other sessions become due.
+        return QueuedForAgent(0)
+    if row is None or row.state != MessageState.QUEUED.value:
         return QueuedForAgent(0)
     payload = transaction.connection.execute(select(messages.c.payload).where(messages.c.id == message_id)).scalar_one()
     return _route_message(transaction, session, row, bytes(payload).decode(), EventNumbers(), pause=pause)
