@@ -11,7 +11,7 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 MIN_SECRET_BYTES = 8
@@ -61,6 +61,12 @@ class SecretMask:
             for window in _windows(form, _WORD_BYTES)
         }
         self._starts = {form[:FRAGMENT_BYTES] if form in tokens else form for form in forms}
+        self.needles = {form[:FRAGMENT_BYTES] for form in forms} | {
+            token[at : at + _WORD_BYTES]
+            for token in tokens
+            for at in range(0, len(token) - _WORD_BYTES + 1, _WORD_BYTES)
+        }
+        """Data without any of these strings contains none of the values."""
         self._joined_starts = b"\0".join(self._starts)
         self.context_bytes = max([_RUN_KEY_BYTES, *map(len, self._starts)])
         """The number of earlier bytes that can decide whether a byte is masked."""
@@ -127,10 +133,14 @@ class SecretMask:
 
 
 class MaskedStream:
-    """Masks data that arrives in chunks. The possible start of a secret is held back until more data decides it."""
+    """Masks data that arrives in chunks. The possible start of a secret is held back until more data decides it.
 
-    def __init__(self, mask: SecretMask) -> None:
+    `prefilter` may speed this up. It must return true for all data that contains one of the mask's `needles`.
+    """
+
+    def __init__(self, mask: SecretMask, prefilter: Callable[[bytes], object] = bool) -> None:
         self.mask = mask
+        self.prefilter = prefilter
         self._recent = b""
         self._held = 0
 
@@ -140,7 +150,7 @@ class MaskedStream:
         start = len(self._recent) - self._held
         self._held = 0 if final else min(mask.count_undecided(window), len(window) - start)
         self._recent = window[-(mask.context_bytes + self._held) :]
-        return mask.apply(window)[start : len(window) - self._held]
+        return (mask if self.prefilter(window) else RUN_KEY_MASK).apply(window)[start : len(window) - self._held]
 
     def feed_text(self, text: str, *, final: bool = False) -> str:
         """Return the next masked text."""

@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 
+from oah.adapters.pty.terminal.secret_filter import compile_prefilter
 from oah.core.dialogue.terminal.ring_buffer import RingBuffer
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, MaskedStream, SecretMask
 from oah.errors import AgentError
@@ -58,7 +59,7 @@ class PtyTerminal:
         self._chunks: deque[bytes] = deque()
         self._size = 0
         self._replay_buffer = RingBuffer()
-        self._output, self._displayed = MaskedStream(mask), MaskedStream(mask)
+        self._output, self._displayed = MaskedStream(mask, compile_prefilter(mask)), MaskedStream(mask)
         self.bytes_written = 0
         self.position = 0
         """Stream offset after the last consumed byte, counting dropped bytes."""
@@ -88,7 +89,10 @@ class PtyTerminal:
 
     @mask.setter
     def mask(self, mask: SecretMask) -> None:
-        self._output.mask = self._displayed.mask = mask
+        if mask is not self.mask:
+            with self._lock:
+                self._output.mask = self._displayed.mask = mask
+                self._output.prefilter = compile_prefilter(mask)
 
     # Consumer
 

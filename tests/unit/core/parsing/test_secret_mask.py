@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from oah.adapters.pty.terminal.secret_filter import compile_prefilter
 from oah.core.parsing.patch_scan import patch_contains_secret
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, MaskedStream, SecretMask
 from tests.support.git_repos import create_repository, git
@@ -20,7 +21,7 @@ RUN_KEY = b"oahr.run_" + b"0a" * 13 + b".1." + b"9f" * 32
 
 
 def stream(mask, data, size):
-    masked = MaskedStream(mask)
+    masked = MaskedStream(mask, compile_prefilter(mask))
     chunks = [masked.feed(data[start : start + size]) for start in range(0, len(data), size)]
     return b"".join(chunks) + masked.feed(b"", final=True)
 
@@ -47,6 +48,11 @@ def test_base64_is_masked_at_any_position(encode):
 def test_wrapped_token_and_converted_lines_are_masked():
     assert MASK.text(f"{TOKEN[:20]}\r\n  {TOKEN[20:]}") == f"{'*' * 20}\r\n  {'*' * 19}"
     assert MASK.text("+line one of a key\r\n+line two of a key") == f"+{'*' * 17}\r\n+{'*' * 17}"
+
+
+def test_every_fragment_of_a_token_is_masked():
+    for start in range(len(TOKEN) - 15):
+        assert stream(MASK, b" " * start + TOKEN[start : start + 16].encode(), 100).strip() == b"*" * 16
 
 
 def test_run_key_is_masked_at_every_chunk_size():
