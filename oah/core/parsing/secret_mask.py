@@ -14,6 +14,8 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
+from oah.core.parsing.drawn_secrets import TOKEN, DrawnSecrets
+
 MIN_SECRET_BYTES = 8
 """Shorter values are not masked, because they also occur in ordinary output."""
 FRAGMENT_BYTES = 16
@@ -22,7 +24,6 @@ _WORD_BYTES = 8
 _MIN_HELD_BYTES = 4
 """A shorter possible start of a secret is not held back, because that would hide typed characters and prompts."""
 _MAX_ENCODED_BYTES = 4096
-_TOKEN = re.compile(rb"[\w+/=-]{24,}")
 _DIGIT = re.compile(rb"\d")
 _URL_RESERVED = re.compile(rb"[^\w.~-]")
 
@@ -43,14 +44,13 @@ class SecretMask:
 
     def __init__(self, values: Iterable[str] = ()) -> None:
         self._values = frozenset(values)
+        self.plain = [data for data in map(_encode, self._values) if len(data) >= MIN_SECRET_BYTES]
         exact: set[bytes] = set()
         tokens: set[bytes] = set()
-        for value in self._values:
-            data = _encode(value)
-            if len(data) >= MIN_SECRET_BYTES:
-                exact.update(_text_forms(value))
-                tokens.update(_base64_forms(data[:_MAX_ENCODED_BYTES]))
-                tokens.update(run for run in _TOKEN.findall(data) if _DIGIT.search(run) and not run.startswith(b"/"))
+        for data in self.plain:
+            exact.update(_text_forms(data.decode()))
+            tokens.update(_base64_forms(data[:_MAX_ENCODED_BYTES]))
+            tokens.update(run for run in TOKEN.findall(data) if _DIGIT.search(run) and not run.startswith(b"/"))
         forms = exact | tokens
         self._short = [form for form in forms if len(form) < FRAGMENT_BYTES]
         self._long = [form for form in exact - tokens if len(form) >= FRAGMENT_BYTES]
@@ -87,12 +87,7 @@ class SecretMask:
         for start, pattern in _RUN_KEYS.items():
             if start in unwrapped:
                 spans += (key.span(2) for key in pattern.finditer(data))
-        if not spans:
-            return data
-        masked = bytearray(data)
-        for begin, end in spans:
-            masked[begin:end] = data[begin:end].translate(_TO_ASTERISKS)
-        return bytes(masked)
+        return _blank(data, spans)
 
     def text(self, text: str) -> str:
         """Mask complete text."""
@@ -143,6 +138,7 @@ class MaskedStream:
         self.prefilter = prefilter
         self._recent = b""
         self._held = 0
+        self._drawn = DrawnSecrets(MIN_SECRET_BYTES)
 
     def feed(self, data: bytes, *, final: bool = False) -> bytes:
         """Return the next masked bytes. With `final`, nothing is held back."""
@@ -150,11 +146,22 @@ class MaskedStream:
         start = len(self._recent) - self._held
         self._held = 0 if final else min(mask.count_undecided(window), len(window) - start)
         self._recent = window[-(mask.context_bytes + self._held) :]
-        return (mask if self.prefilter(window) else RUN_KEY_MASK).apply(window)[start : len(window) - self._held]
+        released = slice(start, len(window) - self._held)
+        masked = (mask if self.prefilter(window) else RUN_KEY_MASK).apply(window)[released]
+        return _blank(masked, self._drawn.feed(window[released], mask.plain)) if mask.plain else masked
 
     def feed_text(self, text: str, *, final: bool = False) -> str:
         """Return the next masked text."""
         return self.feed(_encode(text), final=final).decode(errors="replace")
+
+
+def _blank(data: bytes, spans: list[tuple[int, int]]) -> bytes:
+    if not spans:
+        return data
+    masked = bytearray(data)
+    for begin, end in spans:
+        masked[begin:end] = data[begin:end].translate(_TO_ASTERISKS)
+    return bytes(masked)
 
 
 def _encode(text: str) -> bytes:

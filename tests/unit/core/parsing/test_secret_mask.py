@@ -82,3 +82,12 @@ def test_secret_is_found_in_a_binary_patch(tmp_path):
     patch = git(repository, "diff", "--binary").encode() + b"\n"
     assert patch_contains_secret(patch, MASK)
     assert not patch_contains_secret(patch, SecretMask(["another secret"]))
+
+
+@pytest.mark.parametrize("size", [1, 3, 12, 20])
+def test_secret_that_is_drawn_in_pieces_is_masked(size):
+    masked, spinner = MaskedStream(MASK), "\x1b[30;1H\x1b[2mWorking\x1b[0m"
+    frames = [f"\x1b[10;{at + 1}H{TOKEN[at : at + size]}{spinner}" for at in range(0, len(TOKEN), size)]
+    shown = [masked.feed_text(frame[:4]) + masked.feed_text(frame[4:]) for frame in frames]
+    assert all(frame.endswith(spinner) for frame in shown)
+    assert "".join(frame.partition("H")[2].removesuffix(spinner) for frame in shown)[7:] == "*" * (len(TOKEN) - 7)
