@@ -19,8 +19,8 @@ config:
   OAH_STALE_RUN_RECOVERY_STRATEGY: requeue_running
   OAH_LOG_FORMAT: json
 
-# Name an existing Secret that holds OAH_DATABASE_URL, OAH_REDIS_URL and any S3 credentials. Values given here instead
-# are also stored in the Helm release.
+# Name an existing Secret that holds OAH_DATABASE_URL, OAH_REDIS_URL, OAH_SECRETS_KEY (which encrypts stored secrets) and
+# any S3 credentials. Values given here instead, with the last two under `extra`, are also stored in the Helm release.
 secret:
   existing: ""
   databaseUrl: ""
