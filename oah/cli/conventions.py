@@ -19,6 +19,8 @@ from oah.cli.environment import env_file_option, platform_env_option
 
 _COMPLETED = {"agent": AGENT, "spec_agent": AGENT, "session": SESSION, "session_id": SESSION, "run_id": RUN}
 _IDENTIFIERS = frozenset({"session", "parent", "letter", "lease", "workspace", "agent", "pool", "address"})
+_ENV_FILE_GROUPS = frozenset({"run", "schedule"})
+"""Their commands accepted --env-file before they had --env."""
 
 
 def apply_conventions(group: click.Group) -> None:
@@ -31,7 +33,7 @@ def apply_conventions(group: click.Group) -> None:
         if isinstance(command, click.Group):
             apply_conventions(command)
         else:
-            _add_global_options(command)
+            _add_global_options(command, group.name)
 
 
 def _accept_common_forms(param: click.Parameter) -> None:
@@ -53,11 +55,11 @@ def _flatten(_ctx: click.Context, _param: click.Parameter, lists: Any) -> tuple[
     return tuple(item for items in lists for item in items)
 
 
-def _add_global_options(command: click.Command) -> None:
+def _add_global_options(command: click.Command, group: str | None) -> None:
     taken = {name for param in command.params for name in param.opts}
     if isinstance(command, ServeCommand):
         options = [env_file_option(), platform_env_option()]
-    elif "--env" in taken:
+    elif "--env" in taken and group not in _ENV_FILE_GROUPS:
         options = [_url_option()]  # Next to --env, --env-file would be mistaken for the agent's environment.
     else:
         options = [_url_option(), env_file_option(hidden=True)]

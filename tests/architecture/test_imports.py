@@ -33,7 +33,7 @@ PLANTED = {
     "worker/planted.py": ("import oah.adapters.sql\n", "processes receive adapters"),
     "adapters/sql/planted.py": (
         "import psutil\nimport oah.adapters.redis\n",
-        "psutil is imported only by adapters/system",
+        "psutil and cryptography are imported only by adapters/system",
     ),
     "ports/planted.py": ("import threading\n", "ports import only"),
     "runtime/planted.py": ("import prometheus_client\n", "prometheus_client is imported only by"),
