@@ -14,7 +14,7 @@ RUN python -m venv /opt/oah && /opt/oah/bin/pip install --no-cache-dir --constra
 FROM python:3.12-slim AS base
 # tini reaps orphaned processes and forwards SIGTERM to the worker alone. Worktrees and most agents need git.
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends bash ca-certificates git procps tini \
+ && apt-get install --yes --no-install-recommends bash ca-certificates git git-lfs openssh-client procps tini \
  && rm -rf /var/lib/apt/lists/* \
  && groupadd --gid 10001 oah && useradd --uid 10001 --gid oah --no-create-home oah \
  && groupadd --gid 10002 agent && useradd --uid 10002 --gid agent --create-home agent \

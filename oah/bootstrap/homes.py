@@ -39,7 +39,7 @@ def build_home_directories(settings: Settings) -> HomeDirectories:
         gid=section.agent_gid,
         sandbox=sandbox,
         worktrees=GitWorktrees(
-            allowed=section.repositories,
+            allowed=section.repository_directories,
             path=agent_path(settings),
             timeout=timedelta(seconds=section.git_seconds),
             uid=section.agent_uid,

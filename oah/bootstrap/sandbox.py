@@ -39,7 +39,7 @@ def build_sandbox(settings: Settings) -> KernelSandbox | None:
             hidden=list_hidden_paths(settings),
             # Git must see the same tracked and ignored files in the data directory as it does outside the sandbox.
             readable=_resolve(data / ".gitignore", data / PROFILES_DIR, *tools),
-            writable=_resolve(*section.repositories, *section.shared_paths),
+            writable=_resolve(*section.repository_directories, *section.shared_paths),
         ),
         homes=tuple(map(Path, _resolve(data / "homes", shared))),
         work=tuple(map(Path, _resolve(settings.work_dir or data / "work", shared and shared / ".work"))),

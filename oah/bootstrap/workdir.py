@@ -5,10 +5,12 @@ from __future__ import annotations
 from datetime import timedelta
 from pathlib import Path
 
+from oah.adapters.homes.repository.checkouts import GitCheckouts
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.diffs import GitChanges
 from oah.adapters.homes.workdir.local import HostDirectories
+from oah.adapters.homes.worktree import read_worktree_metadata
 from oah.adapters.websocket.files import RemoteDirectory
 from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.homes import build_home_directories
@@ -39,6 +41,19 @@ def build_change_tracker(settings: Settings, blobs: Blobs) -> GitChanges:
         work=roots.work,
         private=_private_directories(settings),
         limit=settings.limits.diff_bytes,
+        worktree_base=lambda top: found.base if (found := read_worktree_metadata(top)) else None,
+        user=AgentUser(roots.uid, roots.gid, roots.sandbox),
+        search_path=agent_path(settings),
+        timeout=timedelta(seconds=settings.worker.git_seconds),
+    )
+
+
+def build_checkouts(settings: Settings) -> GitCheckouts:
+    """Build access to the remote repositories that this worker may use."""
+    roots = build_home_directories(settings)
+    return GitCheckouts(
+        caches=settings.data_dir / "repositories",
+        allowed=settings.worker.repository_urls,
         user=AgentUser(roots.uid, roots.gid, roots.sandbox),
         search_path=agent_path(settings),
         timeout=timedelta(seconds=settings.worker.git_seconds),

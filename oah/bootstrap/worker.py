@@ -6,10 +6,12 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
 from oah import __version__
+from oah.adapters.forge.pull_requests import HttpForge
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
@@ -41,7 +43,7 @@ from oah.bootstrap.resources import (
 from oah.bootstrap.sandbox import build_sandbox, prepare_isolation
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.bootstrap.webhooks import create_http_sender
-from oah.bootstrap.workdir import build_change_tracker, build_host_directories
+from oah.bootstrap.workdir import build_change_tracker, build_checkouts, build_host_directories
 from oah.core.dialogue.config.home_and_limits import parse_home_rules
 from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.profile import Kind, Profile
@@ -56,7 +58,7 @@ from oah.runtime.gc_tuning import collect_garbage
 from oah.runtime.group import ComponentGroup
 from oah.runtime.loop import Loop
 from oah.settings import PressureSettings, Settings
-from oah.worker.context import WorkerContext, WorkerRules
+from oah.worker.context import RepositoryAdapters, WorkerContext, WorkerRules
 from oah.worker.control.drain import resolve_shutdown_grace
 from oah.worker.identity import Identity, reserve_name
 from oah.worker.profile_checks import ProfileChecks
@@ -93,7 +95,7 @@ def build_worker(
     loaded = read_catalogue(settings.data_dir / PROFILES_DIR)
     catalogue = loaded.profiles
     blobs = retry_uploads(settings, resources.blobs, resources.clock, stopping=lambda: worker.stopping.is_set())
-    agents = _build_agent_factory(
+    agents, commands = _build_agent_factories(
         resources, blobs, identity, host, catalogue, endpoint.terminals if endpoint is not None else LiveViewRegistry()
     )
     profiles = section.profiles or agents.profiles()
@@ -154,6 +156,7 @@ def build_worker(
         data_dir=settings.data_dir,
         homes=homes,
         directories=build_host_directories(settings),
+        repositories=RepositoryAdapters(checkouts=build_checkouts(settings), forge=HttpForge(), commands=commands),
         changes=build_change_tracker(settings, blobs),
         place=homes.mark(),
         cleanup=build_local_home_cleanup(resources),
@@ -282,14 +285,15 @@ def _build_home_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> C
     return rules.get
 
 
-def _build_agent_factory(
+def _build_agent_factories(
     resources: ProcessResources,
     blobs: Blobs,
     identity: Identity,
     host: PtyHostClient,
     catalogue: Mapping[str, Profile],
     live_views: LiveViewRegistry,
-) -> AgentsByProfile:
+) -> tuple[AgentsByProfile, PtyAgentFactory]:
+    """Build the factories for agents and for repository commands. A command must not replace the agent's live view."""
     writer = RecordingWriter()
     writer.start()
     limits = resources.settings.limits
@@ -306,7 +310,8 @@ def _build_agent_factory(
     )
     pty = PtyAgentFactory(catalogue, driver_context)
     pty.prepare()
-    return AgentsByProfile(pty, NoopAgentFactory())
+    commands = PtyAgentFactory(catalogue, replace(driver_context, live_views=LiveViewRegistry()))
+    return AgentsByProfile(pty, NoopAgentFactory()), commands
 
 
 def run_worker(settings: Settings) -> int:

@@ -13,6 +13,7 @@ from oah.cli.commands.admin.blobs import blobs
 from oah.cli.commands.admin.controllers import controller as controller_group
 from oah.cli.commands.admin.database import db
 from oah.cli.commands.admin.keys import key
+from oah.cli.commands.admin.repositories import repo
 from oah.cli.commands.admin.secrets import secret
 from oah.cli.commands.admin.workspaces import workspace
 from oah.cli.commands.completion import completion
@@ -54,7 +55,7 @@ COMMAND_GROUPS = {
     "Messages and events": "mailbox message webhook bus gateway",
     "Handle failures": "requeue recovery quarantine dead-letter job",
     "Operate the fleet": "worker pool rollout queue pause resume pauses cap",
-    "Administer": "workspace key secret audit config db blobs api controller",
+    "Administer": "workspace key secret repo audit config db blobs api controller",
 }
 """Sections of `oah --help`. Commands that are not listed appear under "Other"."""
 
@@ -129,6 +130,7 @@ for command in (
     workspace,
     key,
     secret,
+    repo,
     webhook,
     schedule,
     mailbox,

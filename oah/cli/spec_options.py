@@ -11,6 +11,7 @@ import click
 
 from oah.cli.agent_arguments import ATTACHMENT, JSON_DOCUMENT, unwrap_mcp_servers
 from oah.cli.arguments import DIRECTORY, DURATION, FUTURE_TIME, IDENTIFIER, PAIR, SECRET, WORKTREE, Parsed
+from oah.core.parsing.git_url import name_or_url
 from oah.core.parsing.values import parse_size
 
 Spec = dict[str, Any]
@@ -70,6 +71,14 @@ SESSION_OPTIONS = (
     SpecOption("--pool", "pool", "Worker pool that serves the session.", type=IDENTIFIER),
     SpecOption("--cwd", "cwd", "Working directory of the agent.", type=DIRECTORY),
     SpecOption("--worktree", "worktree", "Work in a new git worktree of this repository on the worker.", type=WORKTREE),
+    SpecOption("--repo", "repository", "Check out this stored repository or URL.", name_or_url, metavar="NAME|URL"),
+    SpecOption("--ref", "repository.ref", "Branch, tag or commit of --repo to start from."),
+    SpecOption("--repo-secret", "repository.secret", "Secret with the token for a --repo URL.", metavar="NAME"),
+    SpecOption("--setup", "repository.setup", "Run this in --repo before the first turn.", metavar="COMMAND"),
+    SpecOption("--check", "repository.check", "Run this in --repo after each change.", metavar="COMMAND"),
+    SpecOption(
+        "--auto-publish", "auto_publish", "Publish after each run.", type=click.Choice(["branch", "pull_request"])
+    ),
     SpecOption("--env", "env", "Environment variable for the agent. Repeatable.", dict, type=PAIR, multiple=True),
     SpecOption(
         "--secret",
@@ -111,6 +120,8 @@ SESSION_OPTIONS = (
 )
 
 RUN_OPTIONS = (
+    SpecOption("--push", "publish", "Commit and push the session's branch afterwards.", lambda _: {}, is_flag=True),
+    SpecOption("--pr", "publish.pull_request", "Push, and open or update the session's pull request.", is_flag=True),
     SpecOption("--timeout", "timeout_seconds", "Maximum duration of one attempt.", type=DURATION),
     SpecOption("--start-timeout", "start_timeout_seconds", "Maximum wait before the first attempt.", type=DURATION),
     SpecOption("--idle-timeout", "idle_timeout_seconds", "Maximum time without progress.", type=DURATION),

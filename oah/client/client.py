@@ -33,6 +33,7 @@ from oah.client.jobs import JobCalls
 from oah.client.mailboxes import MailboxCalls
 from oah.client.pauses import PauseCalls
 from oah.client.pools import PoolCalls
+from oah.client.repositories import RepositoryCalls
 from oah.client.results import ResultCalls
 from oah.client.schedules import ScheduleCalls
 from oah.client.sse import RUN_END_EVENTS, Event, follow_events
@@ -86,6 +87,7 @@ class Client(
     DeadLetterCalls,
     JobCalls,
     StepCalls,
+    RepositoryCalls,
     ResultCalls,
     TerminalCalls,
     MailboxCalls,

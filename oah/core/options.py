@@ -28,9 +28,40 @@ class Attachment(TypedDict):
     data: NotRequired[Annotated[str, "Content in base64. Responses omit it."]]
 
 
+class RepositoryFields(TypedDict):
+    """The optional fields of a repository."""
+
+    ref: NotRequired[Annotated[str, "Branch, tag or commit to start from."]]
+    secret: NotRequired[Annotated[str, "Secret with a token or an SSH key."]]
+    setup: NotRequired[Annotated[str, "Command before the first turn."]]
+    check: NotRequired[Annotated[str, "Command after each turn that changed files."]]
+    fix_turns: NotRequired[Annotated[int, "Further turns after a failed check."]]
+    timeout_seconds: NotRequired[Annotated[float, "Maximum duration of each command."]]
+    known_hosts: NotRequired[Annotated[str, "The SSH server's host keys."]]
+    web_url: NotRequired[Annotated[str, "The repository's page."]]
+    api_secret: NotRequired[Annotated[str, "Secret with the token for pull requests."]]
+
+
+class RepositoryOptions(RepositoryFields):
+    """A remote git repository."""
+
+    url: NotRequired[Annotated[str, "HTTPS, HTTP or SSH URL."]]
+    name: NotRequired[Annotated[str, "Name of a stored repository."]]
+
+
+class PublishOptions(TypedDict):
+    """How to publish at the end of a run."""
+
+    pull_request: NotRequired[Annotated[bool, "Whether to open or update a pull request."]]
+    title: NotRequired[Annotated[str, "Subject of the commit and title of the pull request."]]
+    skip_agent: NotRequired[Annotated[bool, "Whether the run only publishes."]]
+
+
 class SessionOptions(TypedDict):
     """Further fields of a session. Declare each as `NotRequired[Annotated[TYPE, DESCRIPTION]]`."""
 
+    repository: NotRequired[Annotated[RepositoryOptions | str, "The repository. Always an object in responses."]]
+    auto_publish: NotRequired[Annotated[Literal["branch", "pull_request"], "What to publish after each run."]]
     model: NotRequired[Annotated[str, "Name of the model."]]
     effort: NotRequired[Annotated[str, "Reasoning effort."]]
     instructions: NotRequired[Annotated[str, "Text added to the system prompt."]]
@@ -43,6 +74,7 @@ class SessionOptions(TypedDict):
 class RunOptions(TypedDict):
     """Further fields of a run. Declare each as `NotRequired[Annotated[TYPE, DESCRIPTION]]`."""
 
+    publish: NotRequired[Annotated[PublishOptions, "How to publish the session's change."]]
     attachments: NotRequired[Annotated[list[Attachment], "Files sent with the input."]]
     output_schema: NotRequired[Annotated[dict[str, Any], "JSON Schema that the reply must satisfy."]]
     model_timeout_seconds: NotRequired[Annotated[float, "Maximum duration of a model call."]]

@@ -48,6 +48,10 @@ class Baseline(Protocol):
         """Store a patch from the baseline to the current files."""
         ...
 
+    def session_diff(self) -> DiffSummary:
+        """Store a patch from the base commit of a repository or worktree session to the current files."""
+        ...
+
     def branch(self) -> str | None:
         """Return the branch that is checked out now, or None for a detached HEAD."""
         ...

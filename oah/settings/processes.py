@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Literal
 
 from pydantic import Field, SecretStr
 
 from oah.core.model.drain import AtDeadline
-from oah.settings.section import AbsolutePath, PoolName, Section
+from oah.settings.section import AbsolutePath, PoolName, RepositoryLocation, Section
 
 
 class PressureSettings(Section):
@@ -107,8 +108,8 @@ class WorkerSettings(Section):
     """
     path: str | None = None
     """PATH for agents. Defaults to the worker's own PATH plus the system directories. A session can override it."""
-    repositories: tuple[AbsolutePath, ...] = ()
-    """Directories whose git repositories may be used for worktrees. If empty, worktrees are disabled."""
+    repositories: tuple[RepositoryLocation, ...] = ()
+    """Directories for worktrees, and URL prefixes for repositories. `oah up` adds all URLs if none is set."""
     git_seconds: float = Field(default=120, gt=0)
     """Timeout for each git command."""
     agent_uid: int | None = None
@@ -124,6 +125,16 @@ class WorkerSettings(Section):
     """Additional existing files and directories to hide from agents."""
     shared_paths: tuple[AbsolutePath, ...] = ()
     """Paths inside hidden directories that the agents of all workspaces can read and write."""
+
+    @property
+    def repository_directories(self) -> tuple[Path, ...]:
+        """The directories in `repositories`."""
+        return tuple(each for each in self.repositories if isinstance(each, Path))
+
+    @property
+    def repository_urls(self) -> tuple[str, ...]:
+        """The URL prefixes in `repositories`."""
+        return tuple(each for each in self.repositories if isinstance(each, str))
 
 
 class ControllerSettings(Section):

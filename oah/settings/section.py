@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import Annotated
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, ValidationInfo, field_validator
 
 from oah.core.model.lane import NAME_PATTERN
+from oah.core.parsing.git_url import URL_SCHEMES, parse_git_url
 from oah.settings.coercion import coerce
 
 
@@ -22,7 +24,22 @@ PoolName = Annotated[str, AfterValidator(_validate_pool_name)]
 """A pool name that is valid in a lane."""
 
 
-AbsolutePath = Annotated[Path, AfterValidator(lambda path: Path(os.path.abspath(os.path.expanduser(path))))]
+def _absolute(path: Path | str) -> Path:
+    return Path(os.path.abspath(os.path.expanduser(path)))
+
+
+def _to_location(value: Path | str) -> Path | str:
+    if isinstance(value, Path) or not re.match(r"\w+://|[\w.-]+@[^/]+:", value):
+        return _absolute(value)
+    if value not in URL_SCHEMES:
+        parse_git_url(value, prefix=True)
+    return value
+
+
+RepositoryLocation = Annotated[str | Path, AfterValidator(_to_location)]
+"""A URL prefix as a string, or an absolute path."""
+
+AbsolutePath = Annotated[Path, AfterValidator(_absolute)]
 """A path that is resolved against the current directory when the settings are loaded."""
 
 

@@ -23,6 +23,7 @@ from oah.ports.clock import Clock, Ids
 from oah.ports.homes import Homes
 from oah.ports.hooks import HookCaller, NullHookCaller
 from oah.ports.outcome_spool import OutcomeSpool
+from oah.ports.repositories import Checkouts, Forge
 from oah.ports.resources import NullResourceMonitor, ResourceMonitor
 from oah.ports.secrets import NullSecrets, Secrets
 from oah.ports.store.protocol import Store
@@ -83,6 +84,15 @@ class WorkerRules:
         return self.lease / 6
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RepositoryAdapters:
+    """The adapters for sessions with a repository. `commands` runs setup and check commands with the profile `exec`."""
+
+    checkouts: Checkouts
+    forge: Forge
+    commands: AgentFactory
+
+
 class ProcessUsage(Protocol):
     """Current CPU and memory usage of this process."""
 
@@ -134,6 +144,7 @@ class WorkerContext:
     homes: Homes
     directories: LocalDirectories
     changes: ChangeTracker
+    repositories: RepositoryAdapters | None = None
     cleanup: Callable[[], object] = lambda: None
     """Deletes one batch of closed sessions' directories on this host."""
     free_disk_space: Callable[[], bool] = lambda: True

@@ -22,6 +22,12 @@ SESSION_SAMPLES = {
     "wake": Sample("eager", "--wake eager"),
     "cwd": Sample("/srv/app", "--cwd /srv/app"),
     "worktree": Sample({"repo": "/srv/app", "ref": "main"}, "--worktree /srv/app@main", alone=True),
+    "repository": Sample(
+        {"url": "https://git.example.test/shop.git", "ref": "next", "secret": "git", "setup": "make", "check": "tox"},
+        "--repo https://git.example.test/shop.git --ref next --repo-secret git --setup make --check tox",
+        alone=True,
+    ),
+    "auto_publish": Sample("branch", "--auto-publish branch", alone=True),
     "env": Sample({"A": "1", "KEY": {"secret": "provider"}}, "--env A=1 --secret KEY=provider"),
     "model": Sample("large", "--model large"),
     "effort": Sample("high", "--effort high"),
@@ -48,6 +54,7 @@ RUN_SAMPLES = {
         [{"name": "attachment.txt", "data": "aGVsbG8K"}], f"--attach {Path(__file__).with_name('attachment.txt')}"
     ),
     "output_schema": Sample({"type": "object"}, """--output-schema '{"type": "object"}'"""),
+    "publish": Sample({"pull_request": True}, "--pr", alone=True),
     "max_retries": Sample(2, "--max-retries 2"),
     "retry": Sample(
         {"initial_seconds": 2, "factor": 3, "max_seconds": 40, "jitter": 0.5, "on": ["exit_nonzero"]},

@@ -2,7 +2,6 @@
 
 import shlex
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -10,16 +9,8 @@ import pytest
 from oah.adapters.pty.hostside import landlock
 from oah.client import Client
 from tests.support.git_repos import create_repository
+from tests.support.privileges import AGENT_USER, CHART, NO_NAMESPACES, ORDINARY_USER, starter
 
-AGENT_USER = {"OAH_WORKER__AGENT_UID": "10002", "OAH_WORKER__AGENT_GID": "10002"}
-CHART = ("setpriv", "--no-new-privs", "--bounding-set=-all,+setuid,+setgid,+kill,+chown,+fowner,+dac_override")
-# An unprivileged user that owns root's files, so that it can read this installation wherever it is.
-ORDINARY_USER = ("unshare", "--map-user=1000", "--map-group=1000")
-# The limit belongs to the test's own user namespace. It refuses further ones, as a container's seccomp profile does.
-NO_NAMESPACES = (
-    *("unshare", "--map-root-user", "sh", "-c", 'echo 1 > /proc/sys/user/max_user_namespaces && exec "$@"', "sh"),
-    *ORDINARY_USER,
-)
 WORKERS = {
     "root": ((), {}),
     "root-with-agent-user": ((), AGENT_USER),
@@ -28,21 +19,6 @@ WORKERS = {
     "landlock": (NO_NAMESPACES, {"TMPDIR": "/var/tmp"}),
 }
 CONNECT = "perl -MIO::Socket::UNIX -e 'IO::Socket::UNIX->new(shift) or exit 1'"
-
-
-def starter(prefix):
-    def start(words, *, lifeline, env, cwd):
-        return subprocess.Popen(
-            [*prefix, sys.executable, "-m", "oah.cli.child", str(lifeline), *words],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            env=env,
-            cwd=cwd,
-            start_new_session=True,
-            pass_fds=(lifeline,),
-        )
-
-    return start
 
 
 def finish(client, session, script):

@@ -99,7 +99,7 @@ def _validate_defaults(state: ApiState, defaults: SessionDefaults, workspace_id:
     context, agents = state.context, state.known_agents if defaults.agent else None
     spec = defaults.model_copy(update={"agent": defaults.agent or "any"})
     sessions.prepare(
-        context.store.access,
+        context.store,
         context.clock,
         context.ids,
         spec,

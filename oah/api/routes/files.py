@@ -22,7 +22,7 @@ from oah.core import documents
 from oah.core.model.session_file import TRANSFER_CHUNK_BYTES, Upload
 from oah.core.model.workspace import Scope
 from oah.errors import Unavailable
-from oah.services.runs.diffs import read_diff
+from oah.services.runs.diffs import read_diff, read_session_diff
 from oah.services.runs.files import SessionFiles
 
 router = APIRouter(prefix="/v1")
@@ -63,6 +63,16 @@ def get_run_diff(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response
     """Get a finished run's changes as a patch for `git apply`. The patch is empty if nothing changed."""
     run, with_secrets = get_visible_run(state, caller, run_id), caller.fence is not None or caller.has_scope(Scope.RUN)
     return Response(read_diff(run, state.context.blobs, with_secrets=with_secrets), media_type=PATCH)
+
+
+@router.get("/sessions/{session_id}/diff", tags=["sessions"], **returns_media(PATCH), **needs_scope(Scope.READ))
+def get_session_diff(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+    """Get a session's whole change since its base commit, as of its last finished run."""
+    session, context = get_visible_session(state, caller, session_id), state.context
+    patch = read_session_diff(
+        session, context.store.repositories, context.blobs, with_secrets=caller.has_scope(Scope.RUN)
+    )
+    return Response(patch, media_type=PATCH)
 
 
 @router.get(

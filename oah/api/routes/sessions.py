@@ -46,7 +46,7 @@ def create_session(body: SessionBody, api_state: ApiStateDep, caller: Caller, ke
         return _created_response(session, replayed=replayed)
     workspace_id = workspaces.resolve(context.store.access, body.workspace, caller.workspace_id)
     session = sessions.prepare(
-        context.store.access,
+        context.store,
         context.clock,
         context.ids,
         body,

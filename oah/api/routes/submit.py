@@ -8,7 +8,7 @@ from fastapi import APIRouter, Header, Request
 from starlette.responses import Response
 
 from oah.api import problems
-from oah.api.auth import Caller, Principal, needs_scope_or_parent
+from oah.api.auth import Caller, Principal, needs_scope, needs_scope_or_parent
 from oah.api.dependencies.run_scope import get_run_lineage
 from oah.api.openapi.responses import returns
 from oah.api.schemas.requests import BatchBody, BatchItem, PathId, RunBody, validate_id
@@ -19,6 +19,7 @@ from oah.core import documents
 from oah.core.model.ids import SessionId
 from oah.core.model.run import OnBusy
 from oah.core.model.workspace import Scope
+from oah.core.specs.repository import PublishBody, PublishSpec
 from oah.core.specs.run import RunSpec
 from oah.errors import InvalidRequest, PayloadTooLarge, RequestError
 from oah.ports.store.protocol import AcceptedRun, NewRun
@@ -44,6 +45,16 @@ def submit_run(session_id: PathId, body: RunBody, request: Request, key: Idempot
             accepted, delivery = state.submitter.steer(new_run)
         return _accepted_response(accepted, {"run_id": accepted.run.id, "delivery": delivery or "queued"})
     return _accepted_response(state.submitter.submit(new_run), {})
+
+
+@router.post("/sessions/{session_id}/publish", **returns(documents.SubmitReceipt, 202), **needs_scope(Scope.RUN))
+def publish_session(
+    session_id: PathId, state: ApiStateDep, caller: Caller, body: PublishBody | None = None, key: IdempotencyKey = None
+) -> Response:
+    """Queue a run that commits the session's changes and pushes its branch. The run's `publication` has the result."""
+    publish = PublishSpec(**(body or PublishBody()).model_dump(), skip_agent=True)
+    spec = RunSpec(input="Publish the changes", publish=publish)
+    return _accepted_response(state.submitter.submit(_prepare(state, caller, spec, SessionId(session_id), key)), {})
 
 
 def _accepted_response(accepted: AcceptedRun, extra: Document) -> Response:

@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from oah import __version__
 from oah.api.schemas.options import run_option_fields, session_option_fields
-from oah.api.schemas.results import file_warning_documents, report_fields, usage_document
+from oah.api.schemas.results import checkout_document, file_warning_documents, report_fields, usage_document
 from oah.core import documents
 from oah.core.model.cordon import Cordon
 from oah.core.model.event import Event
@@ -120,6 +120,7 @@ def session_document(session: Session) -> Document:
         "holds": [{"reason": reason, "until": format_timestamp(until)} for reason, until in session.holds.items()],
         "session_ref": session.session_ref,
         "home": None if session.home is None else {"mode": session.home.mode, "host": session.home.host or None},
+        "checkout": None if session.checkout is None else checkout_document(session.checkout),
         "forked_from": None if session.home is None else session.home.forked_from,
         "file_warnings": file_warning_documents(() if session.home is None else session.home.warnings),
         "wake": wake_document(session),

@@ -9,7 +9,8 @@ from typing import Any
 from oah.core import documents
 from oah.core.model.budget import BudgetStatus
 from oah.core.model.home import FileWarning
-from oah.core.model.report import RunReport
+from oah.core.model.report import DiffSummary, RunReport
+from oah.core.model.repository import Checkout
 from oah.core.model.usage import Usage
 
 
@@ -25,15 +26,31 @@ def usage_document(usage: Usage) -> dict[str, Any]:
 
 def report_fields(report: RunReport) -> dict[str, Any]:
     """Return the fields that a report adds to a run and to its result."""
-    diff = report.diff and {name: value for name, value in asdict(report.diff).items() if name != "blob"}
     return {
         "usage": usage_document(report.usage),
         "result_source": report.source,
-        "diff": diff,
+        "diff": _diff_document(report.diff),
+        "session_diff": _diff_document(report.session_diff),
+        "check": report.check and asdict(report.check),
+        "publication": report.publication and asdict(report.publication),
         "cpu_seconds": report.cpu_seconds and round(report.cpu_seconds, 3),
         "peak_memory_bytes": report.peak_memory_bytes,
         "warnings": list(report.warnings),
         "file_warnings": file_warning_documents(report.file_warnings),
+    }
+
+
+def _diff_document(diff: DiffSummary | None) -> dict[str, Any] | None:
+    return None if diff is None else {name: value for name, value in asdict(diff).items() if name != "blob"}
+
+
+def checkout_document(checkout: Checkout) -> documents.Checkout:
+    """Serialize the state of a session's repository."""
+    return {
+        "base_commit": checkout.base_commit,
+        "check": checkout.check,
+        "published_commit": checkout.published_commit,
+        "pull_request_url": checkout.pull_request_url,
     }
 
 

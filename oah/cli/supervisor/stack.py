@@ -6,6 +6,7 @@ coordinate only through the data directory and the broker, as separate machines 
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import socket
@@ -21,6 +22,7 @@ from urllib.parse import urlsplit
 
 from oah.cli.connection import ADMIN_KEY_FILE
 from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
+from oah.core.parsing.git_url import URL_SCHEMES
 from oah.errors import Conflict, Unavailable
 from oah.runtime.loop import Backoff
 from oah.worker.identity import is_ready
@@ -132,6 +134,7 @@ def plan_from_settings(settings: Settings, *, workers: int, slots: int | None, g
         "OAH_CONTROLLER__PORT": (settings.controller.host, settings.controller.port),
         "OAH_GATEWAY__PROBE_PORT": (settings.gateway.host, settings.gateway.probe_port),
     }
+    env = {name: "0" for name, (host, port) in probes.items() if is_port_in_use(host, port)}
     return StackPlan(
         data_dir=settings.data_dir,
         workers=workers,
@@ -141,8 +144,14 @@ def plan_from_settings(settings: Settings, *, workers: int, slots: int | None, g
         port=settings.api_port,
         gateway_port=settings.gateway_listens_at if gateway else None,
         redis_url=EMBEDDED_URL if settings.in_process else settings.broker,
-        env={name: "0" for name, (host, port) in probes.items() if is_port_in_use(host, port)},
+        env=env | allow_repositories(settings),
     )
+
+
+def allow_repositories(settings: Settings, *directories: str) -> dict[str, str]:
+    """Return the setting that lets a user's own workers use these directories, and all URLs unless some are listed."""
+    urls = () if settings.worker.repository_urls else URL_SCHEMES
+    return {"OAH_WORKER__REPOSITORIES": json.dumps([*map(str, settings.worker.repositories), *directories, *urls])}
 
 
 def is_port_in_use(host: str, port: int) -> bool:

@@ -84,10 +84,13 @@ from oah.core.documents.monitoring import (
 )
 from oah.core.documents.results import (
     Budget,
+    Checkout,
+    CheckResult,
     DiffSummary,
     DiscardedUploads,
     FileEntry,
     FileWarning,
+    Publication,
     Usage,
     WorkspaceBudget,
     WorkspaceUsage,
@@ -130,7 +133,7 @@ from oah.core.documents.sessions import (
     Worktree,
 )
 from oah.core.documents.system import FieldError, Health, Problem, Readiness
-from oah.core.options import Attachment, McpServer
+from oah.core.options import Attachment, McpServer, PublishOptions, RepositoryOptions
 
 __all__ = [
     "Activity",
@@ -162,6 +165,11 @@ __all__ = [
     "Deletion",
     "Diagnosis",
     "DiffSummary",
+    "Checkout",
+    "CheckResult",
+    "Publication",
+    "PublishOptions",
+    "RepositoryOptions",
     "DiscardedUploads",
     "EncodedLeasedMessage",
     "EncodedMessage",

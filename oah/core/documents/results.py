@@ -33,6 +33,31 @@ class DiffSummary(TypedDict):
     contains_secret: Annotated[bool, "Whether the patch holds a secret, so that reading it needs the `run` scope."]
 
 
+class CheckResult(TypedDict):
+    """The result of a repository's check."""
+
+    status: Annotated[Literal["passed", "failed", "not_run"], "The result for the files that the run left."]
+    output: Annotated[str, "The end of the output, if this run executed the check."]
+    fix_turns: Annotated[int, "Further turns that the agent got."]
+
+
+class Publication(TypedDict):
+    """The result of publishing."""
+
+    branch: Annotated[str, "The session's branch on the server."]
+    commit: Annotated[str | None, "The pushed commit; null if there was no change."]
+    pull_request_url: Annotated[str | None, "Link to the pull request."]
+
+
+class Checkout(TypedDict):
+    """The state of a session's repository."""
+
+    base_commit: Annotated[str, "The commit that the session started from."]
+    check: Annotated[Literal["passed", "failed", "not_run"], "The check's result for the current files."]
+    published_commit: Annotated[str | None, "The last pushed commit."]
+    pull_request_url: Annotated[str | None, "Link to the pull request."]
+
+
 class RunReport(TypedDict):
     """What a run produced besides its reply."""
 
@@ -41,6 +66,9 @@ class RunReport(TypedDict):
     peak_memory_bytes: Annotated[int | None, "Highest sampled memory of the session's processes."]
     result_source: Annotated[str | None, "Where the reply was read: transcript, acp, stdout or screen."]
     warnings: Annotated[list[str], "Limits that affected the last attempt, such as rules that were not enforced."]
+    session_diff: Annotated[DiffSummary | None, "The whole change of a repository or worktree session."]
+    check: Annotated[CheckResult | None, "Null unless the session's repository has a check."]
+    publication: Annotated[Publication | None, "Null unless the run published."]
     file_warnings: Annotated[list[FileWarning], "Files that the run started without, or that were not saved."]
     diff: Annotated[DiffSummary | None, "The run's file changes; null outside a git repository."]
 

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
-from oah.core.documents.results import FileWarning, Usage
+from oah.core.documents.results import Checkout, FileWarning, Usage
 from oah.core.documents.scalars import Timestamp
 from oah.core.options import SessionOptions
 
@@ -61,6 +61,7 @@ class Session(SessionOptions):
     holds: Annotated[list[Hold], "Reasons why no run starts."]
     session_ref: Annotated[str | None, "The agent program's own conversation ID."]
     forked_from: Annotated[str | None, "Session whose snapshot this one started from."]
+    checkout: Annotated[Checkout | None, "Null until a worker has checked out the repository."]
     file_warnings: Annotated[list[FileWarning], "Warnings of the latest run, and the latest loss of files."]
     home: Annotated[Home | None, "Location of the agent's session files."]
     wake: Annotated[WakeState, "Wake mode and backoff."]

@@ -24,6 +24,11 @@ def diff_key(run_id: str, attempt: int) -> str:
     return f"outputs/{_sanitize_segment(run_id)}/{attempt}.patch"
 
 
+def session_diff_key(run_id: str, attempt: int) -> str:
+    """Return the blob key of the session's whole change at the end of an attempt."""
+    return f"outputs/{_sanitize_segment(run_id)}/{attempt}.session.patch"
+
+
 def run_blob_prefixes(run_id: str) -> tuple[str, ...]:
     """Return the key prefixes that cover all of a run's blobs."""
     return (f"recordings/{_sanitize_segment(run_id)}/", f"outputs/{_sanitize_segment(run_id)}/")

@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from oah.core.model.home import FileWarning, warnings_from_list
+from oah.core.model.repository import CheckReport, Publication, from_stored
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
 
@@ -38,12 +39,16 @@ class RunReport:
     Attributes:
         source: A `ResultSource` value.
         diff: None if the working directory is not in a git repository.
+        session_diff: The whole change since the base commit of a repository or worktree.
         snapshot: Blob key of the files that the run left, or `EMPTY_SNAPSHOT`. None if they were not all saved.
     """
 
     usage: Usage = UNKNOWN_USAGE
     source: str | None = None
     diff: DiffSummary | None = None
+    session_diff: DiffSummary | None = None
+    check: CheckReport | None = None
+    publication: Publication | None = None
     warnings: tuple[str, ...] = ()
     snapshot: str | None = None
     cpu_seconds: float | None = None
@@ -59,6 +64,7 @@ class RunReport:
         if self.cpu_seconds is not None:
             peak = max(self.peak_memory_bytes or 0, later.peak_memory_bytes or 0)
             later = replace(later, cpu_seconds=self.cpu_seconds + (later.cpu_seconds or 0), peak_memory_bytes=peak)
+        later = replace(later, session_diff=later.session_diff or self.session_diff)
         warnings = tuple(dict.fromkeys(self.file_warnings + later.file_warnings))
         return replace(later, file_warnings=warnings, usage=self.usage + later.usage, diff=later.diff or self.diff)
 
@@ -79,7 +85,7 @@ def report_from_dict(document: Mapping[str, Any] | None) -> RunReport:
     """Deserialize the output of `RunReport.to_dict`, ignoring fields from later releases."""
     if not document:
         return EMPTY_REPORT
-    diff = document.get("diff")
+    check, publication = document.get("check"), document.get("publication")
     return RunReport(
         usage=usage_from_dict(document.get("usage")),
         source=document.get("source"),
@@ -88,5 +94,12 @@ def report_from_dict(document: Mapping[str, Any] | None) -> RunReport:
         peak_memory_bytes=document.get("peak_memory_bytes"),
         snapshot=document.get("snapshot"),
         file_warnings=warnings_from_list(document.get("file_warnings")),
-        diff=DiffSummary(**{name: diff[name] for name in DiffSummary.__slots__ if name in diff}) if diff else None,
+        diff=_diff_from_dict(document.get("diff")),
+        session_diff=_diff_from_dict(document.get("session_diff")),
+        check=from_stored(CheckReport, check) if check else None,
+        publication=from_stored(Publication, publication) if publication else None,
     )
+
+
+def _diff_from_dict(diff: Mapping[str, Any] | None) -> DiffSummary | None:
+    return DiffSummary(**{name: diff[name] for name in DiffSummary.__slots__ if name in diff}) if diff else None

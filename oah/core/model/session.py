@@ -14,6 +14,7 @@ from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 from oah.core.model.record import record
+from oah.core.model.repository import Checkout, GitRepository, from_stored
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.options import SessionOptions
 
@@ -99,6 +100,14 @@ class Session:
     has_uploads: bool = False
     """Whether SQL holds uploaded files for the session."""
     options: SessionOptions = field(default_factory=SessionOptions)
+    checkout: Checkout | None = None
+    """The state of the repository's checkout, once a worker has made it."""
+
+    @property
+    def repository(self) -> GitRepository | None:
+        """The remote repository that the session works on."""
+        fields = self.options.get("repository")
+        return from_stored(GitRepository, fields) if isinstance(fields, dict) else None
 
 
 def secret_names(session: Session) -> set[str]:

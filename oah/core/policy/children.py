@@ -154,6 +154,18 @@ def validate_child_session(
         raise Forbidden("the parent's session is not a worktree of that repository", code="child_worktree")
 
 
+def validate_child_repository(child: Session, own: Session) -> None:
+    """Let a child session read only its parent's repository. Raises Forbidden (`child_repository`)."""
+    wanted, allowed = child.repository, own.repository
+    if wanted is None:
+        return
+    same = allowed is not None and wanted.url == allowed.url and wanted.secrets <= allowed.secrets
+    if not same or "auto_publish" in child.options:
+        raise Forbidden(
+            "a child session may only check out its parent's repository, and cannot publish", code="child_repository"
+        )
+
+
 def has_repository(worktree: Worktree, own: Session) -> bool:
     """Return whether the parent session uses this repository. This is required even for the workspace's default."""
     return own.worktree is not None and worktree.repo == own.worktree.repo

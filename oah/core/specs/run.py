@@ -12,6 +12,7 @@ from oah.core.options import RunOptions
 from oah.core.parsing.structured_output import compile_schema
 from oah.core.specs.agent import AttachmentBody
 from oah.core.specs.base import Body, Number, Restricted
+from oah.core.specs.repository import PublishSpec
 
 
 class RetryBody(Body):
@@ -62,6 +63,7 @@ class RunSpec(Body):
     command: bool = Field(default=False, description="Allow the input to be a command of the agent program.")
     attachments: list[AttachmentBody] = Field(default=[], max_length=20, description="Files to send with the input.")
     output_schema: dict[str, Any] | None = Field(default=None, description="JSON Schema that the reply must satisfy.")
+    publish: PublishSpec | None = Field(default=None, description="Commit and push once the run's check has passed.")
     metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
 
     @field_validator("output_schema")

@@ -12,6 +12,7 @@ from oah.core.model.session import EnvValue
 from oah.core.options import Permissions, SessionOptions
 from oah.core.specs.agent import McpServerBody, ServerName
 from oah.core.specs.base import Body, Restricted
+from oah.core.specs.repository import RepositoryChoice
 
 
 class SecretRef(BaseModel):
@@ -37,6 +38,10 @@ class SessionSpec(Body):
     wake: WakeMode = Field(default=WakeMode.LAZY, description="`eager` starts the agent when a message arrives.")
     cwd: str | None = Field(default=None, description="Absolute path of the working directory on the worker.")
     worktree: WorktreeBody | None = Field(default=None, description="Git worktree to work in.")
+    repository: RepositoryChoice = Field(default=None, description="Repository to check out: a name, URL or object.")
+    auto_publish: Literal["branch", "pull_request"] | None = Field(
+        default=None, description="Push the session's branch after each completed run, or also open a pull request."
+    )
     env: dict[str, str | SecretRef] = Field(default_factory=dict, description="Environment variables for the agent.")
     model: str | None = Field(default=None, pattern=r"^[A-Za-z0-9][!-~]{0,255}$", description="Name of the model.")
     effort: Literal["low", "medium", "high", "xhigh", "max"] | None = Field(

@@ -50,6 +50,7 @@ from oah.ports.store.message_traces import MessageTraceStore
 from oah.ports.store.pauses import PauseStore
 from oah.ports.store.questions import QuestionStore
 from oah.ports.store.recovery import OwnerRow, QueuedSession, RecoveryAction, RecoveryWrite
+from oah.ports.store.repositories import RepositoryStore
 from oah.ports.store.requeue import RequeueStore
 from oah.ports.store.results import AgentStepStore, UploadStore, UsageStore
 from oah.ports.store.resume_state import ConversationStore
@@ -449,6 +450,8 @@ class Store(Protocol):
     def access(self) -> AccessStore: ...
     @property
     def secrets(self) -> SecretStore: ...
+    @property
+    def repositories(self) -> RepositoryStore: ...
     @property
     def logins(self) -> LoginStore: ...
     @property

@@ -17,7 +17,7 @@ from oah.core.policy import admission, children
 from oah.core.policy.agent_options import child_permissions
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
-from oah.errors import NotFound
+from oah.errors import Forbidden, NotFound
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import RunFence, RunStore, Store
@@ -72,6 +72,8 @@ class ParentScope:
         """
         parent = children.resolve_parent(RunId(spec.parent_run_id) if spec.parent_run_id else None, self.fence.run_id)
         spec = spec.model_copy(update={"parent_run_id": parent})
+        if spec.publish is not None:
+            raise Forbidden("a child run cannot publish", code="child_repository")
         children.validate_child_run(spec.effective_class, spec.on_busy)
         self._get_accessible_session(session_id)
         key = admission.validate_idempotency_key(key)
@@ -96,7 +98,7 @@ class ParentScope:
         if permissions := child_permissions(spec.permissions, self.own.options):
             spec = spec.model_copy(update={"permissions": permissions})
         session = sessions.prepare(
-            self.store.access,
+            self.store,
             clock,
             ids,
             spec,
@@ -107,6 +109,7 @@ class ParentScope:
         )
         self.rules.reach.check(session.lane, lane)
         worktree = None if spec.worktree is None else session.worktree
+        children.validate_child_repository(session, self.own)
         children.validate_child_session(secret_names(session), worktree, self.own, wake=spec.wake)
         if session.worktree is not None and not children.has_repository(session.worktree, self.own):
             session = replace(session, worktree=None)  # drop the workspace's default worktree

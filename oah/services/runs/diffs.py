@@ -1,10 +1,13 @@
-"""Read the patch of a run."""
+"""Read the patch of a run or of a whole session."""
 
 from __future__ import annotations
 
+from oah.core.model.report import DiffSummary
 from oah.core.model.run import Run
+from oah.core.model.session import Session
 from oah.errors import Conflict, Forbidden, NotFound
 from oah.ports.blobs import Blobs
+from oah.ports.store.repositories import RepositoryStore
 
 
 def read_diff(run: Run, blobs: Blobs, *, with_secrets: bool) -> bytes:
@@ -20,10 +23,25 @@ def read_diff(run: Run, blobs: Blobs, *, with_secrets: bool) -> bytes:
         raise Conflict(f"run {run.id} is {run.status}; its diff is taken when it ends", code="run_not_finished")
     if diff is None:
         reason = "it did not run in a git repository, or its worker was lost"
-    elif diff.error is not None:
+        raise NotFound(f"run {run.id} has no diff: {reason}", code="no_diff")
+    return _read_patch(f"run {run.id}", diff, blobs, with_secrets=with_secrets)
+
+
+def read_session_diff(session: Session, store: RepositoryStore, blobs: Blobs, *, with_secrets: bool) -> bytes:
+    """Return the session's change since its base commit, as of its last finished run. Raises as `read_diff`."""
+    diff = store.last_session_diff(session.id)
+    if diff is None:
+        has_base = session.repository is not None or session.worktree is not None
+        reason = "no finished run has captured it" if has_base else "it has neither a repository nor a worktree"
+        raise NotFound(f"session {session.id} has no diff: {reason}", code="no_diff")
+    return _read_patch(f"session {session.id}", diff, blobs, with_secrets=with_secrets)
+
+
+def _read_patch(owner: str, diff: DiffSummary, blobs: Blobs, *, with_secrets: bool) -> bytes:
+    if diff.error is not None:
         reason = diff.error
     elif diff.contains_secret and not with_secrets:
-        message = f"the patch of run {run.id} contains a secret"
+        message = f"the patch of {owner} contains a secret"
         raise Forbidden(message, code="diff_contains_secret", hint="use a key with the run scope")
     elif diff.blob is None:
         return b""
@@ -31,4 +49,4 @@ def read_diff(run: Run, blobs: Blobs, *, with_secrets: bool) -> bytes:
         return patch
     else:
         reason = "the patch is missing from the blob store, which the API and the workers must share"
-    raise NotFound(f"run {run.id} has no diff: {reason}", code="no_diff")
+    raise NotFound(f"{owner} has no diff: {reason}", code="no_diff")

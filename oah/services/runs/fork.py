@@ -37,7 +37,7 @@ class ForkSession:
                 hint="create sessions that you want to fork with a worktree, or without a cwd",
             )
         snapshot = self._choose_snapshot(source, run_id)
-        fork = replace(source, id=SessionId(self.ids.new("ses")), parent_run_id=None)
+        fork = replace(source, id=SessionId(self.ids.new("ses")), parent_run_id=None, checkout=None)
         try:
             stored = save(self.sessions, self._copy_files(source, fork, snapshot), key, {"fork": [source.id, run_id]})
         except OahError as error:

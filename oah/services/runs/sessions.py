@@ -23,6 +23,7 @@ from oah.ports.clock import Clock, Ids
 from oah.ports.store.commands import CommandKind, CommandStore
 from oah.ports.store.protocol import AccessStore, SessionStore, Store
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
+from oah.services.repositories.definitions import attach_repository
 from oah.services.runs.cancel import announce
 
 DEFAULT_POOL = "default"
@@ -41,7 +42,7 @@ def save(store: SessionStore, session: Session, key: str | None, request: Mappin
 
 
 def prepare(
-    store: AccessStore,
+    store: Store,
     clock: Clock,
     ids: Ids,
     spec: SessionSpec,
@@ -56,11 +57,11 @@ def prepare(
     Raises `InvalidRequest` (`unknown_agent`), `PayloadTooLarge`, `Forbidden` (`pool_reserved`), or `NotFound` for an
     unknown workspace.
     """
-    workspace = store.get_workspace(workspace_id)
+    workspace = store.access.get_workspace(workspace_id)
     if workspace.defaults and use_defaults:
         spec = SessionSpec.parse(apply_defaults(spec.model_dump(by_alias=True, exclude_unset=True), workspace.defaults))
     lane = _resolve_lane(spec, agents)
-    require_pool(store, lane.pool, workspace_id)
+    require_pool(store.access, lane.pool, workspace_id)
     fields = {"title": spec.title, "cwd": spec.cwd, "labels": spec.labels, "metadata": spec.metadata}
     options = spec.options
     admission.validate_options(options, rules)
@@ -73,7 +74,7 @@ def prepare(
         check_worktree(worktree)
     elif spec.cwd is None:
         worktree = workspace.worktree
-    return Session(
+    session = Session(
         id=SessionId(ids.new("ses")),
         workspace_id=workspace_id,
         lane=lane,
@@ -84,6 +85,7 @@ def prepare(
         options=options,
         **validate_fields({**fields, "env": spec.environment}, rules),
     )
+    return attach_repository(store.repositories, session, spec)
 
 
 def require_pool(store: AccessStore, pool: str, workspace_id: WorkspaceId) -> None:

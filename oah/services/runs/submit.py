@@ -24,6 +24,7 @@ from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import AcceptedRun, NewRun, RunStore, Store, SubmissionStore, SubmitLimits
 from oah.services.dispatch.placement import SessionPlacement
 from oah.services.dispatch.relay import build_enqueue_entry
+from oah.services.repositories.definitions import require_publishable
 
 _CANONICAL_JSON = json.JSONEncoder(sort_keys=True, separators=(",", ":"))
 _NO_RECOVERY = RecoveryBody()
@@ -101,8 +102,12 @@ def prepare(
 
 
 def check_agent_options(spec: RunSpec, rules: admission.Rules, get_session: Callable[[], Session]) -> None:
-    """Raise `InvalidRequest` if the session's agent cannot honour the run's options. Most runs need no lookup."""
+    """Raise `InvalidRequest` if the session cannot honour the run's options. Most runs need no lookup."""
     options = spec.options
+    if spec.publish is not None:
+        if spec.on_busy is OnBusy.STEER:
+            raise InvalidRequest("publish cannot be combined with on_busy=steer")
+        require_publishable(get_session(), pull_request=spec.publish.pull_request)
     if options and (names := requested_options(options)):
         if spec.command or spec.on_busy is OnBusy.STEER:
             raise InvalidRequest(f"{names[0]} cannot be combined with command or on_busy=steer")

@@ -157,7 +157,7 @@ class ScheduleService:
         if session_id is None:
             session_spec = ScheduledSession.parse(template.get("session"), "session")
             session = sessions.prepare(
-                self.store.access,
+                self.store,
                 self.clock,
                 self.ids,
                 session_spec,

@@ -20,6 +20,7 @@ from oah.ports.homes import PreparedHome
 from oah.ports.store.resume_state import OpenedAgent
 from oah.worker.context import WorkerContext
 from oah.worker.execution.reporter import AttemptReporter
+from oah.worker.execution.repository_steps import RepositorySteps
 from oah.worker.execution.secrets import AgentSecrets
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.state.assignments import Assignment
@@ -39,9 +40,11 @@ class AgentLauncher:
         parked: WarmAgents,
         reporter: AttemptReporter,
         files: AttemptFiles,
+        repositories: RepositorySteps,
     ) -> None:
         self._reporter = reporter
         self._files = files
+        self._repositories = repositories
         self._secrets = AgentSecrets(context.secrets, context.reloads_env)
         self._context = context
         self._table = table
@@ -61,7 +64,7 @@ class AgentLauncher:
         agent = self._warm_agents.take(session.id)
         try:
             env = self._secrets.resolve(assignment, agent)
-            reused = agent is not None and self._reuse(assignment, agent, env, patterns)
+            reused = agent is not None and self._reuse(assignment, entry, agent, env, patterns)
         except Exception:
             _close(agent)
             raise
@@ -84,14 +87,22 @@ class AgentLauncher:
         profile = self._context.answers(session.lane.profile)
         return auto_answer.Rules(self._context.workspace_answers(session.workspace_id), profile + own)
 
-    def _reuse(self, assignment: Assignment, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]) -> bool:
+    def _reuse(
+        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]
+    ) -> bool:
         """Bind a warm agent to the run, unless it must restart to get new deny rules or secrets."""
         if self._deny_patterns.get(agent, patterns) != patterns or not self._secrets.refresh(assignment, agent, env):
             return False
         if (place := self._homes.get(agent)) is not None:
-            self._reporter.begin(assignment, self._files.reuse(assignment, place))
+            self._begin(assignment, entry, self._files.reuse(assignment, place), env)
         agent.bind(run_id=assignment.fence.run_id, attempt=assignment.fence.attempt)
         return True
+
+    def _begin(self, assignment: Assignment, entry: LeaseEntry, place: PreparedHome, env: dict[str, str]) -> None:
+        """Prepare the repository under the session's limits, and before the baseline of the run's diff."""
+        self._reporter.start_measuring(assignment)
+        self._repositories.prepare(assignment, entry, place, env)
+        self._reporter.begin(assignment, place)
 
     def collect_outcome_fields(self, assignment: Assignment, result: TurnResult, kind: str) -> dict[str, Any]:
         """Return the outcome fields for the agent and its conversation."""
@@ -114,7 +125,7 @@ class AgentLauncher:
         session = assignment.started.session
         place = self._files.prepare(assignment)
         if place is not None:
-            self._reporter.begin(assignment, place)
+            self._begin(assignment, entry, place, env)
         lost = None if place is None else place.lost
         try:
             agent = self._open(assignment, entry, place, env, fresh_because=lost)

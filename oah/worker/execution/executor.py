@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
+from typing import Any
 
 from oah.core.model.question import Question
 from oah.core.model.run import Outcome, Run, RunError, RunStatus
@@ -27,6 +28,7 @@ from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.message_delivery import MessageDeliverer, NextAction
 from oah.worker.execution.output_schema import apply_output_schema
 from oah.worker.execution.reporter import AttemptReporter
+from oah.worker.execution.repository_steps import RepositorySteps, RunStopped
 from oah.worker.execution.retries import RetryPlanner
 from oah.worker.execution.secrets import mask_result
 from oah.worker.execution.session_files import AttemptFiles
@@ -75,7 +77,8 @@ class AttemptExecutor:
             telemetry=context.telemetry,
         )
         self._files = AttemptFiles(context)
-        self._launcher = AgentLauncher(context, table, parked, self._reporter, self._files)
+        self._repositories = RepositorySteps(context, table, self._build_control)
+        self._launcher = AgentLauncher(context, table, parked, self._reporter, self._files, self._repositories)
         self._settler = settler
         self._failures = FailureHandler(context, parked, cordon)
         self._draining = draining
@@ -134,13 +137,16 @@ class AttemptExecutor:
 
     def _acquire_agent(
         self, assignment: Assignment, entry: LeaseEntry, started_at: float
-    ) -> tuple[Agent, str] | ExecutionResult:
+    ) -> tuple[Agent, str] | ExecutionResult | None:
         """Return an agent and its kind, or the attempt's result if the launch fails."""
         try:
             return self._launcher(assignment, entry)
         except LeaseError:
             self._failures.count_kill("deadman")
             return OrphanedAttempt(assignment.fence, "deadline_passed")
+        except RunStopped as stop:
+            result = TurnResult(status=stop.status, error_code=stop.code, error_message=stop.message)
+            return self._build_result(assignment, result, None, "", started_at)
         except OahError as error:
             return self._failures.handle_launch_error(assignment, started_at, error)
         except Exception as error:
@@ -219,9 +225,10 @@ class AttemptExecutor:
             result = self._next_turn(assignment, entry, agent, kind, started_at)
             if not isinstance(result, TurnResult):
                 return result
-            if assignment.current_message is None or result.status is TurnStatus.WAITING:
-                return self._finish_attempt(assignment, result, agent, kind, started_at)
-            after = self.messages.finish_turn(assignment, assignment.current_message, result)
+            try:
+                after, result = self._after_turn(assignment, agent, result)
+            except LeaseError:
+                return self._handle_fenced(assignment, agent, kind, started_at)
             if after is NextAction.END:
                 return self._finish_attempt(assignment, result, agent, kind, started_at)
             if after is NextAction.BACK or assignment.is_withdrawn():
@@ -232,17 +239,40 @@ class AttemptExecutor:
             agent, kind = opened
             self.messages.take_next(assignment)
 
+    def _after_turn(self, assignment: Assignment, agent: Agent, result: TurnResult) -> tuple[NextAction, TurnResult]:
+        """Record a message's delivery, or check and publish the run's work. Decide how the attempt continues."""
+        if result.status is TurnStatus.WAITING:
+            return NextAction.END, result
+        if assignment.current_message is not None:
+            return self.messages.finish_turn(assignment, assignment.current_message, result), result
+        if assignment.workflow is None:
+            return NextAction.END, result
+        final = self._repositories.after_turn(assignment, result)
+        if final is None:
+            return NextAction.NEXT, result
+        recording = agent.finish_attempt() or final.recording
+        return NextAction.END, replace(final, recording=recording, keep_warm=final.keep_warm and agent.warm)
+
+    def _handle_fenced(
+        self, assignment: Assignment, agent: Agent, kind: str, started_at: float
+    ) -> ExecutionResult | None:
+        if not agent.close(CLOSE_GRACE):
+            return self._failures.handle_unkillable(assignment, started_at, kind)
+        self._failures.count_kill("deadman")
+        return None if assignment.is_lost() else OrphanedAttempt(assignment.fence, "deadline_passed")
+
     def _next_turn(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, started_at: float
     ) -> TurnResult | ExecutionResult | None:
-        """Run the next turn, or summarize a wake that has delivered all its messages."""
-        if assignment.waited is None and assignment.current_message is None and assignment.is_wake:
+        """Run the next turn, or summarize the messages of a run that has no input for the agent."""
+        has_input = assignment.follow_up is not None or not (assignment.is_wake or assignment.only_publishes)
+        if assignment.waited is None and assignment.current_message is None and not has_input:
             return self.messages.summarize_wake(assignment, agent)
         return self._run_turn(assignment, entry, agent, kind, started_at)
 
     def _relaunch_agent(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, result: TurnResult, started_at: float
-    ) -> tuple[Agent, str] | ExecutionResult:
+    ) -> tuple[Agent, str] | ExecutionResult | None:
         """Relaunch a single-turn agent, resuming the conversation of the previous turn."""
         started = assignment.started
         ref = result.session_ref or agent.resume_info.session_ref or started.session.session_ref
@@ -259,10 +289,7 @@ class AttemptExecutor:
         try:
             result = self._call_agent(assignment, entry, agent)
         except LeaseError:
-            if not agent.close(CLOSE_GRACE):
-                return self._failures.handle_unkillable(assignment, started_at, kind)
-            self._failures.count_kill("deadman")
-            return None if assignment.is_lost() else OrphanedAttempt(fence, "deadline_passed")
+            return self._handle_fenced(assignment, agent, kind, started_at)
         except Exception as error:
             log.exception("run %s", fence.run_id)
             result = TurnResult(status=TurnStatus.FAILED, error_code="agent_error", error_message=repr(error))
@@ -313,12 +340,13 @@ class AttemptExecutor:
     def _build_request(self, assignment: Assignment) -> TurnRequest:
         """Build a turn request with the remaining time. Waiting for an answer counts only towards the deadline."""
         run, message = assignment.started.run, assignment.current_message
-        more = {} if message is None else self.messages.build_turn_options(assignment, message)
+        own = {} if assignment.workflow is None else {"goes_on": True}  # A failed check adds turns.
+        more: dict[str, Any] = own if message is None else self.messages.build_turn_options(assignment, message)
         return TurnRequest(
             run_id=run.id,
             attempt=run.attempt,
-            input=run.input if message is None else self.messages.format_input(message),
-            command=run.allows_command and message is None,
+            input=assignment.follow_up or run.input if message is None else self.messages.format_input(message),
+            command=run.allows_command and message is None and assignment.follow_up is None,
             timeout=None if run.timeout is None else max(run.timeout - assignment.spent, timedelta(0)),
             deadline_in=time_until_deadline(self._context, assignment),
             idle=run.idle_timeout,

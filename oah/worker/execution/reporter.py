@@ -36,16 +36,20 @@ class AttemptReporter:
     read_blob: Callable[[str], bytes | None]
     telemetry: Telemetry
 
-    def begin(self, assignment: Assignment, place: PreparedHome) -> None:
-        """Start measuring, write pending uploads, then record the baseline of the diff.
-
-        Raises AgentError `upload_failed`, or Unavailable.
-        """
+    def start_measuring(self, assignment: Assignment) -> None:
+        """Measure and limit the session's processes from now on."""
         started = assignment.started
         if assignment.meter is None:
             options = started.session.options
             limits = ResourceLimits(options.get("max_memory_bytes"), options.get("max_processes"))
             assignment.meter = self.resources.begin(started.session.id, limits)
+
+    def begin(self, assignment: Assignment, place: PreparedHome) -> None:
+        """Write pending uploads, then record the baseline of the diff.
+
+        Raises AgentError `upload_failed`, or Unavailable.
+        """
+        started = assignment.started
         if assignment.baseline is not None:  # The agent is relaunched between two turns of one attempt.
             return
         if started.session.has_uploads:
@@ -87,8 +91,14 @@ class AttemptReporter:
             )
         if session.has_uploads and outcome.home_mode is not None:
             outcome = replace(outcome, uploads_saved=True)
+        if (workflow := assignment.workflow) is not None:
+            report = replace(outcome.report, check=workflow.check, publication=workflow.publication)
+            outcome = replace(outcome, report=report)
         if baseline is None:
             return outcome
+        if workflow is not None or session.worktree is not None:
+            whole = self._flag_secrets(baseline.session_diff(), assignment.mask)
+            outcome = replace(outcome, report=replace(outcome.report, session_diff=whole))
         diff, home = self._flag_secrets(baseline.diff(), assignment.mask), outcome.home or session.home
         if outcome.home_mode is not None and home is not None:
             outcome = replace(outcome, home=replace(home, branch=baseline.branch()))

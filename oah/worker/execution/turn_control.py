@@ -31,14 +31,18 @@ class WorkerTurnControl:
     refresh_deadlines: Callable[[], None]
     policy: auto_answer.Rules = auto_answer.ASK_ALWAYS
     asked_at: float | None = None
+    stops_when_withdrawn: bool = False
+    """Set for a command beside the agent, which a drain or a lost lease does not close."""
 
     def cancel_requested(self) -> bool:
         """Return whether the run was asked to stop for a reason other than a timeout or lease loss."""
+        if self.stops_when_withdrawn and self.assignment.is_withdrawn():
+            return True
         return self.entry.cancel_requested and self.overdue() is None and not self.assignment.is_lost()
 
     def kill_after(self) -> timedelta | None:
         """Return the requested delay between cancellation and a forced kill."""
-        return self.entry.kill_after
+        return timedelta(0) if self.stops_when_withdrawn and self.assignment.is_withdrawn() else self.entry.kill_after
 
     def overdue(self) -> TimeoutReason | None:
         """Return the timeout that the leader detected or that an open step of the agent has reached, if any."""

@@ -21,6 +21,7 @@ from oah.ports.homes import PreparedHome
 from oah.ports.resources import AttemptMeter
 from oah.ports.store.protocol import RunFence, Settlement, StartedRun
 from oah.ports.workdir import Baseline
+from oah.services.repositories.workflow import RepositoryWorkflow
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +88,16 @@ class Assignment:
     meter: AttemptMeter | None = None
     baseline: Baseline | None = None
     """The state of the git working tree before the run."""
+    workflow: RepositoryWorkflow | None = None
+    follow_up: str | None = None
+    """The prompt that replaces the run's input after a failed check."""
+    first_reply: str = ""
+    """The agent's replies before that prompt."""
+
+    @property
+    def only_publishes(self) -> bool:
+        """Whether the run publishes the session's change without a turn of the agent."""
+        return self.workflow is not None and self.started.run.options.get("publish", {}).get("skip_agent", False)
 
     @property
     def is_wake(self) -> bool:

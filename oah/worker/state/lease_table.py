@@ -57,6 +57,7 @@ class LeaseEntry:
     sql_at: float = 0.0
     lane: Lane | None = None
     workspace_id: WorkspaceId | None = None
+    command_id: str | None = None
     agent_id: str | None = None
     fence: RunFence | None = None
     suspect: bool = False
@@ -141,6 +142,13 @@ class LeaseTable:
             entry = self._get_owned(session_id, token)
             if entry is not None:
                 entry.agent_id = agent_id
+
+    def set_command(self, session_id: SessionId, token: ClaimToken, command_id: str | None) -> None:
+        """Set the setup or check command that runs beside the agent, under the same deadline."""
+        with self._lock:
+            entry = self._get_owned(session_id, token)
+            if entry is not None:
+                entry.command_id = command_id
 
     def set_ending(self, session_id: SessionId, token: ClaimToken) -> bool:
         """Mark a session as ending. Return False if this worker no longer owns it."""
@@ -323,7 +331,10 @@ class LeaseTable:
         """Return deadlines by agent ID, in CLOCK_BOOTTIME seconds."""
         with self._lock:
             return {
-                e.agent_id: e.confirmed_at + self._safe_ttl for e in self._entries.values() if e.agent_id is not None
+                tree: entry.confirmed_at + self._safe_ttl
+                for entry in self._entries.values()
+                for tree in (entry.agent_id, entry.command_id)
+                if tree is not None
             }
 
     def deadline(self, session_id: SessionId, token: ClaimToken) -> float | None:

@@ -61,6 +61,8 @@ BODIES = {
     },
     ("PATCH", "/v1/schedules/{schedule_id}"): {"run": {"input": "echo stolen"}},
     ("POST", "/v1/schedules:preview"): {"cron": "@daily"},
+    ("PUT", "/v1/repositories/{name}"): {"url": "https://example.org/stolen"},
+    ("POST", "/v1/sessions/{session_id}/publish"): {},
     ("PUT", "/v1/secrets/{name}"): {"value": "replaced value"},
     ("PUT", "/v1/pools/{pool}/reservation"): {"workspaces": ["foreign"]},
     ("POST", "/v1/keys"): {"name": "mine", "workspace": "default"},
@@ -234,7 +236,7 @@ def _mail(api: Deployment, address):
 
 GUARDED = (
     # The first matching pattern gives the scope that the OpenAPI document must declare.
-    (r"PATCH /v1/workspaces|(PUT|DELETE) /v1/secrets", "manage"),
+    (r"PATCH /v1/workspaces|(PUT|DELETE) /v1/(secrets|repositories)", "manage"),
     (r"(POST|PUT|DELETE) /v1/workspaces|POST /v1/secrets|.*/reservation", "admin"),
     (r"\w+ /v1/sessions/\{session_id\}/files", "run"),
     (r"\w+ /v1/keys", "manage"),

@@ -14,6 +14,7 @@ from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.diffs import MAX_UNTRACKED_BYTES, GitChanges
 from oah.bootstrap.hardening import secure_data_dir
+from oah.core.parsing.patch import split_patch
 from oah.settings import Settings
 from tests.support.git_repos import create_repository, git
 
@@ -135,3 +136,85 @@ def test_git_ignores_the_default_data_directory(tmp_path, monkeypatch):
     secure_data_dir(Settings(data_dir=repo / ".oah"))
     (repo / ".oah/admin.key").write_text("secret")
     assert git(repo, "status", "--porcelain") == ""
+
+
+def as_agent(tmp_path, repo, script):
+    env = {"PATH": os.environ["PATH"], "HOME": str(tmp_path / "data/home")}
+    subprocess.run(["sh", "-ec", script], cwd=repo, env=env, check=True)
+
+
+@pytest.mark.parametrize("rules", [".config/git/ignore", "my rules"])
+def test_global_ignore_rules_apply_to_the_agent_and_the_diff(tmp_path, monkeypatch, rules):
+    repo, changes = create_repository(tmp_path / "repo", FILES), tracker(tmp_path / "data")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("XDG_CONFIG_HOME", raising=False)
+    (tmp_path / ".config/git").mkdir(parents=True)
+    (tmp_path / rules).write_text(".env")
+    if rules == "my rules":
+        (tmp_path / ".gitconfig").write_text(f"[core]\nexcludesFile = ~/{rules}\n")
+    baseline = begin(changes, repo)
+    as_agent(tmp_path, repo, "echo TOKEN=1 > .env; echo two >> a.txt; git add -A; git commit -qm edit")
+    assert git(repo, "show", "--name-only", "--format=").split() == ["a.txt"]
+    assert baseline.diff().files == 1
+
+
+def test_patch_lists_every_file_under_its_real_name(tmp_path):
+    repo, changes = create_repository(tmp_path / "repo", FILES), tracker(tmp_path / "data")
+    baseline = begin(changes, repo)
+    as_agent(
+        tmp_path, repo, r"mkdir 'a b'; echo ++ > 'a b/c'; printf '\0' > 設計; mv gone 'ü\"'; rm crlf; echo x > a.txt"
+    )
+    files = split_patch(changes.blobs.get(baseline.diff().blob))
+    assert {each.path: (each.change, each.binary, each.insertions, each.deletions) for each in files} == {
+        "a b/c": ("added", False, 1, 0),
+        "設計": ("added", True, 0, 0),
+        'ü\\"': ("renamed", False, 0, 0),
+        "crlf": ("deleted", False, 0, 2),
+        "a.txt": ("modified", False, 1, 1),
+    }
+
+
+@pytest.mark.parametrize(
+    ("before", "script", "paths", "warning"),
+    [
+        ("git sparse-checkout set inside", "mkdir out; echo x > out/new", ["out/new"], None),
+        (
+            "echo 'a.txt working-tree-encoding=odd' > .gitattributes; touch a.txt",
+            "echo x > new; rm gone",
+            ["gone", "new"],
+            None,
+        ),
+        (":", "git clone -q . inner", ["inner"], "inner"),
+        ("git clone -q . inner; git add inner 2>/dev/null", "echo x >> inner/a.txt", [], "inner"),
+    ],
+)
+def test_unusual_checkouts_give_a_patch_or_a_warning(tmp_path, before, script, paths, warning):
+    repo, changes = create_repository(tmp_path / "repo", FILES), tracker(tmp_path / "data")
+    as_agent(tmp_path, repo, before)
+    baseline = begin(changes, repo)
+    as_agent(tmp_path, repo, script)
+    summary = baseline.diff()
+    assert (summary.error, summary.warning and summary.warning.split()[-1]) == (None, warning)
+    assert [each.path for each in split_patch(changes.blobs.get(summary.blob) if summary.blob else b"")] == paths
+
+
+def test_clone_in_a_subdirectory_of_the_sessions_own_directory_gets_a_diff(tmp_path):
+    repo = create_repository(tmp_path / "own/project", FILES)
+    baseline = begin(tracker(tmp_path / "data"), repo.parent, own=True)
+    (repo / "new").touch()
+    assert baseline.diff().files == 1
+
+
+@pytest.mark.system
+def test_lfs_patches_carry_content_and_apply_in_order(tmp_path):
+    repo, changes = create_repository(tmp_path / "repo", FILES), tracker(tmp_path / "data")
+    as_agent(tmp_path, repo, "git lfs install --local; git lfs track '*.csv'; seq 900 | tee a.csv > b.csv; git add -A")
+    copy = shutil.copytree(repo, tmp_path / "copy")
+    git(repo, "config", "--remove-section", "filter.lfs")
+    for turn in range(2):
+        baseline = begin(changes, repo)
+        as_agent(tmp_path, repo, f"touch a.csv; echo {turn} >> b.csv")
+        summary = baseline.diff()
+        assert summary.files == 1
+        git(copy, "apply", stdin=changes.blobs.get(summary.blob))
+        assert contents(copy) == contents(repo)

@@ -31,7 +31,7 @@ class AgentUser:
         env: Mapping[str, str],
         timeout: timedelta,
         own: Sequence[Path] = (),
-        stdin: bytes = b"",
+        stdin: bytes | IO[bytes] = b"",
         stdout: IO[bytes] | None = None,
     ) -> subprocess.CompletedProcess[bytes]:
         """Run a program to its end, in a sandbox that includes the resolved paths `own`.
@@ -44,7 +44,7 @@ class AgentUser:
             wrapped or argv,
             cwd=cwd,
             env=env,
-            stdin=subprocess.PIPE,
+            stdin=subprocess.PIPE if isinstance(stdin, bytes) else stdin,
             stdout=subprocess.PIPE if stdout is None else stdout,
             stderr=subprocess.PIPE,
             start_new_session=True,
@@ -54,7 +54,8 @@ class AgentUser:
             umask=0o022,
         ) as process:
             try:
-                output, errors = process.communicate(stdin, timeout=timeout.total_seconds())
+                data = stdin if isinstance(stdin, bytes) else None
+                output, errors = process.communicate(data, timeout=timeout.total_seconds())
             except subprocess.TimeoutExpired:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)

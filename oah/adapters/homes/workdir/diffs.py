@@ -15,6 +15,7 @@ import re
 import shlex
 import shutil
 import tempfile
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from pathlib import Path
@@ -22,8 +23,9 @@ from subprocess import CompletedProcess
 from typing import IO
 
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.adapters.homes.workdir.git import GIT, git_environment
-from oah.core.model.artifact import diff_key
+from oah.adapters.homes.workdir.git import BASE_REF, GIT, git_environment, shell_prelude
+from oah.adapters.homes.workdir.git_config import UserGitConfig, configure_home, format_config, read_user_config
+from oah.core.model.artifact import diff_key, session_diff_key
 from oah.core.model.report import DiffSummary
 from oah.core.model.run import Run
 from oah.core.model.session import Session
@@ -35,14 +37,7 @@ MAX_UNTRACKED_BYTES = 256 * 1024 * 1024
 """Untracked files are copied for each baseline. Beyond this size, that would noticeably delay every run."""
 _BLOCK_BYTES = 4096
 _MAX_MESSAGE_CHARACTERS = 600
-_FALLBACK_IDENTITY = b"""\
-[user]
-\tname = OAH agent
-\temail = agent@oah.invalid
-[include]
-\tpath = /etc/gitconfig
-\tpath = ~/.config/git/config
-"""
+_NESTED = re.compile(rb"^:(?:160000 \d+|\d+ 160000) [^\t]*\t(.*)", re.MULTILINE)
 
 
 def baseline_directory(work: Path, session_id: str) -> Path:
@@ -65,41 +60,36 @@ class GitChanges:
     work: Path
     private: tuple[Path, ...]
     limit: int
+    worktree_base: Callable[[Path], str | None] = lambda _: None
     user: AgentUser = field(default_factory=AgentUser)
     search_path: str = os.defpath
     timeout: timedelta = timedelta(minutes=2)
 
     def begin(self, session: Session, run: Run, place: PreparedHome, *, continues: bool) -> GitBaseline | None:
-        """Record a baseline, and give the agent a git identity if it has none."""
+        """Record a baseline, and give the agent the user's git configuration."""
         cwd = Path(place.cwd if session.cwd is None else os.path.realpath(place.cwd))
-        candidates = (cwd,) if session.cwd is None else (cwd, *cwd.parents)
+        candidates = (cwd, *_only_subdirectory(cwd)) if session.cwd is None else (cwd, *cwd.parents)
         top = next((each for each in candidates if os.path.exists(each / ".git")), None)
         if top is None:
             return None
-        self._write_identity(Path(place.home))
+        user_config = read_user_config(self.search_path, top)
+        configure_home(Path(place.home), user_config, self.user)
         sandbox = self.user.sandbox
         own = () if sandbox is None else (sandbox.authorize_cwd(place.cwd, session.workspace_id, session.id),)
-        baseline = GitBaseline(self, top.resolve(), run, own)
+        baseline = GitBaseline(self, top.resolve(), run, own, user_config)
         baseline.record(continues=continues)
         return baseline
-
-    def _write_identity(self, home: Path) -> None:
-        """Let `git commit` work in an empty home. Any other source of an identity takes precedence."""
-        with contextlib.suppress(OSError):
-            self.user.make_directory(home)
-            with (home / ".gitconfig").open("xb") as file:  # exclusive creation does not follow a link
-                file.write(_FALLBACK_IDENTITY)
-                self.user.give(file.fileno())
 
 
 class GitBaseline:
     """Implements `Baseline`. Only the `git` subdirectory of its storage belongs to the agents' user."""
 
-    def __init__(self, config: GitChanges, top: Path, run: Run, own: tuple[Path, ...]) -> None:
+    def __init__(self, config: GitChanges, top: Path, run: Run, own: tuple[Path, ...], user: UserGitConfig) -> None:
         self._config, self._top, self._run = config, top, run
         self._directory = baseline_directory(config.work.resolve(), run.session_id)
         self._env = git_environment(top, config.search_path)
-        self._own = (*own, self._directory / "git", self._directory / "excludes")
+        self._user = user
+        self._own = (*own, *(self._directory / name for name in ("git", "excludes", "config")))
         self._tree = ""
         self._summary = DiffSummary(since_attempt=run.attempt)
 
@@ -116,19 +106,12 @@ class GitBaseline:
 
     def diff(self) -> DiffSummary:
         """Store a patch from the baseline to the current files."""
-        if self._summary.error is not None:
-            return self._summary
-        try:
-            compare = ("diff-index", "--cached", "--no-ext-diff", "--no-textconv", "--find-renames", self._tree)
-            numstat, warning = self._add_all(then=(*compare, "--numstat"))
-            counts = [line.split(b"\t") for line in numstat.splitlines()]
-            blob = self._store_patch(*compare, "--binary") if counts else None
-        except (OSError, OahError) as error:
-            return replace(self._summary, error=str(error))
-        added, removed = (sum(int(row[column]) for row in counts if row[column].isdigit()) for column in (0, 1))
-        return replace(
-            self._summary, blob=blob, files=len(counts), insertions=added, deletions=removed, warning=warning
-        )
+        return self._compare(self._tree, self._summary, diff_key(self._run.id, self._run.attempt))
+
+    def session_diff(self) -> DiffSummary:
+        """Store a patch from the session's base commit to the current files."""
+        summary = DiffSummary(error=self._summary.error)
+        return self._compare(self._session_base(), summary, session_diff_key(self._run.id, self._run.attempt))
 
     def branch(self) -> str | None:
         """Return the branch that is checked out now."""
@@ -143,11 +126,48 @@ class GitBaseline:
         with contextlib.suppress(RecursionError):
             shutil.rmtree(self._directory, ignore_errors=True)
 
+    def _session_base(self) -> str:
+        if not (self._top / ".git").is_file():
+            return BASE_REF
+        # Release 0.2.0 recorded no base, but a worktree's branch started where it meets the repository's own.
+        return self._config.worktree_base(self._top) or "main-worktree/HEAD...HEAD"
+
+    def _compare(self, base: str, summary: DiffSummary, key: str) -> DiffSummary:
+        if summary.error is not None:
+            return summary
+        try:
+            if "..." in base:
+                base = _message(self._git("merge-base", *base.split("...")).stdout)
+            compare = (
+                "diff-index",
+                "--cached",
+                "--no-ext-diff",
+                "--no-textconv",
+                "--find-renames",
+                "--end-of-options",
+                base,
+            )
+            # After staging, only a nested repository can still differ from the index.
+            script = (
+                f"g -c core.quotePath=false diff-files --ignore-submodules=none; expand_lfs {shlex.quote(base)}"
+                f" && g -c core.quotePath=false diff-index --raw --numstat {shlex.join(compare[1:])}"
+            )
+            listing, warning = self._add_all(then=script)
+            counts = [line.split(b"\t") for line in listing.splitlines() if not line.startswith(b":")]
+            blob = self._store_patch(key, compare[0], "--binary", *compare[1:]) if counts else None
+        except (OSError, OahError) as error:
+            return replace(summary, error=str(error))
+        if nested := _message(b", ".join(sorted(set(_NESTED.findall(listing))))):
+            warning = f"{warning or ''} changed files inside submodules or nested repositories: {nested}".strip()
+        added, removed = (sum(int(row[column]) for row in counts if row[column].isdigit()) for column in (0, 1))
+        return replace(summary, blob=blob, files=len(counts), insertions=added, deletions=removed, warning=warning)
+
     def _redirect_writes(self) -> Path:
         """Point git at the private index and objects, and return the path of the user's index."""
         paths = self._git("rev-parse", "--git-path", "index", "--git-path", "objects").stdout
         index, _, objects = os.fsdecode(paths).rstrip("\n").partition("\n")
         self._env |= {
+            "GIT_CONFIG_GLOBAL": str(self._directory / "config"),
             "GIT_WORK_TREE": str(self._top),
             "GIT_INDEX_FILE": str(self._directory / "git" / "index"),
             "GIT_OBJECT_DIRECTORY": str(self._directory / "git"),
@@ -170,59 +190,58 @@ class GitBaseline:
         self._config.user.make_directory(self._directory / "git")
         if self._config.user.uid is not None:
             self._config.work.chmod(0o711)
-        self._write_excludes()
+        self._write_configuration()
         # Git needs the original timestamp to notice files that changed in the same instant as the index.
         copy = shlex.join(("cp", "-p", str(index), self._env["GIT_INDEX_FILE"])) if index.exists() else ":"
-        self._tree = _message(self._add_all(first=copy, then=("write-tree", "--missing-ok"))[0])
+        self._tree = _message(self._add_all(first=copy, then="g write-tree --missing-ok")[0])
         (self._directory / "tree").write_text(f"{self._run.id} {self._run.attempt} {self._tree}", encoding="utf-8")
 
-    def _write_excludes(self) -> None:
+    def _write_configuration(self) -> None:
         private = [each.resolve() for each in self._config.private]
         if self._top in private:
             raise OahError("the repository is OAH's data directory")
         inside = [os.fsencode(each.relative_to(self._top)) for each in private if each.is_relative_to(self._top)]
-        excludes = self._directory / "excludes"
-        excludes.write_bytes(b"".join(b"/" + re.sub(rb"[*?\[\\]", rb"\\\g<0>", each) + b"/\n" for each in inside))
-        excludes.chmod(0o644)
+        own = (b"\n/" + re.sub(rb"[*?\[\\]", rb"\\\g<0>", each) + b"/" for each in inside)
+        files = {
+            "excludes": b"".join((self._user.ignore_rules, *own, b"\n")),
+            "config": format_config(self._user.settings),
+        }
+        for name, content in files.items():
+            (self._directory / name).write_bytes(content)
+            (self._directory / name).chmod(0o644)
 
-    def _add_all(self, *, then: tuple[str, ...], first: str = ":") -> tuple[bytes, str | None]:
-        """Run the shell command `first`, update the private index, and run git with the arguments `then`.
+    def _add_all(self, *, then: str, first: str = ":") -> tuple[bytes, str | None]:
+        """Run the shell command `first`, update the private index, and run the shell command `then`.
 
         Returns the last output, and git's message if it had to skip files. Commands share a shell, because entering the
         sandbox costs several times as much as they do.
         """
-        size, untracked = 0, self._git_command("ls-files", "-z", "--others", "--exclude-standard")
-        for name in self._shell(f"{first} && exec {untracked}").stdout.split(b"\0"):
+        size, untracked = 0, "g ls-files -z --others --exclude-standard"
+        for name in self._shell(f"{first} && {untracked}").stdout.split(b"\0"):
             with contextlib.suppress(OSError):
                 size += max((self._top / os.fsdecode(name)).lstat().st_size, _BLOCK_BYTES)
             if size > MAX_UNTRACKED_BYTES:
                 raise OahError(f"untracked files exceed {MAX_UNTRACKED_BYTES >> 20} MiB; list them in .gitignore")
-        add = self._git_command("add", "--all", "--ignore-errors", "--no-warn-embedded-repo")
-        script = f"{add} >&2; s=$?; [ $s -gt 1 ] || {self._git_command(*then)} || s=128; exit $s"
+        script = f"stage; s=$?; [ $s -gt 1 ] || {{ {then}; }} || s=128; exit $s"
         result = self._shell(script, tolerate=1)
         return result.stdout, _message(result.stderr) if result.returncode else None
 
-    def _store_patch(self, *arguments: str) -> str:
+    def _store_patch(self, key: str, *arguments: str) -> str:
         with tempfile.TemporaryFile(dir=self._directory) as file:
             self._git(*arguments, stdout=file)
             if file.seek(0, os.SEEK_END) > self._config.limit:
                 raise OahError(f"the patch is larger than OAH_LIMITS__DIFF_BYTES ({self._config.limit})")
             file.seek(0)
-            key = diff_key(self._run.id, self._run.attempt)
             self._config.blobs.put(key, file.read())
         return key
 
     def _git(self, *arguments: str, stdout: IO[bytes] | None = None) -> CompletedProcess[bytes]:
-        return self._shell(f"exec {self._git_command(*arguments)}", stdout)
-
-    def _git_command(self, *arguments: str) -> str:
-        settings = ("splitIndex=false", "safecrlf=false", f"excludesFile={self._directory / 'excludes'}")
-        options = (word for setting in settings for word in ("-c", f"core.{setting}"))
-        return shlex.join((*GIT, *options, *arguments))
+        return self._shell(shlex.join(("g", *arguments)), stdout)
 
     def _shell(self, script: str, stdout: IO[bytes] | None = None, *, tolerate: int = 0) -> CompletedProcess[bytes]:
+        prelude = shell_prelude(f"core.excludesFile={self._directory / 'excludes'}")
         try:
-            return _check(self._execute(("/bin/sh", "-c", script), self._env, stdout), tolerate)
+            return _check(self._execute(("/bin/sh", "-c", prelude + script), self._env, stdout), tolerate)
         except TimeoutError:
             raise TimeoutError(f"git took more than {self._config.timeout.total_seconds():g} s") from None
 
@@ -232,6 +251,15 @@ class GitBaseline:
         return self._config.user.run(
             argv, cwd=self._top, env=env, timeout=self._config.timeout, own=self._own, stdout=stdout
         )
+
+
+def _only_subdirectory(cwd: Path) -> list[Path]:
+    """Return the directory that a plain `git clone URL` leaves in a session's own directory."""
+    with contextlib.suppress(OSError), os.scandir(cwd) as entries:
+        found = [Path(each.path) for each in entries if each.is_dir(follow_symlinks=False) and each.name[0] != "."]
+        if len(found) == 1:
+            return found
+    return []
 
 
 def _check(result: CompletedProcess[bytes], tolerate: int = 0) -> CompletedProcess[bytes]:

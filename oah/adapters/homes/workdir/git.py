@@ -2,10 +2,26 @@
 
 from __future__ import annotations
 
+import functools
 import os
+import shlex
 from pathlib import Path
 
 GIT = ("git", "-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false", "-c", "safe.directory=*")
+BASE_REF = "refs/oah/base"
+"""The commit at which OAH checked out a session's repository."""
+
+
+def shell_prelude(*settings: str) -> str:
+    """Return shell code that defines `g` as git with these `NAME=VALUE` settings, and the functions of `stage.sh`."""
+    own = ("core.splitIndex=false", "core.safecrlf=false", "gc.auto=0", *settings)
+    git = shlex.join((*GIT, *(word for setting in own for word in ("-c", setting))))
+    return f'g() {{ {git} "$@"; }}\n{_read_functions()}\n'
+
+
+@functools.cache
+def _read_functions() -> str:
+    return Path(__file__).with_name("stage.sh").read_text(encoding="utf-8")
 
 
 def git_environment(top: Path, search_path: str) -> dict[str, str]:

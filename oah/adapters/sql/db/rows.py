@@ -18,6 +18,7 @@ from oah.core.model.ids import ClaimToken, KeyId, RunId, SessionId, WorkerId, Wo
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 from oah.core.model.report import report_from_dict, usage_from_dict
+from oah.core.model.repository import Checkout, from_stored
 from oah.core.model.run import (
     Attempt,
     OrderMode,
@@ -46,7 +47,7 @@ RUN_COLUMNS = (
 SESSION_COLUMNS = (
     "id", "workspace_id", "pool", "agent", "state", "created_at", "queued_count", "event_seq", "holds", "session_ref",
     "home", "cwd", "env", "title", "labels", "metadata", "closed_at", "worktree", "wake", "wake_failures", "wake_after",
-    "wake_stopped", "wake_run_id", "unsettled", "parent_run_id", "usage", "has_uploads", "options",
+    "wake_stopped", "wake_run_id", "unsettled", "parent_run_id", "usage", "has_uploads", "options", "checkout",
 )  # fmt: skip
 WORKSPACE_COLUMNS = (
     "id", "name", "created_at", "weight", "max_active_runs", "max_queued_runs", "recovery_strategy",
@@ -198,7 +199,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
     (
         session_id, workspace_id, pool, agent, state, created, queued_count, event_seq, holds, session_ref, home, cwd,
         env, title, labels, metadata, closed, worktree, wake, wake_failures, wake_after, wake_stopped, wake_run,
-        unsettled, parent, usage, has_uploads, options,
+        unsettled, parent, usage, has_uploads, options, checkout,
     ) = row  # fmt: skip
     return Session(
         id=SessionId(session_id),
@@ -225,6 +226,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
         wake_run_id=None if wake_run is None else RunId(wake_run),
         unsettled=unsettled,
         usage=usage_from_dict(decode_object(usage)),
+        checkout=None if checkout is None else from_stored(Checkout, decode_object(checkout)),
         has_uploads=bool(has_uploads),
         options=decode_object(decode_json(options) or {}),
         parent_run_id=None if parent is None else RunId(parent),

@@ -1,10 +1,10 @@
-"""Tables for usage totals, budgets and pending uploads."""
+"""Tables for usage totals, budgets, pending uploads and git repositories."""
 
 from __future__ import annotations
 
 from sqlalchemy import BigInteger, Boolean, Column, Date, Double, ForeignKey, Index, LargeBinary, Table, Text
 
-from oah.adapters.sql.columns import Timestamp
+from oah.adapters.sql.columns import Json, Timestamp
 from oah.adapters.sql.schema.runs import metadata
 
 # Totals per UTC day. They outlive the runs that retention deletes. Null means that no run reported the value.
@@ -43,4 +43,12 @@ session_uploads = Table(
     Column("written_to", Text),
     Column("executable", Boolean, nullable=False),
     Column("content", LargeBinary, nullable=False),
+)
+
+repositories = Table(
+    "repositories",
+    metadata,
+    Column("workspace_id", Text, primary_key=True),
+    Column("name", Text, primary_key=True),
+    Column("fields", Json, nullable=False),
 )

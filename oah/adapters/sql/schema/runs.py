@@ -125,6 +125,8 @@ sessions = Table(
     # Whether session_uploads has rows for the session. Saves a query on every start.
     Column("has_uploads", Boolean, nullable=False, server_default=text("false")),
     Column("options", Json),
+    # See `Checkout` in `oah/core/model/repository.py`.
+    Column("checkout", Json),
     Index("ix_sessions_workspace_id_created_at", "workspace_id", "created_at"),
     # Used by retention.
     Index("ix_sessions_closed_at", "closed_at", postgresql_where=text(CLOSED), sqlite_where=text(CLOSED)),

@@ -21,7 +21,7 @@ from oah.cli.arguments import (
 from oah.cli.commands.start.private_server import POOL_PREFIX, PrivateServer, finds_server, load_local_profiles
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.standard_input import StandardInput
-from oah.cli.commands.work.files import describe_diff
+from oah.cli.commands.work.changes import describe_diff, print_preview, print_repository_results
 from oah.cli.commands.work.usage import describe_usage
 from oah.cli.connection import Connection, is_inside_run, is_local, pass_connection
 from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_warning
@@ -41,8 +41,6 @@ from oah.runtime.running_stack import read_published_settings
 if TYPE_CHECKING:
     from oah.client import Client
     from oah.settings import Settings
-
-_MAX_PATCH_LINES = 200
 
 
 @click.command("exec")
@@ -93,11 +91,12 @@ def execute(
         )
         client = private.start() if private else connection.client
         session = _open_session(client, private, local=bool(private) or is_local(connection.url), **options)
+        keep = keep or "repository" in session  # Only an open session can publish its work.
         closing = cleanup.enter_context(contextlib.ExitStack())
         if not (keep or options["session"]):
             closing.callback(_close_session, client, session["id"])
         if private:
-            private.serve(session["agent"], session["pool"])
+            private.serve(session["agent"], session["pool"], worktree=session["worktree"])
         context = stdin.read_context(lambda: _is_model(client, (private or connection).settings, session["agent"]))
         prompt += f"\n\n{context}" if context.strip() else ""
         run_id = client.submit(session["id"], prompt, **to_submit_arguments(run_spec))["id"]
@@ -177,7 +176,7 @@ def _get_workspace_defaults(client: Client, workspace: str | None) -> Document:
 def _set_directory(session_spec: Spec, *, no_cwd: bool, local: bool) -> None:
     directories = no_cwd + len(session_spec.keys() & {"cwd", "worktree"})
     if directories > 1:
-        raise click.UsageError("pass only one of --cwd, --no-cwd and --worktree")
+        raise click.UsageError("pass only one of --cwd, --no-cwd, --worktree and --repo")
     if not directories and not is_inside_run():
         if local:
             session_spec["cwd"] = os.getcwd()
@@ -236,6 +235,7 @@ def _print_result(run: Document, shown: str, *, quiet: bool, as_json: bool) -> N
         _print_reply(run["output"] or "", shown)
         if not quiet:
             _print_summary(run)
+    print_repository_results(run, err=True)
     print_run_warnings(run)
 
 
@@ -248,14 +248,11 @@ def _print_reply(reply: str, shown: str) -> None:
 
 
 def _print_summary(run: Document) -> None:
-    lines = (run["patch"] or "").splitlines()
-    for line in lines[:_MAX_PATCH_LINES]:
-        printable = "".join(each if each.isprintable() or each == "\t" else "\ufffd" for each in line)
-        click.secho(printable, fg={"+": "green", "-": "red", "@": "cyan"}.get(line[:1]), err=True)
-    if len(lines) > _MAX_PATCH_LINES:
-        click.echo(f"... {len(lines) - _MAX_PATCH_LINES} more lines", err=True)
+    print_preview(run["patch"] or "")
     if run["diff"]:
-        click.echo(describe_diff(run["diff"]) + (f" (oah run diff {run['id']})" if lines else ""), err=True)
+        click.echo(describe_diff(run["diff"]) + (f" (oah run diff {run['id']})" if run["patch"] else ""), err=True)
+    if (run.get("session_diff") or {}).get("files") and not run["publication"]:
+        click.echo(f"bring the change into your checkout with: oah session apply {run['session_id']}", err=True)
     print_file_warnings(run)
     if usage := describe_usage(run["usage"]):
         click.echo(usage, err=True)

@@ -20,7 +20,7 @@ import click
 
 from oah.cli.commands.start.up import prepare_data_dir
 from oah.cli.connection import Connection, load_settings, read_admin_key
-from oah.cli.supervisor.stack import LocalStack, StackPlan, free_port, is_port_in_use
+from oah.cli.supervisor.stack import LocalStack, StackPlan, allow_repositories, free_port, is_port_in_use
 from oah.core.policy.agent_choice import choose_agent
 from oah.errors import InvalidRequest, OahError
 
@@ -103,11 +103,12 @@ class PrivateServer:
             click.echo(f"your environment has none of the variables for {agent}: {', '.join(names)}", err=True)
         return {"pool": POOL_PREFIX + secrets.token_hex(6), "env": passed | env}
 
-    def serve(self, agent: str, pool: str) -> None:
+    def serve(self, agent: str, pool: str, *, worktree: dict[str, str] | None) -> None:
         """Start the worker for a session. Raises Unavailable."""
         keys = {f"OAH_SECRET_{_SECRET_PREFIX}{name}": value for name, value in self._provider_variables(agent).items()}
         worker = {"POOL": pool, "DRAIN_GRACE_SECONDS": "0", "CHECK_PROFILES": "program"}
         env = {**self._plan.env, **keys, **{f"OAH_WORKER__{name}": value for name, value in worker.items()}}
+        env |= allow_repositories(self.settings, *([worktree["repo"]] if worktree else []))
         self._stack.plan = replace(self._plan, env=env)
         self._stack.want_workers([self._name])
         self._stack.wait_ready(within=_START_SECONDS, workers=True)

@@ -1,4 +1,4 @@
-"""`oah run diff` and the file commands of `oah session`."""
+"""The file commands of `oah session`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import click
 
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Document, emit_json, field, format_cell, json_option, print_list
+from oah.cli.output import emit_json, field, format_cell, json_option, print_list
 from oah.core.model.session_file import normalize_path
 from oah.errors import Conflict, InvalidRequest, NotFound
 
@@ -21,34 +21,6 @@ if TYPE_CHECKING:
     from oah.client import Client
 
 _COLUMNS = (("NAME", field("name")), ("TYPE", field("type")), ("SIZE", field("size")), ("PENDING", field("pending")))
-
-
-@click.command()
-@click.argument("run_id", metavar="RUN")
-@click.option("--stat", is_flag=True, help="Print only the number of changed files and lines.")
-@pass_connection
-def diff(connection: Connection, /, run_id: str, *, stat: bool) -> None:
-    """Print a run's changes as a patch.
-
-    Apply it at the top of a repository with: oah run diff RUN | git apply
-    """
-    patch = connection.client.diff(run_id)
-    summary: Document = connection.client.run(run_id)["diff"] or {}
-    if stat or not patch or summary["warning"] or summary["since_attempt"] > 1:
-        click.echo(describe_diff(summary), err=not stat)
-    if not stat:
-        click.echo(patch, nl=False)
-
-
-def describe_diff(summary: Document) -> str:
-    """Describe a diff's size and anything that it leaves out."""
-    if summary["error"]:
-        return format_cell(f"no diff: {summary['error']}")
-    count = summary["files"]
-    text = f"{count} file{'s' * (count != 1)} changed, +{summary['insertions']} -{summary['deletions']}"
-    if summary["since_attempt"] > 1:
-        text += f", since attempt {summary['since_attempt']}"
-    return format_cell(f"{text}; some files are left out: {summary['warning']}" if summary["warning"] else text)
 
 
 @click.command()

@@ -1,0 +1,1 @@
+"""Open and update pull requests through the HTTP APIs of git servers."""

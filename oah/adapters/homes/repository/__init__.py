@@ -1,0 +1,1 @@
+"""Check out remote repositories into session directories and push their changes, without exposing credentials."""

@@ -1,0 +1,167 @@
+"""Work on the repository in a session's directory, as the agents' user and in their sandbox."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import IO
+
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.adapters.homes.workdir.git import BASE_REF, git_environment, shell_prelude
+from oah.errors import AgentError
+
+# The agent's own index stays as it is.
+_STAGE_PRIVATELY = """
+export GIT_INDEX_FILE="$PWD/.git/oah-index"
+rm -f .git/oah-index .git/oah-index.lock
+trap 'rm -f .git/oah-index' EXIT
+cp -p .git/index .git/oah-index 2>/dev/null
+stage
+staged=$?
+[ $staged -le 1 ] || exit 1
+"""
+_CHECK_COMPLETE = f"""
+if [ -n "$(g ls-files -u)" ] || [ -d .git/rebase-merge ] || [ -d .git/rebase-apply ]; then
+  echo 'a merge or rebase is unfinished' >&2; exit 1
+fi
+{_STAGE_PRIVATELY}
+[ $staged = 0 ] || exit 1
+g ls-files -sz | grep -z ^160000 | cut -zf2- | tr '\\0' '\\n' | while IFS= read -r path; do
+  [ -e "$path/.git" ] || continue
+  base=$(g rev-parse -q --verify "{BASE_REF}:$path")
+  unset GIT_INDEX_FILE
+  if [ -n "$(g -C "$path" status --porcelain; g -C "$path" rev-list -1 HEAD --not --remotes $base)" ] ||
+    ! g config -f .gitmodules --get-regexp 'path$' | grep -qF ".path $path"; then
+    echo "$path is a nested repository, or a submodule with changes that are not on its server" >&2; exit 1
+  fi
+done
+"""
+_MERGE = """
+g rev-parse -q --verify MERGE_HEAD && { echo 'a merge is unfinished' >&2; exit 1; }
+g merge -q --no-edit --no-gpg-sign --ff "$1" >&2 || { g merge --abort 2>/dev/null; exit 1; }
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GitClone:
+    """Implements `Clone`. Git reads the agent's own configuration from `home`, but runs no hooks."""
+
+    top: Path
+    home: Path
+    branch: str
+    user: AgentUser
+    search_path: str
+    timeout: timedelta
+
+    def exists(self) -> bool:
+        """Return whether the directory holds a repository."""
+        return os.path.lexists(self.top / ".git")
+
+    def adopt(self) -> str:
+        """Give a clone that a fork inherited this session's branch, and return its base commit."""
+        rename = 'case $(g branch --show-current) in oah/*) g branch -M "$1";; esac'
+        return self._object_id(f"{rename}; g rev-parse --verify {BASE_REF}", self.branch)
+
+    def is_set_up(self) -> bool:
+        """Return whether the setup command has succeeded on these files."""
+        return os.path.lexists(self.top / ".git/oah-setup-done")
+
+    def mark_set_up(self, *, done: bool) -> None:
+        """Record whether the setup command has succeeded."""
+        self.shell(f"{'touch' if done else 'rm -f'} .git/oah-setup-done")
+
+    @contextlib.contextmanager
+    def ignoring_generated(self, *, edits: bool) -> Iterator[None]:
+        """Ignore the directories that the block creates, and its single files for as long as they are unchanged."""
+        untracked, changed = self._untracked(), self._changes("AM")
+        try:
+            yield
+        finally:
+            directories = sorted(path for path in self._untracked() - untracked if path.endswith("/"))
+            self._append(".git/info/exclude", ["/" + re.sub(r"[*?\[\\]", r"\\\g<0>", path) for path in directories])
+            generated = self._changes("AM" if edits else "A")
+            self._append(".git/oah-generated", [entry for path, entry in generated.items() if path not in changed])
+
+    def tree(self, commit: str | None = None) -> str:
+        """Return the ID of a commit's tree, or of the tree that a commit would have now."""
+        if commit is not None:
+            return self._object_id('g rev-parse --verify "$1^{tree}"', commit)
+        return self._object_id(_STAGE_PRIVATELY + "g write-tree")
+
+    def commit(self, message: str) -> str:
+        """Commit outstanding changes, if any, and return the head."""
+        try:
+            self.shell(_CHECK_COMPLETE)
+        except AgentError as error:
+            raise AgentError(f"a commit would leave out work: {error.message}", code="publish_incomplete") from error
+        script = """
+            export GIT_INDEX_FILE="$PWD/.git/index"
+            stage || exit
+            [ ! -e .git/MERGE_HEAD ] && g diff --cached --quiet || g commit -q --no-gpg-sign -F -"""
+        self.shell(script, stdin=message.encode())
+        return self.head()
+
+    def head(self) -> str:
+        """Return the current commit."""
+        return self._object_id("g rev-parse --verify HEAD")
+
+    def reset(self, commit: str) -> None:
+        """Move the branch to a commit and keep the files."""
+        self.shell('g reset -q "$1"', commit)
+
+    def has(self, commit: str) -> bool:
+        """Return whether the commit is in a branch's history or was once checked out."""
+        return bool(self.shell('g rev-list --branches --reflog | grep -Fxm1 "$1" || :', commit))
+
+    def contains(self, commit: str) -> bool:
+        """Return whether the commit is in the head's history."""
+        return bool(self.shell('if g merge-base --is-ancestor "$1" HEAD; then echo yes; fi', commit))
+
+    def merge(self, commit: str, pack: IO[bytes]) -> None:
+        """Store a pack of commits from the server as the remote-tracking branch, and merge that."""
+        name = f"origin/{self.branch}"
+        self.shell('g index-pack --stdin && g update-ref "refs/remotes/$1" "$2"', name, commit, stdin=pack)
+        try:
+            self.shell(_MERGE, name)
+        except AgentError as error:
+            raise AgentError(
+                f"the branch has commits on the server that cannot be merged automatically: {error.message}",
+                code="publish_conflict",
+                hint=f"ask the agent to merge {name}, then publish again",
+            ) from error
+
+    def shell(self, script: str, *arguments: str, stdin: bytes | IO[bytes] = b"", into: IO[bytes] | None = None) -> str:
+        """Run a script in which `g` is git, and return its output unless that goes `into` a file."""
+        env = git_environment(self.top, self.search_path) | {"HOME": str(self.home)}
+        del env["GIT_CONFIG_GLOBAL"]
+        argv = ("/bin/sh", "-c", shell_prelude() + script, "sh", *arguments)
+        own = (self.top, self.home)
+        done = self.user.run(argv, cwd=self.top, env=env, timeout=self.timeout, own=own, stdin=stdin, stdout=into)
+        if done.returncode:
+            raise AgentError(" ".join(done.stderr.decode(errors="replace").split())[-800:], code="repository_failed")
+        return os.fsdecode(done.stdout).rstrip("\n")
+
+    def _object_id(self, script: str, *arguments: str) -> str:
+        """Validate an ID, because the agent can influence it and the worker passes it to its own git."""
+        found = self.shell(script, *arguments)
+        if not re.fullmatch(r"[0-9a-f]{40}|[0-9a-f]{64}", found):
+            raise AgentError("git returned an invalid object ID", code="repository_failed")
+        return found
+
+    def _untracked(self) -> set[str]:
+        return set(self.shell("g ls-files -oz --exclude-standard --directory --no-empty-directory").split("\0"))
+
+    def _changes(self, kinds: str) -> dict[str, str]:
+        """Return the uncommitted files of these kinds, each with its line in `git ls-files --stage`."""
+        fields = self.shell(_STAGE_PRIVATELY + 'g diff-index --cached -z --diff-filter="$1" HEAD', kinds).split("\0")
+        rows = zip(map(str.split, fields[::2]), fields[1::2], strict=False)
+        return {path: f"{mode} {blob} 0\t{path}" for (_, mode, _, blob, _), path in rows}
+
+    def _append(self, name: str, lines: list[str]) -> None:
+        if text := "".join(f"{line}\n" for line in lines if "\n" not in line):
+            self.shell('mkdir -p .git/info && cat >> "$1"', name, stdin=os.fsencode(text))

@@ -1,0 +1,46 @@
+# Shell functions that add a working tree's files to the index in GIT_INDEX_FILE. The caller defines `g` to run git.
+
+# Add every file that is not ignored. Return 1 if some could not be read, and more than 1 on failure.
+stage() {
+  g add --all --sparse --ignore-errors --no-warn-embedded-repo >&2
+  status=$?
+  if [ $status -gt 1 ] && [ -n "$(list_encoded)" ]; then
+    stage_despite_encodings
+    status=$?
+  fi
+  # A file from a setup or check command stays out until its content changes.
+  if [ -s .git/oah-generated ]; then
+    g ls-files -sz | grep -zFxf .git/oah-generated | cut -zf2- | tr '\0' '\n' > "$GIT_INDEX_FILE.paths"
+    if [ -s "$GIT_INDEX_FILE.paths" ]; then
+      g --literal-pathspecs reset -q HEAD --pathspec-from-file="$GIT_INDEX_FILE.paths" || status=128
+    fi
+    rm -f "$GIT_INDEX_FILE.paths"
+  fi
+  return $status
+}
+
+list_encoded() {
+  g ls-files -coz --exclude-standard | g check-attr -z --stdin working-tree-encoding |
+    sed -zn 'h;n;n;/^unspecified$/!{g;p}' | tr '\0' '\n'
+}
+
+# `git add` gives up at a file that it cannot convert from its declared encoding, while `git diff` uses its bytes.
+stage_despite_encodings() {
+  list_encoded | sed 's/^/:(exclude,literal)/' | g add --all --sparse --no-warn-embedded-repo --pathspec-from-file=- >&2 || return 128
+  list_encoded | while IFS= read -r path; do
+    g update-index --add --remove -- "$path" 2>/dev/null || stage_bytes "$path" || exit 128
+  done
+}
+
+stage_bytes() {
+  if [ -x "$1" ]; then mode=100755; else mode=100644; fi
+  blob=$(g hash-object -w --no-filters -- "$1") && g update-index --add --cacheinfo "$mode" "$blob" "$1"
+}
+
+# Replace the pointers of the LFS files that differ from tree $1 with their content, so that a patch carries it.
+expand_lfs() {
+  g diff-index --cached -z --name-only --diff-filter=AM "$1" -- ':(attr:filter=lfs)' | tr '\0' '\n' |
+    while IFS= read -r path; do
+      if [ -f "$path" ] && [ ! -L "$path" ]; then stage_bytes "$path" || exit 128; fi
+    done
+}

@@ -1,0 +1,79 @@
+"""Store a workspace's git repositories and the checkouts of its sessions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict
+from typing import Any
+
+from sqlalchemy import delete, func, select, update
+
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.schema.results import repositories
+from oah.adapters.sql.schema.runs import runs, sessions
+from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.report import DiffSummary, report_from_dict
+from oah.core.model.repository import Checkout
+from oah.errors import NotFound
+from oah.ports.store.types import RunFence
+
+
+class SqlRepositoryStore(Repository):
+    """Implements `RepositoryStore`."""
+
+    def put_repository(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str) -> None:
+        """Create or replace a repository."""
+        values = {"fields": dict(fields)}
+        with self._transaction() as transaction:
+            row = transaction.upsert(repositories).values(workspace_id=workspace_id, name=name, **values)
+            transaction.connection.execute(
+                row.on_conflict_do_update(index_elements=["workspace_id", "name"], set_=values)
+            )
+            entry = build_audit_entry(by, "repository.set", name, {"workspace_id": workspace_id, "url": fields["url"]})
+            write_audit_entries(transaction.connection, [entry])
+
+    def list_repositories(self, workspace_id: WorkspaceId) -> dict[str, dict[str, Any]]:
+        """Return each repository's fields, including its name, ordered by name."""
+        query = select(repositories).filter_by(workspace_id=workspace_id).order_by(repositories.c.name)
+        with self._database.read() as connection:
+            rows = connection.execute(query).all()
+        return {
+            row.name: {"name": row.name, **row.fields}
+            for row in rows
+            if isinstance(row.fields, dict) and "url" in row.fields
+        }
+
+    def delete_repository(self, workspace_id: WorkspaceId, name: str, *, by: str) -> dict[str, Any]:
+        """Delete a repository and return its fields. Raises `NotFound`."""
+        statement = delete(repositories).filter_by(workspace_id=workspace_id, name=name)
+        with self._database.write() as connection:
+            fields = connection.execute(statement.returning(repositories.c.fields)).scalar()
+            if fields is None:
+                raise NotFound(f"repository {name} not found")
+            write_audit_entries(
+                connection, [build_audit_entry(by, "repository.deleted", name, {"workspace_id": workspace_id})]
+            )
+        return {"name": name, **fields}
+
+    def record_checkout(self, fence: RunFence, checkout: Checkout) -> bool:
+        """Store the session's checkout state, or return False if the fence no longer matches."""
+        attempt = select(runs.c.id).filter_by(id=fence.run_id, attempt=fence.attempt, claim_token=fence.token)
+        is_active = attempt.where(runs.c.status.in_(("running", "waiting_tool"))).exists()
+        statement = update(sessions).where(sessions.c.id == fence.session_id, is_active)
+        with self._transaction([fence.session_id]) as transaction:
+            return bool(transaction.connection.execute(statement.values(checkout=asdict(checkout))).rowcount)
+
+    def first_prompt(self, session_id: SessionId) -> str | None:
+        """Return the start of the input of the session's oldest run."""
+        query = select(func.substr(runs.c.input, 1, 1000)).where(runs.c.session_id == session_id)
+        with self._database.read() as connection:
+            return connection.execute(query.order_by(runs.c.created_at, runs.c.id).limit(1)).scalar()
+
+    def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
+        """Return the whole change as the latest run captured it."""
+        query = select(runs.c.report).where(runs.c.session_id == session_id, runs.c.report.is_not(None))
+        finished = query.where(runs.c.ended_at.is_not(None)).order_by(runs.c.ended_at.desc())
+        with self._database.read() as connection:
+            reports = connection.execute(finished.limit(100)).scalars().all()
+        return next(filter(None, (report_from_dict(each).session_diff for each in reports)), None)

@@ -1,0 +1,56 @@
+"""Routes for a workspace's stored git repositories."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from fastapi import APIRouter, Path
+from starlette.responses import Response
+
+from oah.api.auth import Caller, needs_scope
+from oah.api.openapi.responses import returns, returns_page
+from oah.api.schemas.requests import Filter
+from oah.api.schemas.responses import json_response, page_response
+from oah.api.state import ApiStateDep
+from oah.core import documents
+from oah.core.model.workspace import Scope
+from oah.core.policy import admission
+from oah.core.specs.repository import RepositorySpec
+from oah.errors import InvalidRequest
+from oah.services.access import workspaces
+
+router = APIRouter(prefix="/v1/repositories", tags=["workspaces and keys"])
+
+Name = Annotated[str, Path(description="Name of the repository.")]
+
+
+@router.put("/{name}", **returns(documents.RepositoryOptions), **needs_scope(Scope.MANAGE))
+def set_repository(
+    name: Name, body: RepositorySpec, state: ApiStateDep, caller: Caller, workspace: Filter = None
+) -> Response:
+    """Create or replace a repository. Existing sessions keep the fields that they started with."""
+    store, fields = state.context.store, body.model_dump(exclude_none=True)
+    workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
+    if body.url is None:
+        raise InvalidRequest("'url' is required")
+    store.repositories.put_repository(
+        workspace_id, admission.validate_name(name, field_name="name"), fields, by=caller.actor
+    )
+    return json_response({"name": name, **fields})
+
+
+@router.get("", **returns_page(documents.RepositoryOptions), **needs_scope(Scope.READ))
+def list_repositories(state: ApiStateDep, caller: Caller, workspace: Filter = None) -> Response:
+    """List a workspace's repositories."""
+    store = state.context.store
+    workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
+    return page_response(store.repositories.list_repositories(workspace_id).values())
+
+
+@router.delete("/{name}", **returns(documents.RepositoryOptions), **needs_scope(Scope.MANAGE))
+def delete_repository(name: Name, state: ApiStateDep, caller: Caller, workspace: Filter = None) -> Response:
+    """Delete a stored repository. Its sessions and its secret stay."""
+    store = state.context.store
+    workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
+    admission.validate_name(name, field_name="name")
+    return json_response(store.repositories.delete_repository(workspace_id, name, by=caller.actor))

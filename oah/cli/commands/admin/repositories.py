@@ -1,0 +1,68 @@
+"""`oah repo`: manage a workspace's git repositories."""
+
+from __future__ import annotations
+
+from typing import Any, TextIO
+
+import click
+
+from oah.cli.arguments import DURATION, omit_unset, workspace_option
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.output import emit_json, field, json_option, print_list
+
+_COLUMNS = tuple((name.upper(), field(name)) for name in ("name", "url", "ref", "secret", "setup", "check"))
+
+
+@click.group()
+def repo() -> None:
+    """Manage git repositories for sessions."""
+
+
+@repo.command()
+@click.argument("name")
+@click.argument("url")
+@click.option("--ref", help="Branch, tag or commit to start from. Default: the default branch.")
+@click.option("--secret", metavar="NAME", help="Secret with a token, USER:TOKEN or an SSH private key.")
+@click.option("--setup", metavar="COMMAND", help="Run this before the first turn.")
+@click.option("--check", metavar="COMMAND", help="Run this after each turn that changed files.")
+@click.option("--fix-turns", type=click.IntRange(0, 10), help="Further turns after a failed check. Default: 2.")
+@click.option("--timeout", "timeout_seconds", type=DURATION, help="Limit for the setup and each check. Default: 30m.")
+@click.option("--known-hosts", type=click.File(encoding="utf-8-sig", errors="replace"), help="File with SSH host keys.")
+@click.option("--api-secret", metavar="NAME", help="Secret with the token for pull requests, if --secret is a key.")
+@click.option("--web-url", help="The repository's page, if an SSH URL does not lead to it.")
+@workspace_option
+@json_option
+@pass_connection
+def add(
+    connection: Connection, /, name: str, url: str, *, known_hosts: TextIO | None, as_json: bool, **fields: Any
+) -> None:
+    """Add or replace a repository."""
+    hosts = None if known_hosts is None else known_hosts.read(1 << 20)
+    stored = connection.client.set_repository(name, url, **omit_unset(**fields, known_hosts=hosts))
+    if as_json:
+        emit_json(stored)
+    else:
+        click.echo(f"{name} is stored; use it with: oah exec --repo {name} 'PROMPT'")
+
+
+@repo.command("list")
+@workspace_option
+@json_option
+@pass_connection
+def list_(connection: Connection, /, *, workspace: str | None, as_json: bool) -> None:
+    """List repositories."""
+    print_list(connection.client.repositories(workspace=workspace), _COLUMNS, as_json=as_json)
+
+
+@repo.command()
+@click.argument("name")
+@workspace_option
+@json_option
+@pass_connection
+def delete(connection: Connection, /, name: str, *, workspace: str | None, as_json: bool) -> None:
+    """Delete a repository from OAH. Its sessions and its secret stay."""
+    deleted = connection.client.delete_repository(name, workspace=workspace)
+    if as_json:
+        emit_json(deleted)
+    else:
+        click.echo(f"{name} is deleted")

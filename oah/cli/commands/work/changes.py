@@ -1,0 +1,148 @@
+"""Show, apply and publish the changes of runs and sessions."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.errors import Exit, print_error, print_warning
+from oah.cli.output import Document, emit_json, format_cell, json_option
+from oah.cli.waiting import report_waiting
+from oah.core.parsing.patch import FilePatch, split_patch
+
+_MAX_FILE_LINES = 120
+_MAX_PREVIEW_LINES = 200
+_MAX_FILE_BYTES = 20_000
+
+_stat_option = click.option("--stat", is_flag=True, help="List the changed files with their line counts.")
+
+
+@click.command()
+@click.argument("run_id", metavar="RUN")
+@_stat_option
+@pass_connection
+def diff(connection: Connection, /, run_id: str, *, stat: bool) -> None:
+    """Print a run's changes as a patch.
+
+    Apply it at the top of a repository with: oah run diff RUN | git apply
+    """
+    patch = connection.client.diff(run_id)
+    summary: Document = connection.client.run(run_id)["diff"] or {}
+    if stat:
+        _list_files(split_patch(patch), err=True)  # Scripts read the total from standard output.
+    if stat or not patch or summary["warning"] or summary["since_attempt"] > 1:
+        click.echo(describe_diff(summary), err=not stat)
+    if not stat:
+        click.echo(patch, nl=False)
+
+
+@click.command("diff")
+@click.argument("session_id", metavar="SESSION")
+@_stat_option
+@pass_connection
+def session_diff(connection: Connection, /, session_id: str, *, stat: bool) -> None:
+    """Print a session's whole change since its base commit."""
+    patch = _fetch_change(connection, session_id)
+    if stat:
+        _list_files(split_patch(patch), err=False)
+    else:
+        click.echo(patch, nl=False)
+
+
+@click.command()
+@click.argument("session_id", metavar="SESSION")
+@pass_connection
+def apply(connection: Connection, /, session_id: str) -> None:
+    """Merge a session's change into the current checkout.
+
+    Your own edits are kept, and nothing is staged or committed. Exits with 1 if files have conflict markers.
+    """
+    from oah.cli.local_checkout import apply_patch
+
+    patch = _fetch_change(connection, session_id)
+    conflicts = apply_patch(patch, Path.cwd())
+    _list_files(split_patch(patch), err=False)
+    if conflicts:
+        print_error(format_cell(f"resolve the conflicts in {', '.join(conflicts)} (a binary file keeps your version)"))
+        click.get_current_context().exit(Exit.FAILED)
+
+
+@click.command()
+@click.argument("session_id", metavar="SESSION")
+@click.option("--pr", "pull_request", is_flag=True, help="Also open or update the session's pull request.")
+@click.option("--title", help="Subject of the commit and title of the pull request.")
+@json_option
+@pass_connection
+def publish(
+    connection: Connection, /, session_id: str, *, pull_request: bool, title: str | None, as_json: bool
+) -> None:
+    """Commit a session's changes and push its branch."""
+    client = connection.client
+    run_id = client.publish(session_id, pull_request=pull_request, title=title)["id"]
+    with report_waiting(client, run_id, queued_only=True):
+        run = client.wait(run_id)
+    if as_json:
+        emit_json(run)
+    else:
+        print_repository_results(run, err=False)
+    if run["status"] != "completed":
+        reason = f": {run['error']['code']}: {run['error']['message']}" if run["error"] else ""
+        print_error(f"run {run_id} {run['status']}{reason}")
+        click.get_current_context().exit(Exit.FAILED)
+
+
+def print_preview(patch: str) -> None:
+    """Show the small text changes and then list every file, on standard error."""
+    files, room = split_patch(patch.encode()), _MAX_PREVIEW_LINES
+    for file in files:
+        lines = file.text[file.text.find(b"\n@@ ") + 1 :].decode().splitlines()
+        small = len(lines) <= min(room, _MAX_FILE_LINES) and len(file.text) <= _MAX_FILE_BYTES
+        if small and file.insertions + file.deletions:
+            room -= len(lines)
+            click.secho(format_cell(file.path), bold=True, err=True)
+            for line in lines:
+                printable = "".join(each if each.isprintable() or each == "\t" else "\ufffd" for each in line)
+                click.secho(printable, fg={"+": "green", "-": "red", "@": "cyan"}.get(line[:1]), err=True)
+    _list_files(files, err=True)
+
+
+def print_repository_results(run: Document, *, err: bool) -> None:
+    """Print whether the check passed and where the change was published."""
+    if check := run.get("check"):
+        click.echo(f"check: {check['status'].replace('_', ' ')}", err=err)
+    if publication := run.get("publication"):
+        commit, link = publication["commit"], publication["pull_request_url"]
+        click.echo(f"pushed {commit[:12]} to {publication['branch']}" if commit else "no change to publish", err=err)
+        if link:
+            click.echo(format_cell(f"pull request: {link}"), err=err)
+
+
+def _fetch_change(connection: Connection, session_id: str) -> bytes:
+    patch = connection.client.session_diff(session_id)
+    runs = connection.client.runs(session=session_id, limit=20)
+    if any(run["ended_at"] is None for run in runs):
+        print_warning("the session has unfinished runs, whose changes are not included")
+    latest = next((run["session_diff"] for run in runs if run["session_diff"]), None)
+    if latest and (latest["warning"] or not patch):
+        click.echo(describe_diff(latest), err=True)
+    return patch
+
+
+def _list_files(files: list[FilePatch], *, err: bool) -> None:
+    for file in files:
+        counts = "binary" if file.binary else f"+{file.insertions} -{file.deletions}"
+        name = f"{file.old_path} -> {file.path}" if file.old_path else file.path
+        click.echo(f"{file.change:<9}{counts:<13} {format_cell(name)}", err=err)
+
+
+def describe_diff(summary: Document) -> str:
+    """Describe a diff's size and anything that it leaves out."""
+    if summary["error"]:
+        return format_cell(f"no diff: {summary['error']}")
+    count = summary["files"]
+    text = f"{count} file{'s' * (count != 1)} changed, +{summary['insertions']} -{summary['deletions']}"
+    if summary["since_attempt"] > 1:
+        text += f", since attempt {summary['since_attempt']}"
+    return format_cell(f"{text}; some files are left out: {summary['warning']}" if summary["warning"] else text)

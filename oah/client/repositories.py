@@ -1,0 +1,97 @@
+"""Manage stored repositories, and get or publish a session's change."""
+
+from __future__ import annotations
+
+import uuid
+from typing import Unpack
+
+from oah.client.base import ClientBase, omit_none, quote_id
+from oah.client.encoding import Ref
+from oah.core import documents
+from oah.core.options import RepositoryFields
+
+
+class RepositoryCalls(ClientBase):
+    """Client methods for repositories."""
+
+    def set_repository(
+        self, name: str, url: str, *, workspace: Ref | None = None, **fields: Unpack[RepositoryFields]
+    ) -> documents.RepositoryOptions:
+        """Create or replace a stored repository.
+
+        Args:
+            name: Name by which sessions refer to the repository.
+            url: HTTPS, HTTP or SSH URL.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+            **fields: Further fields, such as `secret`, `setup` and `check`.
+
+        Returns:
+            The repository.
+        """
+        path, params = f"/v1/repositories/{quote_id(name)}", omit_none(workspace=workspace)
+        return self._fetch(documents.RepositoryOptions, "PUT", path, body={"url": url, **fields}, params=params)
+
+    def repositories(self, *, workspace: Ref | None = None) -> list[documents.RepositoryOptions]:
+        """List a workspace's stored repositories.
+
+        Args:
+            workspace: Workspace name or ID.
+
+        Returns:
+            The repositories by name.
+        """
+        return list(self._request("GET", "/v1/repositories", params=omit_none(workspace=workspace))["items"])
+
+    def delete_repository(self, name: str, *, workspace: Ref | None = None) -> documents.RepositoryOptions:
+        """Delete a stored repository. Its sessions and its secret stay.
+
+        Args:
+            name: Name of the repository.
+            workspace: Workspace name or ID.
+
+        Returns:
+            The deleted repository.
+
+        Raises:
+            NotFound: If there is no such repository.
+        """
+        path = f"/v1/repositories/{quote_id(name)}"
+        return self._fetch(documents.RepositoryOptions, "DELETE", path, params=omit_none(workspace=workspace))
+
+    def session_diff(self, session_id: Ref) -> bytes:
+        """Get a session's whole change since its base commit.
+
+        Args:
+            session_id: ID of a session with a repository or a worktree.
+
+        Returns:
+            A patch for `git apply`, as of the last finished run.
+
+        Raises:
+            NotFound: With code `no_diff` if no run has captured it.
+        """
+        return self._api.call("GET", f"/v1/sessions/{quote_id(session_id)}/diff").content
+
+    def publish(
+        self, session_id: Ref, *, pull_request: bool = False, title: str | None = None
+    ) -> documents.SubmitReceipt:
+        """Queue a run that commits a session's changes and pushes its branch.
+
+        Args:
+            session_id: ID of an open session with a repository.
+            pull_request: Whether to also open or update the session's pull request.
+            title: Subject of the commit and title of the pull request.
+
+        Returns:
+            The queued run. After `wait`, its `publication` has the commit and the link.
+
+        Raises:
+            InvalidRequest: With code `cannot_publish` if the session lacks a repository or a token.
+        """
+        return self._fetch(
+            documents.SubmitReceipt,
+            "POST",
+            f"/v1/sessions/{quote_id(session_id)}/publish",
+            body=omit_none(pull_request=pull_request, title=title),
+            headers={"Idempotency-Key": uuid.uuid4().hex},
+        )

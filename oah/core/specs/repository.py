@@ -1,0 +1,97 @@
+"""The fields of a repository and of a request to publish."""
+
+from __future__ import annotations
+
+from typing import Annotated, Self
+
+from pydantic import AfterValidator, BeforeValidator, Field, model_validator
+
+from oah.core.model.home import is_valid_git_ref
+from oah.core.model.repository import DEFAULT_COMMAND_SECONDS, DEFAULT_FIX_TURNS
+from oah.core.model.session import is_secret_name
+from oah.core.parsing.git_url import name_or_url, parse_git_url
+from oah.core.specs.base import Body, Number
+
+
+def _check_url(url: str) -> str:
+    parse_git_url(url)
+    return url
+
+
+def _check_ref(ref: str) -> str:
+    if not is_valid_git_ref(ref):
+        raise ValueError("expected the name of a branch, tag or commit")
+    return ref
+
+
+def _check_secret(name: str) -> str:
+    if not is_secret_name(name):
+        raise ValueError("expected the name of a secret, not its value")
+    return name
+
+
+_Url = Annotated[str, Field(max_length=2000), AfterValidator(_check_url)]
+_Ref = Annotated[str, AfterValidator(_check_ref)]
+_SecretName = Annotated[str, AfterValidator(_check_secret)]
+_Text = Annotated[str, Field(max_length=20_000, pattern=r"^[^\x00]*$")]
+
+
+class RepositorySpec(Body):
+    """A remote git repository. Give either its `url`, or the `name` of a stored one with the fields to override."""
+
+    url: _Url | None = Field(default=None, description="HTTPS, HTTP or SSH URL.")
+    name: _Text | None = Field(default=None, description="Name of a stored repository.")
+    ref: _Ref | None = Field(
+        default=None, description="Branch, tag or commit to start from. Default: the default branch."
+    )
+    secret: _SecretName | None = Field(default=None, description="Secret with a token, USER:TOKEN or an SSH key.")
+    setup: _Text | None = Field(default=None, description="Shell command to run before the first turn.")
+    check: _Text | None = Field(default=None, description="Shell command to run after each turn that changed files.")
+    fix_turns: int | None = Field(
+        default=None, ge=0, le=10, description=f"Further turns after a failed check. Default: {DEFAULT_FIX_TURNS}."
+    )
+    timeout_seconds: Number | None = Field(
+        default=None,
+        gt=0,
+        le=86_400,
+        description=f"Maximum duration of the setup and of each check. Default: {DEFAULT_COMMAND_SECONDS:g}.",
+    )
+    known_hosts: _Text | None = Field(default=None, description="The SSH server's host keys, as known_hosts lines.")
+    web_url: _Url | None = Field(default=None, description="The repository's page, if it is not https://HOST/PATH.")
+    api_secret: _SecretName | None = Field(
+        default=None, description="Secret with the token for pull requests over SSH."
+    )
+
+    @model_validator(mode="after")
+    def _check_source(self) -> Self:
+        if (self.url is None) == (self.name is None):
+            raise ValueError("give either the repository's URL or its name")
+        if self.url is None and (self.secret or self.api_secret or self.web_url or self.known_hosts):
+            raise ValueError("a stored repository's address and credentials cannot be overridden")
+        if self.url and self.web_url and parse_git_url(self.web_url).host != parse_git_url(self.url).host:
+            raise ValueError("web_url must be on the repository's host")
+        return self
+
+
+RepositoryChoice = Annotated[
+    RepositorySpec | None,
+    BeforeValidator(
+        lambda value: name_or_url(value) if isinstance(value, str) else value,
+        json_schema_input_type=RepositorySpec | str | None,
+    ),
+]
+
+
+class PublishBody(Body):
+    """A request to commit a session's changes and push its branch."""
+
+    pull_request: bool = Field(default=False, description="Also open or update the session's pull request.")
+    title: Annotated[_Text, Field(max_length=200)] | None = Field(
+        default=None, description="Subject of the commit and title of the pull request. Default: from the prompt."
+    )
+
+
+class PublishSpec(PublishBody):
+    """How to publish at the end of a run."""
+
+    skip_agent: bool = Field(default=False, description="Only publish. The agent does not get the run's input.")

@@ -1,0 +1,33 @@
+"""Storage for a workspace's git repositories and for the checkouts of its sessions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Protocol
+
+from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.report import DiffSummary
+from oah.core.model.repository import Checkout
+from oah.ports.store.types import RunFence
+
+
+class RepositoryStore(Protocol):
+    """Stores repositories as the fields of a `RepositorySpec`. Changes are audited."""
+
+    def put_repository(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str) -> None:
+        """Create or replace a repository."""
+
+    def list_repositories(self, workspace_id: WorkspaceId) -> dict[str, dict[str, Any]]:
+        """Return each repository's fields, including its name, ordered by name."""
+
+    def delete_repository(self, workspace_id: WorkspaceId, name: str, *, by: str) -> dict[str, Any]:
+        """Delete a repository and return its fields. Raises `NotFound`."""
+
+    def record_checkout(self, fence: RunFence, checkout: Checkout) -> bool:
+        """Store the session's checkout state, or return False if the fence no longer matches."""
+
+    def first_prompt(self, session_id: SessionId) -> str | None:
+        """Return the start of the input of the session's oldest run."""
+
+    def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
+        """Return the whole change as the latest run captured it."""

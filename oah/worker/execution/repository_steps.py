@@ -1,0 +1,258 @@
+"""Run a session's repository workflow around the agent's turns."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import logging
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Any
+
+from oah.core.model.repository import Checkout, GitRepository
+from oah.core.model.step import StepKind, StepOutcome, StepReport
+from oah.core.model.timeout import TimeoutReason
+from oah.core.options import PublishOptions
+from oah.errors import AgentError, LeaseError, OahError, Unavailable
+from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
+from oah.ports.homes import PreparedHome
+from oah.ports.secrets import require_secret
+from oah.services.repositories.workflow import PublishRequest, RepositoryWorkflow
+from oah.worker.context import RepositoryAdapters, WorkerContext
+from oah.worker.execution.turn_control import WorkerTurnControl
+from oah.worker.state.assignments import Assignment
+from oah.worker.state.lease_table import LeaseEntry, LeaseTable
+from oah.worker.state.waiting_runs import time_until_deadline
+
+log = logging.getLogger(__name__)
+
+_POLL_SECONDS = 0.1
+_NO_ATTEMPT = 0
+"""Commands store their recording and long output under this attempt number, which leaves the agent's alone."""
+
+
+class RunStopped(Exception):
+    """The run was cancelled, timed out or was withdrawn from this worker during a repository step."""
+
+    def __init__(self, status: TurnStatus, code: str | None = None, message: str | None = None) -> None:
+        super().__init__(message or f"the run ended as {status}")
+        self.status, self.code, self.message = status, code, message
+
+
+@dataclass(frozen=True, slots=True)
+class RepositorySteps:
+    """Connects the workflow to an attempt. Sessions without a repository pass through unchanged."""
+
+    context: WorkerContext
+    table: LeaseTable
+    build_control: Callable[[LeaseEntry, Assignment], WorkerTurnControl]
+
+    def prepare(self, assignment: Assignment, entry: LeaseEntry, place: PreparedHome, env: dict[str, str]) -> None:
+        """Check out and set up the repository, once per attempt. Raises AgentError, LeaseError or RunStopped."""
+        session, adapters = assignment.started.session, self.context.repositories
+        repository = session.repository
+        if repository is None or assignment.workflow is not None:
+            return
+        if adapters is None:
+            raise AgentError("this worker cannot check out repositories", code="repository_forbidden")
+        tools = _AttemptTools(self, adapters, self.build_control(entry, assignment), repository, place, env)
+        clone, remote = adapters.checkouts.open(session, place, repository, tools.credential, tools)
+        assignment.workflow = RepositoryWorkflow(
+            session, assignment.fence.run_id, repository, clone=clone, remote=remote, forge=adapters.forge, tools=tools
+        )
+        assignment.workflow.prepare(lost_directories=bool(place.omitted))
+
+    def after_turn(self, assignment: Assignment, result: TurnResult) -> TurnResult | None:
+        """Check and publish a completed turn's work.
+
+        Returns the run's result, or None if the agent has another turn with `assignment.follow_up`. Raises LeaseError.
+        """
+        workflow = assignment.workflow
+        if workflow is None or result.status is not TurnStatus.COMPLETED:
+            return result
+        if assignment.first_reply and "output_schema" not in assignment.started.run.options and not result.output_blob:
+            result = replace(result, output=f"{assignment.first_reply}\n\n{result.output}")
+        try:
+            return self._check_and_publish(assignment, workflow, result)
+        except RunStopped as stop:
+            return replace(result, status=stop.status, error_code=stop.code, error_message=stop.message)
+        except LeaseError:
+            raise
+        except OahError as error:
+            message = f"{error.message}; {error.hint}" if error.hint else error.message
+            return replace(result, status=TurnStatus.FAILED, error_code=error.code, error_message=message)
+        except Exception as error:  # The agent's work must still be saved and reported.
+            log.exception("run %s", assignment.fence.run_id)
+            return replace(result, status=TurnStatus.FAILED, error_code="repository_failed", error_message=repr(error))
+
+    def _check_and_publish(
+        self, assignment: Assignment, workflow: RepositoryWorkflow, result: TurnResult
+    ) -> TurnResult | None:
+        run, session = assignment.started.run, assignment.started.session
+        publish: PublishOptions | None = run.options.get("publish")
+        if publish is None and (mode := session.options.get("auto_publish")):
+            publish = {"pull_request": mode == "pull_request"}
+        must_pass = publish is not None or assignment.follow_up is not None
+        if not workflow.run_check(repeat_failure=must_pass) and not assignment.only_publishes:
+            # A script agent would execute the prompt.
+            assignment.follow_up = workflow.next_fix_prompt(
+                agent_can_fix=self.context.takes_messages(session.lane.profile)
+            )
+            assignment.first_reply = result.output
+            return None
+        if publish is None:
+            return result
+        hide = assignment.mask.text
+        topic = session.title or self.context.store.repositories.first_prompt(session.id) or run.input
+        request = PublishRequest(
+            pull_request=publish.get("pull_request", False),
+            title=publish.get("title"),
+            topic=hide(topic),
+            prompt=hide(topic if assignment.only_publishes else run.input),
+            reply=hide(result.output),
+        )
+        workflow.publish(request, despite_check=assignment.only_publishes)
+        return result
+
+
+class _AttemptTools:
+    """Implements `AttemptTools`."""
+
+    def __init__(
+        self,
+        steps: RepositorySteps,
+        adapters: RepositoryAdapters,
+        control: WorkerTurnControl,
+        repository: GitRepository,
+        place: PreparedHome,
+        env: dict[str, str],
+    ) -> None:
+        self._context, self._table, self._adapters = steps.context, steps.table, adapters
+        self._control, self._assignment = control, control.assignment
+        self._repository, self._place, self._env = repository, place, env
+        self._numbers = itertools.count()
+        self._counted_until: float | None = None
+
+    def show(self, text: str) -> None:
+        self._control.on_output(text)
+
+    def raise_if_stopped(self) -> None:
+        assignment = self._assignment
+        if assignment.is_withdrawn():
+            raise RunStopped(TurnStatus.FAILED, "worker_drained", "the worker stopped during a repository step")
+        if self._control.cancel_requested():
+            raise RunStopped(TurnStatus.CANCELLED)
+        limits = (
+            (self._time_left(), TimeoutReason.RUN),
+            (time_until_deadline(self._context, assignment), TimeoutReason.DEADLINE),
+        )
+        passed = (reason for left, reason in limits if left is not None and left <= timedelta(0))
+        if reason := next(passed, None) or self._control.overdue():
+            raise RunStopped(TurnStatus.TIMED_OUT, reason.error.code, reason.error.message)
+
+    def pause(self, seconds: float) -> None:
+        for _ in range(round(seconds / _POLL_SECONDS)):
+            self.raise_if_stopped()
+            threading.Event().wait(_POLL_SECONDS)
+
+    @contextlib.contextmanager
+    def step(self, name: str, subject: str) -> Iterator[dict[str, Any]]:
+        self.raise_if_stopped()
+        start = StepReport(f"oah-{next(self._numbers)}", StepKind.STEP, name, data={"input": subject})
+        self._control.on_step(start)
+        nested, self._counted_until = self._counted_until is not None, self._context.clock.monotonic()
+        data: dict[str, Any] = {}
+        try:
+            yield data
+        except OSError as error:
+            data["error"] = str(error)
+            raise AgentError(f"the {name} failed: {error}", code="repository_failed") from error
+        except (OahError, RunStopped) as error:
+            data["error"] = str(error)
+            raise
+        finally:
+            self._time_left()
+            self._counted_until = self._counted_until if nested else None
+            outcome = StepOutcome.FAILED if "error" in data else StepOutcome.COMPLETED
+            self._control.on_step(replace(start, outcome=outcome, data=data))
+
+    def run_command(self, command: str, timeout: timedelta) -> tuple[bool, str]:
+        """Run a command under the PTY host, so that it dies with the session's lease like an agent."""
+        assignment, fence, left = self._assignment, self._assignment.fence, self._time_left()
+        request = TurnRequest(
+            run_id=fence.run_id,
+            attempt=_NO_ATTEMPT,
+            input=f"exec </dev/null; set -e\n{command}",
+            timeout=timeout if left is None else min(timeout, left),
+            deadline_in=time_until_deadline(self._context, assignment),
+            env={"CI": "true"},
+        )
+        process = self._adapters.commands.open(self._describe_process())
+        try:
+            self._table.set_command(fence.session_id, fence.token, process.agent_id)
+            result = process.run_turn(request, replace(self._control, stops_when_withdrawn=True))
+        finally:
+            empty = process.close(timedelta(0))
+            self._table.set_command(fence.session_id, fence.token, None)
+        if not empty:
+            raise AgentError(f"the processes of `{command}` could not be killed", code="agent_unkillable")
+        if result.error_code == "host_lost":
+            raise Unavailable("the PTY host was lost", code="host_lost")
+        self.raise_if_stopped()
+        if result.status is TurnStatus.COMPLETED:
+            return True, assignment.mask.text(result.output)
+        timed_out = result.status is TurnStatus.TIMED_OUT
+        reason = f"timed out after {timeout.total_seconds():g} s" if timed_out else result.error_message
+        return False, assignment.mask.text(f"{result.output}[{reason}]")
+
+    def save(self, checkout: Checkout) -> None:
+        while True:
+            with contextlib.suppress(Unavailable):  # Like a turn, a step outlasts an outage of the database.
+                if not self._context.store.repositories.record_checkout(self._assignment.fence, checkout):
+                    raise LeaseError("the attempt no longer owns its session")
+                return
+            self.pause(1)
+
+    def credential(self) -> str | None:
+        return self._repository.secret and self.secret(self._repository.secret)
+
+    def secret(self, name: str) -> str:
+        return require_secret(self._context.secrets, name, self._assignment.started.session.workspace_id)
+
+    def has_secret(self, content: Iterable[bytes]) -> bool:
+        values = (self.secret(name).strip().split(":", 1)[-1] for name in self._repository.secrets)
+        mask, window = self._assignment.mask.including(values), b""
+        return any(mask.found_in(window := window[-mask.context_bytes :] + chunk) for chunk in content)
+
+    def _time_left(self) -> timedelta | None:
+        """Count the open step's time towards the run's timeout, and return what remains of that."""
+        if self._counted_until is not None:
+            since, self._counted_until = self._counted_until, self._context.clock.monotonic()
+            self._assignment.spent += timedelta(seconds=self._counted_until - since)
+        timeout = self._assignment.started.run.timeout
+        return None if timeout is None else timeout - self._assignment.spent
+
+    def _describe_process(self) -> AgentSpec:
+        context, fence, place = self._context, self._assignment.fence, self._place
+        deadline = self._table.deadline(fence.session_id, fence.token)
+        if deadline is None:
+            raise LeaseError("the session's lease was lost before its command started")
+        return AgentSpec(
+            agent_id=f"{fence.session_id}.{context.ids.nonce()[:12]}",
+            session_id=fence.session_id,
+            workspace_id=self._assignment.started.session.workspace_id,
+            profile="exec",
+            run_id=fence.run_id,
+            attempt=_NO_ATTEMPT,
+            worker_id=context.worker_id,
+            cwd=place.cwd,
+            home=place.home,
+            tmp=place.tmp,
+            deadline_boottime=deadline,
+            env=self._env,
+            mask=self._assignment.mask,
+            uid=context.rules.agent_uid,
+            gid=context.rules.agent_gid,
+        )

@@ -1,0 +1,66 @@
+"""Real agents take a private repository through setup, a failing check and a fix to one pull request."""
+
+import shutil
+
+import pytest
+
+from oah.adapters.mock_model import Response
+from tests.support import real_agents
+from tests.support.gitea import gitea_server
+from tests.support.mock_llm import mock_model
+from tests.support.separate_disks import fleet_with_separate_disks
+
+pytestmark = pytest.mark.timeout(900)
+
+AGENTS = ("claude-code-acp", "codex-acp")
+
+
+@pytest.fixture(scope="module")
+def gitea():
+    with gitea_server() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def fleet(gitea, postgres_server):
+    env = {"PATH": real_agents.path(*map(real_agents.package_of, AGENTS)), "OAH_WORKER__REPOSITORIES": gitea.url}
+    with fleet_with_separate_disks(postgres_server, env) as fleet:
+        fleet.client.set_secret("GIT", gitea.token)
+        yield fleet
+
+
+@pytest.mark.parametrize("agent", AGENTS)
+def test_agent_fixes_the_check_and_updates_the_pull_request_after_losing_its_worker(fleet, gitea, agent, tmp_path):
+    def shell(command):
+        tool, argument = ("exec_command", "cmd") if "codex" in agent else ("Bash", "command")
+        return Response(tool=tool, arguments={argument: command})
+
+    def turn(prompt, *responses):
+        receipt = client.submit(session, f"{prompt}\n{model.plan(*responses)}", publish={"pull_request": True})
+        run = client.wait(receipt["id"], timeout=400)
+        assert (run["error"], run["check"]["status"]) == (None, "passed")
+        return run
+
+    client, repo = fleet.client, gitea.create({"price": b"1\n"})
+    commands = {"setup": "mkdir -p node_modules; echo 3 > node_modules/price", "check": "diff price node_modules/price"}
+    client.set_repository("shop", repo.url, secret="GIT", **commands)
+    with mock_model() as model:
+        env = real_agents.environment(agent, model.url, tmp_path)
+        session = client.create_session(agent, repository="shop", permissions="all", env=env)["id"]
+        first = turn("Fix the price", shell("echo 2 > price"), "Changed.", shell("echo 3 > price"), "Fixed.")
+        assert (first["check"]["fix_turns"], client.output(first["id"])) == (1, "Changed.\n\nFixed.")
+
+        worker = fleet.worker_of(client.attempts(first["id"])[0]["worker_id"])
+        fleet.kill(worker)
+        shutil.move(fleet.data_dir.with_name(worker), fleet.data_dir.with_name(f"lost-{agent}"))
+        fleet.restart(worker)
+        second = turn("Add a note", shell("cp price note"), "Added.")
+        assert "1c1" in str([request for request in model.asked if request.tools][-1].body)
+    assert (client.attempts(second["id"])[-1]["agent"], second["file_warnings"]) == ("resumed", [])
+    assert [(each["title"], each["html_url"]) for each in repo.pull_requests()] == [
+        ("Fix the price", second["publication"]["pull_request_url"])
+    ]
+    assert (repo.commits(session), repo.changes(session)) == (
+        ["Add a note", "Fix the price"],
+        {"note": "3", "price": "3"},
+    )

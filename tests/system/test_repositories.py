@@ -1,0 +1,267 @@
+"""Take private repositories on Gitea to pull requests, on workers with the chart's storage, users and capabilities."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from oah.bus import Caller
+from oah.cli.supervisor.stack import free_port
+from tests.support import eventually
+from tests.support.bus import open_engine, send
+from tests.support.gitea import gitea_server
+from tests.support.privileges import AGENT_USER, CHART, starter
+from tests.support.separate_disks import fleet_with_separate_disks
+
+pytestmark = pytest.mark.timeout(600)
+
+FILES = {"app.txt": b"one\n", "lock": b"v1\n"}
+PULL_REQUEST = {"pull_request": True}
+CLOSED_PORT = f"http://127.0.0.1:{free_port()}"
+
+
+@pytest.fixture(scope="module")
+def gitea():
+    with gitea_server() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def fleet(gitea, postgres_server):
+    env = {**AGENT_USER, "OAH_WORKER__REPOSITORIES": f"{gitea.url}/bot/,{gitea.ssh_url},{CLOSED_PORT}"}
+    with fleet_with_separate_disks(postgres_server, env, worker_starter=starter(CHART)) as fleet:
+        fleet.client.set_secret("GIT", gitea.token)
+        yield fleet
+
+
+@pytest.fixture
+def repo(gitea):
+    return gitea.create(FILES)
+
+
+def open_session(fleet, repo, env=None, **fields):
+    return fleet.client.create_session("shell", env=env, repository={"url": repo.url, "secret": "GIT", **fields})["id"]
+
+
+def finish(fleet, receipt, error=None):
+    run = fleet.client.wait(receipt["id"], timeout=300)
+    assert (run["error"] or {}).get("code") == error, (run["error"], fleet.client.output(run["id"]))
+    return run
+
+
+def turn(fleet, session, script, error=None, **options):
+    return finish(fleet, fleet.client.submit(session, script, **options), error)
+
+
+def oah(fleet, cwd, *arguments):
+    env = {"PATH": os.environ["PATH"], "OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
+    command = [sys.executable, "-c", "from oah.cli.main import main; main()", *arguments]
+    done = subprocess.run(command, cwd=cwd, env=env, input="", capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return done.stdout + done.stderr
+
+
+def test_commands_go_from_a_url_to_one_pull_request_without_generated_files(fleet, repo):
+    setup = "mkdir deps; echo x > deps/a; echo v2 > lock; echo x > config"
+    oah(
+        fleet,
+        repo.clone,
+        "repo",
+        "add",
+        "shop",
+        repo.url,
+        "--secret",
+        "GIT",
+        "--setup",
+        setup,
+        "--check",
+        "date +%N > log",
+    )
+    shown = oah(fleet, repo.clone, "exec", "--agent", "shell", "--repo", "shop", "--pr", "cat deps/a > app.txt")
+    [pull_request], [run] = repo.pull_requests(), fleet.client.runs(limit=1)
+    session = run["session_id"]
+    assert "check: passed" in shown and pull_request["html_url"] in shown
+    assert (repo.changes(session), run["diff"]["files"]) == ({"app.txt": "x"}, 1)
+    assert [step["name"] for step in fleet.client.steps(run["id"]) if step["kind"] == "step"] == [
+        "checkout",
+        "setup",
+        "check",
+        "publish",
+    ]
+
+    turn(fleet, session, "echo mine > config")
+    assert pull_request["html_url"] in oah(fleet, repo.clone, "session", "publish", session, "--title", "Configure")
+    assert repo.changes(session) == {"app.txt": "x", "config": "mine"}
+    assert [each["title"] for each in repo.pull_requests()] == ["Configure"]
+    checkout = fleet.client.session(session)["checkout"]
+    assert (checkout["base_commit"], checkout["pull_request_url"]) == (
+        repo.git("rev-parse", "main"),
+        pull_request["html_url"],
+    )
+    oah(fleet, repo.clone, "session", "apply", session)
+    assert repo.git("status", "--short").split() == ["M", "app.txt", "??", "config"]
+    fleet.client.delete_repository("shop")
+
+
+def test_unchanged_or_failing_work_is_not_presented_as_passing(fleet, repo):
+    session = open_session(fleet, repo, check="grep good app.txt\ntrue")
+    run = turn(fleet, session, "true", publish=PULL_REQUEST)
+    assert (run["check"]["status"], run["publication"]["commit"]) == ("not_run", None)
+    assert (
+        turn(fleet, session, "echo bad > app.txt", "check_failed", publish=PULL_REQUEST)["check"]["status"] == "failed"
+    )
+    assert turn(fleet, session, "true")["check"]["status"] == "failed"
+    assert repo.pull_requests() == []
+    finish(fleet, fleet.client.publish(session, pull_request=True))
+    assert [(each["draft"], "**failed**" in each["body"]) for each in repo.pull_requests()] == [(True, True)]
+    turn(fleet, session, "echo good > app.txt", publish={})
+    assert "passed" in repo.pull_requests()[0]["body"]
+    assert turn(fleet, session, "echo bad > app.txt; false", "exit_nonzero")["check"]["status"] == "not_run"
+    assert fleet.client.session(session)["checkout"]["check"] == "not_run"
+
+
+def test_a_persons_commits_survive_amends_resets_and_conflicts(fleet, repo):
+    session = open_session(fleet, repo)
+    branch = f"oah/{session}"
+    turn(fleet, session, "echo two > app.txt", publish={})
+    turn(fleet, session, "git commit --amend -m Amended", publish={})
+    assert repo.commits(session) == ["Amended"]
+    repo.push_as_person(branch, "review.txt", "person")
+    turn(fleet, session, "cat review.txt && echo three > app.txt", publish={})
+    turn(fleet, session, "git reset --hard origin/main; echo x > other", publish={})
+    assert repo.changes(session) == {"app.txt": "three", "other": "x", "review.txt": "person"}
+
+    turn(fleet, session, "echo agent > app.txt")
+    repo.push_as_person(branch, "app.txt", "person")
+    finish(fleet, fleet.client.publish(session), "publish_conflict")
+    assert repo.changes(session)["app.txt"] == "person"
+    turn(fleet, session, f"git merge origin/{branch}; true", "publish_incomplete", publish={})
+    turn(fleet, session, "echo both > app.txt; git add app.txt", publish={})
+    assert (repo.changes(session)["app.txt"], repo.git("rev-list", "--count", "origin/main")) == ("both", "1")
+
+
+def test_credentials_stay_away_from_the_agent_and_secrets_from_the_server(fleet, gitea, repo):
+    fleet.client.set_secret("KEY", "dummy-provider-key")
+    session = open_session(fleet, repo, env={"KEY": {"secret": "KEY"}}, setup="env > ~/setup.env")
+    hook = "mkdir -p .git/hooks; echo 'env > ~/hook.env' > .git/hooks/pre-push; chmod +x .git/hooks/pre-push"
+    turn(
+        fleet, session, f"{hook}; git config url.{CLOSED_PORT}.insteadOf {gitea.url}; env > ~/env; date > a", publish={}
+    )
+    assert subprocess.run(["grep", "-rlF", gitea.token, fleet.data_dir.parent]).returncode == 1
+    assert gitea.token not in fleet.report(last=10_000)
+    turn(fleet, session, "echo $KEY > leak", "publish_contains_secret", publish={})
+    turn(fleet, session, "rm leak; date > b", publish={})
+    history = "echo $KEY > leak; git add leak; git commit -m add; rm leak"
+    turn(fleet, session, history, "publish_contains_secret", publish={})
+    assert len(repo.commits(session)) == 2
+
+
+def test_each_failure_before_the_turn_has_its_own_error(fleet, gitea, repo):
+    fleet.client.set_secret("WRONG", "dummy-wrong-token")
+    cases = [
+        ("repository_unreachable", {"url": f"{CLOSED_PORT}/bot/a.git", "secret": None}),
+        ("repository_authentication", {"secret": "WRONG"}),
+        ("repository_authentication", {"secret": None}),
+        ("secret_missing", {"secret": "NONE"}),
+        ("repository_ref_not_found", {"ref": "nope"}),
+        ("repository_not_found", {"url": f"{gitea.url}/bot/nope.git"}),
+        ("repository_forbidden", {"url": f"{gitea.url}/other/a.git"}),
+        ("repository_untrusted", {"url": f"{gitea.ssh_url}/bot/{repo.name}.git", "secret": None}),
+        ("setup_failed", {"setup": "exit 3"}),
+        ("setup_failed", {"setup": "sleep 600", "timeout_seconds": 1}),
+    ]
+    for code, receipt in [
+        (code, fleet.client.submit(open_session(fleet, repo, **fields), "true")) for code, fields in cases
+    ]:
+        finish(fleet, receipt, code)
+
+
+@pytest.mark.parametrize("name", ["setup", "check"])
+def test_cancel_stops_a_command_and_publishes_nothing(fleet, repo, name):
+    run = fleet.client.submit(open_session(fleet, repo, **{name: "sleep 600"}), "date > a", publish=PULL_REQUEST)["id"]
+    eventually(lambda: name in [step["name"] for step in fleet.client.steps(run)], within=120, every=0.2)
+    fleet.client.cancel(run)
+    assert (fleet.client.wait(run, timeout=120)["status"], repo.pull_requests()) == ("cancelled", [])
+
+
+@pytest.mark.parametrize("transport", ["http", "ssh"])
+def test_submodules_and_lfs_files_arrive_and_lfs_changes_are_pushed(fleet, gitea, repo, transport):
+    library = gitea.create({"lib.txt": b"library\n"})
+    repo.git("submodule", "-q", "add", f"../{library.name}.git", "lib")
+    repo.git("lfs", "install", "--local")
+    repo.git("lfs", "track", "*.csv")
+    (repo.clone / "a.csv").write_text("data\n")
+    repo.git("add", "-A")
+    repo.git("commit", "-qm", "Add data")
+    repo.git("push", "-q", "origin", "main:release")
+    fields = {"ref": "release"}
+    if transport == "ssh":
+        fleet.client.set_secret("SSH", gitea.add_ssh_key())
+        fields |= {"url": f"{gitea.ssh_url}/bot/{repo.name}.git", "secret": "SSH", "known_hosts": gitea.known_hosts}
+        fields |= {"api_secret": "GIT", "web_url": repo.url}
+    session = open_session(fleet, repo, **fields)
+    turn(fleet, session, "cat a.csv lib/lib.txt > b.csv", publish=PULL_REQUEST)
+    assert [each["base"]["ref"] for each in repo.pull_requests()] == ["release"]
+    assert repo.changes(session)["b.csv"].startswith("version ")
+    repo.push_as_person(f"oah/{session}", "c.csv", "person\n")
+    assert (repo.clone / "b.csv").read_text() == "data\nlibrary\n"
+    turn(fleet, session, "grep person c.csv && date > lib/lib.txt", "publish_incomplete", publish={})
+
+
+def test_fork_publishes_its_own_branch(fleet, repo):
+    session = open_session(fleet, repo)
+    turn(fleet, session, "echo a > a", publish=PULL_REQUEST)
+    fork = fleet.client.fork_session(session)["id"]
+    turn(fleet, fork, "git branch --show-current > b", publish=PULL_REQUEST)
+    assert (repo.changes(session), repo.changes(fork)) == ({"a": "a"}, {"a": "a", "b": f"oah/{fork}"})
+    assert len(repo.pull_requests()) == 2
+
+
+def test_schedule_opens_a_pull_request(fleet, repo):
+    session = {"agent": "shell", "repository": {"url": repo.url, "secret": "GIT"}, "auto_publish": "pull_request"}
+    fleet.client.create_schedule("nightly", "0 3 * * *", session=session, run={"input": "date > a"}, paused=True)
+    run = finish(fleet, {"id": fleet.client.trigger_schedule("nightly")["run_id"]})
+    assert [each["html_url"] for each in repo.pull_requests()] == [run["publication"]["pull_request_url"]]
+
+
+def test_bus_request_opens_a_pull_request(fleet, repo, tmp_path):
+    options = {"session": {"repository": {"url": repo.url, "secret": "GIT"}}, "run": {"publish": PULL_REQUEST}}
+    with open_engine(f"sqlite:///{tmp_path}/app.db") as engine:
+        caller = Caller(engine, fleet.plan.redis_url, key=fleet.key)
+        caller.create_tables()
+        with caller:
+            response = caller.wait(send(caller, engine, "date > a", capability="shell", **options).id, 120)
+    assert (response.status, len(repo.pull_requests())) == ("completed", 1)
+
+
+def test_batch_gives_one_pull_request_and_commit_per_prompt_while_workers_are_killed(fleet, repo, tmp_path):
+    (tmp_path / "prompts.jsonl").write_text("".join(f'{{"input": "date +%N > f{n}"}}\n' for n in range(20)))
+    oah(
+        fleet,
+        tmp_path,
+        "run",
+        "batch",
+        "prompts.jsonl",
+        "--agent",
+        "shell",
+        "--repo",
+        repo.url,
+        "--repo-secret",
+        "GIT",
+        "--pr",
+    )
+    runs = fleet.client.runs(limit=20)
+    for worker, pushed in (("worker-1", 2), ("worker-2", 10)):
+        eventually(
+            lambda n=pushed: len(repo.git("ls-remote", "--heads", "origin").splitlines()) > n, within=200, every=0.1
+        )
+        fleet.kill(worker)
+        shutil.move(fleet.data_dir.with_name(worker), fleet.data_dir.with_name(f"lost-{worker}"))
+        fleet.restart(worker)
+    assert max(finish(fleet, run)["attempt"] for run in runs) > 1
+    assert sorted(each["head"]["ref"] for each in repo.pull_requests()) == sorted(
+        f"oah/{run['session_id']}" for run in runs
+    )
+    assert [len(repo.commits(run["session_id"])) for run in runs] == [1] * 20
