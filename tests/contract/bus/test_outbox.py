@@ -153,7 +153,7 @@ def test_duplicate_resumes_message_that_an_older_relay_gave_up_on(store, outbox)
     outbox.mark_failed(outbox.claim("s", EMPTY, HOUR, 1), Unavailable("down", code="bus_unavailable"), lambda _: None)
     deliver(store, "a1", position=2)
     assert names(outbox.claim("s", EMPTY, HOUR, 1)) == ["a1"]
-    assert store.dead_letters.list_dead_letters(DeadLetterFilter(state=DeadLetterState.DEAD)).items == []
+    assert store.dead_letters.list_dead_letters(DeadLetterFilter(state=DeadLetterState.DEAD)).items == ()
 
 
 def test_only_idle_routes_are_closed(store, store_driver):

@@ -219,7 +219,7 @@ def test_closing_session_stops_warm_agent(arena: FleetHarness) -> None:
 
 
 def test_closing_a_session_with_cancel_starts_no_queued_run(arena: FleetHarness) -> None:
-    client, session = arena.client, arena.session()
+    client, session = arena.fleet.client, arena.session()
     active = client.submit(session, "sleep 100")
     queued = [client.submit(session, "true") for _ in range(60)]
     eventually(lambda: client.run(active)["status"] == "running", within=60)
