@@ -48,6 +48,7 @@ def populate(api, driver):
     store.commands.send_session_command(active, CommandKind.CLOSE, by="test")
     message = client.send_to_session(waiting, "expires", ttl=1)
     client.send_to_session(waiting, "delayed", delay=0.001)
+    client.set_repository("app", "https://git.invalid/app.git")
     client.create_mailbox("box")
     client.send_message("box", "hello")
     schedule = client.create_schedule("s", "0 3 * * *", run={"input": "x"}, session={"agent": "shell"})
