@@ -1,13 +1,18 @@
-"""Command-line entry point: `python -m benchmarks [compare|density|growth] [--quick]`."""
+"""Command-line entry point: `python -m benchmarks [compare|density|growth|snapshots] [--quick]`."""
 
 from __future__ import annotations
 
 import click
 
-from benchmarks import compare, density, growth
+from benchmarks import compare, density, growth, snapshots
 from benchmarks.report import publish
 
-BENCHMARKS = {"compare": compare.measure, "density": density.measure, "growth": growth.measure}
+BENCHMARKS = {
+    "compare": compare.measure,
+    "density": density.measure,
+    "growth": growth.measure,
+    "snapshots": snapshots.measure,
+}
 
 
 @click.command()
