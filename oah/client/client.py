@@ -200,7 +200,9 @@ class Client(
         """
         path, body = f"/v1/sessions/{quote_id(session_id)}/fork", {} if run_id is None else {"run_id": quote_id(run_id)}
         headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
-        return self._fetch(documents.Session, "POST", path, body=body, headers=headers, once=headers is None)
+        return self._fetch(
+            documents.Session, "POST", path, body=body, headers=headers, once=headers is None, patience=_FORK_SECONDS
+        )
 
     def sessions(
         self,
@@ -737,6 +739,8 @@ class Client(
 
 
 _RUN_ARGUMENTS = signature(Client.submit).parameters.keys() - {"options"} | RunOptions.__optional_keys__
+_FORK_SECONDS = 600
+"""The API copies a snapshot before it responds."""
 _SESSION_ARGUMENTS = signature(Client.create_session).parameters.keys() - {"options"} | SessionOptions.__optional_keys__
 SESSION_ONLY_ARGUMENTS = _SESSION_ARGUMENTS - _RUN_ARGUMENTS
 

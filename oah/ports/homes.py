@@ -90,6 +90,10 @@ class Homes(Protocol):
         """Return the sessions that have directories on this host's own disk."""
         ...
 
+    def disk_usage(self, session_id: SessionId) -> int:
+        """Return the bytes that a session's directories take on this host's own disk."""
+        ...
+
     def evict(self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool]) -> bool:
         """Remove a session's directories if its snapshot can replace them, and return whether they were removed.
 

@@ -7,6 +7,7 @@ the corresponding SQL table.
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -22,6 +23,8 @@ _TERMINAL_EVENTS = {f"run.{status}": status for status in TERMINAL}
 _ALLOWED_AFTER_TERMINAL = ("run.quarantined", "run.voided", "hook.", "dead_letter.", "queue.", "run.queued", "message.")
 _REQUESTED_STOP_REASONS = {"interrupt", "rollback", "parent"}
 _LINES = re.compile(r"(\d+) lines")
+_FILE_DIGESTS = re.compile(r"oah-files (\w+) (\w+)")
+_FILE_LOSSES = {"files_lost", "files_outdated", "files_not_restored"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,7 +79,22 @@ def find_violations(facts: Facts) -> list[Violation]:
         found += rule(facts)
     for text in facts.residue:
         found.append(Violation("residue", "", text))
-    return [*found, *disagreements(facts.figures)]
+    return [*found, *find_lost_files(facts.runs), *disagreements(facts.figures)]
+
+
+def find_lost_files(runs: Sequence[Row]) -> Iterator[Violation]:
+    """Check that each run started on the files that the previous one left, unless it has a warning about that.
+
+    A run takes part by printing `oah-files BEFORE AFTER`, with digests of its session's state.
+    """
+    started = sorted(
+        (row for row in runs if row.get("started_at")), key=lambda row: (row["session_id"], row["started_at"])
+    )
+    for previous, row in itertools.pairwise(started):
+        left, found = (_FILE_DIGESTS.search(each["result"] or "") for each in (previous, row))
+        warned = any(each["code"] in _FILE_LOSSES for each in (row.get("report") or {}).get("file_warnings", ()))
+        if previous["session_id"] == row["session_id"] and left and found and left[2] != found[1] and not warned:
+            yield Violation("files", row["session_id"], f"{row['id']} did not start on the files of {previous['id']}")
 
 
 def disagreements(figures: Mapping[str, Mapping[str, float]]) -> Iterator[Violation]:

@@ -8,6 +8,7 @@ import pytest
 from oah.cli.supervisor.process import spawn_child
 from tests.support import eventually
 from tests.support.manifests import TREES, build, containers, load, render
+from tests.support.moving_session import shell
 from tests.support.source import ROOT
 
 
@@ -58,3 +59,21 @@ def test_worker_runs_an_agent_and_removes_its_home(deployment, short_tmp, start_
     (marker,) = fleet.data_dir.rglob("marker")
     fleet.client.close_session(session)
     eventually(lambda: not marker.exists(), within=30, what="the closed session's home is removed")
+
+
+def test_worker_restores_a_worktree_for_the_agents_user(short_tmp, start_fleet):
+    short_tmp.chmod(0o711)
+    shell(short_tmp, "git init -q repo; git -C repo commit -q --allow-empty -m base; chown -R 10002:10002 repo")
+    env = {f"OAH_WORKER__AGENT_{name}": "10002" for name in ("UID", "GID")}
+    env |= {"OAH_WORKER__REPOSITORIES": f'["{short_tmp}/repo"]', "OAH_HOMES_MODE": "archived"}
+    client = start_fleet(workers=1, env=env, starter=restricted_starter(worker_capabilities("compose"))).client
+
+    def turn(session):
+        script = "mkdir -p src && mktemp >> src/file && git add . && git commit -qm turn && git log --format=%s"
+        run = client.wait(client.submit(session, script)["id"], timeout=60)
+        assert (run["status"], run["file_warnings"]) == ("completed", []), run
+        return client.output(run["id"]).split()
+
+    source = client.create_session("shell", worktree={"repo": f"{short_tmp}/repo"})["id"]
+    turn(source)
+    assert turn(client.fork_session(source)["id"]) == ["turn", "turn", "base"]

@@ -24,6 +24,7 @@ from oah.adapters.homes.recovery import Recovered, Recovery
 from oah.adapters.homes.repairs import remove_git_locks
 from oah.adapters.homes.session_trees import SessionTrees, list_paths
 from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDamaged
+from oah.adapters.homes.snapshots.scan import TreeTooLarge, walk
 from oah.core.model.artifact import blob_generation
 from oah.core.model.home import (
     EMPTY_SNAPSHOT,
@@ -179,6 +180,18 @@ class DirectoryHomes:
         """See ports.homes.Homes."""
         used = {home.name: modified_at(sidecar(home, "archive")) for home in list_homes(self._directories.own)}
         return [SessionId(name) for name in sorted(used, key=used.__getitem__)]
+
+    def disk_usage(self, session_id: SessionId) -> int:
+        """See ports.homes.Homes."""
+        config, total = self._directories, 0
+        for path in (
+            *config.own.glob(f"*/{session_id}"),
+            config.work / session_id,
+            config.temporary_directory(session_id),
+        ):
+            with contextlib.suppress(OSError, TreeTooLarge):
+                total += sum(entry.status.st_blocks * 512 for entry in walk(path))
+        return total
 
     def evict(self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool]) -> bool:
         """See ports.homes.Homes."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import itertools
 import logging
 import threading
 from collections.abc import Callable, Collection
@@ -10,15 +12,19 @@ from dataclasses import dataclass, field
 from oah.core.model.home import HomeRules
 from oah.core.model.ids import SessionId
 from oah.core.model.session import HoldReason
+from oah.core.policy.pressure import Resource
 from oah.errors import NotFound, Unavailable
 from oah.ports.clock import Clock
 from oah.ports.homes import Homes
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
+from oah.worker.context import WorkerContext
 
 log = logging.getLogger(__name__)
-_REST_FACTOR = 20
-"""After a pass that frees nothing, wait this many times as long as it took."""
+_SIGNIFICANT_SHARE = 0.1
+"""The share of the free space from which a session's directories are worth its warm agent."""
+_RETRY_SECONDS = 30
+"""Wait before examining a directory again that could not be evicted."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -32,31 +38,31 @@ class DiskEviction:
     clock: Clock
     telemetry: Telemetry
     _lock: threading.Lock = field(default_factory=threading.Lock)
-    _next_pass: float = 0.0
+    _retry_at: dict[SessionId, float] = field(default_factory=dict)
 
     def __call__(self) -> bool:
         """Evict until the disk has enough space, and return whether it has."""
         if not self.needs_space():
             return True
         with self._lock:
-            started = self.clock.monotonic()
-            if started >= self._next_pass and not self._run_pass() and self.needs_space():
-                self._next_pass = started + (self.clock.monotonic() - started) * _REST_FACTOR
+            try:
+                self._run_pass()
+            except Unavailable as error:
+                log.warning("cannot evict session directories: %s", error)
         return not self.needs_space()
 
-    def _run_pass(self) -> int:
-        count = 0
-        try:
-            candidates = self.homes.least_recently_used()
-            borrowed = self.store.conversations.find_borrowed_directories() if candidates else ()
-            for session_id in candidates:
-                if not self.needs_space():
-                    break
-                count += self._evict(session_id, borrowed)
-        except Unavailable as error:
-            log.warning("cannot evict session directories: %s", error)
-        self.telemetry.count("oah_directories_evicted_total", count)
-        return count
+    def _run_pass(self) -> None:
+        now = self.clock.monotonic()
+        self._retry_at = {session_id: due for session_id, due in self._retry_at.items() if due > now}
+        candidates = (each for each in self.homes.least_recently_used() if each not in self._retry_at)
+        borrowed = functools.cache(self.store.conversations.find_borrowed_directories)
+        for session_id in itertools.takewhile(lambda _: self.needs_space(), candidates):
+            if self.store.owners.get_owners([session_id]):
+                continue
+            if self._evict(session_id, borrowed()):
+                self.telemetry.count("oah_directories_evicted_total")
+            else:
+                self._retry_at[session_id] = now + _RETRY_SECONDS
 
     def _evict(self, session_id: SessionId, borrowed: Collection[SessionId]) -> bool:
         try:
@@ -72,3 +78,13 @@ class DiskEviction:
             return not owned and self.store.sessions.get_session(session_id, None).home == session.home
 
         return self.homes.evict(session, rules, is_idle=is_idle)
+
+
+def must_free_directories(context: WorkerContext, session_id: SessionId) -> bool:
+    """Return whether a nearly full disk needs this session's space more than the session needs a warm agent."""
+    if context.free_disk_space():
+        return False
+    usage = context.machine()
+    if usage.has_room_for_a_run(Resource.DISK):
+        return False
+    return context.homes.disk_usage(session_id) > (usage.disk_free or 0) * _SIGNIFICANT_SHARE

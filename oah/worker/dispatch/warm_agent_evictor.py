@@ -8,12 +8,13 @@ several windows, because freed capacity may wake a different worker.
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import timedelta
 
 from oah.core.model.ids import SessionId
 from oah.core.model.worker import WorkerCheck
-from oah.core.policy.pressure import Resource
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import QueuedSession
+from oah.worker.capacity.disk_eviction import must_free_directories
 from oah.worker.capacity.slot_scaler import SlotScaler
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
@@ -22,6 +23,7 @@ from oah.worker.state.assignments import EvictedAgent
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgent, WarmAgents
 
+_FULL_DISK_INTERVAL = timedelta(seconds=5)
 MAX_BLOCKED_WINDOWS = 5
 """Affinity windows for which a warm agent is kept while its run is blocked despite idle slots."""
 
@@ -82,10 +84,15 @@ class WarmAgentEvictor:
             self._full_since = now
             self.evict(self._ready_session_ids())
 
-    def free_disk_space(self) -> None:
-        """Evict idle directories. If the disk is still nearly full, close a warm agent so that its own become idle."""
-        if not self._context.free_disk_space() and not self._context.machine().has_room_for_a_run(Resource.DISK):
-            self.evict(self.warm_agents.sessions()[:1])
+    def free_disk_space(self) -> timedelta | None:
+        """Evict idle directories. If that is not enough, close a warm agent so that its own become idle."""
+        if self._context.free_disk_space():
+            return None
+        for session_id in self.warm_agents.sessions():
+            if must_free_directories(self._context, session_id):
+                self.evict([session_id])
+                return None
+        return _FULL_DISK_INTERVAL
 
     def evict(self, sessions: list[SessionId]) -> None:
         """Close warm agents. The worker owns their sessions until the settler removes the owner rows."""

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from oah.testing.ledger import Line
-from oah.testing.verdict import Facts, Promise, disagreements, find_violations, unexplained
+from oah.testing.verdict import Facts, Promise, disagreements, find_lost_files, find_violations, unexplained
 from tests.support.chaos.plan import FaultKind, make_plan
 
 Change = dict[str, Any]
@@ -186,3 +186,12 @@ def test_fault_plan_is_seeded_and_worker_faults_never_overlap() -> None:
                 assert busy.get(action.target, 0.0) < action.at
                 busy[action.target] = action.at + action.seconds + 4
     assert seen == set(FaultKind)
+
+
+@pytest.mark.parametrize(
+    ("found", "code", "count"), [("b", "", 0), ("a", "files_omitted", 1), ("a", "files_outdated", 0)]
+)
+def test_run_must_start_on_its_predecessors_files_or_warn(found: str, code: str, count: int) -> None:
+    first = run("r1", 1, started_at=1, result="oah-files a b")
+    second = run("r2", 2, started_at=2, result=f"oah-files {found} c", report={"file_warnings": [{"code": code}]})
+    assert len(list(find_lost_files([second, first]))) == count

@@ -1,7 +1,7 @@
 -- purpose: List due runs, due host checks and expired holds. Also readmit workspaces that are below their caps and
 --   replenish wake tokens.
 -- args: limit:int
--- repeatable: yes, entries stay until ensure, undue or hold removes them
+-- repeatable: yes, entries stay until ensure, remove_due or hold removes them
 -- over maxmemory: yes
 -- returns: OK, ms until the next due time or -1, age of the oldest ready session in ms or -1, number of due runs,
 --   number of due host checks, (run, session) per due run, (session, lane) per host check, then the sessions with
