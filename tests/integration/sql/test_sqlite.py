@@ -302,3 +302,14 @@ def test_uncreatable_directory_raises_unavailable(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(Unavailable):
         open_store(f"sqlite:///{tmp_path / 'file' / 'oah.db'}")
+
+
+def test_queue_state_is_read_from_one_snapshot(sqlite_url):
+    with closing(open_store(sqlite_url)) as store:
+        driver = StoreDriver(store, sqlite_url)
+        driver.submit(driver.session())
+        with store._database.read() as connection:
+            statements = store._database.statements(connection)
+            assert statements.read_queue_states(["s1"])["s1"].waiting == "interactive"
+            driver.start()
+            assert statements.read_queue_states(["s1"])["s1"].waiting == "interactive"

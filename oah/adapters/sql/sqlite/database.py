@@ -132,6 +132,8 @@ class SqliteDatabase(Database):
         """Return the hot-path statements bound to the connection's transaction."""
         driver = connection.connection.driver_connection
         assert isinstance(driver, sqlite3.Connection)  # created by open_connection
+        if not connection.in_transaction():
+            connection.begin()  # Raw statements do not begin one, and each would see its own snapshot.
         return SqliteStatements(driver.cursor())
 
     def prefer_index_scans(self, connection: Connection) -> None:
