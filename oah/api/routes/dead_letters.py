@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 from dataclasses import replace
-from typing import Annotated, Any
+from typing import Annotated
 
 from fastapi import APIRouter, Query
 from pydantic import AwareDatetime, Field
@@ -13,7 +13,7 @@ from starlette.responses import Response
 from oah.api.auth import Caller, Principal, needs_scope
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
-from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response
+from oah.api.schemas.responses import format_timestamp, json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.ids import SessionId
@@ -179,7 +179,9 @@ def _apply_action(
     return json_response(_result_document(action, result, dry_run=dry_run), 200 if result.job is None else 202)
 
 
-def _result_document(action: DeadLetterAction, done: DeadLetterBatchResult, *, dry_run: bool) -> Document:
+def _result_document(
+    action: DeadLetterAction, done: DeadLetterBatchResult, *, dry_run: bool
+) -> documents.DeadLetterResult:
     failed = sum(each.code is not None for each in done.items)
     return {
         "dry_run": dry_run,
@@ -191,28 +193,27 @@ def _result_document(action: DeadLetterAction, done: DeadLetterBatchResult, *, d
     }
 
 
-def _item_document(action: DeadLetterAction, each: DeadLetterResult) -> Document:
-    outcome = {DeadLetterAction.REDRIVE: "redriven", DeadLetterAction.PURGE: "purged"}[action]
+def _item_document(action: DeadLetterAction, each: DeadLetterResult) -> documents.DeadLetterEntry:
     return {
         "id": each.id,
         "kind": each.kind,
-        "outcome": outcome if each.code is None else "refused",
+        "outcome": "refused" if each.code else "purged" if action is DeadLetterAction.PURGE else "redriven",
         "run_id": None if each.accepted is None else each.accepted.run.id,
         "error": None if each.code is None else {"code": each.code, "message": each.message, "hint": each.hint},
     }
 
 
-def _job_document(job: Job) -> Document:
-    return {"id": job.id, "kind": job.kind, "state": job.state, "total": job.total}
+def _job_document(job: Job) -> documents.JobSummary:
+    return {"id": job.id, "kind": job.kind, "state": job.state.value, "total": job.total}
 
 
-def dead_letter_document(letter: DeadLetter) -> Document:
+def dead_letter_document(letter: DeadLetter) -> documents.DeadLetter:
     """Serialize a dead letter without its payload. Poison values have no workspace."""
     return {
         "id": letter.id,
         "workspace_id": None if letter.workspace_id == NO_WORKSPACE else letter.workspace_id,
         "kind": letter.kind,
-        "state": letter.state,
+        "state": letter.state.value,
         "subject": letter.subject,
         "session_id": letter.session_id,
         "code": letter.code,
@@ -226,9 +227,9 @@ def dead_letter_document(letter: DeadLetter) -> Document:
     }
 
 
-def dead_letter_detail_document(letter: DeadLetter) -> Document:
+def dead_letter_detail_document(letter: DeadLetter) -> documents.DeadLetterDetail:
     """Serialize a dead letter with its payload. Binary data is given as base64 and as a text preview."""
-    document: dict[str, Any] = {
+    document: documents.DeadLetterDetail = {
         **dead_letter_document(letter),
         "payload": dict(letter.payload),
         "bytes": None,

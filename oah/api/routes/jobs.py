@@ -11,7 +11,7 @@ from starlette.responses import Response
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
-from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response, parse_offset
+from oah.api.schemas.responses import format_timestamp, json_response, page_response, parse_offset
 from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.model.workspace import Scope
@@ -72,12 +72,12 @@ def cancel_job(job_id: PathId, api_state: ApiStateDep, caller: Caller) -> Respon
     )
 
 
-def job_document(job: Job) -> Document:
+def job_document(job: Job) -> documents.Job:
     """Serialize a job. `failed` is the number of items that could not be processed."""
     return {
         "id": job.id,
         "kind": job.kind,
-        "state": job.state,
+        "state": job.state.value,
         "workspace_id": job.workspace_id,
         "arguments": {name: _summarize_long_list(value) for name, value in job.arguments.items()},
         "total": job.total,
@@ -100,7 +100,7 @@ def _summarize_long_list(value: object) -> object:
     return {"count": len(value)} if isinstance(value, list) and len(value) > MAX_INLINE_IDS else value
 
 
-def item_document(item: JobItem) -> Document:
+def item_document(item: JobItem) -> documents.JobItem:
     """Serialize the outcome of one job item."""
     return {"number": item.number, "subject": item.subject, "outcome": item.outcome, "detail": item.detail}
 
@@ -145,7 +145,7 @@ def list_audit_records(
     return page_response(map(audit_document, found.items), found.next_cursor)
 
 
-def audit_document(row: AuditRow) -> Document:
+def audit_document(row: AuditRow) -> documents.AuditRecord:
     """Serialize an audit record."""
     return {
         "id": row.id,

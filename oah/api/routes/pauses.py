@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from fastapi import APIRouter
 from pydantic import Field
 from starlette.responses import Response
@@ -41,20 +39,20 @@ class CapBody(GroupBody):
     max_active_runs: int | None = Field(ge=1, description="Limit on concurrent runs.")
 
 
-def _group_document(group: Group) -> dict[str, Any]:
-    return {"kind": group.kind, "name": group.name or None}
+def _group_document(group: Group) -> documents.Group:
+    return {"kind": group.kind.value, "name": group.name or None}
 
 
-def _pause_document(pause: Pause) -> dict[str, Any]:
+def _pause_document(pause: Pause) -> documents.Pause:
     return {**_group_document(pause.group), "reason": pause.reason, "by": pause.by, "at": format_timestamp(pause.at)}
 
 
-def _cap_document(cap: Cap) -> dict[str, Any]:
+def _cap_document(cap: Cap) -> documents.Cap:
     group_fields = _group_document(cap.group)
     return {**group_fields, "max_active_runs": cap.max_active_runs, "by": cap.by, "at": format_timestamp(cap.at)}
 
 
-def _group_response(state: ApiState, group: Group, document: dict[str, Any], status: int = 200) -> Response:
+def _group_response(state: ApiState, group: Group, document: object, status: int = 200) -> Response:
     """Build the response. An unknown profile is only a warning, because its workers may not have started yet."""
     response = json_response(document, status)
     if group.kind is GroupKind.PROFILE:

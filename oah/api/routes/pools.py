@@ -42,12 +42,7 @@ def get_queue_health(state: ApiStateDep, caller: Caller) -> Response:
         local=context.local_workers(),
         subagent_reserve=context.subagent_reserve,
     )
-    return json_response(
-        {
-            **queue_document(snapshot),
-            "pools": [pool_document(pool) for pool in _build_pool_service(state).all(broker_state)],
-        }
-    )
+    return json_response(queue_document(snapshot, _build_pool_service(state).all(broker_state)))
 
 
 @router.get("/pools", **returns_page(documents.Pool), **needs_scope(Scope.OPERATE))

@@ -12,7 +12,7 @@ from starlette.responses import Response
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns
 from oah.api.schemas.requests import Cursor, Limit, PathId
-from oah.api.schemas.responses import Document, json_response, to_seconds
+from oah.api.schemas.responses import json_response, to_seconds
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.ids import SessionId
@@ -36,9 +36,9 @@ def _build_repair_service(state: ApiState) -> QueueRepair:
     return QueueRepair(context.store, context.broker, lease=context.lease, pause=state.stopping.wait)
 
 
-def _scan_document(scan: ScanPage, repaired: Sequence[SessionId] = (), reconciled: int = 0) -> Document:
+def _scan_document(scan: ScanPage, repaired: Sequence[SessionId] = (), reconciled: int = 0) -> documents.QueueScan:
     return {
-        "part": scan.part,
+        "part": scan.part.value,
         "looked": scan.looked,
         "faults": {str(fault): list(names) for fault, names in scan.faults.items()},
         "repaired": list(repaired),

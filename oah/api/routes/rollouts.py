@@ -12,7 +12,7 @@ from starlette.responses import Response
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
-from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response, to_seconds
+from oah.api.schemas.responses import format_timestamp, json_response, page_response, to_seconds
 from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.model.drain import AtDeadline, DrainOptions
@@ -100,18 +100,18 @@ def abort_rollout(rollout_id: PathId, state: ApiStateDep, caller: Caller) -> Res
     return json_response(rollout_document(ended, named=caller.admin))
 
 
-def rollout_document(found: Rollout, *, named: bool) -> Document:
+def rollout_document(found: Rollout, *, named: bool) -> documents.Rollout:
     """Serialize a rollout, including its creator and reason only for callers allowed to see them."""
     rules = found.rules
     return {
         "id": found.id,
         "pool": found.pool,
-        "state": found.state,
+        "state": found.state.value,
         "batch": rules.batch,
         "deadline_seconds": to_seconds(rules.drain.deadline),
         "then": rules.drain.then,
-        "settle_seconds": to_seconds(rules.settle),
-        "health_seconds": to_seconds(rules.health),
+        "settle_seconds": rules.settle.total_seconds(),
+        "health_seconds": rules.health.total_seconds(),
         "version": rules.version,
         "workers": len(found.members),
         "done": found.count(_FINAL_STAGES),
@@ -125,7 +125,7 @@ def rollout_document(found: Rollout, *, named: bool) -> Document:
     }
 
 
-def _member_document(member: Member) -> Document:
+def _member_document(member: Member) -> documents.RolloutMember:
     return {
         "worker_id": member.worker_id,
         "name": member.name,

@@ -11,7 +11,7 @@ from starlette.responses import Response
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
-from oah.api.schemas.responses import Document, format_timestamp, json_response, offset_page, page_response
+from oah.api.schemas.responses import format_timestamp, json_response, offset_page, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.ids import SessionId
@@ -186,7 +186,7 @@ def _dump_run_class(body: Body) -> dict[str, Any]:
     return {"class": str(body.run_class)} if isinstance(body, ScheduledRun) else {}
 
 
-def schedule_document(schedule: Schedule) -> Document:
+def schedule_document(schedule: Schedule) -> documents.Schedule:
     """Serialize a schedule, with times in UTC."""
     return {
         "id": schedule.id,
@@ -194,7 +194,7 @@ def schedule_document(schedule: Schedule) -> Document:
         "name": schedule.name,
         "cron": schedule.cron,
         "timezone": schedule.timezone,
-        "overlap": schedule.overlap,
+        "overlap": schedule.overlap.value,
         "session_id": schedule.session_id,
         "session": schedule.template.get("session"),
         "run": schedule.template["run"],
@@ -207,12 +207,12 @@ def schedule_document(schedule: Schedule) -> Document:
     }
 
 
-def firing_document(firing: Firing) -> Document:
+def firing_document(firing: Firing) -> documents.Firing:
     """Serialize the outcome of one firing."""
     return {
         "fire_at": format_timestamp(firing.fire_at),
-        "outcome": firing.outcome,
+        "outcome": firing.outcome.value,
         "run_id": firing.run_id,
         "detail": firing.detail,
-        "at": format_timestamp(firing.at),
+        "at": format_timestamp(firing.at or firing.fire_at),
     }

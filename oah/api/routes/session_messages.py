@@ -13,7 +13,7 @@ from oah.api.dependencies.mailbox_access import build_sender, resolve_caller_wor
 from oah.api.openapi.responses import returns
 from oah.api.schemas.message_requests import to_timedelta
 from oah.api.schemas.requests import Cursor, Limit, PathId
-from oah.api.schemas.responses import Document, format_timestamp, json_bytes, json_response
+from oah.api.schemas.responses import format_timestamp, json_bytes, json_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.event import Event, EventType
@@ -87,7 +87,7 @@ def send_session_message(
         with api_state.reserve_steer():
             _wait_for_steer_result(api_state, sent, session.id)
     found = api_state.context.store.agent_messages.get_agent_message(sent.message_id, None)
-    document = message_document(found, whole=False)
+    document = message_document(found)
     return json_response({**document, "wake_run_id": None if sent.wake is None else sent.wake.run.id}, 202, headers)
 
 
@@ -128,7 +128,7 @@ def list_session_messages(
     )
     cursors = store.agent_messages.get_message_cursors(session.id)
     document = {
-        "items": [message_document(each, whole=False) for each in found.items],
+        "items": [message_document(each) for each in found.items],
         "next_cursor": found.next_cursor,
         "cursors": {"received": cursors.received, "acked": cursors.acked, "last": cursors.last},
     }
@@ -145,7 +145,7 @@ def get_session_message(session_id: PathId, message_id: PathId, api_state: ApiSt
     is_visible = caller.fence is None or caller.fence.session_id in (found.session_id, found.sender.session_id)
     if found.session_id != session.id or not is_visible:
         raise NotFound(f"message {message_id} not found in session {session.id}")
-    return json_response(message_document(found, whole=True))
+    return json_response(_detail_document(found))
 
 
 @router.post("/{session_id}/messages/ack", **returns(documents.MessageCursors), **needs_mailbox_access(Scope.RUN))
@@ -190,14 +190,14 @@ def _get_own_session(api_state: ApiState, caller: Principal, session_id: str) ->
     return _get_session(api_state, caller, session_id)
 
 
-def message_document(message: AgentMessage, *, whole: bool) -> Document:
-    """Serialize an agent message, optionally with its text and priority."""
-    document: Document = {
+def message_document(message: AgentMessage) -> documents.AgentMessage:
+    """Serialize an agent message without its text."""
+    return {
         "id": message.message_id,
         "session_id": message.session_id,
         "seq": message.seq,
-        "mode": message.mode,
-        "state": message.state,
+        "mode": message.mode.value,
+        "state": message.state.value,
         "outcome": message.outcome,
         "delivery_id": message.delivery_id,
         "attempts": message.attempts,
@@ -215,6 +215,8 @@ def message_document(message: AgentMessage, *, whole: bool) -> Document:
         "expires_at": format_timestamp(message.expires_at),
         "ended_at": format_timestamp(message.ended_at),
     }
-    if whole:
-        document |= {"text": message.payload.decode("utf-8", "replace"), "priority": message.priority.label}
-    return document
+
+
+def _detail_document(message: AgentMessage) -> documents.AgentMessageDetail:
+    text = message.payload.decode("utf-8", "replace")
+    return {**message_document(message), "text": text, "priority": message.priority.label}

@@ -16,7 +16,7 @@ from starlette.responses import Response
 from oah.api.auth import Caller, Principal, needs_run_access, needs_scope
 from oah.api.openapi.responses import returns
 from oah.api.schemas.requests import InputBody, PathId
-from oah.api.schemas.responses import Document, json_response, step_document
+from oah.api.schemas.responses import json_response, step_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.ids import RunId
@@ -161,5 +161,5 @@ def _build_question_service(state: ApiState, caller: Principal, run_id: str) -> 
     return QuestionService(context.store.questions, context.store.runs, context.broker, context.rules, run_access)
 
 
-def _status_document(run: Run) -> Document:
-    return {"id": run.id, "session_id": run.session_id, "status": run.status, "attempt": run.attempt}
+def _status_document(run: Run) -> documents.RunState:
+    return {"id": run.id, "session_id": run.session_id, "status": run.status.value, "attempt": run.attempt}

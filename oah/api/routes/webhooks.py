@@ -11,7 +11,7 @@ from starlette.responses import Response
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
-from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response, to_seconds
+from oah.api.schemas.responses import format_timestamp, json_response, page_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.model.workspace import Scope
@@ -171,7 +171,7 @@ def redeliver_webhook(webhook_id: PathId, delivery_id: PathId, api_state: ApiSta
     return json_response(delivery_document(delivery), 202)
 
 
-def webhook_document(webhook: Webhook) -> Document:
+def webhook_document(webhook: Webhook) -> documents.Webhook:
     """Serialize a webhook without its secret."""
     return {
         "id": webhook.id,
@@ -179,7 +179,7 @@ def webhook_document(webhook: Webhook) -> Document:
         "url": webhook.url,
         "events": list(webhook.events),
         "description": webhook.description,
-        "timeout_seconds": to_seconds(webhook.timeout),
+        "timeout_seconds": webhook.timeout.total_seconds(),
         "active": webhook.active,
         "off_reason": webhook.off_reason,
         "failures": webhook.failures,
@@ -189,7 +189,7 @@ def webhook_document(webhook: Webhook) -> Document:
     }
 
 
-def delivery_document(delivery: WebhookDelivery) -> Document:
+def delivery_document(delivery: WebhookDelivery) -> documents.WebhookDelivery:
     """Serialize a delivery with its attempt log."""
     return {
         "id": delivery.id,
@@ -198,7 +198,7 @@ def delivery_document(delivery: WebhookDelivery) -> Document:
         "session_id": delivery.session_id,
         "number": delivery.number,
         "run_id": delivery.run_id,
-        "state": delivery.state,
+        "state": delivery.state.value,
         "tries": delivery.tries,
         "log": [dict(entry) for entry in delivery.log],
         "next_at": format_timestamp(delivery.next_at) if delivery.state is DeliveryState.PENDING else None,

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import asdict
 from datetime import timedelta
 
-from oah.api.schemas.responses import Document, format_timestamp, to_seconds
+from oah.api.schemas.responses import format_timestamp, to_seconds
+from oah.core import documents
 from oah.core.model.run import RunClass
 from oah.ports.store.scaling import ScaleDecision
 from oah.services.monitoring.pool_load import PoolView
@@ -13,7 +15,7 @@ from oah.services.monitoring.pools import PoolSnapshot
 from oah.services.monitoring.snapshots import WAIT_STATS_WINDOW, ClassWaits, QueueSnapshot
 
 
-def queue_document(snapshot: QueueSnapshot) -> Document:
+def queue_document(snapshot: QueueSnapshot, pools: Iterable[PoolSnapshot]) -> documents.QueueHealth:
     """Serialize the queue health snapshot. The camelCase names are part of the public API."""
     stats, counts = snapshot.stats, snapshot.counts
     return {
@@ -60,10 +62,11 @@ def queue_document(snapshot: QueueSnapshot) -> Document:
             for depth in stats.ready
             if depth.sessions
         ],
+        "pools": [pool_document(pool) for pool in pools],
     }
 
 
-def _class_waits_document(waits: ClassWaits) -> Document:
+def _class_waits_document(waits: ClassWaits) -> documents.QueueWait:
     return {
         "startedCount": waits.started,
         "p50Ms": _to_milliseconds(waits.p50),
@@ -77,7 +80,7 @@ def _to_milliseconds(value: timedelta | None) -> int | None:
     return None if value is None else round(value.total_seconds() * 1000)
 
 
-def pool_document(snapshot: PoolSnapshot) -> Document:
+def pool_document(snapshot: PoolSnapshot) -> documents.Pool:
     """Serialize a pool without its workers and decisions. Load is measured in slots."""
     view, workers = snapshot.view, snapshot.workers
     signals = view.signals
@@ -105,7 +108,7 @@ def pool_document(snapshot: PoolSnapshot) -> Document:
     }
 
 
-def pool_metric_document(view: PoolView) -> Document:
+def pool_metric_document(view: PoolView) -> documents.PoolMetric:
     """Serialize the pool metric for an autoscaler, which scales on `value`."""
     signals = view.signals
     return {
@@ -118,7 +121,7 @@ def pool_metric_document(view: PoolView) -> Document:
     }
 
 
-def scale_decision_document(decision: ScaleDecision) -> Document:
+def scale_decision_document(decision: ScaleDecision) -> documents.ScaleDecision:
     """Serialize a scaling decision with its inputs and outcome."""
     return {
         "id": decision.id,

@@ -10,7 +10,8 @@ from collections.abc import Mapping
 
 from starlette.responses import Response
 
-from oah.api.schemas.responses import Document, format_timestamp, json_bytes, to_seconds
+from oah.api.schemas.responses import format_timestamp, json_bytes, to_seconds
+from oah.core import documents
 from oah.core.model.ids import MailboxId
 from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Message, Priority
@@ -22,7 +23,7 @@ OCTET_STREAM = "application/octet-stream"
 MAX_POSITION_DIGITS = 18
 
 
-def mailbox_document(mailbox: Mailbox) -> Document:
+def mailbox_document(mailbox: Mailbox) -> documents.Mailbox:
     """Serialize a mailbox. `messages` is the most recently recorded count."""
     return {
         "id": mailbox.id,
@@ -41,7 +42,7 @@ def mailbox_document(mailbox: Mailbox) -> Document:
     }
 
 
-def sent_document(address: str, sent: SendReceipt) -> Document:
+def sent_document(address: str, sent: SendReceipt) -> documents.SendReceipt:
     """Serialize the result of a send."""
     return {
         "id": sent.message_id,
@@ -52,7 +53,7 @@ def sent_document(address: str, sent: SendReceipt) -> Document:
     }
 
 
-def message_metadata_document(message: Message) -> Document:
+def message_metadata_document(message: Message) -> documents.MessageSummary:
     """Serialize a message without its payload."""
     return {
         "id": message.id,
@@ -68,21 +69,18 @@ def message_metadata_document(message: Message) -> Document:
     }
 
 
-def message_document(message: Message) -> Document:
+def message_document(message: Message) -> documents.EncodedMessage:
     """Serialize a message with its payload."""
-    return {**message_metadata_document(message), **_encode_payload(message.payload)}
+    summary = message_metadata_document(message)
+    try:
+        return {**summary, "payload": message.payload.decode("utf-8")}
+    except UnicodeDecodeError:
+        return {**summary, "payload_base64": base64.b64encode(message.payload).decode("ascii")}
 
 
-def leased_document(leased: LeasedMessage) -> Document:
+def leased_document(leased: LeasedMessage) -> documents.EncodedLeasedMessage:
     """Serialize a message with its lease."""
     return {"lease_id": leased.lease_id, "attempt": leased.attempt, **message_document(leased.message)}
-
-
-def _encode_payload(payload: bytes) -> Document:
-    try:
-        return {"payload": payload.decode("utf-8")}
-    except UnicodeDecodeError:
-        return {"payload_base64": base64.b64encode(payload).decode("ascii")}
 
 
 def parse_header_lines(lines: bytes) -> dict[str, list[str]]:
@@ -112,7 +110,7 @@ def payload_response(message: Message, leased: LeasedMessage | None = None) -> R
     return Response(message.payload, 200, headers, OCTET_STREAM)
 
 
-def trace_document(trace: MessageTrace) -> Document:
+def trace_document(trace: MessageTrace) -> documents.MessageTrace:
     """Serialize a message's delivery history."""
     agent = trace.for_agent
     return {
@@ -157,7 +155,7 @@ def message_frame(mailbox_id: MailboxId, message: Message, watermarks: Watermark
     return encode_sse_frame("message", message_document(message), id_=encode_position(mailbox_id, watermarks))
 
 
-def encode_sse_frame(name: str, document: Document, *, id_: str | None = None) -> bytes:
+def encode_sse_frame(name: str, document: object, *, id_: str | None = None) -> bytes:
     """Encode an SSE event. An event without an ID leaves the reader's position unchanged."""
     id_line = b"" if id_ is None else b"id: %s\n" % id_.encode()
     return b"event: %s\n%sdata: %s\n\n" % (name.encode(), id_line, json_bytes(document))

@@ -6,10 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import IntEnum, StrEnum
-from typing import Any
+from typing import Any, Literal, cast
 
 from oah.core.model.ids import DeliveryId, MailboxId, MessageId, RunId, SessionId, WorkspaceId
 from oah.errors import InvalidRequest
+
+PriorityLabel = Literal["normal", "urgent", "critical"]
 
 
 class Priority(IntEnum):
@@ -20,9 +22,9 @@ class Priority(IntEnum):
     CRITICAL = 2
 
     @property
-    def label(self) -> str:
+    def label(self) -> PriorityLabel:
         """The lowercase name used in subjects, headers and JSON."""
-        return self.name.lower()
+        return cast("PriorityLabel", self.name.lower())
 
 
 def parse_priority(name: str | None) -> Priority:
