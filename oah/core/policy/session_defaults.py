@@ -13,11 +13,11 @@ _MERGED_FIELDS = frozenset({"env", "labels", "metadata"})
 def apply_defaults(requested: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
     """Fill in the fields that the request omits or sets to null.
 
-    A request that names any kind of directory gets no default one. A request for another agent than the default one
-    does not get that agent's settings, such as its model.
+    A request that names any kind of directory gets no default one and is not published by default. A request for
+    another agent than the default one does not get that agent's settings, such as its model.
     """
     fields = {name: value for name, value in requested.items() if value is not None}
-    skipped = _DIRECTORY_FIELDS if _DIRECTORY_FIELDS & fields.keys() else frozenset()
+    skipped = _DIRECTORY_FIELDS | {"auto_publish"} if _DIRECTORY_FIELDS & fields.keys() else frozenset()
     if defaults.get("agent") and fields.get("agent", defaults["agent"]) != defaults["agent"]:
         skipped |= AGENT_FIELDS
     for name in defaults.keys() - skipped:

@@ -40,7 +40,6 @@ ACTOR = "bus"
 SCAN_PAUSE_FACTOR = 20
 """After a scan for ended runs that did not fill a batch, wait this many times its duration."""
 MAX_SCAN_PAUSE_SECONDS = 1.0
-_NO_SESSION = SessionId("")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -121,9 +120,10 @@ class AgentRuntime:
         for request in requests:
             key, session = _route_key(request), None
             try:
-                run = self._prepare_run(request, session_ids.get(key, _NO_SESSION))
                 if request.envelope.session or not (key in session_ids or key in proposed):
                     session = self._prepare_session(request)
+                new = None if key in session_ids else proposed.get(key, session)
+                run = self._prepare_run(request, new.id if new else session_ids[key], new)
             except RequestError as error:
                 rejections.append(self._reject(request, error))
                 continue
@@ -164,7 +164,7 @@ class AgentRuntime:
             self.store, self.clock, self.ids, spec, workspace_id=workspace, agents=None, rules=self.rules
         )
 
-    def _prepare_run(self, message: InboxMessage, session_id: SessionId) -> NewRun:
+    def _prepare_run(self, message: InboxMessage, session_id: SessionId, proposed: Session | None) -> NewRun:
         envelope = message.envelope
         spec = BusRun.parse(envelope.run or {}, "run")
         fields = {
@@ -172,7 +172,9 @@ class AgentRuntime:
             "deadline": None if envelope.deadline is None else from_microseconds(envelope.deadline),
             "metadata": {**spec.metadata, "bus_request_id": envelope.correlation_id, "trace_id": envelope.trace_id},
         }
-        submit.check_agent_options(spec, self.rules, lambda: self.store.sessions.get_session(session_id, None))
+        submit.check_agent_options(
+            spec, self.rules, lambda: proposed or self.store.sessions.get_session(session_id, None)
+        )
         run = submit.prepare(
             self.store.runs,
             self.clock,
