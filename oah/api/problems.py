@@ -7,13 +7,14 @@ import math
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from http import HTTPStatus
-from typing import Any
+from typing import Any, cast
 
 from fastapi import FastAPI, Request
 from fastapi.exceptions import RequestValidationError
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
+from oah.core import documents
 from oah.errors import (
     Conflict,
     Forbidden,
@@ -86,12 +87,12 @@ def error_response(error: OahError) -> Response:
     return response(status, error.code, error.message, hint=error.hint, headers=_headers(error))
 
 
-def error_item(error: OahError) -> dict[str, Any]:
+def error_item(error: OahError) -> documents.Problem:
     """Convert an error to a problem document for one item of a batch response."""
     problem = document(status_of(error), error.code, error.message, hint=error.hint)
     if isinstance(error, LimitReached) and error.retry_after is not None:
         problem["retry_after_seconds"] = error.retry_after.total_seconds()
-    return problem
+    return cast("documents.Problem", problem)
 
 
 def _headers(error: OahError) -> dict[str, str]:

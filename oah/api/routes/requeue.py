@@ -12,7 +12,7 @@ from oah.api.auth import Caller, Principal, needs_scope
 from oah.api.openapi.responses import returns
 from oah.api.routes.jobs import job_document
 from oah.api.schemas.requests import PathId
-from oah.api.schemas.responses import Document, json_response, receipt_document, run_document
+from oah.api.schemas.responses import json_response, receipt_document, run_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.ids import RunId, SessionId
@@ -148,18 +148,18 @@ def _build_filter(state: ApiState, caller: Principal, selection: RequeueFilterBo
     )
 
 
-def _job_response(job: Document) -> Response:
+def _job_response(job: documents.Job) -> Response:
     return json_response({"dry_run": False, "job": job}, 202, {"location": f"/v1/jobs/{job['id']}"})
 
 
-def requeued_document(each: RequeueResult) -> Document:
+def requeued_document(each: RequeueResult) -> documents.RequeueEntry:
     """Serialize the requeue outcome of one run."""
     run = each.accepted.run if each.accepted is not None else each.run
     return {
         "id": each.run_id,
         "outcome": each.outcome,
         "session_id": None if run is None else run.session_id,
-        "status": None if run is None else run.status,
+        "status": None if run is None else run.status.value,
         "position": None if each.accepted is None else each.accepted.run.position,
     }
 

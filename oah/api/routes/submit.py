@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 from fastapi import APIRouter, Header, Request
 from starlette.responses import Response
@@ -115,7 +115,7 @@ def _prepare_batch_item(state: ApiState, caller: Principal, item: dict[str, Any]
         return error
 
 
-def _batch_result_document(index: int, entry: AcceptedRun | RequestError) -> Document:
+def _batch_result_document(index: int, entry: AcceptedRun | RequestError) -> documents.BatchEntry:
     if isinstance(entry, RequestError):
         return {"index": index, "error": problems.error_item(entry)}
-    return {"index": index, **receipt_document(entry), "replayed": entry.replayed}
+    return {**cast("documents.BatchEntry", receipt_document(entry)), "index": index, "replayed": entry.replayed}

@@ -12,11 +12,11 @@ from starlette.responses import Response
 from oah.api.auth import Caller, Principal, needs_scope
 from oah.api.openapi.responses import returns
 from oah.api.schemas.requests import PathId
-from oah.api.schemas.responses import json_response
-from oah.api.schemas.results import budget_document, usage_document
+from oah.api.schemas.responses import format_timestamp, json_response
+from oah.api.schemas.results import usage_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
-from oah.core.model.budget import Budget, BudgetPeriod
+from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
 from oah.core.model.usage import UNKNOWN_USAGE
 from oah.core.model.workspace import Scope
 from oah.core.specs.base import Body
@@ -58,7 +58,7 @@ def get_workspace_usage(
             "workspace_id": workspace_id,
             "usage": usage_document(sum(by_agent.values(), UNKNOWN_USAGE)),
             "agents": {agent: usage_document(usage) for agent, usage in by_agent.items()},
-            "budget": budget_document(store.usage.get_budget(workspace_id)),
+            "budget": _budget_status_document(store.usage.get_budget(workspace_id)),
         }
     )
 
@@ -82,4 +82,18 @@ def _replace_budget(state: ApiState, caller: Principal, workspace: str, budget: 
     workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
     status = store.usage.set_budget(workspace_id, budget, by=caller.actor)
     try_sync_limits(store.pauses, store.access, state.context.broker, state.epoch())
-    return json_response({"workspace_id": workspace_id, "budget": budget_document(status)})
+    return json_response({"workspace_id": workspace_id, "budget": _budget_status_document(status)})
+
+
+def _budget_status_document(status: BudgetStatus | None) -> documents.Budget | None:
+    """Serialize a budget and its current usage."""
+    if status is None:
+        return None
+    return {
+        "period": status.budget.period.value,
+        "max_tokens": status.budget.max_tokens,
+        "max_cost_usd": status.budget.max_cost_usd,
+        "used": usage_document(status.used),
+        "exhausted": status.exhausted,
+        "resets_at": format_timestamp(status.resets_at),
+    }

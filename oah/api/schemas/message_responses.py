@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping
+from typing import cast
 
 from starlette.responses import Response
 
@@ -71,7 +72,7 @@ def message_metadata_document(message: Message) -> documents.MessageSummary:
 
 def message_document(message: Message) -> documents.EncodedMessage:
     """Serialize a message with its payload."""
-    summary = message_metadata_document(message)
+    summary = cast("documents.EncodedMessage", message_metadata_document(message))
     try:
         return {**summary, "payload": message.payload.decode("utf-8")}
     except UnicodeDecodeError:

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from enum import Enum
-from typing import Any, TypeVar, overload
+from typing import Any, Literal, TypeVar, cast, overload
 
 from starlette.responses import Response
 
@@ -16,6 +16,7 @@ from oah.api.schemas.results import checkout_document, file_warning_documents, r
 from oah.core import documents
 from oah.core.model.cordon import Cordon
 from oah.core.model.event import Event
+from oah.core.model.home import Worktree
 from oah.core.model.run import COMMAND_METADATA_KEY, Attempt, Run, RunStatus, Step
 from oah.core.model.session import Session
 from oah.core.model.worker import WorkerReport
@@ -96,7 +97,7 @@ def to_seconds(value: timedelta | None) -> float | None:
     return None if value is None else value.total_seconds()
 
 
-def session_document(session: Session) -> Document:
+def session_document(session: Session) -> documents.Session:
     """Serialize a session. Environment values are omitted because they may be secrets."""
     return {
         **session_option_fields(session.options),
@@ -105,7 +106,7 @@ def session_document(session: Session) -> Document:
         "agent": session.lane.profile,
         "pool": session.lane.pool,
         "lane": str(session.lane),
-        "state": session.state,
+        "state": session.state.value,
         "title": session.title,
         "labels": dict(session.labels),
         "metadata": dict(session.metadata),
@@ -113,7 +114,7 @@ def session_document(session: Session) -> Document:
         "directory": session.cwd if session.home is None else session.home.cwd or None,
         "branch": None if session.home is None else session.home.branch,
         "usage": usage_document(session.usage),
-        "worktree": None if session.worktree is None else session.worktree.to_dict(),
+        "worktree": _worktree_document(session.worktree),
         "env": dict.fromkeys(session.env),
         "queued_count": session.queued_count,
         "event_seq": session.event_seq,
@@ -131,10 +132,14 @@ def session_document(session: Session) -> Document:
     }
 
 
-def wake_document(session: Session) -> Document:
+def _worktree_document(worktree: Worktree | None) -> documents.Worktree | None:
+    return None if worktree is None else cast("documents.Worktree", worktree.to_dict())
+
+
+def wake_document(session: Session) -> documents.WakeState:
     """Serialize a session's wake mode and wake backoff state."""
     return {
-        "mode": session.wake,
+        "mode": session.wake.value,
         "run_id": session.wake_run_id,
         "failures": session.wake_failures,
         "not_before": format_timestamp(session.wake_after),
@@ -142,12 +147,12 @@ def wake_document(session: Session) -> Document:
     }
 
 
-def wait_document(reason: WaitReason | None) -> Document | None:
+def wait_document(reason: WaitReason | None) -> documents.WaitReason | None:
     """Serialize a wait reason, or return None if the run is not waiting."""
     if reason is None:
         return None
     details = {name: _format_nested_timestamps(value) for name, value in reason.data.items()}
-    return {"code": reason.code, "message": reason.message, **details}
+    return cast("documents.WaitReason", {"code": reason.code, "message": reason.message, **details})
 
 
 def _format_nested_timestamps(value: object) -> object:
@@ -156,26 +161,26 @@ def _format_nested_timestamps(value: object) -> object:
     return format_timestamp(value) if isinstance(value, datetime) else value
 
 
-def question_document(step: Step | None) -> Document | None:
+def question_document(step: Step | None) -> documents.Question | None:
     """Serialize the agent's pending question, or return None if there is none."""
     if step is None:
         return None
     return {
+        **cast("documents.Question", step.data["question"]),
         "number": step.number,
-        **step.data["question"],
         "asked_at": format_timestamp(step.at),
         "deadline": format_timestamp(step.deadline_at),
         "answered": "answer" in step.data,
     }
 
 
-def receipt_document(accepted: AcceptedRun) -> Document:
+def receipt_document(accepted: AcceptedRun) -> documents.RunReceipt:
     """Serialize the result of a submit or requeue."""
     run = accepted.run
-    return {"id": run.id, "session_id": run.session_id, "status": run.status, "position": run.position}
+    return {"id": run.id, "session_id": run.session_id, "status": run.status.value, "position": run.position}
 
 
-def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bool = False) -> Document:
+def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bool = False) -> documents.Run:
     """Serialize a run. With `excerpt`, long input is truncated for use in lists."""
     truncated = excerpt and len(run.input) > INPUT_EXCERPT_CHARS
     return {
@@ -184,9 +189,9 @@ def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bo
         "workspace_id": run.workspace_id,
         "parent_run_id": run.parent_run_id,
         "position": run.position,
-        "class": run.run_class,
-        "kind": run.kind,
-        "status": run.status,
+        "class": run.run_class.value,
+        "kind": run.kind.value,
+        "status": run.status.value,
         "wait_reason": wait_document(wait_reason),
         "input": run.input[:INPUT_EXCERPT_CHARS] if truncated else run.input,
         "input_truncated": truncated,
@@ -199,7 +204,7 @@ def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bo
         "failed_attempts": run.failed_attempts,
         "max_retries": run.max_retries,
         "retry": None if run.retry is None else dict(run.retry),
-        "order": run.order_mode,
+        "order": run.order_mode.value,
         "priority": run.priority,
         "next_attempt_at": format_timestamp(next_attempt_at(run)),
         "timeout_seconds": to_seconds(run.timeout),
@@ -232,12 +237,12 @@ def next_attempt_at(run: Run) -> datetime | None:
     return run.due_at if waits and run.due_at is not None and run.due_at > run.queued_at else None
 
 
-def error_document(run: Run) -> Document | None:
+def error_document(run: Run) -> documents.RunError | None:
     """Serialize the run's error, if any."""
     return None if run.error is None else {"code": run.error.code, "message": run.error.message}
 
 
-def recovery_document(run: Run) -> Document | None:
+def recovery_document(run: Run) -> documents.RunRecovery | None:
     """Serialize the run's recovery history, or return None if it has none."""
     if run.recovery is None and run.recovery_state is None:
         return None
@@ -245,14 +250,14 @@ def recovery_document(run: Run) -> Document | None:
     earlier = recorded.get("total") or {}  # Totals from before the last manual requeue.
     now = {"recovery_attempts": run.recovery_attempts, "failed_attempts": run.failed_attempts}
     return {
-        **recorded,
-        "state": run.recovery_state,
+        **cast("documents.RunRecovery", recorded),
+        "state": run.recovery_state and run.recovery_state.value,
         "attempts": recorded.get("attempts", run.recovery_attempts),
         "total": {name: int(earlier.get(name, 0)) + count for name, count in now.items()},
     }
 
 
-def attempt_document(attempt: Attempt) -> Document:
+def attempt_document(attempt: Attempt) -> documents.Attempt:
     """Serialize an attempt."""
     return {
         "run_id": attempt.run_id,
@@ -269,7 +274,7 @@ def attempt_document(attempt: Attempt) -> Document:
     }
 
 
-def step_document(step: Step, run: Run | None = None) -> Document:
+def step_document(step: Step, run: Run | None = None) -> documents.Step:
     """Serialize a step. It is reported as abandoned if it is unfinished and its attempt of `run` has ended."""
     return {
         "run_id": step.run_id,
@@ -287,14 +292,14 @@ def step_document(step: Step, run: Run | None = None) -> Document:
     }
 
 
-def _get_step_state(step: Step, run: Run | None) -> str:
+def _get_step_state(step: Step, run: Run | None) -> Literal["started", "finished", "abandoned"]:
     if step.kind == "system" or step.ended_at is not None:
         return "finished"
     attempt_ended = run is not None and (not run.status.active or run.attempt != step.attempt)
     return "abandoned" if attempt_ended else "started"
 
 
-def event_document(event: Event) -> Document:
+def event_document(event: Event) -> documents.SessionEvent:
     """Serialize an event. `number` is its sequence number within the session."""
     return {
         "session_id": event.session_id,
@@ -307,7 +312,7 @@ def event_document(event: Event) -> Document:
     }
 
 
-def worker_document(worker: WorkerReport, *, sessions: bool) -> Document:
+def worker_document(worker: WorkerReport, *, sessions: bool) -> documents.Worker:
     """Serialize a worker's report, including its sessions only if `sessions` is true."""
     return {
         "id": worker.id,
@@ -315,7 +320,7 @@ def worker_document(worker: WorkerReport, *, sessions: bool) -> Document:
         "host": worker.host,
         "pid": worker.pid,
         "pool": worker.pool,
-        "state": worker.state,
+        "state": worker.state.value,
         "slots": worker.slots,
         "slots_max": worker.capacity,
         "busy": worker.busy,
@@ -348,12 +353,12 @@ def _session_resources(worker: WorkerReport) -> list[documents.SessionResources]
     return [{"session_id": key, "memory_bytes": load.memory_bytes, "processes": load.processes} for key, load in loads]
 
 
-def cordon_document(cordon: Cordon) -> Document:
+def cordon_document(cordon: Cordon) -> documents.Cordon:
     """Serialize a persistent cordon. `until` is null if it never expires."""
     return {"by": cordon.by, "at": format_timestamp(cordon.at), "until": format_timestamp(cordon.until)}
 
 
-def workspace_document(workspace: Workspace) -> Document:
+def workspace_document(workspace: Workspace) -> documents.Workspace:
     """Serialize a workspace."""
     return {
         "id": workspace.id,
@@ -367,12 +372,12 @@ def workspace_document(workspace: Workspace) -> Document:
         "recovery_strategy": workspace.recovery_strategy,
         "recovery_max_attempts": workspace.recovery_max_attempts,
         "answers": [dict(rule) for rule in workspace.answers],
-        "worktree": None if workspace.worktree is None else workspace.worktree.to_dict(),
+        "worktree": _worktree_document(workspace.worktree),
         "created_at": format_timestamp(workspace.created_at),
     }
 
 
-def key_document(key: ApiKey) -> Document:
+def key_document(key: ApiKey) -> documents.ApiKey:
     """Serialize an API key without its secret."""
     return {
         "id": key.id,
@@ -385,7 +390,7 @@ def key_document(key: ApiKey) -> Document:
     }
 
 
-def recovery_overview_document(overview: RecoveryOverview) -> Document:
+def recovery_overview_document(overview: RecoveryOverview) -> documents.RecoveryOverview:
     """Serialize recovery statistics. The counts are exact."""
     stats = overview.stats
     return {
