@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from oah.client.credentials import credentials_path
+from oah.runtime.credentials import credentials_path
 from tests.support.real_agents import summary_line
 
 pytest_plugins = [

@@ -19,6 +19,7 @@ from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.resources import PROFILES_DIR
 from oah.core.policy.sandbox import PathPolicy, is_within
 from oah.errors import InvalidRequest
+from oah.runtime.credentials import credentials_path
 from oah.settings import Settings
 
 _log = logging.getLogger(__name__)
@@ -88,6 +89,7 @@ def list_hidden_paths(settings: Settings) -> tuple[str, ...]:
         settings.work_dir,
         settings.homes_dir,
         settings.secrets_dir,
+        credentials_path().parent if os.path.exists(credentials_path()) else None,
         *_database_files(settings),
         *_redis_sockets(settings),
         *settings.worker.hidden_paths,

@@ -42,7 +42,7 @@ def load_settings(**overrides: Any) -> Settings:
 
 def load_client_settings(*, warn: bool = True) -> Settings:
     """Load settings, taking those that the user has not set from the project's running `oah up`."""
-    from oah.client.credentials import load_credentials
+    from oah.runtime.credentials import load_credentials
     from oah.settings.sources import find_ignored
 
     settings = load_settings()
@@ -71,7 +71,7 @@ def is_local(url: str) -> bool:
 
 def resolve_api_key(settings: Settings, url: str) -> str | None:
     """Return the key to use for the API at `url`, or None if there is none."""
-    from oah.client.credentials import load_credentials
+    from oah.runtime.credentials import load_credentials
 
     if settings.api_key is not None:
         return settings.api_key.get_secret_value()

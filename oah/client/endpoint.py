@@ -8,11 +8,11 @@ from pathlib import Path
 
 import httpx
 
-from oah.client.credentials import load_credentials
 from oah.core.parsing.masking import mask_url
 from oah.core.parsing.text import decode_text
 from oah.core.parsing.values import unquote
 from oah.errors import InvalidRequest
+from oah.runtime.credentials import load_credentials
 from oah.runtime.running_stack import find_data_dir, read_published_settings
 
 DEFAULT_URL = "http://127.0.0.1:8787"

@@ -21,7 +21,7 @@ def login(url: str) -> None:
     of the current project take precedence over the login.
     """
     from oah.client import Client
-    from oah.client.credentials import Credentials, credentials_path, load_credentials, save_credentials
+    from oah.runtime.credentials import Credentials, credentials_path, load_credentials, save_credentials
 
     url, key = Connection(url=url).url, read_credential("API key")
     with Client(url, key, retries=RETRIES) as client:
@@ -40,7 +40,7 @@ def login(url: str) -> None:
 @click.argument("url", required=False)
 def logout(url: str | None) -> None:
     """Forget the key of URL, or of the last login."""
-    from oah.client.credentials import Credentials, load_credentials, save_credentials
+    from oah.runtime.credentials import Credentials, load_credentials, save_credentials
 
     stored = load_credentials()
     url = Connection(url=url).url if url else stored.url
