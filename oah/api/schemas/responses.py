@@ -251,7 +251,7 @@ def recovery_document(run: Run) -> documents.RunRecovery | None:
     now = {"recovery_attempts": run.recovery_attempts, "failed_attempts": run.failed_attempts}
     return {
         **cast("documents.RunRecovery", recorded),
-        "state": run.recovery_state and run.recovery_state.value,
+        "state": None if run.recovery_state is None else run.recovery_state.value,
         "attempts": recorded.get("attempts", run.recovery_attempts),
         "total": {name: int(earlier.get(name, 0)) + count for name, count in now.items()},
     }

@@ -222,6 +222,7 @@ def test_entry_point_stores_the_same_as_http(entry, entry_point):
         assert actual == expected
 
 
+@pytest.mark.parametrize("shared_api", ["sqlite"], indirect=True)
 def test_bus_rejects_fields_that_it_cannot_apply(entry):
     first, other, invalid = (AGENT | {"cwd": Sample(path, "")} for path in ("/first", "/other", "relative"))
     assert bus(entry, invalid, {}, "shared") == {"invalid_request"}

@@ -174,7 +174,7 @@ def _get_workspace_defaults(client: Client, workspace: str | None) -> Document:
 
 
 def _set_directory(session_spec: Spec, *, no_cwd: bool, local: bool) -> None:
-    directories = no_cwd + len(session_spec.keys() & {"cwd", "worktree"})
+    directories = no_cwd + len(session_spec.keys() & {"cwd", "worktree", "repository"})
     if directories > 1:
         raise click.UsageError("pass only one of --cwd, --no-cwd, --worktree and --repo")
     if not directories and not is_inside_run():
