@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from datetime import datetime, timedelta
 from typing import Any, TypeVar, cast
 from urllib.parse import quote
@@ -62,3 +62,9 @@ def to_seconds(value: timedelta | float | None) -> float | None:
 def format_timestamp(value: datetime | None) -> str | None:
     """Format a datetime as RFC 3339. A naive value is treated as local time."""
     return None if value is None else value.astimezone().isoformat()
+
+
+def reject_unknown(arguments: Mapping[str, object], known: Set[str]) -> None:
+    """Raise TypeError for an unknown keyword argument, as a function without `**options` would."""
+    if unknown := arguments.keys() - known:
+        raise TypeError(f"unexpected keyword argument '{min(unknown)}'")

@@ -67,4 +67,13 @@ def test_run_statuses_match_the_model():
 
 
 def test_response_checker_reports_wrong_missing_and_undeclared_fields():
-    assert len(list(find_mismatches(schema_of(documents.Agent), b'{"workers": "two", "extra": 1}'))) == 3
+    assert (
+        len(
+            list(
+                find_mismatches(
+                    schema_of(documents.Agent), b'{"workers": "two", "extra": 1, "options": [], "recommended": true}'
+                )
+            )
+        )
+        == 3
+    )

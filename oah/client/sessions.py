@@ -1,0 +1,196 @@
+"""Manage sessions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Any, Unpack
+
+from oah.client.base import ClientBase, omit_none, quote_id, reject_unknown
+from oah.client.encoding import Ref
+from oah.core import documents
+from oah.core.options import SessionOptions
+
+_FORK_SECONDS = 600
+"""The API copies a snapshot before it responds."""
+
+
+class SessionCalls(ClientBase):
+    """Client methods for sessions."""
+
+    def create_session(
+        self,
+        agent: str | None = None,
+        *,
+        pool: str | None = None,
+        workspace: Ref | None = None,
+        title: str | None = None,
+        cwd: str | Path | None = None,
+        worktree: Mapping[str, str | Path] | None = None,
+        env: Mapping[str, str | Path | Mapping[str, str]] | None = None,
+        labels: Mapping[str, str] | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        wake: str | None = None,
+        idempotency_key: str | None = None,
+        **options: Unpack[SessionOptions],
+    ) -> documents.Session:
+        """Create a session.
+
+        With a run key, the session is for that run's children, and `agent` and `pool` default to those of the run.
+
+        Args:
+            agent: Name of the agent profile.
+            pool: Worker pool that serves the session.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+            title: Display title.
+            cwd: Working directory of the agent.
+            worktree: Git worktree to work in, as `{"repo": PATH, "ref": BRANCH}`.
+            env: Environment variables. Use `{"secret": NAME}` for a secret that the worker resolves.
+            labels: Labels for the session.
+            metadata: JSON data to store with the session.
+            wake: `eager` to start the agent when a message arrives, or `lazy` (default).
+            idempotency_key: Key that makes repeated requests return the first session.
+            **options: Further session fields, named as in the HTTP API.
+
+        Returns:
+            The session.
+
+        Raises:
+            InvalidRequest: `unknown_agent` if the profile does not exist.
+        """
+        reject_unknown(options, SessionOptions.__optional_keys__)
+        body = omit_none(agent=agent, pool=pool, workspace=workspace, title=title, cwd=cwd, worktree=worktree, env=env)
+        body |= omit_none(labels=labels, metadata=metadata, wake=wake, **options)
+        headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
+        return self._fetch(documents.Session, "POST", "/v1/sessions", body=body, headers=headers, once=headers is None)
+
+    def fork_session(
+        self, session_id: Ref, *, run_id: Ref | None = None, idempotency_key: str | None = None
+    ) -> documents.Session:
+        """Create a session with a copy of another session's settings, conversation and files.
+
+        Args:
+            session_id: ID of the session to copy.
+            run_id: Copy the state after this run. Defaults to the latest.
+            idempotency_key: Key that makes repeated requests return the first fork.
+
+        Returns:
+            The new session.
+
+        Raises:
+            Conflict: `fork_unsupported` if the session has its own `cwd`, or `snapshot_unavailable`.
+        """
+        path, body = f"/v1/sessions/{quote_id(session_id)}/fork", {} if run_id is None else {"run_id": quote_id(run_id)}
+        headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
+        return self._fetch(
+            documents.Session, "POST", path, body=body, headers=headers, once=headers is None, patience=_FORK_SECONDS
+        )
+
+    def sessions(
+        self,
+        *,
+        workspace: Ref | None = None,
+        state: str | None = None,
+        agent: str | None = None,
+        label: Mapping[str, str] | Sequence[str] | None = None,
+        since: datetime | timedelta | str | None = None,
+        until: datetime | timedelta | str | None = None,
+        file_warnings: bool = False,
+        limit: int | None = None,
+    ) -> list[documents.Session]:
+        """List sessions.
+
+        Args:
+            workspace: Only include this workspace, by name or ID.
+            state: `open`, `closing` or `closed`. Defaults to all.
+            agent: Only include this agent profile.
+            label: Labels that must all match, as a dict or as `KEY=VALUE` strings. A bare `KEY` matches any value.
+            since: Only include sessions created at or after this time. A timedelta is an age.
+            until: Only include sessions created before this time.
+            file_warnings: Only include sessions with warnings about their files.
+            limit: Maximum number of results. Defaults to all.
+
+        Returns:
+            The sessions, newest first.
+        """
+        filters = omit_none(workspace=workspace, state=state, agent=agent, label=label, since=since, until=until)
+        filters |= omit_none(file_warnings="true" if file_warnings else None)
+        return self._list("/v1/sessions", filters, limit=limit)
+
+    def session(self, session_id: Ref) -> documents.Session:
+        """Get a session.
+
+        Args:
+            session_id: ID of the session.
+
+        Returns:
+            The session.
+
+        Raises:
+            NotFound: If the session does not exist.
+        """
+        return self._fetch(documents.Session, "GET", f"/v1/sessions/{quote_id(session_id)}")
+
+    def update_session(self, /, session_id: Ref, **changes: Any) -> documents.Session:
+        """Update a session.
+
+        Args:
+            session_id: ID of the session.
+            **changes: New values for `title`, `labels`, `metadata` or `wake`.
+
+        Returns:
+            The updated session.
+        """
+        return self._fetch(documents.Session, "PATCH", f"/v1/sessions/{quote_id(session_id)}", body=changes)
+
+    def close_session(self, session_id: Ref, *, cancel: bool = False) -> documents.Session:
+        """Close a session to new runs.
+
+        Args:
+            session_id: ID of the session.
+            cancel: Cancel its active and queued runs.
+
+        Returns:
+            The updated session.
+
+        Raises:
+            Conflict: If a run is active and `cancel` is false.
+        """
+        params = {"cancel": "true"} if cancel else None
+        return self._fetch(documents.Session, "DELETE", f"/v1/sessions/{quote_id(session_id)}", params=params)
+
+    def session_queue(self, session_id: Ref) -> list[documents.Run]:
+        """List a session's active and queued runs.
+
+        Args:
+            session_id: ID of the session.
+
+        Returns:
+            The runs in execution order, with their wait reasons.
+        """
+        return self._list(f"/v1/sessions/{quote_id(session_id)}/queue", {})
+
+    def pause_session(self, session_id: Ref) -> documents.Session:
+        """Stop starting runs in a session until `resume_session` is called.
+
+        Args:
+            session_id: ID of the session.
+
+        Returns:
+            The updated session.
+        """
+        return self._fetch(documents.Session, "POST", f"/v1/sessions/{quote_id(session_id)}/pause")
+
+    def resume_session(self, session_id: Ref, *, unkillable: bool = False) -> documents.Session:
+        """Resume a paused session.
+
+        Args:
+            session_id: ID of the session.
+            unkillable: Also clear the hold for a process that could not be killed. Requires the `operate` scope.
+
+        Returns:
+            The updated session.
+        """
+        params = {"unkillable": "true"} if unkillable else None
+        return self._fetch(documents.Session, "POST", f"/v1/sessions/{quote_id(session_id)}/resume", params=params)
