@@ -36,6 +36,8 @@ _RUN_KEYS = {
         for start in (b"b2Foci5ydW5f", b"9haHIucnVuX", b"vYWhyLnJ1bl")
     },
 }
+_RUN_KEY_NEEDLES = {half for start in _RUN_KEYS for half in (start[:6], start[6:]) if half}
+"""A line break in base64 leaves one half intact."""
 _TO_ASTERISKS = bytes(byte if byte in b"\r\n" else ord("*") for byte in range(256))
 
 
@@ -66,7 +68,8 @@ class SecretMask:
             for token in tokens
             for at in range(0, len(token) - _WORD_BYTES + 1, _WORD_BYTES)
         }
-        """Data without any of these strings contains none of the values."""
+        """Data without any of these strings needs no masking."""
+        self.needles |= _RUN_KEY_NEEDLES
         self._joined_starts = b"\0".join(self._starts)
         self.context_bytes = max([_RUN_KEY_BYTES, *map(len, self._starts)])
         """The number of earlier bytes that can decide whether a byte is masked."""
@@ -147,7 +150,7 @@ class MaskedStream:
         self._held = 0 if final else min(mask.count_undecided(window), len(window) - start)
         self._recent = window[-(mask.context_bytes + self._held) :]
         released = slice(start, len(window) - self._held)
-        masked = (mask if self.prefilter(window) else RUN_KEY_MASK).apply(window)[released]
+        masked = (mask.apply(window) if self.prefilter(window) else window)[released]
         return _blank(masked, self._drawn.feed(window[released], mask.plain)) if mask.plain else masked
 
     def feed_text(self, text: str, *, final: bool = False) -> str:

@@ -14,7 +14,7 @@ _MAX_NEEDLES = 5_000
 
 def compile_prefilter(mask: SecretMask) -> Callable[[bytes], object]:
     """Return a `MaskedStream` prefilter for the mask."""
-    if not 0 < len(mask.needles) <= _MAX_NEEDLES:
+    if len(mask.needles) > _MAX_NEEDLES:
         return bool
     options = re2.Options()
     options.encoding, options.log_errors = re2.Options.Encoding.LATIN1, False  # A log entry would quote the pattern.

@@ -42,7 +42,7 @@ def test_base64_is_masked_at_any_position(encode):
         masked = MASK.apply(encode(b"u" * offset + TOKEN.encode() + b"\n"))
         beyond_line_break = 15 if encode is base64.encodebytes else 0
         assert masked.count(b"*") >= len(TOKEN) * 4 // 3 - 1 - beyond_line_break
-        assert b"OWY5" not in RUN_KEY_MASK.apply(encode(b"u" * offset + RUN_KEY))
+        assert b"OWY5" not in stream(RUN_KEY_MASK, encode(b"u" * offset + RUN_KEY), 50)
 
 
 def test_wrapped_token_and_converted_lines_are_masked():
