@@ -119,6 +119,7 @@ def _compile_composer(table: ComposerTable, patterns: _PatternCompiler) -> Compo
         exclude=patterns.compile_optional(table.never),
         footer=table.footer,
         at_cursor=table.at_cursor,
+        paragraphs=table.paragraphs,
         stacked=table.stacked,
     )
 

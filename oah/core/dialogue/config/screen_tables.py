@@ -31,6 +31,8 @@ class ComposerTable(Schema):
     """Most lines below it."""
     at_cursor: bool = False
     """It is a plain prompt on the cursor's line."""
+    paragraphs: bool = False
+    """Without `end`, it continues across blank lines to the cursor."""
     stacked: bool = False
     """All of its lines match `start`."""
 

@@ -98,6 +98,7 @@ class ComposerRule:
         footer: Maximum number of non-blank lines below it.
         at_cursor: Whether it must be on the cursor's line, as with plain prompts.
         stacked: Whether all of its lines match `start`.
+        paragraphs: Without `end`, whether it continues across blank lines down to the cursor.
     """
 
     start: Pattern
@@ -109,6 +110,7 @@ class ComposerRule:
     footer: int = 4
     at_cursor: bool = False
     stacked: bool = False
+    paragraphs: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -273,7 +275,7 @@ def _find_composer_end(screen: Screen, rule: ComposerRule, first: int) -> int | 
     If the rule defines no border, the composer ends before the next blank line.
     """
     if rule.end is None:
-        row = first
+        row = screen.row if rule.paragraphs and _reaches_cursor(screen, rule, first) else first
         while not rule.at_cursor and row + 1 < len(screen.lines) and screen.lines[row + 1].strip():
             if rule.until is not None and rule.until.search(screen.lines[row + 1]):
                 break
@@ -283,6 +285,13 @@ def _find_composer_end(screen: Screen, rule: ComposerRule, first: int) -> int | 
         if rule.end.search(screen.lines[row]):
             return row - 1
     return None
+
+
+def _reaches_cursor(screen: Screen, rule: ComposerRule, first: int) -> bool:
+    """Return whether only indented text lies between the row and the cursor, and no menu follows."""
+    between, below = screen.lines[first + 1 : screen.row + 1], screen.lines[first + 1 :]
+    indented = bool(between) and not any(line[:1].strip() for line in between)
+    return indented and not any(rule.start.search(line) for line in below)
 
 
 def _extract_draft(screen: Screen, rule: ComposerRule, first: int, last: int) -> str:
