@@ -75,6 +75,7 @@ class Response:
     """One response of the model: text, a tool call or an error.
 
     Attributes:
+        thought_tokens: Reasoning tokens to report in the Google API, in addition to `TOKENS`.
         error: The code and message to send with `status`, instead of those in `ERRORS`.
         tool: The tool to call, as `NAME` or `NAMESPACE.NAME`.
         arguments: A JSON object, or text for a free-form tool.
@@ -83,6 +84,7 @@ class Response:
 
     text: str = ""
     wait: float = 0.0
+    thought_tokens: int = 0
     status: int = 200
     error: tuple[str, str] | None = None
     tool: str = ""
@@ -257,6 +259,7 @@ def _google(answer: Response, number: int) -> tuple[Json, list[Event]]:
         if last:
             found["finishReason"] = {"length": "MAX_TOKENS", "filter": "SAFETY"}.get(answer.stop, "STOP")
         usage = {"promptTokenCount": TOKENS, "candidatesTokenCount": TOKENS, "totalTokenCount": 2 * TOKENS}
+        usage["thoughtsTokenCount"] = answer.thought_tokens
         return {"candidates": [found], "usageMetadata": usage, "modelVersion": MODEL, "responseId": f"r{number}"}
 
     if answer.tool:

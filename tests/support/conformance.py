@@ -104,8 +104,13 @@ LIMITS = [
     ("*-acp", "attach", "The terminal shows a log of the turn and takes no input."),
     ("*-headless", "tall_command questions plan startup_dialog large_edit", "Headless mode asks no questions."),
     ("*-acp", "startup_dialog", "The adapter has no startup dialogs."),
+    ("claude-code claude-code-headless", "compaction_usage", "The transcript does not record these tokens."),
+    ("codex-acp codex-headless", "new_conversation", "The mode has no such command."),
+    ("codex-headless", "compaction compaction_usage review", "The mode has no slash commands."),
     ("codex*", "plan worktree", "The model has no such tool."),
 ]
+
+PARTIAL = [("codex-headless", "subagent attachments"), ("codex", "questions attachments")]
 
 COMPACTS = "opencode*"
 """Profiles whose program recovers from an oversized prompt."""
@@ -190,7 +195,12 @@ def render_page() -> str:
         "See [Run coding agents](../how-to/drive-real-agents.md) for the configuration and for running the suite.",
     ]
     profiles = load_profiles()
-    lines += ["", "## Claude Code and Codex", "", *_table(DAILY_AGENTS, BEHAVIOURS | DAILY_WORK)]
+    lines += [
+        "",
+        "## Claude Code and Codex",
+        "",
+        *_table(DAILY_AGENTS, {key: f"{text} (`{key}`)" for key, text in BEHAVIOURS.items()} | DAILY_WORK),
+    ]
     for driver, suffix in DRIVERS.items():
         agents = [name + suffix for name in PROGRAMS if name + suffix in profiles.keys() - DAILY_AGENTS]
         lines += ["", f"## Other programs: {driver}", "", *_table(agents, {key: f"`{key}`" for key in BEHAVIOURS})]
@@ -202,6 +212,9 @@ def render_page() -> str:
         "‡ The program compacts the conversation instead, and the run completes.",
         "",
         "§ The interrupted prompt cannot be removed, so it is sent again with a note to continue.",
+        "",
+        "¶ Without ACP, Codex opens attachments itself and puts questions into its reply. `codex-headless` fails as",
+        "`subagent_unfinished` if the model does not wait.",
     ]
     return "\n".join(lines) + "\n"
 
@@ -218,6 +231,8 @@ def _cell(agent: str, behaviour: str) -> str:
         return f"({limit})"
     if behaviour not in json.loads(PASSED.read_text()).get(agent, "").split():
         return "?"
+    if any(matches(agent, agents) and behaviour in names.split() for agents, names in PARTIAL):
+        return "✓¶"
     if behaviour == "context_too_long" and matches(agent, COMPACTS):
         return "✓‡"
     if behaviour == "recovery" and matches(agent, KEEPS_PROMPT):

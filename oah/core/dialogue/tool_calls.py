@@ -32,6 +32,11 @@ class ToolCall:
         """The strings in the input, each on its own lines."""
         return "\n".join(_find_strings(self.input))
 
+    @property
+    def identity(self) -> tuple[str, str]:
+        """Identifies the call in both a hook and the transcript, whose copies may differ in spaces and key order."""
+        return self.name, "\n".join(sorted(" ".join(text.split()) for text in _find_strings(self.input)))
+
 
 def _find_strings(value: object) -> Iterator[str]:
     pending = [value]
@@ -54,7 +59,17 @@ class ToolCalls:
         self.open: dict[str, ToolCall] = {}
         self.seen: set[str] = set()
         self.denied: str | None = None
+        self._requests: list[ToolCall] = []
         self._nested_failed = False
+
+    @property
+    def undecided(self) -> list[ToolCall]:
+        """The calls that a dialog may be asking about."""
+        return list({call.identity: call for call in (*self.open.values(), *self._requests)}.values())
+
+    def add_request(self, signal: Signal) -> None:
+        """Record a permission request, until the same call has ended."""
+        self._requests.append(ToolCall("", signal.text("name"), signal.values.get("input")))
 
     @property
     def block_model(self) -> bool:
@@ -86,6 +101,7 @@ class ToolCalls:
     def end(self, signal: Signal) -> list[StepReport]:
         """Close an open call."""
         call = self.open.pop(signal.text("id"))
+        self._requests = [each for each in self._requests if each.identity != call.identity]
         outcome = StepOutcome.FAILED if signal.values.get("failed") else StepOutcome.COMPLETED
         outcome = StepOutcome.DENIED if signal.values.get("denied") else outcome
         self.denied = call.name if outcome is StepOutcome.DENIED else None

@@ -37,6 +37,7 @@ class TurnLog:
         self.started = self.ended = self.fatal = False
         self.error: tuple[str, str] | None = None
         self.prompt = self.last_message = ""
+        self.prompt_count = 0
         self.tools = ToolCalls()
         self._subagents: set[str] = set()
         self._background: set[str] = set()
@@ -149,6 +150,7 @@ class TurnLog:
         if not signal.text() or (key and key in self._prompts):
             return
         self._prompts.add(key)
+        self.prompt_count += 1
         self.prompt = self.prompt or signal.text()
         if (self.ended or self._woken) and self._reply:
             self._earlier_replies.append("".join(self._reply))
@@ -167,6 +169,10 @@ class TurnLog:
             self.last_message = self.last_message + text if self._cut else text
             self._cut, self._provisional = bool(signal.values.get("cut")), bool(signal.values.get("provisional"))
             self.ended = False
+
+    def _on_note(self, signal: Signal) -> None:
+        self._earlier_replies.append(signal.text())
+        self._unread_text.append(signal.text())
 
     def _on_result(self, signal: Signal) -> None:
         self._result = signal.text()
@@ -224,6 +230,8 @@ class TurnLog:
 _HANDLERS: Mapping[str, Callable[[TurnLog, Signal], None]] = {
     "begin": TurnLog._on_begin,
     "blocked": TurnLog._on_blocked,
+    "note": TurnLog._on_note,
+    "request": lambda log, signal: log.tools.add_request(signal),
     "result": TurnLog._on_result,
     "task_start": TurnLog._on_task_start,
     "task_end": TurnLog._on_task_end,

@@ -229,3 +229,23 @@ def test_close_lets_the_program_exit_and_leaks_no_descriptor(harness: Bench) -> 
     assert agent.close(timedelta(seconds=30))
     assert agent.started_process.poll().exit_code == 0
     assert processes.descriptors(os.getpid()) <= before
+
+
+def test_session_resume_is_used_without_load_session(harness: Bench) -> None:
+    info = {"protocolVersion": 1, "agentCapabilities": {"sessionCapabilities": {"resume": {}}}}
+    agent = harness.open("minimal", session_ref="kept", env={"RESPONSES": json.dumps({"initialize": {"result": info}})})
+    assert (agent.resume_info.kind, agent.resume_info.session_ref) == ("resumed", "kept")
+
+
+def test_temporary_load_error_does_not_discard_the_conversation(harness: Bench) -> None:
+    responses = {"session/load": {"error": {"code": -32603, "message": "503 Service Unavailable"}}}
+    with pytest.raises(AgentError) as error:
+        harness.open("minimal", session_ref="kept", env={"RESPONSES": json.dumps(responses)})
+    assert error.value.code == "provider_unavailable"
+
+
+def test_run_warns_if_deny_rules_cannot_be_enforced(harness: Bench) -> None:
+    agent = harness.open("minimal", deny_patterns=("rm",))
+    assert harness.turn(agent, "no tools").warnings == ()
+    call = {"sessionUpdate": "tool_call", "toolCallId": "1", "status": "completed"}
+    assert "deny rules" in harness.turn(agent, script(["update", call])).warnings[0]

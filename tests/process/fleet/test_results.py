@@ -17,7 +17,7 @@ from click.testing import CliRunner
 
 from oah.adapters.embedded.private import stop_if_unused
 from oah.cli.main import oah
-from oah.errors import NotFound
+from oah.errors import InvalidRequest, NotFound
 from oah.testing.fleet import Fleet
 from tests.support import acp_agent
 from tests.support.git_repos import create_repository, git
@@ -112,6 +112,13 @@ def test_exec_reads_answers_and_records_a_denied_tool(fleet, repo):
     assert process.returncode == 0 and reply.replace("\n", "").endswith("reject_once"), progress
     steps = fleet.client.steps(fleet.client.runs(limit=1)[0])
     assert [step["outcome"] for step in steps if step["kind"] == "tool"] == ["completed", "denied"]
+
+
+def test_unsupported_options_are_refused_at_submit(fleet):
+    with pytest.raises(InvalidRequest, match="does not support model"):
+        fleet.client.create_session("shell", model="large")
+    with pytest.raises(InvalidRequest, match="does not support output_schema"):
+        fleet.client.submit(fleet.client.create_session("shell"), "true", output_schema={"type": "object"})
 
 
 def test_exec_yes_approves_once(fleet, repo):

@@ -84,6 +84,14 @@ def test_readme_commands_work(up: Up) -> None:
     assert "hello" in Terminal(up).follow("README.md")
 
 
+def test_commands_and_sdk_find_the_server_from_a_subdirectory(up: Up) -> None:
+    terminal, enter = Terminal(up), "mkdir -p src/app && cd src/app &&"
+    assert "shell" in terminal.run(f"{enter} oah agent list")
+    assert "shell" in terminal.run(f"{enter} python -c 'import oah.client; print(oah.client.Client().agents())'")
+    completion = "_OAH_COMPLETE=bash_complete COMP_WORDS='oah exec --agent codex-h' COMP_CWORD=3 oah"
+    assert terminal.run(f"{enter} {completion}") == "plain,codex-headless"
+
+
 def test_mailbox_guide_receives_the_urgent_message_first(up: Up) -> None:
     assert Terminal(up).follow("docs/how-to/mailboxes.md").endswith("main is broken")
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from oah.adapters.mock_model import Response
 from oah.adapters.pty.signals.checkpoint import REPEAT_NOTE
 from tests.support.agent_stack import Stack, processes_in
 from tests.support.conformance import (
@@ -62,6 +63,10 @@ def verify_usage(stack: Stack, agent: str) -> None:
     run = session.complete("count this")
     assert (run["usage"]["input_tokens"], run["usage"]["output_tokens"]) == (TOKENS, TOKENS)
     assert session.outcomes(run, "model") == ["completed"]
+    if agent == "gemini-acp":  # The protocol has neither reasoning tokens nor the discarding of a broken stream.
+        run = session.complete(stack.model.plan(Response("Thought.", thought_tokens=50)))
+        assert run["usage"]["output_tokens"] == TOKENS + 50
+        assert session.complete(stack.model.plan(Response(REPLY, stop="disconnect"), "Again."))["output"] == "Again."
     if agent == "claude-code-headless":
         assert 0 < run["usage"]["cost_usd"] == pytest.approx(session.complete("and this")["usage"]["cost_usd"])
 

@@ -107,7 +107,10 @@ def verify_background(stack, agent):
 
 
 def verify_tall_command(stack, agent):
-    session, command = stack.session(agent), f"touch first\n{HERE_DOCUMENT}touch last"
+    session, command = (
+        stack.new_session(agent, options={"permissions": "ask"}),
+        f"touch first\n{HERE_DOCUMENT}touch last",
+    )
     session.complete(stack.model.plan(session.program.call_shell(command), "Done."))
     assert command in session.questions[-1]["text"]
     assert "incomplete" not in session.questions[-1]
@@ -134,7 +137,14 @@ def verify_odd_prompts(stack, agent):
     session.write("build/keep.py", "")
     session.write("docs/deprecated-api.md", "")
     markup = "a < b && c > d &amp; <b\n</div> naïve 日本語 ﬁ 👩‍💻 $HOME\n" * 40 + "end"
-    for prompt in ("Remove dead code in @build/", "Mark it @deprecated", "Explain C:\\", markup, "all:\n\tcc main.c"):
+    for prompt in (
+        "Remove dead code in @build/",
+        "Mark it @deprecated",
+        "Explain C:\\",
+        "1. Fix it.\n\n2. Test it.",
+        markup,
+        "all:\n\tcc main.c",
+    ):
         run = session.complete(prompt)
         if agent == "claude-code" and "\t" in prompt:
             assert "tabs" in run["warnings"][0]
@@ -248,6 +258,9 @@ def verify_questions(stack, agent):
         questions = [{"title": text, "options": labels} for text in answers]
         calls = [Response(tool="request_user_input_async", arguments={"questions": questions}), "Tell me."]
     run_id = session.submit(stack.model.plan(*calls, "Painted."))
+    if agent == "codex":  # The screen has no dialog for them, so the next prompt is the answer.
+        assert "Which shade?\n- Red" in session.wait(run_id)["output"]
+        return
     for text, answer in answers.items():
         question = session.next_question(run_id)
         assert (question["name"], text in question["text"]) == ("ask-user", True), question
@@ -264,7 +277,8 @@ def verify_plan(stack, agent):
     path, plan = re.search(r"/[^ \"]*/plans/[\w-]+\.md", sent(stack))[0], "".join(f"- step {n}\n" for n in range(60))
     calls = Response(tool="Write", arguments={"file_path": path, "content": plan}), Response(tool="ExitPlanMode")
     run_id = session.submit(model.plan(*calls, "Approved."))
-    assert plan in session.next_question(run_id)["text"]
+    question = session.next_question(run_id)
+    assert plan in question["text"], question
     session.client.send_input(run_id, "yes")
     assert session.wait(run_id)["output"] == "Approved."
 
@@ -479,9 +493,11 @@ def verify_image_tool(stack, agent):
 def verify_review(stack, agent):
     session = stack.new_session(agent)
     session.complete("hello")
+    reference = session.client.session(session.id)["session_ref"]
     run = session.complete(f"/review {stack.model.plan('No findings.', 'No findings.')}", command=True)
     assert "No findings." in run["output"]
     assert run["usage"]["input_tokens"] >= TOKENS
+    assert session.client.session(session.id)["session_ref"] == reference
 
 
 def verify_new_conversation(stack, agent):

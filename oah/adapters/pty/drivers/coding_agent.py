@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 
 from oah.adapters.pty.drivers.attachments import AttachedFile
 from oah.adapters.pty.drivers.base import DriverContext, PtyAgent
@@ -26,6 +29,7 @@ class CodingAgent(PtyAgent):
         super().__init__(spec, profile, context)
         parse_background_wait(spec)
         self.launch = plan_launch(profile.options, spec.options, spec.env, mcp_file=str(self.scratch / _MCP_FILE))
+        self._mount_points: list[Path] = []
         self.tool_hook = ToolHook(spec, self.scratch)
         if spec.deny_patterns or (self.signal_rules and f"{{scratch}}/{TOOL_LOG}" in self.signal_rules.extra_files):
             self.launch.add(profile.options.tool_hook)
@@ -48,6 +52,8 @@ class CodingAgent(PtyAgent):
     def begin_logged_turn(self, prompt: str) -> SignalReader | None:
         """Save a checkpoint before the prompt is sent, and return a reader if the profile describes a log."""
         self.conversation.save_checkpoint(self._run)
+        paths = (Path(self.spec.cwd, name) for name in self.profile.mount_points)
+        self._mount_points = [path for path in paths if not os.path.lexists(path)]
         if self.signal_rules is None:
             return None
         ref = self.resume_info.session_ref
@@ -64,6 +70,7 @@ class CodingAgent(PtyAgent):
         if result.status is TurnStatus.CANCELLED and signals.log.used_tools and self.resume_info.resumable:
             return replace(result, keep_warm=False)
         if not signals.has_unfinished_work:
+            self._mount_points = []
             return result
         result = replace(result, keep_warm=False)
         if result.status is not TurnStatus.COMPLETED:
@@ -72,3 +79,10 @@ class CodingAgent(PtyAgent):
             reason = "the program ended while a subagent was working; its ACP and screen profiles wait for subagents"
             return replace(result, status=TurnStatus.FAILED, error_code="subagent_unfinished", error_message=reason)
         return replace(result, warnings=(*result.warnings, BACKGROUND_WARNING))
+
+    def release_resources(self) -> None:
+        """Also remove the empty directories that the sandbox of a killed command has left."""
+        for path in self._mount_points:
+            with suppress(OSError):
+                path.rmdir()
+        super().release_resources()

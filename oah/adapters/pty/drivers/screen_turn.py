@@ -403,7 +403,7 @@ class ScreenTurn:
         deadline = time.monotonic() + _LOG_LAG_SECONDS
         while True:
             self._read_log(self.signals, force=True)
-            question = complete_question(dialog, self.signals.log.tools.open.values())
+            question = complete_question(dialog, self.signals.log.tools.undecided)
             if question.whole or time.monotonic() > deadline or not self.screen.pump(PUMP_INTERVAL):
                 return question
 

@@ -97,6 +97,8 @@ class TranscriptSource:
                 continue
             signals = self._unclaimed[file]
             signals += self._read(file)
+            if ref != self.ref and any(each.event == "foreign" for each in signals):
+                continue
             directories = {os.path.normpath(each.text()) for each in signals if each.event == "directory"}
             prompts = [index for index, each in enumerate(signals) if each.event == "prompt" and each.text()]
             exact = [index for index in prompts if fold_text(signals[index].text()) == self._prompt]

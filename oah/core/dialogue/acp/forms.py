@@ -18,6 +18,8 @@ class FormPrompt:
     """Collects the answers to a form. A form without fields is a confirmation."""
 
     def __init__(self, request: Json) -> None:
+        self.is_async = get_text(request, "_meta", "codex", "delivery") == "async"
+        """Whether the model does not wait, and gets the answer as a further prompt."""
         self._message = get_text(request, "message")
         self._fields = get_object(request, "requestedSchema", "properties")
         self._text_fields = {

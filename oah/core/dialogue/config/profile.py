@@ -69,6 +69,7 @@ class Profile:
     answers: tuple[Mapping[str, Any], ...] = ()
     wait: timedelta | None = None
     slot_weight: int = 1
+    mount_points: tuple[str, ...] = ()
     provider_env: tuple[str, ...] = ()
     options: OptionsTable = field(default_factory=OptionsTable)
     tables: Mapping[str, Any] = field(default_factory=dict)
@@ -137,6 +138,8 @@ class ProfileTable(Schema):
     """Variables, with the same placeholders."""
     provider_env: list[str] = Field(default=[])
     """Variables that the private server of `oah exec` takes from its caller."""
+    mount_points: list[Annotated[str, Field(pattern="^[^/]+$")]] = Field(default=[], description="a list of names")
+    """Empty directories that a killed command may leave in the working directory. OAH removes new ones."""
     boot: _String = ""
     """Text written to `{scratch}/boot` before startup."""
     inject: _String = ""
@@ -217,6 +220,7 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
         name=parsed.name,
         kind=parsed.kind,
         env=parsed.env,
+        mount_points=tuple(parsed.mount_points),
         provider_env=tuple(parsed.provider_env),
         options=parsed.options,
         boot=parsed.boot,

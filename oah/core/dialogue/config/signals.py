@@ -22,6 +22,7 @@ Expression = Callable[[Any], Any]
 
 EVENTS = {
     "directory": ("text", "The working directory, to tell conversations in a shared `root` apart."),
+    "foreign": ("", "This log is a subagent's, so no turn follows it."),
     "begin": ("", "The program starts to work, possibly without a prompt."),
     "prompt": ("id text", "Required. The program accepted a prompt."),
     "blocked": ("text", "The program refused the prompt."),
@@ -29,10 +30,12 @@ EVENTS = {
         "id text cut provisional",
         "Model text. The next message continues a `cut` one, and replaces a `provisional` one before any `usage`.",
     ),
+    "note": ("text", "Text for the user, such as a question, that stays before the reply."),
     "line": ("text", "One line of model text."),
     "result": ("text", "The reply, in place of all messages."),
     "usage": ("id input output cached cost total_cost", "One model call. `input` includes cached tokens."),
     "saved_cost": ("total_cost", "US dollars spent before the turn, which are subtracted from `usage.total_cost`."),
+    "request": ("name input", "A call that needs permission, if its `tool_start` may be logged only later."),
     "tool_start": ("id name input script nested", "A tool call. A `script` or subagent makes `nested` calls."),
     "tool_end": ("id name input nested failed denied text", "Its result or error. With `name`, no start is needed."),
     "subagent": ("id", "A subagent whose `subagent_files` belong to the turn."),

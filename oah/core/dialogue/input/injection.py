@@ -131,11 +131,9 @@ def plan_injection(
         return InputRejection("input_rejected", "the text is empty")
     if not command and " ".join(clean.split()).casefold() in rules.words:
         return _reject_command(f"the text {clean.strip()!r}")
-    if not command and _is_command(clean, rules):
-        if not rules.guard:
-            return _reject_command(f"a text that begins with {clean.lstrip(_INVISIBLE_CHARS)[0]!r}")
-        clean = clean.lstrip(_INVISIBLE_CHARS)
-        clean = next((prefix for pattern, prefix in rules.guards if pattern.search(clean)), rules.guard) + clean
+    if not command and _is_command(clean, rules) and not rules.guard:
+        return _reject_command(f"a text that begins with {clean.lstrip(_INVISIBLE_CHARS)[0]!r}")
+    clean = clean if command else _add_guard(clean, rules)
     if not bracketed:
         clean = _prepare_unbracketed(clean, rules, canonical=canonical, one_line=one_line)
         if not rules.multiline and "\n" in clean:
@@ -150,6 +148,14 @@ def plan_injection(
     framed = PASTE_BEGIN + body + PASTE_END if bracketed else body.replace(b"\n", b"\r")
     pause = min(rules.pause + rules.pause_per_kib * (len(body) / 1024), rules.longest_pause)
     return InjectionPlan(clean, framed, pause)
+
+
+def _add_guard(clean: str, rules: InjectionRules) -> str:
+    visible = clean.lstrip(_INVISIBLE_CHARS)
+    for pattern, prefix in rules.guards:
+        if pattern.search(visible):
+            return prefix + visible
+    return rules.guard + clean.lstrip() if _is_command(clean, rules) else clean
 
 
 def _prepare_unbracketed(clean: str, rules: InjectionRules, *, canonical: bool, one_line: bool) -> str:

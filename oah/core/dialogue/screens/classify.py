@@ -98,7 +98,8 @@ class ComposerRule:
         footer: Maximum number of non-blank lines below it.
         at_cursor: Whether it must be on the cursor's line, as with plain prompts.
         stacked: Whether all of its lines match `start`.
-        paragraphs: Without `end`, whether it continues across blank lines down to the cursor.
+        paragraphs: Without `end`, whether it continues across blank lines to the cursor. A lookalike
+            of `start` below it is then a menu, and the match only an echo.
     """
 
     start: Pattern
@@ -245,7 +246,7 @@ def find_composer(screen: Screen, rule: ComposerRule) -> Composer | None:
         if last is None:
             continue
         below = sum(1 for line in screen.lines[last + 1 :] if line.strip())
-        if below > rule.footer:
+        if below > rule.footer or (rule.paragraphs and any(map(rule.start.search, screen.lines[last + 1 :]))):
             return None
         top = _find_composer_top(screen, rule, first)
         return Composer(top, last, _extract_draft(screen, rule, top, last))
@@ -275,7 +276,7 @@ def _find_composer_end(screen: Screen, rule: ComposerRule, first: int) -> int | 
     If the rule defines no border, the composer ends before the next blank line.
     """
     if rule.end is None:
-        row = screen.row if rule.paragraphs and _reaches_cursor(screen, rule, first) else first
+        row = screen.row if rule.paragraphs and _reaches_cursor(screen, first) else first
         while not rule.at_cursor and row + 1 < len(screen.lines) and screen.lines[row + 1].strip():
             if rule.until is not None and rule.until.search(screen.lines[row + 1]):
                 break
@@ -287,11 +288,10 @@ def _find_composer_end(screen: Screen, rule: ComposerRule, first: int) -> int | 
     return None
 
 
-def _reaches_cursor(screen: Screen, rule: ComposerRule, first: int) -> bool:
-    """Return whether only indented text lies between the row and the cursor, and no menu follows."""
-    between, below = screen.lines[first + 1 : screen.row + 1], screen.lines[first + 1 :]
-    indented = bool(between) and not any(line[:1].strip() for line in between)
-    return indented and not any(rule.start.search(line) for line in below)
+def _reaches_cursor(screen: Screen, first: int) -> bool:
+    """Return whether only indented text lies between the row and the cursor."""
+    between = screen.lines[first + 1 : screen.row + 1]
+    return bool(between) and not any(line[:1].strip() for line in between)
 
 
 def _extract_draft(screen: Screen, rule: ComposerRule, first: int, last: int) -> str:

@@ -42,7 +42,6 @@ from oah.ports.terminal import ExitCause
 
 _SLASH_COMMAND = re.compile(r"\s*(/[\w:-]+)(?:\s|\Z)")
 _COMMAND_NOT_FOUND = 127
-_EXIT_GRACE = timedelta(seconds=2)
 _STDERR_BYTES = 2_000
 _STEP_OUTCOMES = {TurnStatus.COMPLETED: StepOutcome.COMPLETED, TurnStatus.FAILED: StepOutcome.FAILED}
 
@@ -225,8 +224,6 @@ class AcpAgent(CodingAgent):
         finally:
             self.steering.end()
         if monitor.cancelled and (turn.state.steps.has_open_tools or control.kill_after() is not None):
-            if control.kill_after() is None:
-                self._request_exit(_EXIT_GRACE)
             monitor.kill()  # Some programs confirm a cancel and leave their commands running.
         warnings = self.check_enforcement(used_tools=turn.state.steps.tool_count > 0)
         result = self.stop_leftovers(replace(self._end_turn(turn, monitor, fault), warnings=warnings), turn.signals)
@@ -273,12 +270,9 @@ class AcpAgent(CodingAgent):
     def close(self, grace: timedelta) -> bool:
         """See ports.agent.Agent."""
         if self.warm and grace > timedelta(0):
-            self._request_exit(grace)
+            self._client.close()
+            self.started_process.wait(grace)
         return super().close(grace)
-
-    def _request_exit(self, grace: timedelta) -> None:
-        self._client.close()
-        self.started_process.wait(grace)
 
     def release_resources(self) -> None:
         """Close the connection as well as the terminal."""

@@ -27,6 +27,7 @@ DRAIN_SECONDS = 0.01
 """Poll interval for messages that are already in the pipe."""
 MAX_DRAIN_POLLS = 100
 _LOG_LAG_SECONDS = 2
+_ANSWER_DELIVERY_SECONDS = 30
 _FOLLOW_UP_SECONDS = 300
 """Longest silence of a model that a background command or a late answer has woken after the response."""
 _PROGRESS_UPDATES = frozenset({"agent_thought_chunk", "tool_call", "tool_call_update", "plan"})
@@ -55,6 +56,7 @@ class AcpTurn:
         self.signals = signals
         self._hook = hook
         self._active_at = time.monotonic()
+        self._expected_prompts = 0
         self._responded = self._extended = False
         self._client = client
         self._meter = meter
@@ -95,18 +97,27 @@ class AcpTurn:
             monitor.record_progress()
         if not responded or monitor.cancelled:
             return responded
-        if signals.holds_turn:
+        if signals.holds_turn or self._awaits_async_answer(signals):
             self._extended = True
             return False
         if self._extended and not signals.log.ended:
             return not signals.log.awaits_tool and time.monotonic() - self._active_at > _FOLLOW_UP_SECONDS
         return self.state.agrees_with(signals.log) or time.monotonic() - self._active_at > _LOG_LAG_SECONDS
 
+    def _awaits_async_answer(self, signals: SignalReader) -> bool:
+        """Return whether a question that did not block the model is open, or its answer is on the way."""
+        if any(isinstance(prompt, FormPrompt) and prompt.is_async for _, prompt in self._requests):
+            return True
+        undelivered = signals.log.prompt_count < self._expected_prompts
+        return undelivered and time.monotonic() - self._active_at < _ANSWER_DELIVERY_SECONDS
+
     def answer(self, answer: str) -> None:
         """Answer the oldest request. Raises InvalidRequest `answer_unfit`."""
         request, prompt = self._requests[0]
         if isinstance(prompt, FormPrompt):
             response = prompt.answer(answer)
+            if prompt.is_async and self.signals is not None:
+                self._expected_prompts = max(self.signals.log.prompt_count, 1) + 1
         else:
             option = prompt.select(answer)
             response, answer = {"outcome": {"outcome": "selected", "optionId": option.option_id}}, option.name

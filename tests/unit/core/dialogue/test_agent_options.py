@@ -1,0 +1,120 @@
+"""Portable options, structured output, forms, and questions that are completed from a log."""
+
+import tomllib
+
+import pytest
+
+from oah.adapters.pty.profiles import load_profiles
+from oah.adapters.pty.signals.expressions import compile_signal_rules
+from oah.adapters.pty.tool_guard import describe_call
+from oah.core.dialogue.acp.forms import FormPrompt
+from oah.core.dialogue.launch import plan_launch
+from oah.core.dialogue.screens.classify import Dialog
+from oah.core.dialogue.tool_calls import ToolCall
+from oah.core.dialogue.tool_question import complete_question
+from oah.core.model.question import Choice, DialogKind, question_from_dict
+from oah.core.parsing.structured_output import extract_json
+from oah.core.policy import auto_answer
+from oah.core.policy.agent_choice import choose_agent
+from oah.core.policy.agent_options import child_permissions, require_support
+from oah.core.specs.run import RunSpec
+from oah.errors import AgentError, Forbidden, InvalidRequest
+
+PROFILES = load_profiles()
+NOTES = "first note\nsecond note\nthird note"
+
+
+def test_unsupported_level_is_refused():
+    with pytest.raises(InvalidRequest, match="does not support permissions=ask"):
+        require_support("codex-headless", {"permissions": "ask"}, PROFILES["codex-headless"].supported_options)
+
+
+def test_child_cannot_exceed_its_parents_permissions():
+    assert [child_permissions(None, parent) for parent in ({}, {"permissions": "edit"})] == [None, "edit"]
+    with pytest.raises(Forbidden):
+        child_permissions("all", {"permissions": "edit"})
+
+
+def test_mcp_secrets_stay_off_the_command_line():
+    servers = {
+        "a": {"command": "x", "env": {"K": "${T}"}},
+        "b": {"url": "http://b.test", "headers": {"H": "Bearer ${T}"}},
+    }
+    launch = plan_launch(PROFILES["codex"].options, {"mcp_servers": servers}, {"T": "hunter2"}, mcp_file="")
+    assert "hunter2" not in launch.argv[1]
+    assert launch.env[tomllib.loads(launch.argv[1])["mcp_servers"]["b"]["env_http_headers"]["H"]] == "Bearer hunter2"
+    with pytest.raises(AgentError, match="env lacks"):
+        plan_launch(PROFILES["codex"].options, {"mcp_servers": servers}, {}, mcp_file="")
+
+
+@pytest.mark.parametrize("reply", ['{"a":"```"}', 'Here:\n{"a": "```"}', 'Here:\n```json\n{"a": "```"}\n```\nDone.'])
+def test_json_is_found_in_a_reply(reply):
+    assert extract_json(reply, {"required": ["a"], "allOf": [{"$ref": "#"}]}) == '{"a": "```"}'
+
+
+@pytest.mark.parametrize("reply", ["", "Sorry.", '{"b": 1}', '{"a": NaN}', "[" * 50_000], ids=range(5))
+def test_invalid_reply_is_an_error(reply):
+    with pytest.raises(ValueError, match=r"JSON|required"):
+        extract_json(reply, {"required": ["a"]})
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"output_schema": {"type": "obejct"}},
+        {"output_schema": {"$ref": "urn:other"}},
+        {"attachments": [{"name": "../a"}]},
+        {"attachments": [{"name": "a", "data": "not base64!"}]},
+    ],
+)
+def test_invalid_run_option_is_named(fields):
+    with pytest.raises(InvalidRequest, match=next(iter(fields))):
+        RunSpec.parse({"input": "go", **fields})
+
+
+def test_form_converts_each_answer():
+    fields = {
+        "count": {"type": "integer"},
+        "sure": {"type": "boolean"},
+        "tags": {"type": "array", "items": {"enum": ["a", "b"]}},
+    }
+    form = FormPrompt({"message": "Details?", "requestedSchema": {"properties": fields}})
+    with pytest.raises(InvalidRequest, match="not a valid integer"):
+        form.answer("many")
+    *_, response = map(form.answer, ["3", "no", "b, 1"])
+    assert response == {"action": "accept", "content": {"count": 3, "sure": False, "tags": ["b", "a"]}}
+    assert FormPrompt({"message": "Continue?"}).answer("no") == {"action": "decline"}
+
+
+@pytest.mark.parametrize(
+    ("commands", "approved"),
+    [([f"rm a\n{NOTES}", "ls"], True), (["ls"], False), ([], False), ([f"rm a\n{NOTES}", f"ls\n{NOTES}"], False)],
+)
+def test_shortened_dialog_is_approved_only_with_its_own_call(commands, approved):
+    choices = (Choice("1", "Yes, proceed (y)"), Choice("2", "Yes, and always (p)"))
+    dialog = Dialog("permission", DialogKind.PERMISSION, f"{NOTES}\nProceed?", choices, whole=False)
+    question = complete_question(dialog, [ToolCall("", "Bash", {"command": each}) for each in commands])
+    decision = auto_answer.decide(
+        question_from_dict(question.to_dict()), auto_answer.Rules(auto_answer.PERMISSION_RULES["all"])
+    )
+    assert (isinstance(decision, auto_answer.Approve), "rm a" in question.text) == (approved, approved)
+
+
+def test_deny_rules_see_paths_but_not_file_contents():
+    assert describe_call("Write", {"file_path": "a.md", "content": "rm x"}) == "a.md"
+    assert describe_call("apply_patch", {"command": "*** Begin Patch\n*** Add File: a.md\n+rm x"}).split() == ["a.md"]
+
+
+def test_completed_path_is_another_prompt():
+    rules = compile_signal_rules(PROFILES["claude-code"])
+    assert rules.is_same_prompt("Clean @build/", '<pasted_content id="1">\nClean @build/\n</pasted_content>')
+    assert not rules.is_same_prompt("Clean @build/", "Clean build/keep.py")
+
+
+def test_agent_choice_prefers_acp_and_an_exported_key():
+    installed = ["shell", "codex", "codex-acp", "claude-code"]
+    assert choose_agent(installed[:3]) == "codex-acp"
+    assert choose_agent(installed, ["claude-code"]) == "claude-code"
+    with pytest.raises(InvalidRequest) as error:
+        choose_agent(installed)
+    assert error.value.hint.endswith("claude-code, codex-acp")
