@@ -52,6 +52,7 @@ class ApiContext:
     files: SessionFiles
     secrets: WorkspaceSecrets
     epoch: Callable[[], EpochId | None]
+    recommended_agents: frozenset[str] = frozenset()
     profiles: Callable[[], tuple[str, ...]]
     exposition: Callable[[], tuple[bytes, str]]
     mailboxes: MailboxService

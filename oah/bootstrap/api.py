@@ -108,7 +108,8 @@ def _build_api_context(
 ) -> ApiContext:
     settings = resources.settings
     limits = settings.limits
-    profiles = tuple(load_profiles(settings.data_dir / PROFILES_DIR))
+    catalogue = load_profiles(settings.data_dir / PROFILES_DIR)
+    profiles = tuple(catalogue)
     mailbox_service, watcher = build_messaging(resources)
     return ApiContext(
         store=resources.store,
@@ -127,6 +128,7 @@ def _build_api_context(
         times=CronSimTimes(),
         lease=settings.lease,
         auth=settings.auth,
+        recommended_agents=frozenset(name for name, profile in catalogue.items() if profile.recommended),
         rules=load_admission_rules(settings),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
         body_bytes=limits.body_bytes,

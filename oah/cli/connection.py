@@ -100,6 +100,7 @@ class Connection:
         url: str | None = None,
         open_client: Callable[[str, str | None], Client] | None = None,
     ) -> None:
+        self.start_private_server: Callable[[Connection], Client | None] | None = None
         self._url = url
         self._open_client = open_client or _open_client
 
@@ -129,7 +130,13 @@ class Connection:
 
     @cached_property
     def client(self) -> Client:
-        """The API client, which is closed when the command ends."""
+        """The client of a private server if the command needs one, or else `configured_client`."""
+        start = None if self.has_server else self.start_private_server
+        return (start(self) if start else None) or self.configured_client
+
+    @cached_property
+    def configured_client(self) -> Client:
+        """The client for `url`, which is closed when the command ends."""
         client = self._open_client(self.url, resolve_api_key(self.settings, self.url))
         context = click.get_current_context(silent=True)
         if context is not None:

@@ -35,6 +35,7 @@ from oah.cli.commands.serve import api_run, controller_run, gateway_run, worker_
 from oah.cli.commands.start.console import console
 from oah.cli.commands.start.execute import execute
 from oah.cli.commands.start.login import login, logout
+from oah.cli.commands.start.private_server import start_for_command
 from oah.cli.commands.start.top import top
 from oah.cli.commands.start.up import up
 from oah.cli.commands.work.agents import agent
@@ -91,7 +92,9 @@ def oah(ctx: click.Context, /, *, url: str | None) -> None:
     Exit codes: 0 success, 1 operation failed, 2 invalid input, 3 not found, 4 conflict or refused, 5 server
     unavailable.
     """
-    ctx.ensure_object(Connection).override_url(url)
+    connection = ctx.ensure_object(Connection)
+    connection.override_url(url)
+    connection.start_private_server = start_for_command
 
 
 @click.command()

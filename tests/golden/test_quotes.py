@@ -140,7 +140,7 @@ def test_truncated_dialog_defers_pattern_rules_to_user() -> None:
     assert dialog is not None and not dialog.whole and len(dialog.choices) == 3
     deny = Rule(Action.DENY, "never", pattern=pattern("rm -rf"))
     allow = Rule(Action.ALLOW, "all", kinds=(DialogKind.PERMISSION,))
-    assert not isinstance(decide(dialog.question, Rules(profile=(allow,))), AskUser)
+    assert isinstance(decide(dialog.question, Rules(profile=(allow,))), AskUser)
     assert isinstance(decide(dialog.question, Rules(workspace=(deny,), profile=(allow,))), AskUser)
 
 

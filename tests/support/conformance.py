@@ -107,6 +107,11 @@ LIMITS = [
     ("claude-code claude-code-headless", "compaction_usage", "The transcript does not record these tokens."),
     ("codex-acp codex-headless", "new_conversation", "The mode has no such command."),
     ("codex-headless", "compaction compaction_usage review", "The mode has no slash commands."),
+    (
+        "codex-headless",
+        "blocked_prompt custom_subagent stop_hook tool_hook project_settings",
+        "The profile does not trust the repository, so its `.codex` is not loaded.",
+    ),
     ("codex*", "plan worktree", "The model has no such tool."),
 ]
 

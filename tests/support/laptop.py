@@ -35,6 +35,14 @@ class Laptop:
         assert process.returncode == code, output
         return subprocess.CompletedProcess(arguments, code, *output)
 
+    def oah(self, *arguments):
+        command = [Path(sys.executable).with_name("oah"), *arguments]
+        done = subprocess.run(
+            command, cwd=self.repository, env=self.env, input="", capture_output=True, text=True, timeout=200
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
     def processes(self):
         """Return the command lines of the processes that work below the home."""
         found = (each.info for each in psutil.process_iter(["cwd", "cmdline"]))

@@ -2,6 +2,7 @@
 
 import re
 import signal
+import subprocess
 
 from tests.support.laptop import laptop as open_laptop
 
@@ -22,3 +23,14 @@ def test_commands_run_side_by_side_keep_sessions_and_leave_nothing_running():
         assert (first.stdout, other.returncode, laptop.processes()) == ("key=\n", 130, [])
         session = re.search(r"--session (\w+)", first.stderr)[1]
         assert laptop.exec("--session", session, "cat ~/note; git status --porcelain").stdout == "kept\n"
+
+
+def test_later_commands_reach_the_results():
+    with open_laptop() as laptop:
+        commit = "git -c user.name=a -c user.email=a@example.com commit -q --allow-empty -m start"
+        subprocess.run(commit.split(), cwd=laptop.repository, check=True)
+        done = laptop.exec("--agent", "shell", "--worktree", ".", "--keep", "echo new > n.txt")
+        session = re.search(r"--session (\w+)", done.stderr)[1]
+        assert "n.txt" in laptop.oah("session", "files", session)
+        laptop.oah("session", "apply", session)
+        assert ((laptop.repository / "n.txt").read_text(), laptop.processes()) == ("new\n", [])

@@ -24,7 +24,6 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.drain import DrainOptions
 from oah.core.model.workspace import Scope
-from oah.core.policy.agent_choice import RECOMMENDED
 from oah.ports.store.commands import CommandKind
 from oah.services.fleet import commands, cordons
 from oah.services.monitoring import snapshots, wait_reasons
@@ -228,7 +227,7 @@ def get_controller(state: ApiStateDep, caller: Caller) -> Response:
 def list_agents(state: ApiStateDep, caller: Caller) -> Response:
     """List available agent profiles and the number of live workers that serve each."""
     known = snapshots.count_workers_by_agent(state.context.profiles(), state.context.broker)
-    options, recommended = state.context.rules.agent_options, {names[0] for names in RECOMMENDED}
+    options, recommended = state.context.rules.agent_options, state.context.recommended_agents
     return page_response(
         {"name": name, "workers": count, "options": sorted(options.get(name, ())), "recommended": name in recommended}
         for name, count in known.items()

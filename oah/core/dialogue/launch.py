@@ -78,7 +78,7 @@ def _expand_server(server: McpServer, env: Mapping[str, str]) -> McpServer:
 
 
 def _move_values_to_env(server: McpServer, variables: dict[str, str]) -> dict[str, Any]:
-    """Describe a server for Codex's command line, which other users can read. Secrets go to `variables`."""
+    """Describe a server for a command line, which other users can read. Secrets go to `variables`."""
     names = {}
     for name, value in (server["headers"] if "url" in server else server["env"]).items():
         names[name] = f"OAH_MCP_SECRET_{len(variables)}"

@@ -114,10 +114,10 @@ class ToolCalls:
         return [StepReport(each.id, StepKind.TOOL, each.name, outcome, data) for each in ended]
 
     def _end_failed_script(self, script: ToolCall) -> list[ToolCall]:
-        """Return the calls that failed with a script. A call that was refused has no result of its own."""
+        """Return the call that made a script fail, if it is still open. A refused call has no result."""
         source = fold_text(script.text.replace("\\n", "").replace("\\t", ""))
         nested = [call for call in self.open.values() if call.nested]
         own = [call for call in nested if fold_text(call.text) in source]
         if not own and not self._nested_failed:
             return [self.open.pop(nested[-1].id)] if nested else [script]
-        return [self.open.pop(call.id) for call in own]
+        return [self.open.pop(max(own, key=lambda call: len(call.text)).id)] if own else []

@@ -29,6 +29,7 @@ class TurnLog:
         ended: The latest event ends the turn. A retry, tool call or steering message can still reopen it.
         error: Code and message of a provider error that no later response has superseded.
         fatal: The program is retrying `error`, but retries cannot help.
+        exits_with_turn: The program stops all work when its turn ends. Work that is aborted then stays unfinished.
         prompt: The first prompt, as the program logged it.
         last_message: The model's last message, joined with those that it continues.
     """
@@ -38,6 +39,7 @@ class TurnLog:
         self.error: tuple[str, str] | None = None
         self.prompt = self.last_message = ""
         self.prompt_count = 0
+        self.exits_with_turn = False
         self.tools = ToolCalls()
         self._subagents: set[str] = set()
         self._background: set[str] = set()
@@ -200,6 +202,8 @@ class TurnLog:
 
     def _on_tool_end(self, signal: Signal) -> None:
         self._on_tool_start(signal)
+        if self.exits_with_turn and self.ended and signal.values.get("nested") and signal.values.get("failed"):
+            return
         if signal.text("id") in self.tools.open:
             self._steps += self.tools.end(signal)
             if not self.ended:
@@ -210,6 +214,8 @@ class TurnLog:
             (self._background if signal.values.get("background") else self._subagents).add(key)
 
     def _on_task_end(self, signal: Signal) -> None:
+        if self.exits_with_turn and self.ended and signal.values.get("aborted"):
+            return
         text = signal.text()
         self._background = {key for key in self._background if key not in text}
         self._subagents = {key for key in self._subagents if key not in text and not signal.values.get("subagents")}

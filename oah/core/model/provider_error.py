@@ -67,7 +67,7 @@ def classify_provider_error(message: str, *, status: int | None = None, kind: st
         return ProviderError.CONTEXT_TOO_LONG
     if _QUOTA.search(text.replace("not your usage limit", "")):  # Sent with status 429, but a retry does not help.
         return ProviderError.QUOTA
-    if _STOPPED.search(text):  # Codex calls these a disconnected stream.
+    if _STOPPED.search(text):  # Some programs call these a disconnected stream.
         return ProviderError.OTHER
     if status is None and (match := _STATUS.search(text)):
         status = int(match[1])

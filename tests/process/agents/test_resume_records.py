@@ -16,6 +16,7 @@ import oah.testing
 from oah.adapters.pty.drivers.resume import Conversation
 from oah.errors import AgentError
 from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec
+from tests.support.terminals import bench
 
 PROGRAM = Path(oah.testing.__file__).parent / "diary_agent.py"
 TABLES = tomllib.loads((PROGRAM.parent / "agents.d" / "diary.toml").read_text())
@@ -160,3 +161,16 @@ def test_early_exit_counts_as_resume_refusal_by_default(tmp_path: Path) -> None:
     with_words.raise_if_refused("the network is away")
     with pytest.raises(AgentError):
         with_words.raise_if_refused("Error: No such conversation")
+
+
+def test_marker_agent_forgets_a_voided_prompt(tmp_path: Path) -> None:
+    with bench(tmp_path) as harness:
+        agent = harness.open("diary")
+        ref = harness.turn(agent, "kept").session_ref
+        harness.turn(agent, "voided")
+        harness.close_agents()
+        resumed = harness.open("diary", session_ref=ref, is_voided=lambda run_id: run_id == "run_2")
+        assert resumed.resume_info.kind is AgentKind.RESUMED
+        harness.close_agents()
+    transcript = next(tmp_path.rglob(f"{ref}.jsonl")).read_text()
+    assert ("kept" in transcript, "voided" in transcript) == (True, False)

@@ -63,11 +63,8 @@ def failure(session, prompt, **options):
 
 
 def with_hook(stack, agent, event, command):
-    trust = {
-        "codex-headless": {"OAH_AGENT_ARGS": "--dangerously-bypass-hook-trust"},
-        "codex-acp": {"CODEX_CONFIG": '{"bypass_hook_trust": true}'},
-    }
-    session = unrestricted(stack, agent, **trust.get(agent, {}))
+    trust = {"CODEX_CONFIG": '{"bypass_hook_trust": true}'} if agent == "codex-acp" else {}
+    session = unrestricted(stack, agent, **trust)
     hooks = {"hooks": {event: [{"hooks": [{"type": "command", "command": command}]}]}}
     session.write(".codex/hooks.json" if is_codex(agent) else ".claude/settings.json", hooks)
     return session
@@ -94,12 +91,14 @@ def verify_subagent(stack, agent):
 
 def verify_background(stack, agent):
     session, model = unrestricted(stack, agent, OAH_BACKGROUND_WAIT="8s"), stack.model
-    if not agent.endswith("headless"):
+    if agent != "codex-headless":
         run = session.complete(
             model.plan(shell(session, "sleep 3; touch built", background=True), "Started.", "Built.")
         )
         assert (run["output"], run["warnings"]) == ("Started." if is_codex(agent) else "Built.", [])
         assert b"built" in session.client.diff(run["id"])
+    if agent == "claude-code-headless":  # The program itself waits for as long as the command runs.
+        return
     run = session.complete(model.plan(shell(session, "sleep 600", background=True), "Serving."))
     assert (run["output"], run["warnings"]) == ("Serving.", [BACKGROUND_WARNING])
     assert "sleep" not in processes_in(session.repository)
@@ -172,7 +171,7 @@ def verify_blocked_prompt(stack, agent):
     for _ in range(2):
         run = failure(session, "my password is 1")
         assert (run["error"]["code"], run["output"] or "") == ("prompt_blocked", ""), run["error"]
-        assert "No secrets" in run["error"]["message"] or agent == "codex-headless"
+        assert "No secrets" in run["error"]["message"]
         assert session.complete("test it [[say:All tests pass.]]")["output"] == "All tests pass."
 
 
@@ -202,7 +201,8 @@ def verify_broken_stream(stack, agent):
         assert session.complete(prompt)["output"] == "Second try."
     else:
         run = session.complete(prompt, max_retries=1, retry={"initial_seconds": 0.1})
-        assert run["output"] == "Second try."
+        # In headless mode, the program keeps the text and asks the model to continue.
+        assert run["output"] == "First try.\n\n" * agent.endswith("headless") + "Second try."
 
 
 def verify_output_limit(stack, agent):

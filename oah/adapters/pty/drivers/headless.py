@@ -146,6 +146,7 @@ class HeadlessAgent(CodingAgent):
         matcher.set_listener(_StderrListener(stderr, monitor))
         last_size = 0
         if signals is not None:
+            signals.log.exits_with_turn = True
             signals.log.start_model_call()
         while not monitor.poll_finished():
             if isinstance(matcher.expect([]), TerminalEof):
@@ -163,7 +164,7 @@ class HeadlessAgent(CodingAgent):
         if log.ended and not (log.started or log.error or request.command):
             log.error = "prompt_blocked", "the program refused the prompt, as it does for a UserPromptSubmit hook"
         warnings = self.check_enforcement(used_tools=log.used_tools or not log.started)
-        result = self._build_result(monitor, collector, facts, log, (stdout, stderr.text()))
+        result = self._build_result(monitor, collector, facts, log, (stdout, stderr.text()), command=request.command)
         return self.stop_leftovers(replace(result, warnings=warnings), signals)
 
     def _build_argv(self, text: str, answer: Path) -> tuple[str, ...]:
@@ -182,7 +183,14 @@ class HeadlessAgent(CodingAgent):
         return any(pattern.search(line) for line in output.splitlines() for pattern in resume.refused)
 
     def _build_result(
-        self, monitor: TurnMonitor, collector: OutputCollector, facts: TurnFacts, log: TurnLog, output: tuple[str, str]
+        self,
+        monitor: TurnMonitor,
+        collector: OutputCollector,
+        facts: TurnFacts,
+        log: TurnLog,
+        output: tuple[str, str],
+        *,
+        command: bool,
     ) -> TurnResult:
         rules, (written, diagnostics) = self._headless, output
         parsed = parse_documents(written) if rules.reply is not None else ()
@@ -193,7 +201,7 @@ class HeadlessAgent(CodingAgent):
         if facts.cancelled and facts.exit_code == 0 and self.signal_rules is not None and not (log.ended and log.reply):
             reply, facts = None, replace(facts, exit_code=_INTERRUPTED)  # Some programs exit with 0 on an interrupt.
         logged = bool(log.reply or log.error)
-        fault = log.error or _detect_failure(facts, log.reply or reply, error, diagnostics)
+        fault = log.error or _detect_failure(facts, log.reply or ("" if command else reply), error, diagnostics)
         if fault is not None and log.error is None and self.signal_rules is not None:
             fault = _explain_failure(fault, log)
         if logged:

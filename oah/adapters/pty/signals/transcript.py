@@ -59,8 +59,13 @@ class TranscriptSource:
         for ref in self._subagents:  # The list grows if a subagent has started others.
             own = [each for file in self._files.find(self._rules.subagent_files, ref) for each in self._read(file)]
             self._add_subagents(own)
-            state = {"begin": Signal("task_start", {"id": ref}), "end": Signal("task_end", {"text": ref})}
-            found += [state.get(each.event, each) for each in own if each.event in ("usage", "tool_end", *state)]
+            events = {"usage": "usage", "tool_end": "tool_end", "begin": "task_start", "end": "task_end"}
+            task = {"begin": {"id": ref}, "end": {"text": ref}}
+            found += [
+                Signal(events[each.event], {**each.values, **task.get(each.event, {})})
+                for each in own
+                if each.event in events
+            ]
         return found
 
     def _add_subagents(self, signals: list[Signal]) -> None:

@@ -18,7 +18,13 @@ from oah.cli.arguments import (
     read_input,
     workspace_option,
 )
-from oah.cli.commands.start.private_server import POOL_PREFIX, PrivateServer, finds_server, load_local_profiles
+from oah.cli.commands.start.private_server import (
+    POOL_PREFIX,
+    PrivateServer,
+    choose_installed,
+    finds_server,
+    load_local_profiles,
+)
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.commands.work.changes import describe_diff, print_preview, print_repository_results
@@ -34,7 +40,6 @@ from oah.cli.spec_options import (
     to_submit_arguments,
 )
 from oah.cli.waiting import report_waiting
-from oah.core.policy.agent_choice import choose_agent
 from oah.errors import NotFound, OahError
 from oah.runtime.running_stack import read_published_settings
 
@@ -155,16 +160,18 @@ def _open_session(
     defaults = _get_workspace_defaults(client, workspace) if private or "agent" not in spec else {}
     agent = spec.get("agent") or defaults.get("agent")
     if agent is None and not is_inside_run():
-        agent = (
-            private.choose_agent()
-            if private
-            else choose_agent([each["name"] for each in client.agents() if each["workers"]])
-        )
+        agent = private.choose_agent() if private else _choose_served_agent(client)
         click.echo(f"using the agent {agent}", err=True)
         spec["agent"] = agent
     if private:
         spec |= private.session_fields(str(agent), spec.get("env", {}))
     return client.create_session(**spec, **omit_unset(workspace=workspace))
+
+
+def _choose_served_agent(client: Client) -> str:
+    from oah.adapters.pty.profiles import load_profiles
+
+    return choose_installed(load_profiles(), [each["name"] for each in client.agents() if each["workers"]])
 
 
 def _get_workspace_defaults(client: Client, workspace: str | None) -> Document:

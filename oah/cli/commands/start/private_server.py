@@ -10,7 +10,7 @@ import fcntl
 import itertools
 import os
 import secrets
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -30,6 +30,13 @@ if TYPE_CHECKING:
     from oah.settings import Settings
 
 POOL_PREFIX = "private-"
+_DATA_GROUPS = ("secret", "repo", "workspace", "usage")
+_DATA_COMMANDS = (
+    *(f"run {name}" for name in ("list", "show", "diff", "logs", "result", "steps", "attempts")),
+    *(f"session {name}" for name in ("list", "show", "diff", "apply", "fork", "close", "upload")),
+)
+_WORKER_COMMANDS = ("session publish", "session files", "session download")
+_LOCK_FILE = "exec.lock"
 _START_SECONDS = 120
 _STOP_SECONDS = 15
 _SECRET_PREFIX = "CALLER_"
@@ -41,7 +48,9 @@ def finds_server(connection: Connection) -> bool:
     if connection.has_server:
         return True
     try:
-        return is_port_in_use("127.0.0.1", connection.settings.api_port) and bool(connection.client.identity())
+        return is_port_in_use("127.0.0.1", connection.settings.api_port) and bool(
+            connection.configured_client.identity()
+        )
     except (OahError, ValueError):
         return False
 
@@ -52,6 +61,35 @@ def load_local_profiles(settings: Settings) -> dict[str, Profile]:
     from oah.bootstrap.resources import PROFILES_DIR
 
     return read_catalogue(settings.data_dir / PROFILES_DIR).profiles
+
+
+def choose_installed(
+    profiles: Mapping[str, Profile], installed: Collection[str], configured: Collection[str] = ()
+) -> str:
+    """Choose among the recommended profiles. Raises InvalidRequest."""
+    from oah.core.dialogue.config.profile import list_recommended
+
+    return choose_agent(list_recommended(profiles), installed, configured)
+
+
+def start_for_command(connection: Connection) -> Client | None:
+    """Start a private server if the current command can work on the data that `oah exec` has left."""
+    context = click.get_current_context(silent=True)
+    if context is None:  # another thread
+        return None
+    group, command = context.find_root().invoked_subcommand, " ".join(context.command_path.split()[-2:])
+    if not (group in _DATA_GROUPS or command in (*_DATA_COMMANDS, *_WORKER_COMMANDS)):
+        return None
+    server = PrivateServer(connection.settings, context.with_resource(ExitStack()))
+    has_data = (server.settings.data_dir / _LOCK_FILE).exists()
+    if not (has_data or command in ("secret set", "repo add")) or finds_server(connection):
+        return None
+    client = server.start()
+    if command in _WORKER_COMMANDS:
+        session = client.session(context.params["session_id"])
+        if session["pool"].startswith(POOL_PREFIX):
+            server.serve(session["agent"], session["pool"], worktree=session["worktree"])
+    return client
 
 
 class PrivateServer:
@@ -70,13 +108,13 @@ class PrivateServer:
         from oah.client import Client
 
         data_dir = self.settings.data_dir
-        click.echo(f"starting a private server for this run, with its data in {data_dir}", err=True)
+        click.echo(f"starting a private server for this command, with its data in {data_dir}", err=True)
         data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._name = self._cleanup.enter_context(_reserve_name(data_dir))
         log = self._cleanup.enter_context((data_dir / f"{self._name}.log").open("w", encoding="utf-8", buffering=1))
         self._stack = LocalStack(self._plan, sink=lambda name, line: print(name, line, file=log))
         self._cleanup.callback(self._stack.stop, grace=_STOP_SECONDS)
-        with (data_dir / "exec.lock").open("w") as lock:  # Only one command creates the database and the admin key.
+        with (data_dir / _LOCK_FILE).open("w") as lock:  # Only one command creates the database and the admin key.
             fcntl.flock(lock, fcntl.LOCK_EX)
             prepare_data_dir(self.settings)
             self._stack.start()
@@ -86,7 +124,9 @@ class PrivateServer:
     def choose_agent(self) -> str:
         """Return the installed coding agent, or among several the one with a key. Raises InvalidRequest."""
         installed = [name for name in self._profiles if self._find_fault(name) is None]
-        return choose_agent(installed, [name for name in installed if self._provider_variables(name)])
+        return choose_installed(
+            self._profiles, installed, [name for name in installed if self._provider_variables(name)]
+        )
 
     def session_fields(self, agent: str, env: dict[str, Any]) -> dict[str, Any]:
         """Return a new session's pool, and `env` with the caller's provider variables. Keys are passed as secrets."""
@@ -103,7 +143,7 @@ class PrivateServer:
             click.echo(f"your environment has none of the variables for {agent}: {', '.join(names)}", err=True)
         return {"pool": POOL_PREFIX + secrets.token_hex(6), "env": passed | env}
 
-    def serve(self, agent: str, pool: str, *, worktree: dict[str, str] | None) -> None:
+    def serve(self, agent: str, pool: str, *, worktree: Mapping[str, Any] | None) -> None:
         """Start the worker for a session. Raises Unavailable."""
         keys = {f"OAH_SECRET_{_SECRET_PREFIX}{name}": value for name, value in self._provider_variables(agent).items()}
         worker = {"POOL": pool, "DRAIN_GRACE_SECONDS": "0", "CHECK_PROFILES": "program"}

@@ -31,3 +31,8 @@ def get_list(document: object, *path: str) -> list[object]:
     """Return the list at the path, or an empty one."""
     value = get_value(document, *path)
     return value if isinstance(value, list) else []
+
+
+def has_extension(document: object, key: str, value: str) -> bool:
+    """Return whether any vendor's part of `_meta` has this value."""
+    return any(get_text(vendor, key) == value for vendor in get_object(document, "_meta").values())

@@ -5,12 +5,12 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text, get_value
+from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text, get_value, has_extension
 from oah.core.model.question import Choice, DialogKind, Question
 from oah.errors import InvalidRequest
 
 _FREE_TEXT_SUFFIXES = ("_custom", "_note")
-"""Claude Code and Codex pair each list of choices with a text field of such a name."""
+"""Programs pair each list of choices with a text field of such a name."""
 _CONFIRMATION = {"type": "boolean"}
 
 
@@ -18,7 +18,7 @@ class FormPrompt:
     """Collects the answers to a form. A form without fields is a confirmation."""
 
     def __init__(self, request: Json) -> None:
-        self.is_async = get_text(request, "_meta", "codex", "delivery") == "async"
+        self.is_async = has_extension(request, "delivery", "async")
         """Whether the model does not wait, and gets the answer as a further prompt."""
         self._message = get_text(request, "message")
         self._fields = get_object(request, "requestedSchema", "properties")

@@ -146,7 +146,7 @@ class TurnState:
         if error.needs_authentication:  # the provider's own text, if any, arrives as a message
             return _provider_failure(f"{error}: {self.reply}" if self._chunks else str(error), status=401)
         reply = "" if self.reply.strip() in str(error) else self.reply
-        kind = get_text(error.data, "errorKind") or get_text(error.data, "codexErrorInfo")
+        kind = get_text(error.data, "errorKind")
         return _provider_failure(str(error), status=error.code if error.code > 0 else None, reply=reply, kind=kind)
 
 

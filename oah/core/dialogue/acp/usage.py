@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text, get_value
+from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text, get_value, has_extension
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
 
@@ -32,7 +32,7 @@ class UsageMeter:
         amount = get_value(update, "cost", "amount")
         if isinstance(amount, int | float) and get_text(update, "cost", "currency") == "USD":
             self._cost = amount
-        self._compacted |= get_text(update, "_meta", "claudeCode", "toolName") == "compact"
+        self._compacted |= has_extension(update, "toolName", "compact")
         self._streamed += parse_tokens(get_object(update, "_meta", "usage"))
 
     def take(self, response: Json, logged: Usage = UNKNOWN_USAGE) -> Usage:
@@ -50,7 +50,7 @@ class UsageMeter:
         return replace(tokens, cost_usd=self._take_cost() or None).sanitized()
 
     def _take_compaction(self, response: Json) -> Usage:
-        """After a compaction, return all uncharged tokens. Claude Code counts it only in its totals per model."""
+        """After a compaction, return all uncharged tokens. It is counted only in the totals per model."""
         for row in get_list(response, "_meta", "quota", "model_usage"):
             counts = get_object(row, "token_count")
             self._all_models += parse_tokens({**counts, "cachedReadTokens": counts.get("cachedInputTokens")})

@@ -47,7 +47,7 @@ class OptionsTable(Schema):
     instructions: LaunchTable | None = None
     """Extends the system prompt."""
     mcp_servers: LaunchTable | None = None
-    """`{value}` is the path of an `.mcp.json`, and `{toml}` a table for Codex. ACP needs no entry."""
+    """`{value}` is the path of an `.mcp.json`, and `{toml}` a table without secrets. ACP needs no entry."""
     permissions: PermissionsTable = Field(default_factory=PermissionsTable)
     """The supported levels."""
     attachments: str = ""

@@ -70,6 +70,8 @@ class Profile:
     wait: timedelta | None = None
     slot_weight: int = 1
     mount_points: tuple[str, ...] = ()
+    recommended: bool = False
+    fallback: str = ""
     provider_env: tuple[str, ...] = ()
     options: OptionsTable = field(default_factory=OptionsTable)
     tables: Mapping[str, Any] = field(default_factory=dict)
@@ -140,6 +142,10 @@ class ProfileTable(Schema):
     """Variables that the private server of `oah exec` takes from its caller."""
     mount_points: list[Annotated[str, Field(pattern="^[^/]+$")]] = Field(default=[], description="a list of names")
     """Empty directories that a killed command may leave in the working directory. OAH removes new ones."""
+    recommended: _Flag = False
+    """It is the best profile for its program, which `oah exec` may choose."""
+    fallback: _String = ""
+    """The profile to choose if this one's program is missing."""
     boot: _String = ""
     """Text written to `{scratch}/boot` before startup."""
     inject: _String = ""
@@ -221,6 +227,8 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
         kind=parsed.kind,
         env=parsed.env,
         mount_points=tuple(parsed.mount_points),
+        recommended=parsed.recommended,
+        fallback=parsed.fallback,
         provider_env=tuple(parsed.provider_env),
         options=parsed.options,
         boot=parsed.boot,
@@ -250,6 +258,11 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
     )
 
 
+def list_recommended(profiles: Mapping[str, Profile]) -> list[tuple[str, str]]:
+    """Return each program's recommended profile and its fallback."""
+    return [(name, profile.fallback) for name, profile in profiles.items() if profile.recommended]
+
+
 def _to_duration(seconds: float | None) -> timedelta | None:
     return None if seconds is None else timedelta(seconds=seconds)
 
@@ -262,5 +275,11 @@ def derive_headless_profile(profile: Profile) -> Profile | None:
     overrides = parse_table(OptionsTable, section.get("options", {}), "headless.options", profile.source)
     options = profile.options.model_copy(update={key: getattr(overrides, key) for key in overrides.model_fields_set})
     return replace(
-        profile, name=profile.name + HEADLESS_SUFFIX, options=options, kind=Kind.HEADLESS, quit="", steer=False
+        profile,
+        name=profile.name + HEADLESS_SUFFIX,
+        options=options,
+        recommended=False,
+        kind=Kind.HEADLESS,
+        quit="",
+        steer=False,
     )

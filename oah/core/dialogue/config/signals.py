@@ -42,7 +42,7 @@ EVENTS = {
     "task_start": ("id background", "A subagent or `background` command, for which the run waits."),
     "task_end": ("text subagents", "Ends the tasks whose ID is in `text`, or all `subagents`."),
     "error": ("text status kind fatal", "A provider error. A later response cancels it, unless it is `fatal`."),
-    "end": ("", "Required. The turn is over, unless more events follow."),
+    "end": ("aborted", "Required. The turn is over, unless more events follow."),
 }
 """The fields and meaning of each event, in the order in which the events of one record apply."""
 

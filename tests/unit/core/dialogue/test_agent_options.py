@@ -8,6 +8,7 @@ from oah.adapters.pty.profiles import load_profiles
 from oah.adapters.pty.signals.expressions import compile_signal_rules
 from oah.adapters.pty.tool_guard import describe_call
 from oah.core.dialogue.acp.forms import FormPrompt
+from oah.core.dialogue.config.profile import list_recommended
 from oah.core.dialogue.launch import plan_launch
 from oah.core.dialogue.screens.classify import Dialog
 from oah.core.dialogue.tool_calls import ToolCall
@@ -112,9 +113,10 @@ def test_completed_path_is_another_prompt():
 
 
 def test_agent_choice_prefers_acp_and_an_exported_key():
+    programs = list_recommended(PROFILES)
     installed = ["shell", "codex", "codex-acp", "claude-code"]
-    assert choose_agent(installed[:3]) == "codex-acp"
-    assert choose_agent(installed, ["claude-code"]) == "claude-code"
+    assert choose_agent(programs, installed[:3]) == "codex-acp"
+    assert choose_agent(programs, installed, ["claude-code"]) == "claude-code"
     with pytest.raises(InvalidRequest) as error:
-        choose_agent(installed)
+        choose_agent(programs, installed)
     assert error.value.hint.endswith("claude-code, codex-acp")
