@@ -166,7 +166,7 @@ def measure(*, quick: bool) -> Report:
     version = " ".join(subprocess.check_output(["restic", "version"], text=True).split()[:2])
     return Report(
         f"{table(('Step', 'OAH, s', f'{version}, s', 'Ratio', 'OAH, MB stored', 'restic, MB stored'), rows)}\n\n"
-        f"The tree has {_megabytes(source):.0f} MB in {len(_files(source)):,} files, and the figures are medians of "
-        f"{len(rounds)} rounds.\nAt {copies} times that size, OAH's peak memory grew by {memory:.0f} MiB.\n"
+        f"The tree has {_megabytes(source):.0f} MB in {len(_files(source)):,} files. Rounds per median: "
+        f"{len(rounds)}.\nAt {copies} times that size, OAH's peak memory grew by {memory:.0f} MiB.\n"
         f"{describe_machine()}"
     )

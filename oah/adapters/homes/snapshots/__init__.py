@@ -1,1 +1,1 @@
-"""The content-addressed snapshot format. `docs/explanation/homes.md` describes it."""
+"""Save and restore directories as content-addressed snapshots."""
