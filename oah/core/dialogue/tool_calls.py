@@ -106,7 +106,8 @@ class ToolCalls:
         outcome = StepOutcome.DENIED if signal.values.get("denied") else outcome
         self.denied = call.name if outcome is StepOutcome.DENIED else None
         failed = outcome is not StepOutcome.COMPLETED
-        data = {"error": signal.text()[:MAX_ERROR_CHARACTERS]} if failed else {}
+        text = signal.text()  # The worker shortens the output after masking it.
+        data = {"error": text[:MAX_ERROR_CHARACTERS]} if failed else {"output": text} if text else {}
         ended = [call]
         if call.script:
             ended = self._end_failed_script(call) if failed else []

@@ -51,6 +51,7 @@ class Question:
         text: The dialog's lines.
         free: Whether free text is accepted. If so, `choices` may be empty.
         whole: Whether `text` is the entire dialog and nothing else.
+        edits: The `path`, `old` and `new` text of each file change to approve. Rules do not see them.
         multiple: Whether an answer may list several choices, separated by commas. Such a question is also `free`.
     """
 
@@ -61,6 +62,7 @@ class Question:
     free: bool = False
     whole: bool = True
     multiple: bool = False
+    edits: tuple[Mapping[str, str], ...] = ()
 
     def match_choice(self, answer: str) -> Choice | None:
         """Match an answer to a choice by key, then label, then unique label prefix, ignoring case.
@@ -117,6 +119,7 @@ class Question:
             "text": self.text,
             "choices": choices,
             "free": self.free,
+            **({"edits": list(self.edits)} if self.edits else {}),
             **({"multiple": True} if self.multiple else {}),
             **({} if self.whole else {"incomplete": True}),
         }
@@ -132,5 +135,6 @@ def question_from_dict(document: Mapping[str, Any]) -> Question:
         choices=tuple(Choice(str(each["key"]), str(each["words"])) for each in document.get("choices") or ()),
         free=bool(document.get("free")),
         whole=not document.get("incomplete"),
+        edits=tuple(document.get("edits") or ()),
         multiple=bool(document.get("multiple")),
     )

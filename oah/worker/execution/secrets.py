@@ -80,6 +80,8 @@ def mask_result(result: TurnResult, mask: SecretMask) -> TurnResult:
 
 
 def mask_question(question: Question, mask: SecretMask) -> Question:
-    """Mask a question's text and labels."""
+    """Mask a question's text, labels and edits."""
     choices = tuple(replace(choice, words=mask.text(choice.words)) for choice in question.choices)
-    return replace(question, text=mask.text(question.text), choices=choices)
+    return replace(
+        question, text=mask.text(question.text), choices=choices, edits=tuple(map(mask.data, question.edits))
+    )

@@ -40,7 +40,10 @@ def fleet(tmp_path_factory) -> Iterator[Fleet]:
     (root / "agents.d").mkdir()
     argv = json.dumps([sys.executable, "-I", acp_agent.__file__])
     (root / "agents.d/coder.toml").write_text(f'name = "coder"\nkind = "acp"\nargv = {argv}\n')
-    env = {"OAH_WORKER__REPOSITORIES": str(tmp_path_factory.getbasetemp()), "OAH_WORKER__PROFILES": "coder,shell"}
+    env = {
+        "OAH_WORKER__REPOSITORIES": str(tmp_path_factory.getbasetemp()),
+        "OAH_WORKER__PROFILES": "coder,shell,python",
+    }
     try:
         with Fleet(root, workers=1, lease_seconds=30, env=env, starter=warm()) as started:
             yield started

@@ -477,6 +477,7 @@ def verify_large_edit(stack, agent):
     session.complete(stack.model.plan(write_file(session, "big.py", text), "Wrote."))
     [question] = session.questions
     assert ("big.py" in question["text"], "incomplete" in question) == (True, False), question
+    assert not agent.endswith("acp") or question["edits"][0]["new"] == text
     assert (session.repository / "big.py").read_text() == text
 
 

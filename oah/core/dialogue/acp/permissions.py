@@ -48,6 +48,7 @@ class PermissionPrompt:
             text=text if whole else text[:MAX_QUESTION_CHARACTERS] + "\n[... truncated ...]",
             choices=tuple(self._options),
             whole=whole,
+            edits=_list_edits(call),
         )
 
     def select(self, answer: str) -> PermissionOption:
@@ -57,6 +58,16 @@ class PermissionPrompt:
             hint = ", ".join(f"{each.key} ({each.words})" for each in self._options)
             raise InvalidRequest(f"{answer!r} does not identify a choice", code="answer_unfit", hint=hint)
         return self._options[choice]
+
+
+def _list_edits(call: Json) -> tuple[dict[str, str], ...]:
+    """Return the call's file changes, or none if they are too large to store."""
+    edits = tuple(
+        {"path": get_text(each, "path"), "old": get_text(each, "oldText"), "new": get_text(each, "newText")}
+        for each in get_list(call, "content")
+        if get_text(each, "type") == "diff"
+    )
+    return edits if sum(len(text) for edit in edits for text in edit.values()) <= MAX_QUESTION_CHARACTERS else ()
 
 
 def _describe(call: Json) -> str:
