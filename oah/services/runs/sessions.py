@@ -59,7 +59,8 @@ def prepare(
     """
     workspace = store.access.get_workspace(workspace_id)
     if workspace.defaults and use_defaults:
-        spec = SessionSpec.parse(apply_defaults(spec.model_dump(by_alias=True, exclude_unset=True), workspace.defaults))
+        given = spec.model_dump(by_alias=True, exclude_unset=True, include=set(SessionSpec.model_fields))
+        spec = SessionSpec.parse(apply_defaults(given, workspace.defaults))
     lane = _resolve_lane(spec, agents)
     require_pool(store.access, lane.pool, workspace_id)
     fields = {"title": spec.title, "cwd": spec.cwd, "labels": spec.labels, "metadata": spec.metadata}
