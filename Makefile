@@ -21,6 +21,9 @@ PYTEST  = $(VENV)/bin/python -m pytest --numprocesses $(JOBS) --dist loadfile
 RUN_OK := $(VENV)/.installed-run
 DEV_OK := $(VENV)/.installed-dev
 
+# The tests start hundreds of interpreters. Without cached bytecode, each of them compiles OAH again.
+unexport PYTHONDONTWRITEBYTECODE
+
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test system-packages test-system test-full test-image agents test-agents chaos lint format reference docs coverage hooks bench clean
 
