@@ -1,1 +1,1 @@
-"""Save and restore directories as content-addressed snapshots."""
+"""Save and restore directories as content-addressed snapshots in the blob store."""
