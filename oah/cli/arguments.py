@@ -144,6 +144,9 @@ limit_option = click.option(
 workspace_option = click.option(
     "--workspace", help="Workspace name or ID. Needed only with a key that can access all workspaces."
 )
+search_option = click.option(
+    "--search", "q", metavar="TEXT", help="Only those with this text in a prompt, title or ID."
+)
 file_option = click.option("--file", "-f", type=INPUT_FILE, help="Read the text from this file.")
 
 

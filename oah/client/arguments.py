@@ -15,6 +15,7 @@ _Duration = timedelta | float | None
 class RunFilters(TypedDict, total=False):
     """The filters of `Client.runs`."""
 
+    q: str | None
     status: str | Sequence[str] | None
     workspace: Ref | None
     session: Ref | None

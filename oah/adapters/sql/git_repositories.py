@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
-from sqlalchemy import delete, func, select, update
+from sqlalchemy import delete, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.transaction import Repository
@@ -63,12 +63,6 @@ class SqlRepositoryStore(Repository):
         statement = update(sessions).where(sessions.c.id == fence.session_id, is_active)
         with self._transaction([fence.session_id]) as transaction:
             return bool(transaction.connection.execute(statement.values(checkout=asdict(checkout))).rowcount)
-
-    def first_prompt(self, session_id: SessionId) -> str | None:
-        """Return the start of the input of the session's oldest run."""
-        query = select(func.substr(runs.c.input, 1, 1000)).where(runs.c.session_id == session_id)
-        with self._database.read() as connection:
-            return connection.execute(query.order_by(runs.c.created_at, runs.c.id).limit(1)).scalar()
 
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
         """Return the whole change as the latest run captured it."""

@@ -19,16 +19,25 @@ Labels = Annotated[
     list[str] | None,
     Query(max_length=20, description="Session label, as `KEY=VALUE`, or `KEY` for any value. All must match."),
 ]
+Search = Annotated[
+    str | None, Query(max_length=200, pattern=r"^[^\x00]*$", description="Text in a prompt, title or ID.")
+]
 Since = Annotated[str | None, Query(max_length=64, description=f"Created at or after this time. {_TIME_FORMS}")]
 Until = Annotated[str | None, Query(max_length=64, description=f"Created before this time. {_TIME_FORMS}")]
 
 
 async def parse_list_filter(
-    api_state: ApiStateDep, agent: Filter = None, label: Labels = None, since: Since = None, until: Until = None
+    api_state: ApiStateDep,
+    agent: Filter = None,
+    label: Labels = None,
+    since: Since = None,
+    until: Until = None,
+    q: Search = None,
 ) -> ListFilter:
     """Parse the shared filters. Raises `InvalidRequest`."""
     now = api_state.context.clock.now()
     return ListFilter(
+        search=q and q.strip(),
         agent=agent,
         labels=tuple(map(_parse_label, label or ())),
         since=_parse_time("since", since, now),

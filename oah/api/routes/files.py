@@ -1,4 +1,4 @@
-"""Routes for the diff of a run and the files of a session."""
+"""Routes for the files of a session."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from typing import IO, Annotated, Any
 from fastapi import APIRouter, Depends, Path, Query, Request
 from starlette.responses import Response, StreamingResponse
 
-from oah.api.auth import Caller, needs_scope, needs_scope_or_parent
-from oah.api.dependencies.run_scope import get_visible_run, get_visible_session
+from oah.api.auth import Caller, needs_scope
+from oah.api.dependencies.run_scope import get_visible_session
 from oah.api.openapi.responses import returns, returns_media, returns_page
 from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response, page_response
@@ -22,13 +22,11 @@ from oah.core import documents
 from oah.core.model.session_file import TRANSFER_CHUNK_BYTES, Upload
 from oah.core.model.workspace import Scope
 from oah.errors import Unavailable
-from oah.services.runs.diffs import read_diff, read_session_diff
 from oah.services.runs.files import SessionFiles
 
 router = APIRouter(prefix="/v1")
 
 BYTES = "application/octet-stream"
-PATCH = "text/x-diff"
 FilePath = Annotated[str, Path(description="Path relative to the session's directory.")]
 
 
@@ -56,23 +54,6 @@ def _with_raw_body(options: dict[str, Any]) -> dict[str, Any]:
         "content": {BYTES: {"schema": {"type": "string", "format": "binary"}}},
     }
     return {**options, "openapi_extra": {**options["openapi_extra"], "requestBody": body}}
-
-
-@router.get("/runs/{run_id}/diff", tags=["runs"], **returns_media(PATCH), **needs_scope_or_parent(Scope.READ))
-def get_run_diff(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """Get a finished run's changes as a patch for `git apply`. The patch is empty if nothing changed."""
-    run, with_secrets = get_visible_run(state, caller, run_id), caller.fence is not None or caller.has_scope(Scope.RUN)
-    return Response(read_diff(run, state.context.blobs, with_secrets=with_secrets), media_type=PATCH)
-
-
-@router.get("/sessions/{session_id}/diff", tags=["sessions"], **returns_media(PATCH), **needs_scope(Scope.READ))
-def get_session_diff(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """Get a session's whole change since its base commit, as of its last finished run."""
-    session, context = get_visible_session(state, caller, session_id), state.context
-    patch = read_session_diff(
-        session, context.store.repositories, context.blobs, with_secrets=caller.has_scope(Scope.RUN)
-    )
-    return Response(patch, media_type=PATCH)
 
 
 @router.get(

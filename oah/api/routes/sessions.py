@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from typing import Annotated
 
 from fastapi import APIRouter, Header, Query
@@ -14,11 +15,12 @@ from oah.api.middleware.warnings import warn_if_unknown
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, ForkBody, Limit, PathId, SessionBody, SessionChanges
 from oah.api.schemas.responses import json_response, offset_page, page_response, run_document, session_document
-from oah.api.state import ApiStateDep
+from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.session import Session, SessionState
 from oah.core.model.workspace import Scope
+from oah.ports.store.types import SessionOverview
 from oah.services.access import workspaces
 from oah.services.monitoring import wait_reasons
 from oah.services.runs import sessions
@@ -43,7 +45,7 @@ def create_session(body: SessionBody, api_state: ApiStateDep, caller: Caller, ke
         session, replayed = run_lineage.create_session(
             body, key, clock=context.clock, ids=context.ids, agents=agents, rules=context.rules
         )
-        return _created_response(session, replayed=replayed)
+        return _created_response(api_state, session, replayed=replayed)
     workspace_id = workspaces.resolve(context.store.access, body.workspace, caller.workspace_id)
     session = sessions.prepare(
         context.store,
@@ -56,7 +58,7 @@ def create_session(body: SessionBody, api_state: ApiStateDep, caller: Caller, ke
     )
     stored = sessions.save(context.store.sessions, session, key, body.model_dump(exclude_defaults=True))
     api_state.cache_workspace(stored.id, stored.workspace_id)
-    return _created_response(stored, replayed=stored.id != session.id)
+    return _created_response(api_state, stored, replayed=stored.id != session.id)
 
 
 @router.post("/{session_id}/fork", **returns(documents.Session, 201), **needs_scope(Scope.RUN))
@@ -75,14 +77,14 @@ def fork_session(
     source = get_visible_session(api_state, caller, session_id)
     sessions.require_pool(context.store.access, source.lane.pool, source.workspace_id)
     session, replayed = fork(source, run_id, key)
-    return _created_response(session, replayed=replayed)
+    return _created_response(api_state, session, replayed=replayed)
 
 
-def _created_response(session: Session, *, replayed: bool) -> Response:
+def _created_response(api_state: ApiState, session: Session, *, replayed: bool) -> Response:
     headers = {"location": f"/v1/sessions/{session.id}"}
     if replayed:
         headers["idempotent-replayed"] = "true"
-    return json_response(session_document(session), 201, headers)
+    return json_response(_describe(api_state, session), 201, headers)
 
 
 @router.get("", **returns_page(documents.Session), **needs_scope(Scope.READ))
@@ -105,7 +107,7 @@ def list_sessions(
     found = store.sessions.list_sessions(
         workspace_id, state=state, file_warnings=file_warnings, matching=matching, cursor=cursor, limit=limit
     )
-    response = page_response(map(session_document, found.items), found.next_cursor)
+    response = page_response(_describe_all(api_state, found.items), found.next_cursor)
     if matching.agent is not None and not found.items:
         warn_if_unknown(response, "agent", matching.agent, api_state.known_agents())
     return response
@@ -114,7 +116,7 @@ def list_sessions(
 @router.get("/{session_id}", **returns(documents.Session), **needs_scope_or_parent(Scope.READ))
 def get_session(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Get a session."""
-    return json_response(session_document(get_visible_session(api_state, caller, session_id)))
+    return json_response(_describe(api_state, get_visible_session(api_state, caller, session_id)))
 
 
 @router.patch("/{session_id}", **returns(documents.Session), **needs_scope(Scope.RUN))
@@ -125,7 +127,7 @@ def update_session(session_id: PathId, body: SessionChanges, api_state: ApiState
     session = sessions.update(
         context.store.sessions, SessionId(session_id), caller.workspace_id, changes, rules=context.rules
     )
-    return json_response(session_document(session))
+    return json_response(_describe(api_state, session))
 
 
 @router.delete("/{session_id}", **returns(documents.Session), **needs_scope_or_parent(Scope.RUN))
@@ -149,7 +151,7 @@ def close_session(
         by=caller.actor,
         children_of=None if caller.fence is None else caller.fence.run_id,
     )
-    return json_response(session_document(session))
+    return json_response(_describe(api_state, session))
 
 
 @router.get("/{session_id}/queue", **returns_page(documents.Run), **needs_scope(Scope.READ))
@@ -177,7 +179,7 @@ def pause_session(session_id: PathId, api_state: ApiStateDep, caller: Caller) ->
     session = sessions.pause(
         context.store.sessions, context.broker, api_state.epoch(), SessionId(session_id), caller.workspace_id
     )
-    return json_response(session_document(session))
+    return json_response(_describe(api_state, session))
 
 
 @router.post("/{session_id}/resume", **returns(documents.Session), **needs_scope(Scope.RUN))
@@ -204,4 +206,22 @@ def resume_session(
         caller.workspace_id,
         unkillable=unkillable,
     )
-    return json_response(session_document(session))
+    return json_response(_describe(api_state, session))
+
+
+def _describe(api_state: ApiState, session: Session) -> documents.Session:
+    return next(_describe_all(api_state, [session]))
+
+
+def _describe_all(api_state: ApiState, found: Sequence[Session]) -> Iterator[documents.Session]:
+    """Serialize sessions with their activity. A session without events has had no run, and needs no query."""
+    used = [session.id for session in found if session.event_seq]
+    overviews = api_state.context.store.sessions.get_overviews(used) if used else {}
+    for session in found:
+        document, overview = session_document(session), overviews.get(session.id, SessionOverview())
+        document["first_prompt"], document["active_run_id"] = overview.first_prompt, overview.active_run_id
+        if overview.active_status is None:
+            document["activity"] = "queued" if session.queued_count else "idle"
+        else:
+            document["activity"] = "working" if overview.active_status == "running" else "waiting"
+        yield document

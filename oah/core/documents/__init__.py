@@ -84,6 +84,7 @@ from oah.core.documents.monitoring import (
 )
 from oah.core.documents.results import (
     Budget,
+    ChangedFile,
     Checkout,
     CheckResult,
     DiffSummary,
@@ -165,6 +166,7 @@ __all__ = [
     "Deletion",
     "Diagnosis",
     "DiffSummary",
+    "ChangedFile",
     "Checkout",
     "CheckResult",
     "Publication",

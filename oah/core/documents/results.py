@@ -33,6 +33,18 @@ class DiffSummary(TypedDict):
     contains_secret: Annotated[bool, "Whether the patch holds a secret, so that reading it needs the `run` scope."]
 
 
+class ChangedFile(TypedDict):
+    """One file of a patch."""
+
+    path: Annotated[str, "Path from the top of the repository."]
+    old_path: Annotated[str | None, "Path before a rename."]
+    change: Annotated[Literal["added", "deleted", "renamed", "modified"], "The kind of change."]
+    binary: Annotated[bool, "Whether the file is binary."]
+    insertions: Annotated[int, "Added lines."]
+    deletions: Annotated[int, "Removed lines."]
+    patch: Annotated[str | None, "Included for the first small text files. Get others with the diff's `path`."]
+
+
 class CheckResult(TypedDict):
     """The result of a repository's check."""
 

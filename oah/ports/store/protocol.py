@@ -83,6 +83,7 @@ from oah.ports.store.types import (
     RunTransitionResult,
     SessionHeld,
     SessionOnOtherHost,
+    SessionOverview,
     SessionSuspect,
     Settlement,
     StartClaim,
@@ -322,6 +323,10 @@ class SessionStore(Protocol):
 
     def get_session_workspaces(self, session_ids: Collection[SessionId]) -> dict[SessionId, WorkspaceId]:
         """Return the workspace of each session that exists."""
+        ...
+
+    def get_overviews(self, session_ids: Collection[SessionId]) -> dict[SessionId, SessionOverview]:
+        """Return the first prompt and the active run of each session."""
         ...
 
     def get_session_agents(self, session_ids: Collection[SessionId]) -> dict[SessionId, str]:

@@ -26,8 +26,5 @@ class RepositoryStore(Protocol):
     def record_checkout(self, fence: RunFence, checkout: Checkout) -> bool:
         """Store the session's checkout state, or return False if the fence no longer matches."""
 
-    def first_prompt(self, session_id: SessionId) -> str | None:
-        """Return the start of the input of the session's oldest run."""
-
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
         """Return the whole change as the latest run captured it."""

@@ -303,6 +303,17 @@ class ListFilter:
     labels: tuple[tuple[str, str | None], ...] = ()
     since: datetime | None = None
     until: datetime | None = None
+    search: str | None = None
+    """Text that a prompt, the session's title or an ID must contain, ignoring case."""
+
+
+@dataclass(frozen=True, slots=True)
+class SessionOverview:
+    """The start of a session's first prompt, and its active run."""
+
+    first_prompt: str | None = None
+    active_run_id: RunId | None = None
+    active_status: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

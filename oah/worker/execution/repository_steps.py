@@ -105,7 +105,11 @@ class RepositorySteps:
         if publish is None:
             return result
         hide = assignment.mask.text
-        topic = session.title or self.context.store.repositories.first_prompt(session.id) or run.input
+        topic = (
+            session.title
+            or self.context.store.sessions.get_overviews([session.id])[session.id].first_prompt
+            or run.input
+        )
         request = PublishRequest(
             pull_request=publish.get("pull_request", False),
             title=publish.get("title"),

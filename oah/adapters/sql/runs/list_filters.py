@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from sqlalchemy import ColumnElement, Connection, Table, exists, func
+from sqlalchemy import ColumnElement, Connection, Table, exists, func, or_, select
 
-from oah.adapters.sql.schema.runs import sessions
+from oah.adapters.sql.schema.runs import runs, sessions
 from oah.ports.store.types import ListFilter
 
 
@@ -19,7 +19,20 @@ def list_conditions(connection: Connection, table: Table, where: ListFilter) -> 
         conditions.append(table.c.created_at >= where.since)
     if where.until is not None:
         conditions.append(table.c.created_at < where.until)
+    if where.search:
+        conditions.append(_contains(table, where.search))
     return conditions
+
+
+def _contains(table: Table, search: str) -> ColumnElement[bool]:
+    """Match a session also by its runs, and a run also by its session. Each table is read once."""
+    in_run, in_session = (
+        or_(text.icontains(search, autoescape=True), owner.c.id.contains(search.lower(), autoescape=True))
+        for owner, text in ((runs, runs.c.input), (sessions, sessions.c.title))
+    )
+    if table is sessions:
+        return in_session | sessions.c.id.in_(select(runs.c.session_id).where(in_run).correlate(None))
+    return in_run | runs.c.session_id.in_(select(sessions.c.id).where(in_session).correlate(None))
 
 
 def _has_label(connection: Connection, key: str, value: str | None) -> ColumnElement[bool]:

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Connection, Text, bindparam, cast, insert, null, select, update
+from sqlalchemy import Connection, Text, bindparam, cast, func, insert, null, select, text, update
 
 from oah.adapters.sql.columns import MICROSECOND, in_values, now
 from oah.adapters.sql.db.pagination import fetch_page
@@ -17,12 +17,12 @@ from oah.adapters.sql.db.transaction import Repository, Transaction, pick_column
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
-from oah.adapters.sql.schema.runs import idempotency_keys, runs, sessions, workspaces
+from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.session import HoldReason, Session, SessionState
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import Page
-from oah.ports.store.types import ListFilter
+from oah.ports.store.types import ListFilter, SessionOverview
 
 WORKSPACE_INDEX = SESSION_COLUMNS.index("workspace_id")
 UPDATABLE_FIELDS = frozenset({"title", "labels", "metadata", "cwd", "env", "session_ref", "wake"})
@@ -97,6 +97,16 @@ class SessionRepository(Repository):
                 in_values(connection, sessions.c.id, session_ids)
             )
             return {row.id: row.workspace_id for row in connection.execute(statement)}
+
+    def get_overviews(self, session_ids: Collection[SessionId]) -> dict[SessionId, SessionOverview]:
+        """Return the first prompt and the active run of each session."""
+        own = runs.c.session_id == sessions.c.id
+        first = select(func.substr(runs.c.input, 1, 200)).where(own).order_by(runs.c.created_at, runs.c.id).limit(1)
+        active = (select(column).where(own, text(ACTIVE)) for column in (runs.c.id, runs.c.status))
+        query = select(sessions.c.id, *(each.scalar_subquery() for each in (first, *active)))
+        with self._database.read() as connection:
+            rows = connection.execute(query.where(in_values(connection, sessions.c.id, session_ids)))
+            return {session_id: SessionOverview(*fields) for session_id, *fields in rows}
 
     def get_session_agents(self, session_ids: Collection[SessionId]) -> dict[SessionId, str]:
         """Return the agent profile of each session."""

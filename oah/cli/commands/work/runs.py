@@ -14,6 +14,7 @@ from oah.cli.arguments import (
     limit_option,
     omit_unset,
     read_input,
+    search_option,
     selection_options,
     workspace_option,
 )
@@ -164,6 +165,7 @@ def _print_output(events: Iterable[Event]) -> None:
 
 
 @run.command("list")
+@search_option
 @click.option("--session", help="Filter by session.")
 @click.option("--parent", metavar="RUN", help="Filter by parent run.")
 @click.option("--status", type=click.Choice(STATUSES), multiple=True, help="Filter by status. Repeatable.")

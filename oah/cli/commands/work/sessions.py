@@ -9,6 +9,7 @@ import click
 from oah.cli.arguments import (
     limit_option,
     omit_unset,
+    search_option,
     selection_options,
     workspace_option,
 )
@@ -31,7 +32,7 @@ _COLUMNS = (
     ("QUEUED", field("queued_count")),
     ("HELD", lambda item: ",".join(_get_hold_reasons(item))),
     ("AGE", lambda item: format_age(item.get("created_at"))),
-    ("TITLE", field("title")),
+    ("TITLE", lambda item: item.get("title") or " ".join((item.get("first_prompt") or "").split())[:60] or None),
 )
 
 
@@ -79,6 +80,7 @@ def fork(connection: Connection, /, session_id: str, *, as_json: bool, **options
 
 
 @session.command("list")
+@search_option
 @click.option("--state", type=click.Choice(["open", "closing", "closed"]), help="Filter by state.")
 @selection_options
 @workspace_option
