@@ -1,10 +1,10 @@
-"""Command-line entry point: `python -m benchmarks [compare|density|growth|snapshots] [--quick]`."""
+"""Command-line entry point: `python -m benchmarks [compare|density|growth|snapshots|turns] [--quick]`."""
 
 from __future__ import annotations
 
 import click
 
-from benchmarks import compare, density, growth, snapshots
+from benchmarks import compare, density, growth, snapshots, turns
 from benchmarks.report import publish
 
 BENCHMARKS = {
@@ -12,6 +12,7 @@ BENCHMARKS = {
     "density": density.measure,
     "growth": growth.measure,
     "snapshots": snapshots.measure,
+    "turns": turns.measure,
 }
 
 

@@ -52,7 +52,7 @@ PAGES = {
 }
 
 
-def fill(database: Path, count: int) -> None:
+def fill(url: str, count: int, prompt: str = "make test") -> None:
     """Insert a history of `count` runs."""
     rows: list[dict[str, Any]] = [
         {
@@ -68,13 +68,13 @@ def fill(database: Path, count: int) -> None:
     ]
     for number in range(RARE_RUNS):
         rows[number * count // RARE_RUNS].update(RARE[number % len(RARE)])
-    engine = create_engine(f"sqlite:///{database}", connect_args={"timeout": 60})
+    engine = create_engine(url)
     with engine.begin() as connection:
         connection.execute(
             insert(sessions).values(agent="shell", pool="default", workspace_id=DEFAULT_WORKSPACE),
             [{"id": row["session_id"], "created_at": row["created_at"]} for row in rows[::RUNS_PER_SESSION]],
         )
-        shared = {"workspace_id": DEFAULT_WORKSPACE, "class": "interactive", "class_rank": 0, "input": "make test"}
+        shared = {"workspace_id": DEFAULT_WORKSPACE, "class": "interactive", "class_rank": 0, "input": prompt}
         connection.execute(insert(runs).values(shared), rows)
     engine.dispose()
 
@@ -86,7 +86,7 @@ def serve(count: int) -> Iterator[httpx.Client]:
         tempfile.TemporaryDirectory(prefix="oah-b-") as directory,
         Fleet(Path(directory), workers=0, controller=False, ready_within=180) as fleet,
     ):
-        fill(Path(directory) / "oah.db", count)
+        fill(f"sqlite:///{directory}/oah.db?timeout=60", count)
         headers = {"authorization": f"Bearer {fleet.key}"}
         with httpx.Client(base_url=f"{fleet.url}/v1", headers=headers, timeout=60, trust_env=False) as client:
             yield client

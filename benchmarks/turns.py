@@ -1,0 +1,78 @@
+"""Compare a turn through OAH with the agent program on its own, against a model that answers at once."""
+
+from __future__ import annotations
+
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from benchmarks.deployment import seconds
+from benchmarks.report import Report, describe_machine, progress, table
+from oah.testing.fleet import Fleet
+from tests.support import real_agents
+from tests.support.git_repos import create_repository
+from tests.support.mock_llm import mock_model
+
+PROMPT = "Say hello"
+
+
+def direct_commands(url: str) -> dict[str, list[str]]:
+    """Return each program's own one-shot command."""
+    provider = f'model_providers.mock={{name="mock",base_url="{url}/v1",env_key="OPENAI_API_KEY"}}'
+    settings = ("-c", provider, "-c", "model_provider=mock", "-c", "features.plugins=false")
+    return {"claude-code": ["claude", "-p", PROMPT], "codex": ["codex", "exec", *settings, PROMPT]}
+
+
+def compare(rounds: int, own: Callable[[], object], other: Callable[[], object]) -> list[object]:
+    """Alternate two actions, discard the first pair, and return their medians and the ratio."""
+    pairs = [(seconds(own), seconds(other)) for _ in range(rounds + 1)][1:]
+    first, second = map(statistics.median, zip(*pairs, strict=True))
+    return [first, second, f"{first / second:.2f} ×"]
+
+
+def measure(*, quick: bool) -> Report:
+    """Measure warm turns and one list command."""
+    rounds, rows = 1 if quick else 7, []
+    path = real_agents.path("claude-code", "codex", *map(real_agents.package_of, ("claude-code-acp", "codex-acp")))
+    machine = describe_machine()
+    with (
+        tempfile.TemporaryDirectory() as name,
+        mock_model() as model,
+        Fleet(Path(name, "data"), workers=1, lease_seconds=30, env={"PATH": path}) as fleet,
+    ):
+        client, project = fleet.client, create_repository(Path(name, "project"), {"a": b""})
+        run = partial(subprocess.run, cwd=project, input="", capture_output=True, check=True, text=True)
+
+        def turn(session: str) -> None:
+            if error := client.wait(client.submit(session, PROMPT), timeout=120)["error"]:
+                raise RuntimeError(error)
+
+        for program, command in direct_commands(model.url).items():
+            for agent in (f"{program}-acp", program):
+                progress(agent)
+                env = real_agents.environment(agent, model.url, Path(name))
+                session = client.create_session(agent, cwd=project, env=env)["id"]
+                offline = {
+                    "HTTPS_PROXY": model.url,
+                    "NO_PROXY": "127.0.0.1",
+                    "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
+                }
+                direct = partial(run, command, env={**env, **offline, "PATH": path, "HOME": name})
+                rows.append(
+                    [
+                        f"Warm SDK turn, `{agent}`",
+                        f"`{' '.join(command[:2])}`",
+                        *compare(rounds, partial(turn, session), direct),
+                    ]
+                )
+                client.close_session(session)
+        env = {"PATH": os.defpath, "HOME": name, "OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
+        listing = partial(run, [Path(sys.executable).with_name("oah"), "run", "list"], env=env)
+        imports = partial(run, [sys.executable, "-c", "import httpx, click"], env=env)
+        rows.append(["`oah run list`", "Importing httpx and click", *compare(rounds, listing, imports)])
+    return Report("\n\n".join([table(["Measure", "Baseline", "OAH, s", "Baseline, s", "Ratio"], rows), machine]))
