@@ -25,6 +25,7 @@ def console_fleet() -> Iterator[Fleet]:
         argv = json.dumps([sys.executable, "-I", "-S", acp_agent.__file__])
         (directory / "agents.d/coder.toml").write_text(f'name = "coder"\nkind = "acp"\nargv = {argv}\n')
         env = {"OAH_WORKER__PROFILES": "coder,inky,noop,scripted,shell", "OAH_WORKER__PRESSURE__LOAD": "0"}
+        env["OAH_SECRETS_KEY"] = "dummy-" * 8
         with Fleet(directory, workers=1, slots=8, lease_seconds=30, env=env, starter=warm(), ready_within=180) as fleet:
             yield fleet
 

@@ -1,5 +1,6 @@
 """Use the web console in Chromium against an API, a controller and a worker."""
 
+import html
 import json
 import re
 from pathlib import Path
@@ -104,16 +105,17 @@ def test_submit_then_view_reply_diff_and_playback(page, tmp_path):
     repository = create_repository(tmp_path / "repository", {"notes.txt": b"old\n"})
     button(page, "New session").click()
     page.get_by_role("combobox", name="Agent").select_option("shell")
+    page.get_by_text("More options").click()
     page.get_by_label("Directory").fill(str(repository))
-    button(page, "Create session").click()
     page.get_by_label("Prompt").fill("echo answer=$((6 * 7)) | tee notes.txt")
     page.keyboard.press("Control+Enter")
     expect(page.get_by_role("article")).to_contain_text("answer=42")
     page.get_by_role("link", name="1 file changed").click()
-    expect(page.locator(".diff :is(.bad, .good) span")).to_have_text(["-old", "+answer=42"])
+    expect(page.locator(".line:is(.bad, .good) > span")).to_have_text(["-old", "+answer=42"])
     with page.expect_download() as download:
         button(page, "Download").click()
     assert "-old\n+answer=42\n" in Path(download.value.path()).read_text()
+    page.locator("article a.id").click()
     page.get_by_role("link", name="Playback").click()
     expect(page.locator(".player")).to_contain_text("answer=42")
 
@@ -149,6 +151,7 @@ def test_markup_stays_text_and_pages_are_accessible(page, client, fleet, tmp_pat
     session = client.create_session(agent="coder", cwd=str(repository), **fields)
     step = {"sessionUpdate": "tool_call", "toolCallId": "1", "title": MARKUP, "rawInput": {"command": MARKUP}}
     reply = f"{MARKUP}\n\n**bold** {MARKUP} [link](javascript:alert(1)) ![image]({fleet.url}/pixel)"
+    reply += f"\n\n```html\n{MARKUP}\n```\n\n{html.escape(MARKUP)}"
     script = [["shell", f"echo '{MARKUP}' > '{MARKUP}'"], ["update", step], ["say", reply]]
     run = client.submit(session, json.dumps(script), metadata={MARKUP: MARKUP})
     asking = client.submit(session, json.dumps([["ask", MARKUP]]))
@@ -156,8 +159,9 @@ def test_markup_stays_text_and_pages_are_accessible(page, client, fleet, tmp_pat
     recorded = submit(client, "shell", f"echo '{MARKUP}'")
     live = submit(client, "shell", f"echo '{MARKUP}'; sleep 900")
     client.note(run, MARKUP)
-    client.create_schedule("yearly", "@yearly", run={"input": MARKUP}, session_id=session)
+    schedule = client.create_schedule("yearly", "@yearly", run={"input": MARKUP}, session_id=session)
     client.create_mailbox("reviews", description=MARKUP)
+    client.set_repository("shop", "https://git.example.test/shop.git", check=MARKUP)
     sign_in(page, fleet, client.create_key(MARKUP, scopes=["admin"])["secret"])
     assert reaches(client, asking, "waiting_tool")
 
@@ -179,6 +183,13 @@ def test_markup_stays_text_and_pages_are_accessible(page, client, fleet, tmp_pat
         ("fleet", "td", "worker-1"),
         ("schedules", "tr:has-text('yearly')", MARKUP),
         ("mailboxes", "tr:has-text('reviews')", MARKUP),
+        (f"sessions/{session['id']}?tab=files", "td", MARKUP),
+        (f"sessions/{live['session_id']}", ".activity", MARKUP),
+        (f"schedules/{schedule['id']}", ".text", MARKUP),
+        ("mailboxes/reviews", "h1", "reviews"),
+        ("settings", "td", MARKUP),
+        ("settings?tab=keys", "h2", "API keys"),
+        ("settings?tab=budget", "dt", "Period"),
         ("bus", "h2", "Outbox"),
     ):
         page.goto(f"#/{path}")
@@ -271,6 +282,9 @@ def test_read_only_key_has_no_actions_and_is_signed_out_when_revoked(page, clien
         (f"runs/{run['id']}?tab=terminal", "Read-only."),
         ("runs", "[[permission]]"),
         ("recovery", "Main reasons"),
+        ("schedules", "cron schedule"),
+        ("settings?tab=secrets", "No secrets"),
+        ("settings?tab=budget", "No budget"),
     ):
         page.goto(f"#/{path}")
         expect(page.get_by_role("main")).to_contain_text(text)
@@ -308,3 +322,71 @@ def test_prompt_survives_a_lost_connection(page, client):
     button(page, "Send").click()
     expect(page.get_by_role("article")).to_contain_text("keep this")
     assert len(list(client.runs(session=session))) == 1
+
+
+def test_live_turn_can_be_steered_queued_behind_and_stopped(page, client):
+    run = submit(client, "shell", "echo step$((1 + 1)); read x; echo got-$x; sleep 900")
+    page.goto(f"#/sessions/{run['session_id']}")
+    expect(page.locator(".activity")).to_contain_text("step2")
+    prompt = page.get_by_label("Prompt")
+    prompt.fill("left")
+    page.reload()
+    button(page, "Steer").click()
+    expect(page.locator(".activity")).to_contain_text("got-left")
+    prompt.fill("echo after$((1 + 2))")
+    button(page, "Queue").click()
+    expect(page.get_by_role("article")).to_have_count(2)
+    button(page, "Stop").click()
+    expect(page.get_by_role("article").last).to_contain_text("after3")
+    assert client.run(run)["status"] == "cancelled"
+
+
+def test_large_and_binary_files_do_not_hide_the_code(page, client, tmp_path):
+    script = "head -c 300000 /dev/urandom > a.png; seq 6000 > b.lock; mkdir 'c d'; echo 'import os' > 'c d/設計.py'"
+    run = submit(client, "shell", script, cwd=str(create_repository(tmp_path / "repository", {"a": b""})))
+    page.goto(f"#/runs/{run['id']}?tab=diff")
+    expect(page.locator(".diff summary")).to_contain_text(["a.png", "b.lock", "c d/設計.py"])
+    expect(page.locator(".line.good > span")).to_have_text(["+import os"])
+    expect(page.locator(".hljs-keyword")).to_have_text("import")
+    page.locator(".tree").get_by_role("button", name="b.lock").click()
+    expect(page.get_by_text("+999", exact=True)).to_be_visible()
+    assert client.run(run)["diff"]["files"] == 3
+
+
+def test_search_results_keep_their_scroll_position(page, client):
+    session = client.create_session(agent="noop")
+    client.submit_many([{"session_id": session["id"], "input": f"needle {number}"} for number in range(45)])
+    page.goto("#/runs?q=NEEDLE")
+    expect(page.locator("tbody tr")).to_have_count(45)
+    row = page.locator("tbody tr").nth(41)
+    row.get_by_role("link").first.click()
+    expect(page.get_by_role("heading", name="Timeline")).to_be_visible()
+    page.go_back()
+    expect(row).to_be_in_viewport()
+    assert page.evaluate("scrollY") > 0
+
+
+def test_workspace_settings_and_schedules_are_managed_in_forms(page, client):
+    dialog = page.get_by_role("dialog")
+
+    def save(path, label, **fields):
+        page.goto(f"#/{path}")
+        button(page, label).click()
+        for name, value in fields.items():
+            field = dialog.locator(f"[name={name}]")
+            field.select_option(value) if name == "agent" else field.fill(value)
+        button(dialog, "Save").click()
+        expect(button(dialog, "Save")).to_have_count(0)
+
+    save("settings?tab=secrets", "Add secret", name="GIT", value="dummy-token")
+    save("settings", "Add repository", name="web", url="https://git.example.test/web.git", secret="GIT")
+    save("settings?tab=budget", "Set budget", max_tokens="900000")
+    save("settings?tab=keys", "Create key", name="laptop")
+    expect(dialog).to_contain_text("oahk_")
+    save("schedules", "New schedule", name="report", input="echo report", cron="@yearly", agent="shell")
+    row = page.get_by_role("row", name="report")
+    button(row, "Run now").click()
+    expect(row.locator("[data-label='Last run'] time")).to_be_visible()
+    assert client.delete_repository("web")["secret"] == client.delete_secret("GIT")["name"]
+    assert client.usage()["budget"]["max_tokens"] == 900_000
+    client.remove_budget("default")

@@ -19,6 +19,8 @@ vendor() {
 }
 
 vendor asciinema-player asciinema-player@3.18.0 dist/bundle/asciinema-player.{min.js,css}
+vendor diff diff@10.0.1 dist/diff.min.js
+vendor highlight @highlightjs/cdn-assets@11.13.0 es/highlight.min.js
 vendor htm htm@3.1.1 dist/htm.module.js
 vendor marked marked@18.4.2 lib/marked.esm.js
 vendor preact preact@10.29.8 dist/preact.module.js hooks/dist/hooks.module.js

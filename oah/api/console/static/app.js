@@ -10,14 +10,15 @@ import { Approvals } from "./pages/approvals.js";
 import { Bus } from "./pages/bus.js";
 import { Fleet } from "./pages/fleet.js";
 import { Login } from "./pages/login.js";
-import { Mailboxes } from "./pages/mailboxes.js";
+import { Mailbox, Mailboxes } from "./pages/mailboxes.js";
 import { Overview } from "./pages/overview.js";
 import { Recovery } from "./pages/recovery.js";
 import { Run } from "./pages/run.js";
 import { Runs } from "./pages/runs.js";
-import { Schedules } from "./pages/schedules.js";
+import { Schedule, Schedules } from "./pages/schedules.js";
 import { Session } from "./pages/session.js";
 import { Sessions } from "./pages/sessions.js";
+import { Settings } from "./pages/settings.js";
 
 const SECTIONS = {
   overview: { title: "Overview", page: Overview },
@@ -26,9 +27,10 @@ const SECTIONS = {
   approvals: { title: "Approvals", page: Approvals },
   recovery: { title: "Recovery", page: Recovery },
   fleet: { title: "Fleet", page: Fleet, scope: "operate" },
-  schedules: { title: "Schedules", page: Schedules },
-  mailboxes: { title: "Mailboxes", page: Mailboxes },
+  schedules: { title: "Schedules", page: Schedules, detail: Schedule },
+  mailboxes: { title: "Mailboxes", page: Mailboxes, detail: Mailbox },
   bus: { title: "Event bus", page: Bus },
+  settings: { title: "Settings", page: Settings },
 };
 
 function App() {
@@ -62,5 +64,6 @@ function App() {
   return html`<${Shell} sections=${SECTIONS} route=${route} identity=${identity} />`;
 }
 
+history.scrollRestoration = "manual";
 startTheme();
 render(html`<${App} />`, document.getElementById("app"));

@@ -6,10 +6,10 @@ import { html, useEffect } from "../lib/preact.js";
 import { currentRoute, href } from "../lib/router.js";
 
 const TONES = {
-  good: ["completed", "idle", "open", "active", "requeued", "redriven", "live"],
-  info: ["running", "busy", "started", "starting", "in_control"],
-  warn: ["waiting_tool", "quarantined", "cordoned", "draining", "paused", "stopping", "reconnecting"],
-  bad: ["failed", "timed_out", "dead", "denied", "refused", "worker_lost"],
+  good: ["completed", "idle", "open", "active", "requeued", "redriven", "live", "check_passed"],
+  info: ["running", "busy", "started", "starting", "in_control", "working"],
+  warn: ["waiting_tool", "quarantined", "cordoned", "draining", "paused", "stopping", "reconnecting", "waiting"],
+  bad: ["failed", "timed_out", "dead", "denied", "refused", "worker_lost", "check_failed"],
 };
 
 export const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes(state)) ?? "neutral";
@@ -18,7 +18,11 @@ export const Badge = ({ state }) => html`<span class="badge ${toneOf(state)}">${
 export const RunLink = ({ id }) => html`<a class="id" href=${href(`runs/${id}`)} title=${id}>${shortId(id)}</a>`;
 export const SessionLink = ({ id }) =>
   html`<a class="id" href=${href(`sessions/${id}`)} title=${id}>${shortId(id)}</a>`;
-export const Code = ({ text }) => html`<pre class="code" tabindex="0">${text}</pre>`;
+export const ExternalLink = ({ to, children }) =>
+  html`<a href=${to} title=${to} target="_blank" rel="noopener noreferrer">${children}</a>`;
+const scrollToEnd = (element) => element && queueMicrotask(() => (element.scrollTop = element.scrollHeight));
+export const Code = ({ text, fromEnd }) =>
+  html`<pre class="code" tabindex="0" ref=${fromEnd ? scrollToEnd : null}>${text}</pre>`;
 export const Json = ({ value }) => html`<${Code} text=${JSON.stringify(value, null, 2)} />`;
 
 export const Time = ({ at }) =>
@@ -30,10 +34,16 @@ export function Labels({ values }) {
   return entries.length ? entries.map(([key, value]) => html`<span class="chip">${key}=${show(value)}</span>`) : NONE;
 }
 
+const tab = { title: "OAH", approvals: 0 };
+
+/** Change the page's name or the number of open approvals in the browser tab. */
+export function setTabTitle(changes) {
+  const { title, approvals } = Object.assign(tab, changes);
+  document.title = approvals ? `(${approvals}) ${title}` : title;
+}
+
 export function PageHeader({ title, state, description, children }) {
-  useEffect(() => {
-    document.title = `${title} · OAH`;
-  }, [title]);
+  useEffect(() => setTabTitle({ title: `${title} · OAH` }), [title]);
   return html`<header class="page-header">
     <div>
       <div class="row"><h1>${title}</h1>${state && html`<${Badge} state=${state} />`}</div>
@@ -91,9 +101,10 @@ export function Tabs({ tabs, ...props }) {
     <${tabs[active]} query=${query} ...${props} />`;
 }
 
-export function ActionButton({ label, action }) {
+export function ActionButton({ label, action, primary }) {
   const { run, busy, error } = useAction(action);
-  return html`<button disabled=${busy} onClick=${() => run()}>${label}</button><${ErrorNotice} error=${error} />`;
+  return html`<button type="button" class=${primary && "primary"} disabled=${busy} onClick=${() => run()}>${label}</button>
+    <${ErrorNotice} error=${error} />`;
 }
 
 export const Download = ({ label = "Download", path, name, query }) =>

@@ -1,7 +1,7 @@
 // Modal dialogs. They render outside the page, so that they survive the row or button that opened them.
 import { useAction, useWindowEvent, withValues } from "../lib/hooks.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
-import { ErrorNotice } from "./basics.js";
+import { Code, ErrorNotice } from "./basics.js";
 
 export const openDialog = (content) => dispatchEvent(new CustomEvent("oah:dialog", { detail: content }));
 export const closeDialog = () => openDialog(null);
@@ -31,10 +31,34 @@ export function Dialog({ title, confirm, action, disabled, children }) {
   </form>`;
 }
 
-function Confirmation({ label, title, text, action }) {
-  const confirmed = useAction(() => action().then(closeDialog));
-  return html`<${Dialog} title=${title} confirm=${label} action=${confirmed}><p>${text}</p><//>`;
+export const DialogButton = ({ label, primary, children }) =>
+  html`<button class=${primary && "primary"} onClick=${() => openDialog(children)}>${label}</button>`;
+
+function Form({ action, reveals, title, confirm = "Save", children }) {
+  const submit = useAction((values) => action(values).then((result) => (reveals ? result.secret : void closeDialog())));
+  if (!submit.result) return html`<${Dialog} title=${title} confirm=${confirm} action=${submit}>${children}<//>`;
+  return html`<${Dialog} title=${title}><p>Copy this secret now. It is not shown again.</p><${Code} text=${submit.result} /><//>`;
 }
 
-export const ConfirmButton = (props) =>
-  html`<button onClick=${() => openDialog(html`<${Confirmation} ...${props} />`)}>${props.label}</button>`;
+/** A button that opens its children as a form. With `reveals`, the dialog then shows the response's `secret`. */
+export const FormButton = ({ label, primary, ...form }) =>
+  html`<${DialogButton} label=${label} primary=${primary}><${Form} title=${label} ...${form} /><//>`;
+
+export const ConfirmButton = ({ text, ...props }) =>
+  html`<${FormButton} confirm=${props.label} ...${props}><p>${text}</p><//>`;
+
+/** A labelled input. `options` makes it a select, and `rows` a text area. */
+export function Field({ label, options, ...props }) {
+  const option = ([value, text]) => html`<option value=${value}>${text}</option>`;
+  const control = options
+    ? html`<select ...${props}>${Object.entries(options).map(option)}</select>`
+    : html`<${props.rows ? "textarea" : "input"} autocomplete="off" ...${props} />`;
+  return html`<label class="field">${label}${control}</label>`;
+}
+
+export const withoutBlanks = (values) =>
+  Object.fromEntries(
+    Object.entries(values)
+      .map(([name, value]) => [name, value.trim?.() ?? value])
+      .filter(([, value]) => value !== ""),
+  );

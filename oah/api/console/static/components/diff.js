@@ -1,65 +1,112 @@
-// Show a run's git patch, file by file.
-import { getText } from "../lib/api.js";
+// Review a run's or a session's change: a file tree, each file's diff, and comments for the next prompt.
+import { get, getText } from "../lib/api.js";
+import { useDraft } from "../lib/drafts.js";
 import { count, number } from "../lib/format.js";
 import { useResource } from "../lib/hooks.js";
-import { html } from "../lib/preact.js";
+import { html, useLayoutEffect, useMemo, useRef, useState } from "../lib/preact.js";
 import { Card, Download, Empty, Loaded, Notice } from "./basics.js";
+import { Hunks } from "./hunks.js";
 
-const MAX_LINES = 5000;
-const HUNK = /^@@ -(\d+)\S* \+(\d+)/;
-const FILE_NOTE = /^(new file|deleted file|new mode|rename|GIT binary)/;
+const PAGE = 50;
 
-function parsePatch(lines) {
-  const files = [];
-  let rows, before, after;
-  for (const text of lines.filter(Boolean)) {
-    const hunk = HUNK.exec(text);
-    if (text.startsWith("diff --git ")) {
-      [rows, before] = [[], null];
-      files.push({ name: / "?b\/(.*?)"?$/.exec(text)?.[1] ?? text, rows });
-    } else if (hunk) {
-      [before, after] = [Number(hunk[1]), Number(hunk[2])];
-      rows.push({ tone: "info", text });
-    } else if (before === null) {
-      if (FILE_NOTE.test(text)) rows.push({ tone: "neutral", text });
-    } else if (text[0] === "+") rows.push({ tone: "good", text, after: after++ });
-    else if (text[0] === "-") rows.push({ tone: "bad", text, before: before++ });
-    else if (text[0] === " ") rows.push({ text, before: before++, after: after++ });
-    else rows.push({ tone: "neutral", text });
-  }
-  return files;
+/** The unsent comments of a session, as `{path, line, code, text}`. */
+export const useComments = (session) => useDraft(`comments.${session}`, []);
+
+const Counts = ({ binary, insertions, deletions }) =>
+  binary
+    ? html`<small class="counts">binary</small>`
+    : html`<small class="counts"><b class="good">+${number(insertions)}</b> <b class="bad">−${number(deletions)}</b></small>`;
+
+function Comment({ comment, onChange }) {
+  const field = useRef();
+  useLayoutEffect(() => void (comment.text || field.current.focus()), []);
+  return html`<div class="comment">
+    <textarea ref=${field} aria-label="Comment" placeholder="Sent with your next prompt" rows="2" value=${comment.text}
+      onInput=${(event) => onChange({ ...comment, text: event.target.value })} />
+    <button onClick=${() => onChange([])}>Remove</button>
+  </div>`;
 }
 
-function renderFile({ name, rows }) {
-  const line = (row) =>
-    html`<div class=${row.tone}><i>${row.before}</i><i>${row.after}</i><span>${row.text}</span></div>`;
-  return html`<details class="diff" open><summary>${name}</summary>${rows.map(line)}</details>`;
-}
-
-function Patch({ run }) {
-  const path = `runs/${run.id}/diff`;
-  async function load() {
-    const lines = (await getText(path)).split("\n", MAX_LINES);
-    return { files: parsePatch(lines).map(renderFile), truncated: lines.length === MAX_LINES };
-  }
-  const actions = html`<span class="chip good">+${number(run.diff.insertions)}</span>
-    <span class="chip bad">−${number(run.diff.deletions)}</span>
-    <${Download} path=${path} name="${run.id}.patch" />`;
-  return html`<${Card} title="${count(run.diff.files, "file")} changed" actions=${actions}>
-    ${run.diff.warning && html`<${Notice} tone="warn" title=${run.diff.warning} />`}
-    <${Loaded} resource=${useResource(`${run.id} ${run.ended_at}`, load, 0)}>
-      ${({ files, truncated }) => html`${files}
-        ${truncated &&
-        html`<footer>These are the first ${number(MAX_LINES)} lines. Download the patch for the rest.</footer>`}`}
-    <//>
+function FileContent({ file: { path, patch }, source, session }) {
+  const [comments, setComments] = useComments(session);
+  const loaded = useResource(path, () => patch ?? getText(`${source}/diff`, { path }), 0);
+  const find = (line) => comments.find((each) => each.path === path && each.line === line);
+  const add = (line, code) => find(line) ?? setComments([...comments, { path, line, code, text: "" }]);
+  const below = (line) =>
+    find(line) &&
+    html`<${Comment} comment=${find(line)}
+      onChange=${(changed) => setComments(comments.flatMap((each) => (each === find(line) ? changed : each)))} />`;
+  return html`<${Loaded} resource=${patch ? { data: patch } : loaded}>
+    ${(text) => html`<${Hunks} path=${path} patch=${text} onLine=${session && add} below=${below} />`}
   <//>`;
 }
 
-export function Diff({ run }) {
-  const { diff } = run;
-  if (diff?.files && !diff.error) return html`<${Patch} run=${run} />`;
-  const hint = diff
-    ? (diff.error ?? "This run changed no files.")
-    : "A run in a git repository gets a diff when it ends.";
-  return html`<${Card}><${Empty} title="No diff" hint=${hint} /><//>`;
+function File({ file, selected, ...props }) {
+  const [open, setOpen] = useState(file.patch != null);
+  const element = useRef();
+  useLayoutEffect(() => {
+    if (!selected) return;
+    setOpen(true);
+    element.current.scrollIntoView({ block: "start" });
+  }, [selected]);
+  const note = file.binary ? "Download the patch to get this binary file." : "No lines changed.";
+  return html`<details class="diff" ref=${element} open=${open} onToggle=${(event) => setOpen(event.target.open)}>
+    <summary>
+      <${Counts} ...${file} />${file.old_path && `${file.old_path} → `}${file.path}
+      ${file.change !== "modified" && html`<small class="after">${file.change}</small>`}
+    </summary>
+    ${open && (file.insertions + file.deletions ? html`<${FileContent} file=${file} ...${props} />` : html`<p class="padded muted">${note}</p>`)}
+  </details>`;
+}
+
+function Folder({ name, files, ...props }) {
+  const [open, setOpen] = useState(props.expanded);
+  return html`<details open=${open} onToggle=${(event) => setOpen(event.target.open)}>
+    <summary>${name}<small class="counts">${count(files.length, "file")}</small></summary>
+    ${open && html`<${Tree} files=${files} ...${props} />`}
+  </details>`;
+}
+
+function Tree({ files, prefix = "", ...props }) {
+  const groups = Map.groupBy(files, ({ path }) => /^[^/]*\/?/.exec(path.slice(prefix.length))[0]);
+  const entry = ([name, group]) =>
+    name.endsWith("/")
+      ? html`<${Folder} name=${name} files=${group} prefix=${prefix + name} ...${props} />`
+      : html`<button onClick=${() => props.onSelect({ file: group[0] })}>${name}<${Counts} ...${group[0]} /></button>`;
+  return html`<ul>${[...groups].map((group) => html`<li>${entry(group)}</li>`)}</ul>`;
+}
+
+function Files({ files, source, session }) {
+  const [limit, setLimit] = useState(PAGE);
+  const [selected, select] = useState();
+  // Polling renders the page every few seconds, but a loaded diff does not change.
+  return useMemo(() => {
+    const shown = files.filter((file, index) => index < limit || file.patch || file === selected?.file);
+    return html`${
+      files.length > 1 &&
+      html`<nav class="tree" aria-label="Changed files"><${Tree} files=${files} expanded=${files.length <= PAGE} onSelect=${select} /></nav>`
+    }
+      ${shown.map((file) => html`<${File} key=${file} file=${file} source=${source} session=${session} selected=${file === selected?.file && selected} />`)}
+      ${
+        shown.length < files.length &&
+        html`<footer><button onClick=${() => setLimit(limit + PAGE)}>Show more (${count(files.length - shown.length, "file")})</button></footer>`
+      }`;
+  }, [files, limit, selected, session]);
+}
+
+/** Show a run's diff, or with `whole` its session's. `commentable` lets the reader comment on lines. */
+export function Diff({ run, whole, commentable }) {
+  const [diff, id] = whole ? [run.session_diff, run.session_id] : [run.diff, run.id];
+  const source = `${whole ? "sessions" : "runs"}/${id}`;
+  const files = useResource(`${source} ${run.ended_at}`, () => (diff?.files ? get(`${source}/diff/files`) : null), 0);
+  const warning = diff?.warning && html`<${Notice} tone="warn" title="Left out">${diff.warning}<//>`;
+  if (!diff?.files) {
+    const hint = diff ? (diff.error ?? "No files changed.") : "A run in a git repository gets a diff when it ends.";
+    return html`<${Card}>${warning}<${Empty} title="No diff" hint=${hint} /><//>`;
+  }
+  const actions = html`<${Counts} ...${diff} /><${Download} path="${source}/diff" name="${id}.patch" />`;
+  return html`<${Card} title="${count(diff.files, "file")} changed" actions=${actions}>
+    ${warning}
+    <${Loaded} resource=${files}>${({ items }) => html`<${Files} files=${items} source=${source} session=${commentable && run.session_id} />`}<//>
+  <//>`;
 }

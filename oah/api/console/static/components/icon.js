@@ -12,6 +12,7 @@ const PATHS = {
   schedules: `${CIRCLE}M12 7v5l3 2`,
   mailboxes: "M3 5h18v14H3zM3 7l9 6 9-6",
   bus: "M4 8h16l-4-4M20 16H4l4 4",
+  settings: "M4 7h9m4 0h3M4 17h3m4 0h9M13 4v6M11 14v6",
   theme: "M20 14A8.3 8.3 0 1 1 10 4a7.5 7.5 0 0 0 10 10",
   exit: "M10 4H4v16h6M10 12h11M17 8l4 4-4 4",
 };

@@ -1,7 +1,8 @@
 // Render untrusted Markdown. Only marked's lexer is used, so no HTML string is ever parsed.
+import { decodeEntities, highlightLines } from "../lib/highlight.js";
 import { html, useMemo } from "../lib/preact.js";
 import { lexer } from "../vendor/marked/marked.esm.js";
-import { Code } from "./basics.js";
+import { ActionButton, Code, ExternalLink } from "./basics.js";
 
 const MAX_LENGTH = 100_000;
 
@@ -9,22 +10,32 @@ const renderAll = (tokens) => tokens.map((token) => (RENDERERS[token.type] ?? as
 const asText = (token) => html`<span class="text">${token.raw}</span>`;
 const element = (tag) => (token) => html`<${tag}>${renderAll(token.tokens)}<//>`;
 
+const cell = (tag) => (token) => html`<${tag} style=${{ textAlign: token.align }}>${renderAll(token.tokens)}<//>`;
+
 function link(token) {
-  if (!/^https?:\/\//i.test(token.href)) return token.raw;
   const label = token.type === "link" ? renderAll(token.tokens) : token.text || token.href;
-  return html`<a href=${token.href} title=${token.href} target="_blank" rel="noopener noreferrer">${label}</a>`;
+  if (!/^https?:\/\//i.test(token.href)) return html`<code title=${token.href}>${label}</code>`;
+  return html`<${ExternalLink} to=${decodeEntities(token.href)}>${label}<//>`;
 }
+
+/** Highlighted code. Browsers offer the clipboard only over HTTPS and on localhost. */
+export const Source = ({ text, language }) =>
+  html`<div class="source">
+    <${Code} text=${highlightLines(text, language).map((line) => [line, "\n"])} />
+    ${navigator.clipboard && html`<${ActionButton} label="Copy" action=${() => navigator.clipboard.writeText(text)} />`}
+  </div>`;
 
 const RENDERERS = {
   blockquote: element("blockquote"),
   br: () => html`<br />`,
   checkbox: (token) => (token.checked ? "☑ " : "☐ "),
-  code: (token) => html`<${Code} text=${token.text} />`,
+  code: (token) => html`<${Source} text=${token.text} language=${token.lang?.split(" ")[0]} />`,
   codespan: (token) => html`<code>${token.text}</code>`,
+  def: () => null,
   del: element("del"),
   em: element("em"),
   escape: (token) => token.text,
-  heading: element("h3"),
+  heading: (token) => element(`h${Math.min(token.depth + 2, 6)}`)(token),
   hr: () => html`<hr />`,
   image: link, // Loading an image would let a reply send data to another host.
   link,
@@ -34,11 +45,11 @@ const RENDERERS = {
   strong: element("strong"),
   table: (token) => html`<div class="table card" tabindex="0">
     <table>
-      <thead><tr>${token.header.map(element("th"))}</tr></thead>
-      <tbody>${token.rows.map((row) => html`<tr>${row.map(element("td"))}</tr>`)}</tbody>
+      <thead><tr>${token.header.map(cell("th"))}</tr></thead>
+      <tbody>${token.rows.map((row) => html`<tr>${row.map(cell("td"))}</tr>`)}</tbody>
     </table>
   </div>`,
-  text: (token) => (token.tokens ? renderAll(token.tokens) : token.text),
+  text: (token) => (token.tokens ? renderAll(token.tokens) : decodeEntities(token.text)),
 };
 
 function renderText(text) {

@@ -1,60 +1,91 @@
-// The dialog that creates a session.
-import { post } from "../lib/api.js";
+// Start a session from a prompt. Schedules use the same fields.
+import { newIdempotencyKey, post } from "../lib/api.js";
 import { can, workspaces } from "../lib/auth.js";
-import { useAction, useApi } from "../lib/hooks.js";
-import { html } from "../lib/preact.js";
+import { useDraft } from "../lib/drafts.js";
+import { submitOnControlEnter, useAction, useApi } from "../lib/hooks.js";
+import { html, useMemo, useState } from "../lib/preact.js";
 import { href, navigate } from "../lib/router.js";
-import { Loaded } from "./basics.js";
-import { Dialog, openDialog } from "./dialog.js";
+import { Dialog, DialogButton, Field, withoutBlanks } from "./dialog.js";
+import { stateOptions } from "./table.js";
 
-function parseSecrets(text) {
-  const entries = text
-    .split(/[\s,]+/)
-    .filter(Boolean)
-    .map((entry) => {
-      const [, variable, secret] = /^(\w+)=(.+)$/.exec(entry) ?? [];
-      if (!secret) throw new Error("Write each secret as VARIABLE=SECRET_NAME.");
-      return [variable, { secret }];
-    });
-  return Object.fromEntries(entries);
+function parsePairs(entries, form, convert) {
+  return entries.filter(Boolean).map((entry) => {
+    const [, name, value] = /^\s*(\w+)(?:=(.*))?$/.exec(entry) ?? [];
+    if (!name) throw new Error(`Write each entry as ${form}.`);
+    return [name, convert(name, value)];
+  });
 }
 
-async function createSession({ secrets, ...values }) {
-  const given = Object.fromEntries(Object.entries(values).filter(([, value]) => value.trim()));
-  const session = await post("sessions", { ...given, env: parseSecrets(secrets) });
-  navigate(href(`sessions/${session.id}`));
+/** Turn the values of `SessionFields` into a request body. */
+export function toSession(values) {
+  const { secrets = "", variables = "", repository, worktree, ref, ...fields } = withoutBlanks(values);
+  if (ref && !repository && !worktree) throw new Error("A branch needs a repository or a worktree.");
+  return {
+    ...fields,
+    ...(repository && { repository: { [repository.includes(":") ? "url" : "name"]: repository, ref } }),
+    ...(worktree && { worktree: { repo: worktree, ref } }),
+    env: Object.fromEntries([
+      ...parsePairs(variables.split(/\r?\n/), "NAME=VALUE", (_, value) => value ?? ""),
+      ...parsePairs(secrets.split(/[\s,]+/), "VARIABLE=SECRET_NAME", (name, secret) => ({ secret: secret ?? name })),
+    ]),
+  };
+}
+
+export function SessionFields() {
+  const [workspace, setWorkspace] = useState(workspaces().find(({ id }) => id === "default") ?? workspaces()[0]);
+  const agents = useApi("agents", {}, 0).data?.items ?? [];
+  const repositories = useApi("repositories", { workspace: workspace.id }, 0).data?.items ?? [];
+  const { agent, repository } = workspace.defaults ?? {};
+  const choices = agents
+    .toSorted((a, b) => !a.workers - !b.workers || b.recommended - a.recommended)
+    .map(({ name, workers, recommended }) => [
+      name,
+      name + (workers ? (recommended ? " (recommended)" : "") : " (no worker)"),
+    ]);
+  return html`<div class="columns">
+      <${Field} label="Repository" name="repository" list="repositories" placeholder=${repository ? "Workspace default" : "Name or URL (optional)"} />
+      <${Field} label="Agent" name="agent" required=${!agent}
+        options=${{ "": agent ? `${agent} (default)` : "Choose an agent", ...Object.fromEntries(choices) }} />
+    </div>
+    <datalist id="repositories">${repositories.map(({ name, url }) => html`<option value=${name}>${url}</option>`)}</datalist>
+    <details class="options">
+      <summary>More options</summary>
+      <div class="columns">
+        <${Field} label="Workspace" name="workspace" value=${workspace.id}
+          options=${Object.fromEntries(workspaces().map(({ id, name }) => [id, name]))}
+          onChange=${({ target }) => setWorkspace(workspaces().find(({ id }) => id === target.value))} />
+        <${Field} label="Title" name="title" />
+        <${Field} label="Branch, tag or commit" name="ref" />
+        <${Field} label="Publish after each run" name="auto_publish" options=${{ "": "Default", ...stateOptions("branch", "pull_request") }} />
+        <${Field} label="Model" name="model" />
+        <${Field} label="Effort" name="effort" />
+        <${Field} label="Permissions" name="permissions" options=${{ "": "Default", ...stateOptions("ask", "edit", "all", "read_only") }} />
+        <${Field} label="Secrets" name="secrets" placeholder="VARIABLE=SECRET_NAME" />
+        <${Field} label="Instructions" name="instructions" rows="2" />
+        <${Field} label="Variables" name="variables" rows="2" placeholder="NAME=VALUE, one per line" />
+        <${Field} label="Directory on the worker" name="cwd" />
+        <${Field} label="Worktree of a clone on the worker" name="worktree" />
+        <${Field} label="Pool" name="pool" placeholder="default" />
+      </div>
+    </details>`;
 }
 
 function NewSession() {
-  const agents = useApi("agents", {}, 0);
-  const agentOption = ({ name, workers, recommended }) =>
-    html`<option value=${name}>${name}${recommended ? " (recommended)" : ""}${workers ? "" : " (no worker)"}</option>`;
-  const defaultFirst = workspaces().toSorted((a, b) => (b.id === "default") - (a.id === "default"));
-  return html`<${Dialog} title="New session" confirm="Create session" action=${useAction(createSession)}
-    disabled=${!agents.data}>
-    <label class="field">Title<input name="title" placeholder="Optional" autocomplete="off" /></label>
-    <div class="columns">
-      <${Loaded} resource=${agents}>
-        ${({ items }) => html`<label class="field">Agent
-          <select name="agent" required>
-            <option value="">Choose an agent</option>
-            ${items.toSorted((a, b) => !a.workers - !b.workers || b.recommended - a.recommended).map(agentOption)}
-          </select>
-        </label>`}
-      <//>
-      <label class="field">Workspace
-        <select name="workspace">
-          ${defaultFirst.map(({ id, name }) => html`<option value=${id}>${name}</option>`)}
-        </select>
-      </label>
-      <label class="field">Directory on the worker<input name="cwd" placeholder="A new directory" /></label>
-      <label class="field">Pool<input name="pool" placeholder="default" /></label>
-    </div>
-    <label class="field">Secrets, by their names on the worker
-      <input name="secrets" placeholder="VARIABLE=SECRET_NAME" autocomplete="off" />
-    </label>
+  const [input, setInput] = useDraft("prompt.new", "");
+  const keys = useMemo(() => ({}), []); // Repeating a request after a lost response must not start the work twice.
+  const start = useAction(async (values) => {
+    const headers = { "idempotency-key": (keys[JSON.stringify([values, input])] ??= newIdempotencyKey()) };
+    const { id } = await post("sessions", toSession(values), headers);
+    if (input.trim()) await post(`sessions/${id}/runs`, { input }, headers);
+    setInput("");
+    navigate(href(`sessions/${id}`));
+  });
+  return html`<${Dialog} title="New session" confirm="Start" action=${start}>
+    <textarea aria-label="Prompt" placeholder="What should the agent do?" rows="4" value=${input}
+      onInput=${(event) => setInput(event.target.value)} onKeyDown=${submitOnControlEnter} />
+    <${SessionFields} />
   <//>`;
 }
 
 export const NewSessionButton = () =>
-  can("run") && html`<button class="primary" onClick=${() => openDialog(html`<${NewSession} />`)}>New session</button>`;
+  can("run") && html`<${DialogButton} label="New session" primary><${NewSession} /><//>`;

@@ -1,13 +1,15 @@
 // The frame around every page: navigation, the connection banner and keyboard shortcuts.
+import { get } from "../lib/api.js";
 import { can, signOut, workspaceName } from "../lib/auth.js";
-import { useApi, useWindowEvent } from "../lib/hooks.js";
+import { useScrollMemory } from "../lib/drafts.js";
+import { useResource, useWindowEvent } from "../lib/hooks.js";
 import { html, useErrorBoundary, useLayoutEffect, useRef } from "../lib/preact.js";
 import { href } from "../lib/router.js";
 import { toggleTheme } from "../lib/theme.js";
-import { Empty, ErrorNotice, Notice } from "./basics.js";
+import { Empty, ErrorNotice, Notice, setTabTitle } from "./basics.js";
 import { DialogHost } from "./dialog.js";
 import { Icon } from "./icon.js";
-import { needsAnswer } from "./reply.js";
+import { needsAnswer } from "./question.js";
 
 function focusFilters(event) {
   const filter = document.querySelector(".filters :is(input, select)");
@@ -40,19 +42,24 @@ function Account({ identity }) {
 
 export function Shell({ sections, route, identity }) {
   const main = useRef();
-  const { data, error } = useApi("runs", { status: "waiting_tool", limit: 99 });
+  const loadWaiting = () => get("runs", { status: "waiting_tool", limit: 99 });
+  const { data, error } = useResource("approvals", loadWaiting, undefined, { inBackground: true });
   const approvals = data?.items.filter(needsAnswer).length;
   useWindowEvent("keydown", focusFilters);
   useLayoutEffect(() => {
     main.current.focus({ preventScroll: true });
-    scrollTo(0, 0);
   }, [route.path, route.query.cursor]);
+  useLayoutEffect(() => setTabTitle({ approvals }), [approvals]);
+  useScrollMemory(`${route.path} ${route.query.cursor}`);
   const link = ([name, { title, scope = "read" }]) =>
     can(scope) &&
     html`<a href=${href(name)} aria-current=${name === route.section && "page"}>
       <${Icon} name=${name} />${title}
-      ${name === "approvals" && approvals > 0 &&
-      html`<span class="count warn">${approvals}${data.next_cursor && "+"}</span>`}
+      ${
+        name === "approvals" &&
+        approvals > 0 &&
+        html`<span class="count warn">${approvals}${data.next_cursor && "+"}</span>`
+      }
     </a>`;
   return html`<div class="shell">
     <aside class="sidebar">

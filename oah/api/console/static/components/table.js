@@ -1,6 +1,7 @@
 // Tables, paging and filters.
 import { workspaceName, workspaces } from "../lib/auth.js";
 import { NONE } from "../lib/format.js";
+import { useApi } from "../lib/hooks.js";
 import { html, useLayoutEffect, useState } from "../lib/preact.js";
 import { currentRoute, href, navigate, withQuery } from "../lib/router.js";
 import { Empty, Loaded, stateName } from "./basics.js";
@@ -52,6 +53,11 @@ export const PagedTable = ({ resource, ...props }) =>
 
 export const stateOptions = (...states) => Object.fromEntries(states.map((state) => [state, stateName(state)]));
 export const SINCE = { label: "Period", options: { "1h": "Last hour", "24h": "Last 24 hours", "7d": "Last 7 days" } };
+export const SEARCH = { label: "Search", placeholder: "Prompt, title or ID" };
+export const useAgentFilter = () => ({
+  label: "Agent",
+  options: Object.fromEntries((useApi("agents", {}, 0).data?.items ?? []).map(({ name }) => [name, name])),
+});
 export const workspaceColumn = () => workspaces().length > 1 && ((row) => workspaceName(row.workspace_id));
 export const workspaceFilter = () =>
   workspaces().length > 1 && {

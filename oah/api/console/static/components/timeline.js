@@ -7,7 +7,7 @@ import { Badge, Card, Json, Loaded, toneOf } from "./basics.js";
 
 const PAGE = 200;
 
-function describeStep({ input }) {
+export function describeStep({ input }) {
   return [input?.command, input?.cmd, input?.file_path, input].find((value) => typeof value === "string");
 }
 

@@ -29,13 +29,17 @@ export function apiUrl(path, query = {}) {
   return url;
 }
 
-export async function request(method, url, { body, headers, secret = token.get() } = {}) {
+export async function request(
+  method,
+  url,
+  { body, headers, signal = AbortSignal.timeout(60_000), secret = token.get() } = {},
+) {
   const response = await fetch(url, {
     method,
     body: body && JSON.stringify(body),
     headers: { "content-type": "application/json", ...(secret && { authorization: `Bearer ${secret}` }), ...headers },
     cache: "no-store",
-    signal: AbortSignal.timeout(60_000),
+    signal,
   }).catch(() => {
     throw new ApiError(0, { detail: "The API cannot be reached." });
   });
@@ -50,7 +54,10 @@ export async function request(method, url, { body, headers, secret = token.get()
 export const get = async (path, query) => (await request("GET", apiUrl(path, query))).json();
 export const getText = async (path, query) => (await request("GET", apiUrl(path, query))).text();
 export const post = async (path, body = {}, headers) => (await request("POST", apiUrl(path), { body, headers })).json();
-export const remove = (path) => request("DELETE", apiUrl(path));
+export const put = (path, body, query) => request("PUT", apiUrl(path, query), { body });
+export const patch = (path, body) => request("PATCH", apiUrl(path), { body });
+export const remove = (path, query) => request("DELETE", apiUrl(path, query));
+export const newIdempotencyKey = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 
 /** Save a response as a file. A plain link could not send the token. */
 export async function download(path, name, query) {

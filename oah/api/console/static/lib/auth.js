@@ -29,6 +29,7 @@ export async function signOut() {
     await remove("logins/current");
   } finally {
     token.clear();
+    sessionStorage.clear();
     location.reload();
   }
 }

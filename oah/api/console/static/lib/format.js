@@ -11,6 +11,13 @@ export const dollars = (value) => (value == null ? NONE : `$${value.toFixed(valu
 export const sum = (items, pick) => items.reduce((total, item) => total + (pick(item) ?? 0), 0);
 export const isFinished = (run) => !["queued", "running", "waiting_tool"].includes(run.status);
 
+export const sessionState = ({ state, activity }) => (activity === "idle" && state !== "open" ? state : activity);
+
+export function sessionTitle({ title, first_prompt }) {
+  const [line] = (first_prompt ?? "").trim().split("\n");
+  return title || (line.length > 70 ? `${line.slice(0, 69)}…` : line);
+}
+
 export function tokens({ input_tokens: input, output_tokens: output }) {
   return input == null && output == null ? NONE : (input + output).toLocaleString("en", { notation: "compact" });
 }

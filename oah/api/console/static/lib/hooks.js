@@ -19,9 +19,9 @@ export function useWindowEvent(name, listener) {
  * Return `{data, error}` from `load`, starting over when `key` changes.
  *
  * While the tab is visible, reloads every `every` ms and after each action. With `every` 0, loads until the API has
- * answered. An error keeps the last data.
+ * answered. An error keeps the last data. `inBackground` also polls in a hidden tab.
  */
-export function useResource(key, load, every = POLL_MS) {
+export function useResource(key, load, every = POLL_MS, { inBackground } = {}) {
   const [state, setState] = useState({});
   useEffect(() => {
     const unmounted = new AbortController();
@@ -30,7 +30,7 @@ export function useResource(key, load, every = POLL_MS) {
 
     async function poll() {
       clearTimeout(timer);
-      if (document.hidden && data) return;
+      if (document.hidden && data && !inBackground) return;
       const [number, started] = [++latest, performance.now()];
       const { value, error } = await Promise.resolve(load()).then(
         (value) => ({ value }),
@@ -85,6 +85,10 @@ export const withValues = (handler) => (event) => {
   event.preventDefault();
   handler(Object.fromEntries(new FormData(event.currentTarget)));
 };
+
+export function submitOnControlEnter(event) {
+  if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) event.target.form.requestSubmit();
+}
 
 /** Return `[list, selection]`. The list stands still while rows are selected, so that new rows cannot displace them. */
 export function useSelectableList(path, query) {

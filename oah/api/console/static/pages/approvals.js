@@ -1,16 +1,17 @@
 // Every run that waits for a person.
 import { Card, Empty, Loaded, PageHeader, RunLink } from "../components/basics.js";
-import { needsAnswer, RunNotices } from "../components/reply.js";
+import { needsAnswer } from "../components/question.js";
+import { RunNotices } from "../components/reply.js";
 import { Pager } from "../components/table.js";
 import { workspaceName } from "../lib/auth.js";
-import { shortId } from "../lib/format.js";
+import { sessionTitle, shortId } from "../lib/format.js";
 import { useApi, useList } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 
 function Approval({ run }) {
   const session = useApi(`sessions/${run.session_id}`, {}, 0).data;
   const details = html`<small>${run.agent} · ${workspaceName(run.workspace_id)}</small><${RunLink} id=${run.id} />`;
-  return html`<${Card} title=${session?.title || `Session ${shortId(run.session_id)}`} actions=${details} padded>
+  return html`<${Card} title=${sessionTitle(session ?? {}) || `Session ${shortId(run.session_id)}`} actions=${details} padded>
     <p class="clip muted" title=${run.input}>${run.input}</p>
     <${RunNotices} run=${run} />
   <//>`;
@@ -28,8 +29,10 @@ function Requests({ page }) {
   order.current = [...new Set([...order.current, ...runs.keys()])].filter((id) => runs.has(id));
   const title = page.next_cursor ? "Nothing to approve on this page" : "Nothing to approve";
   return html`${order.current.map((id) => html`<${Approval} key=${id} run=${runs.get(id)} />`)}
-    ${!runs.size &&
-    html`<${Card}><${Empty} title=${title} hint="Questions from agents appear here as they are asked." /><//>`}
+    ${
+      !runs.size &&
+      html`<${Card}><${Empty} title=${title} hint="Questions from agents appear here as they are asked." /><//>`
+    }
     <${Pager} page=${page} />`;
 }
 

@@ -2,7 +2,7 @@
 import { Card, Empty, Loaded, Meter, PageHeader, Stat } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
 import { NewSessionButton } from "../components/new-session.js";
-import { needsAnswer } from "../components/reply.js";
+import { needsAnswer } from "../components/question.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Table } from "../components/table.js";
 import { get } from "../lib/api.js";

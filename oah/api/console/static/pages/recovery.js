@@ -14,9 +14,10 @@ import {
   Time,
 } from "../components/basics.js";
 import { BatchButton, REDRIVE, REQUEUE, requeueMatching } from "../components/batch.js";
-import { Dialog, openDialog } from "../components/dialog.js";
+import { ConfirmButton, Dialog, openDialog } from "../components/dialog.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Filters, PagedTable, stateOptions, workspaceFilter } from "../components/table.js";
+import { post } from "../lib/api.js";
 import { can } from "../lib/auth.js";
 import { number, shortId, words, workerName } from "../lib/format.js";
 import { useApi, useList, useSelectableList } from "../lib/hooks.js";
@@ -61,6 +62,10 @@ function Quarantine({ query }) {
     Recoveries: (run) => run.recovery_attempts,
     Note: (run) => run.note && html`<div class="wrap">${run.note}</div>`,
     Quarantined: (run) => html`<${Time} at=${run.ended_at} />`,
+    Actions:
+      can("operate") &&
+      (({ id }) => html`<${ConfirmButton} label="Dismiss" title="Dismiss this run?"
+      text="It leaves quarantine and stays failed." action=${() => post(`runs/${id}/dismiss`)} />`),
   };
   const actions = html`<${BatchButton} label="Requeue selected" operation=${REQUEUE} selection=${selection} />
     <${BatchButton} label="Requeue all" operation=${requeueMatching(QUARANTINED)} rows=${runs.data?.items ?? []} />`;

@@ -2,9 +2,17 @@
 import { Card, PageHeader } from "../components/basics.js";
 import { BatchButton, CANCEL, REQUEUE } from "../components/batch.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
-import { Filters, PagedTable, SINCE, stateOptions, workspaceFilter } from "../components/table.js";
+import {
+  Filters,
+  PagedTable,
+  SEARCH,
+  SINCE,
+  stateOptions,
+  useAgentFilter,
+  workspaceFilter,
+} from "../components/table.js";
 import { can } from "../lib/auth.js";
-import { useSelectableList } from "../lib/hooks.js";
+import { useApi, useSelectableList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 
 const STATUSES = {
@@ -14,19 +22,24 @@ const STATUSES = {
 
 export function Runs({ query }) {
   const [runs, selection] = useSelectableList("runs", query);
+  const failures = useApi("runs", { status: "failed,timed_out", limit: 200 }, 0).data?.items ?? [];
+  const codes = [...failures, ...(runs.data?.items ?? [])].flatMap((run) => run.error?.code ?? []).sort();
   const fields = {
+    q: SEARCH,
     status: { label: "Status", options: STATUSES },
     recovery_state: { label: "Recovery", options: stateOptions("quarantined", "requeued", "failed") },
-    error_code: { label: "Error code" },
-    agent: { label: "Agent" },
+    error_code: { label: "Error code", options: stateOptions(...codes) },
+    agent: useAgentFilter(),
     label: { label: "Label", placeholder: "key=value" },
     session: query.session && { label: "Session" },
     workspace: workspaceFilter(),
     since: SINCE,
   };
   return html`<${PageHeader} title="Runs" description="Every prompt and command, newest first.">
-      ${selection.rows.length > 0 &&
-      html`<span class="muted" role="status">${selection.rows.length} selected, updates paused</span>`}
+      ${
+        selection.rows.length > 0 &&
+        html`<span class="muted" role="status">${selection.rows.length} selected, updates paused</span>`
+      }
       ${can("run") && html`<${BatchButton} operation=${CANCEL} selection=${selection} />`}
       ${can("operate") && html`<${BatchButton} operation=${REQUEUE} selection=${selection} />`}
     <//>

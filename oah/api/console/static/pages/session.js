@@ -1,92 +1,76 @@
-// One session as a conversation, with a prompt box.
+// One session: its conversation beside its change, files and details.
 import {
   ActionButton,
   Badge,
   Card,
-  Empty,
-  ErrorNotice,
+  ExternalLink,
   Facts,
   Labels,
   Loaded,
   PageHeader,
-  RunLink,
+  SessionLink,
+  Tabs,
   Time,
 } from "../components/basics.js";
+import { Conversation } from "../components/conversation.js";
 import { ConfirmButton } from "../components/dialog.js";
-import { Reply, RunNotices } from "../components/reply.js";
-import { Pager } from "../components/table.js";
+import { Diff } from "../components/diff.js";
+import { PromptBox } from "../components/prompt-box.js";
+import { SessionFiles } from "../components/session-files.js";
 import { post, remove } from "../lib/api.js";
 import { can, workspaceName } from "../lib/auth.js";
-import { count, dollars, isFinished, shortId, tokens, words } from "../lib/format.js";
-import { useAction, useApi, withValues } from "../lib/hooks.js";
-import { html, useMemo, useState } from "../lib/preact.js";
-import { href, navigate, withQuery } from "../lib/router.js";
+import { dollars, sessionState, sessionTitle, shortId, tokens, words } from "../lib/format.js";
+import { useApi } from "../lib/hooks.js";
+import { html } from "../lib/preact.js";
+import { href, withQuery } from "../lib/router.js";
 
-function Turn({ run }) {
-  const full = useApi(run.input_truncated && `runs/${run.id}`, {}, 0).data ?? run;
-  const tab = (name, text) => html`<a href=${href(`runs/${run.id}`, { tab: name })}>${text}</a>`;
-  return html`<article class="stack">
-    <p class="bubble text">${full.input}</p>
-    <div class="card padded stack">
-      <div class="row spread">
-        <div class="row"><strong>${run.agent}</strong><${Badge} state=${run.status} /></div>
-        <small class="row">
-          ${!isFinished(run) && tab("terminal", "Watch terminal")}
-          ${run.diff?.files > 0 && tab("diff", `${count(run.diff.files, "file")} changed`)}
-          <${RunLink} id=${run.id} /><${Time} at=${run.created_at} />
-        </small>
-      </div>
-      <${RunNotices} run=${run} />
-      ${isFinished(run) && html`<${Reply} run=${run} />`}
+const TURNS_PER_PAGE = 20;
+
+const isWritable = (session) => can("run") && session.state === "open";
+
+function Publishing({ session: { id, checkout, repository }, writable }) {
+  const publish = (pull_request) => () => post(`sessions/${id}/publish`, { pull_request });
+  const link = checkout.pull_request_url;
+  return html`<div class="row spread">
+    <div class="row">
+      ${repository.check && html`<${Badge} state="check_${checkout.check}" />`}
+      ${link && html`<${ExternalLink} to=${link}>View pull request<//>`}
     </div>
-  </article>`;
+    ${
+      writable &&
+      html`<div class="row">
+      ${!link && html`<${ActionButton} label="Push branch" action=${publish(false)} />`}
+      <${ActionButton} primary label=${link ? "Update pull request" : "Open pull request"} action=${publish(true)} />
+    </div>`
+    }
+  </div>`;
 }
 
-function Conversation({ id, cursor }) {
-  function show(page) {
-    if (!page.items.length)
-      return html`<${Card}><${Empty} title="No prompts yet" hint="Prompts and replies appear here." /><//>`;
-    return html`<div class="conversation" tabindex="0">
-      <div class="stack">
-        <${Pager} page=${page} back="Newer" forward="Older" />
-        ${page.items.toReversed().map((run) => html`<${Turn} key=${run.id} run=${run} />`)}
-      </div>
-    </div>`;
-  }
-  return html`<${Loaded} resource=${useApi("runs", { session: id, cursor, limit: 20 })}>${show}<//>`;
+function Changes({ session, latest, query }) {
+  const chosen = useApi(query.run && `runs/${encodeURIComponent(query.run)}`, {}, 0).data;
+  const whole = latest.find((each) => each.session_diff);
+  const run = chosen ?? whole ?? latest.find((each) => each.diff?.files) ?? latest.find((each) => each.diff) ?? {};
+  return html`${session.checkout && html`<${Publishing} session=${session} writable=${isWritable(session)} />`}
+    ${
+      run.id &&
+      run !== whole &&
+      html`<small class="row spread">
+      Changes of run ${shortId(run.id)}${whole && html`<a href=${withQuery({ run: null })}>Show the whole session</a>`}
+    </small>`
+    }
+    <div class="review"><${Diff} run=${run} whole=${run === whole} commentable=${isWritable(session)} /></div>`;
 }
 
-function PromptBox({ id }) {
-  const [text, setText] = useState("");
-  // Sending the same draft again after a lost response must not create a second run.
-  const key = useMemo(() => crypto.getRandomValues(new Uint32Array(4)).join("-"), [text]);
-  const send = useAction(async () => {
-    await post(`sessions/${id}/runs`, { input: text }, { "idempotency-key": key });
-    setText("");
-    navigate(withQuery({}));
-  });
-  const onKeyDown = (event) => {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) event.target.form.requestSubmit();
-  };
-  return html`<form class="card padded stack" onSubmit=${withValues(send.run)}>
-    <textarea aria-label="Prompt" placeholder="Send a prompt…" rows="2" required readonly=${send.busy}
-      value=${text} onInput=${(event) => setText(event.target.value)} onKeyDown=${onKeyDown} />
-    <${ErrorNotice} error=${send.error} />
-    <div class="row spread">
-      <small>Ctrl+Enter to send</small><button class="primary" disabled=${send.busy}>Send</button>
-    </div>
-  </form>`;
-}
-
-function SessionView({ session, query }) {
-  const { id, holds } = session;
-  const writable = can("run") && session.state === "open";
-  const toggle = holds.some(({ reason }) => reason === "paused") ? "resume" : "pause";
+function Details({ session }) {
   const facts = {
     Agent: session.agent,
+    Model: session.model,
     Workspace: workspaceName(session.workspace_id),
     Pool: session.pool,
-    Held: holds.length > 0 && holds.map(({ reason }) => words(reason)).join(", "),
+    Held: session.holds.length > 0 && session.holds.map(({ reason }) => words(reason)).join(", "),
+    Repository: session.repository?.url,
+    "Base commit": session.checkout?.base_commit.slice(0, 12),
+    "Forked from": session.forked_from && html`<${SessionLink} id=${session.forked_from} />`,
     Directory: session.directory ?? session.cwd,
     Branch: session.branch,
     Queued: session.queued_count,
@@ -96,22 +80,33 @@ function SessionView({ session, query }) {
     Labels: Labels({ values: session.labels }),
     Metadata: Labels({ values: session.metadata }),
   };
-  return html`<${PageHeader} title=${session.title || `Session ${shortId(id)}`} state=${session.state}
+  return html`<${Card} padded><${Facts} items=${facts} /><//>`;
+}
+
+function SessionView({ session, query: { cursor } }) {
+  const { id, holds } = session;
+  const newest = useApi("runs", { session: id, limit: TURNS_PER_PAGE });
+  const older = useApi(cursor && "runs", { session: id, cursor, limit: TURNS_PER_PAGE });
+  const latest = newest.data?.items ?? [];
+  const toggle = holds.some(({ reason }) => reason === "paused") ? "resume" : "pause";
+  const inGit = session.repository || session.worktree || latest.some((run) => run.diff);
+  const tabs = { ...(inGit && { changes: Changes }), details: Details, ...(can("run") && { files: SessionFiles }) };
+  return html`<${PageHeader} title=${sessionTitle(session) || `Session ${shortId(id)}`} state=${sessionState(session)}
       description=${html`<span class="id">${id}</span>`}>
       <a class="button" href=${href("runs", { session: id })}>List runs</a>
       ${
-        writable &&
+        isWritable(session) &&
         html`<${ActionButton} label=${words(toggle)} action=${() => post(`sessions/${id}/${toggle}`)} />
         <${ConfirmButton} label="Close session" title="Close this session?"
-          text="A closed session accepts no more prompts and cannot be reopened."
-            action=${() => remove(`sessions/${id}`)} />`
+          text="A closed session cannot take prompts, publish or be reopened." action=${() => remove(`sessions/${id}`)} />`
       }
     <//>
-    <div class="detail">
+    <div class="workbench ${inGit ? "even" : ""}">
       <div class="stack">
-        <${Conversation} id=${id} cursor=${query.cursor} />${writable && html`<${PromptBox} id=${id} />`}
+        <${Loaded} resource=${cursor ? older : newest}>${(page) => html`<${Conversation} session=${session} page=${page} cursor=${cursor} />`}<//>
+        ${isWritable(session) && html`<${PromptBox} id=${id} active=${session.active_run_id} />`}
       </div>
-      <${Card} title="Details" padded><${Facts} items=${facts} /><//>
+      <div class="stack"><${Tabs} tabs=${tabs} session=${session} latest=${latest} /></div>
     </div>`;
 }
 

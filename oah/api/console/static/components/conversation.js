@@ -1,0 +1,50 @@
+// A session's prompts, with the agent's work and replies.
+import { post } from "../lib/api.js";
+import { can } from "../lib/auth.js";
+import { useScrollMemory } from "../lib/drafts.js";
+import { count, isFinished } from "../lib/format.js";
+import { useApi } from "../lib/hooks.js";
+import { html, useRef } from "../lib/preact.js";
+import { href, navigate, withQuery } from "../lib/router.js";
+import { PastActivity } from "./activity.js";
+import { ActionButton, Badge, Card, Empty, RunLink, Time } from "./basics.js";
+import { Reply, RunNotices } from "./reply.js";
+import { Pager } from "./table.js";
+
+function Turn({ run, session, cursor }) {
+  const full = useApi(run.input_truncated && `runs/${run.id}`, {}, 0).data ?? run;
+  const [finished, queued, publishes] = [isFinished(run), run.status === "queued", run.publish?.skip_agent];
+  async function fork() {
+    navigate(href(`sessions/${(await post(`sessions/${session.id}/fork`, { run_id: run.id })).id}`));
+  }
+  return html`<article class="stack">
+    <p class="bubble text">${full.input}</p>
+    <div class="card padded stack">
+      <div class="row spread">
+        <div class="row"><strong>${publishes ? "OAH" : run.agent}</strong><${Badge} state=${run.status} /></div>
+        <small class="row">
+          ${!finished && !queued && html`<a href=${href(`runs/${run.id}`, { tab: "terminal" })}>Watch terminal</a>`}
+          ${run.diff?.files > 0 && html`<a href=${withQuery({ tab: "changes", run: run.id, cursor })}>${count(run.diff.files, "file")} changed</a>`}
+          ${can("run") && queued && html`<${ActionButton} label="Remove" action=${() => post(`runs/${run.id}/cancel`)} />`}
+          ${can("run") && finished && run.attempt > 0 && !session.cwd && html`<${ActionButton} label="Fork" action=${fork} />`}
+          <${RunLink} id=${run.id} /><${Time} at=${run.created_at} />
+        </small>
+      </div>
+      ${finished && html`<${PastActivity} run=${run} />`}
+      ${!queued && !(finished && publishes) && html`<${Reply} run=${run} />`}
+      <${RunNotices} run=${run} />
+    </div>
+  </article>`;
+}
+
+export function Conversation({ session, page, cursor }) {
+  const element = useRef();
+  useScrollMemory(`${session.id} ${cursor}`, element);
+  return html`<div class="conversation" tabindex="0" ref=${element}>
+    <div class="stack">
+      <${Pager} page=${page} back="Newer" forward="Older" />
+      ${page.items.toReversed().map((run) => html`<${Turn} key=${run.id} run=${run} session=${session} cursor=${cursor} />`)}
+      ${!page.items.length && html`<${Card}><${Empty} title="No prompts yet" hint="Prompts and replies appear here." /><//>`}
+    </div>
+  </div>`;
+}

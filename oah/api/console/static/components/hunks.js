@@ -1,0 +1,57 @@
+// The highlighted lines of one file's diff.
+import { number } from "../lib/format.js";
+import { highlightLines } from "../lib/highlight.js";
+import { html, useMemo, useState } from "../lib/preact.js";
+import "../vendor/diff/diff.min.js";
+
+const { parsePatch, structuredPatch } = globalThis.Diff;
+const PAGE = 1000;
+const TONES = { "+": "good", "-": "bad", "\\": "neutral" };
+
+function buildRows(hunks, path) {
+  return hunks.flatMap(({ oldStart: before, newStart: after, lines }) => {
+    const side = (signs) => lines.filter((line) => signs.includes(line[0])).map((line) => line.slice(1));
+    const [old, now] = ["- ", "+ "].map((signs) =>
+      highlightLines(side(signs).join("\n"), path.split(/[./]/).pop()).values(),
+    );
+    const heading = { tone: "info", content: `@@ -${before} +${after} @@` };
+    const rows = lines.map((text) => ({
+      text,
+      tone: TONES[text[0]],
+      content: text.slice(1),
+      ...("- ".includes(text[0]) && { before: before++, content: old.next().value }),
+      ...("+ ".includes(text[0]) && { after: after++, content: now.next().value }),
+    }));
+    return [heading, ...rows];
+  });
+}
+
+/** Show a git `patch` or an `edit` with old and new text. `onLine` makes the line numbers buttons. */
+export function Hunks({ path, patch, edit, onLine, below }) {
+  const [limit, setLimit] = useState(PAGE);
+  const rows = useMemo(() => {
+    const files = edit ? [structuredPatch("", "", `${edit.old ?? ""}\n`, `${edit.new ?? ""}\n`)] : parsePatch(patch);
+    return buildRows(
+      files.flatMap(({ hunks }) => hunks),
+      path,
+    );
+  }, [patch, edit?.old, edit?.new]);
+  function line(row) {
+    const numbers = html`<i>${row.before}</i><i>${row.after}</i>`;
+    const label = row.after ? `line ${row.after}` : row.before && `removed line ${row.before}`;
+    return html`<div class="line ${row.tone ?? ""}">
+        ${
+          onLine && label
+            ? html`<button class="numbers" aria-label="Comment on ${label}" onClick=${() => onLine(label, row.text)}>${numbers}</button>`
+            : html`<div class="numbers">${numbers}</div>`
+        }
+        <span>${row.text?.[0]}${row.content}</span>
+      </div>
+      ${label && below?.(label)}`;
+  }
+  return html`${rows.slice(0, limit).map(line)}
+    ${
+      rows.length > limit &&
+      html`<p class="padded"><button onClick=${() => setLimit(limit + PAGE)}>Show more (${number(rows.length - limit)} lines)</button></p>`
+    }`;
+}

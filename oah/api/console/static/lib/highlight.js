@@ -1,0 +1,25 @@
+// Highlight source code as elements, so that the code never reaches an HTML parser.
+import hljs from "../vendor/highlight/highlight.min.js";
+import { html } from "./preact.js";
+
+const MAX_LENGTH = 100_000;
+const decoder = document.createElement("textarea");
+
+/** Decode character references such as `&amp;`. Only the references themselves are parsed. */
+export const decodeEntities = (text) =>
+  text.replace(/&#?\w+;/g, (reference) => Object.assign(decoder, { innerHTML: reference }).textContent);
+
+/** Return the content of each line. `language` is a name or a file extension. */
+export function highlightLines(text, language) {
+  if (!hljs.getLanguage(language) || text.length > MAX_LENGTH) return text.split("\n");
+  const [lines, classes] = [[[]], []];
+  for (const [part, name] of hljs
+    .highlight(text, { language })
+    .value.matchAll(/<span class="(.*?)">|<\/span>|\n|[^<\n]+/g)) {
+    if (name) classes.push(name);
+    else if (part === "</span>") classes.pop();
+    else if (part === "\n") lines.push([]);
+    else lines.at(-1).push(html`<span class=${classes.at(-1)}>${decodeEntities(part)}</span>`);
+  }
+  return lines;
+}

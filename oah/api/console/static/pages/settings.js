@@ -1,0 +1,148 @@
+// A workspace's repositories, secrets, keys, webhooks and budget.
+import { ActionButton, Badge, Card, Facts, Loaded, PageHeader, Tabs, Time } from "../components/basics.js";
+import { ConfirmButton, Field, FormButton, withoutBlanks } from "../components/dialog.js";
+import { PagedTable, stateOptions } from "../components/table.js";
+import { patch, post, put, remove } from "../lib/api.js";
+import { can, workspaces } from "../lib/auth.js";
+import { useDraft } from "../lib/drafts.js";
+import { dollars, number, tokens, words } from "../lib/format.js";
+import { useApi, useList } from "../lib/hooks.js";
+import { html } from "../lib/preact.js";
+
+const clipped = (text) => html`<span class="clip" title=${text}>${text}</span>`;
+const item = (kind, name) => `${kind}/${encodeURIComponent(name)}`;
+
+function RepositoryForm({ workspace, stored = {}, ...button }) {
+  const save = ({ name, ...fields }) =>
+    put(item("repositories", name), withoutBlanks({ ...stored, name: "", ...fields }), { workspace });
+  const field = (name, label, props) =>
+    html`<${Field} name=${name} label=${label} defaultValue=${stored[name]} ...${props} />`;
+  return html`<${FormButton} ...${button} action=${save}>
+    ${field("name", "Name", { required: true, readonly: Boolean(stored.name) })}
+    ${field("url", "URL", { required: true, placeholder: "https://git.example.com/team/shop.git" })}
+    <div class="columns">
+      ${field("secret", "Secret with the token or SSH key")}${field("ref", "Branch", { placeholder: "The default branch" })}
+      ${field("setup", "Setup command", { rows: 2 })}${field("check", "Check command", { rows: 2 })}
+      ${field("known_hosts", "SSH: host keys", { rows: 1 })}${field("api_secret", "SSH: secret for pull requests")}
+    </div>
+  <//>`;
+}
+
+function Repositories({ workspace }) {
+  const actions = (row) => html`<div class="actions">
+    <${RepositoryForm} label="Edit" title="Edit ${row.name}" workspace=${workspace} stored=${row} />
+    <${ConfirmButton} label="Delete" title="Delete ${row.name}?" text="Its sessions and its secret are kept."
+      action=${() => remove(item("repositories", row.name), { workspace })} />
+  </div>`;
+  const columns = {
+    Name: (row) => row.name,
+    URL: (row) => clipped(row.url),
+    Secret: (row) => row.secret,
+    Check: (row) => row.check && clipped(row.check),
+    Actions: can("manage") && actions,
+  };
+  return html`<${Card} title="Repositories" actions=${can("manage") && html`<${RepositoryForm} label="Add repository" workspace=${workspace} />`}>
+    <${PagedTable} resource=${useApi("repositories", { workspace })} columns=${columns} empty="No repositories" />
+  <//>`;
+}
+
+function Secrets({ workspace }) {
+  const form = (label, name) =>
+    html`<${FormButton} label=${label} action=${({ name, value }) => put(item("secrets", name), { value: value.trim() }, { workspace })}>
+      <${Field} label="Name" name="name" defaultValue=${name} readonly=${Boolean(name)} required />
+      <${Field} label="Value" name="value" class="concealed" rows="3" spellcheck=${false} required />
+    <//>`;
+  const actions = ({ name }) => html`<div class="actions">
+    ${form("Replace", name)}
+    <${ConfirmButton} label="Delete" title="Delete ${name}?" text="Runs that need it will fail." action=${() => remove(item("secrets", name), { workspace })} />
+  </div>`;
+  const columns = {
+    Name: (row) => clipped(row.name),
+    Updated: (row) => Time({ at: row.updated_at }),
+    Actions: can("manage") && actions,
+  };
+  return html`<${Card} title="Secrets" actions=${can("manage") && form("Add secret")}>
+    <${PagedTable} resource=${useApi("secrets", { workspace })} columns=${columns} empty="No secrets" />
+  <//>`;
+}
+
+function Keys({ workspace }) {
+  const create = html`<${FormButton} label="Create key" reveals action=${({ name, scope }) => post("keys", { name, workspace, scopes: [scope] })}>
+    <${Field} label="Name" name="name" required />
+    <${Field} label="Scope" name="scope" options=${stateOptions("run", "read", "operate", "manage")} />
+  <//>`;
+  const columns = {
+    Name: (row) => clipped(row.name),
+    Scopes: (row) => row.scopes.join(", "),
+    Created: (row) => Time({ at: row.created_at }),
+    Expires: (row) => Time({ at: row.expires_at }),
+    Actions: (row) =>
+      row.revoked_at
+        ? html`<${Badge} state="revoked" />`
+        : html`<${ConfirmButton} label="Revoke" title="Revoke ${row.name}?" text="This cannot be undone." action=${() => remove(item("keys", row.id))} />`,
+  };
+  return html`<${Card} title="API keys" actions=${create}>
+    <${PagedTable} resource=${useApi("keys", { workspace })} columns=${columns} empty="No keys" />
+  <//>`;
+}
+
+function Webhooks({ workspace, query }) {
+  const create = html`<${FormButton} label="Add webhook" reveals action=${({ url }) => post("webhooks", { url, workspace })}>
+    <${Field} label="URL" name="url" type="url" required />
+  <//>`;
+  const columns = {
+    URL: (row) => clipped(row.url),
+    State: (row) => html`<${Badge} state=${row.active ? "active" : "paused"} />`,
+    Failures: (row) => row.failures,
+    Actions: ({ id, active }) => html`<div class="actions">
+      <${ActionButton} label=${active ? "Pause" : "Resume"} action=${() => patch(item("webhooks", id), { active: !active })} />
+      <${ConfirmButton} label="Delete" title="Delete this webhook?" text="Pending deliveries are dropped." action=${() => remove(item("webhooks", id))} />
+    </div>`,
+  };
+  return html`<${Card} title="Webhooks" actions=${create}>
+    <${PagedTable} resource=${useList("webhooks", { ...query, workspace })} columns=${columns} empty="No webhooks" />
+  <//>`;
+}
+
+function Budget({ workspace }) {
+  const path = `workspaces/${workspace}/budget`;
+  function show({ budget, usage }) {
+    const actions = html`<${FormButton} label="Set budget" action=${(values) => put(path, withoutBlanks(values))}>
+        <${Field} label="Period" name="period" options=${stateOptions(budget?.period ?? "month", "month", "week", "day")} />
+        <${Field} label="Tokens" name="max_tokens" type="number" min="0" defaultValue=${budget?.max_tokens} />
+        <${Field} label="Cost in US dollars" name="max_cost_usd" type="number" min="0" step="any" defaultValue=${budget?.max_cost_usd} />
+      <//>
+      ${budget && html`<${ConfirmButton} label="Remove" title="Remove the budget?" text="Held runs will start." action=${() => remove(path)} />`}`;
+    const facts = {
+      Period: budget ? words(budget.period) : "No budget is set",
+      "Tokens used": tokens(budget?.used ?? usage),
+      "Token limit": number(budget?.max_tokens),
+      Cost: dollars((budget?.used ?? usage).cost_usd),
+      "Cost limit": dollars(budget?.max_cost_usd),
+      State: budget?.exhausted && "Exhausted: new runs wait",
+      Resets: Time({ at: budget?.resets_at }),
+    };
+    return html`<${Card} title="Budget" actions=${can("admin") && actions} padded><${Facts} items=${facts} /><//>`;
+  }
+  return html`<${Loaded} resource=${useApi(`workspaces/${workspace}/usage`)}>${show}<//>`;
+}
+
+export function Settings() {
+  const [chosen, choose] = useDraft("workspace", "default");
+  const { id } = workspaces().find((each) => each.id === chosen) ?? workspaces()[0];
+  const tabs = {
+    repositories: Repositories,
+    secrets: Secrets,
+    ...(can("manage") && { keys: Keys }),
+    ...(can("operate") && { webhooks: Webhooks }),
+    budget: Budget,
+  };
+  return html`<${PageHeader} title="Settings" description="What a workspace's sessions can use.">
+      ${
+        workspaces().length > 1 &&
+        html`<${Field} label="Workspace" value=${id} onChange=${(event) => choose(event.target.value)}
+        options=${Object.fromEntries(workspaces().map((each) => [each.id, each.name]))} />`
+      }
+    <//>
+    <${Tabs} tabs=${tabs} workspace=${id} />`;
+}
