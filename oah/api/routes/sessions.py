@@ -217,11 +217,4 @@ def _describe_all(api_state: ApiState, found: Sequence[Session]) -> Iterator[doc
     """Serialize sessions with their activity. A session without events has had no run, and needs no query."""
     used = [session.id for session in found if session.event_seq]
     overviews = api_state.context.store.sessions.get_overviews(used) if used else {}
-    for session in found:
-        document, overview = session_document(session), overviews.get(session.id, SessionOverview())
-        document["first_prompt"], document["active_run_id"] = overview.first_prompt, overview.active_run_id
-        if overview.active_status is None:
-            document["activity"] = "queued" if session.queued_count else "idle"
-        else:
-            document["activity"] = "working" if overview.active_status == "running" else "waiting"
-        yield document
+    return (session_document(session, overviews.get(session.id, SessionOverview())) for session in found)

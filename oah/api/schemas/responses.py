@@ -24,6 +24,7 @@ from oah.core.model.workspace import ApiKey, Workspace
 from oah.core.policy.wait_reasons import WaitReason
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import INPUT_EXCERPT_CHARS, AcceptedRun
+from oah.ports.store.types import SessionOverview
 from oah.services.monitoring.snapshots import RecoveryOverview
 
 Document = dict[str, Any]
@@ -97,7 +98,13 @@ def to_seconds(value: timedelta | None) -> float | None:
     return None if value is None else value.total_seconds()
 
 
-def session_document(session: Session) -> documents.Session:
+def _activity(session: Session, overview: SessionOverview) -> Literal["working", "waiting", "queued", "idle"]:
+    if overview.active_status is None:
+        return "queued" if session.queued_count else "idle"
+    return "working" if overview.active_status == "running" else "waiting"
+
+
+def session_document(session: Session, overview: SessionOverview) -> documents.Session:
     """Serialize a session. Environment values are omitted because they may be secrets."""
     return {
         **session_option_fields(session.options),
@@ -121,6 +128,9 @@ def session_document(session: Session) -> documents.Session:
         "holds": [{"reason": reason, "until": format_timestamp(until)} for reason, until in session.holds.items()],
         "session_ref": session.session_ref,
         "home": None if session.home is None else {"mode": session.home.mode, "host": session.home.host or None},
+        "first_prompt": overview.first_prompt,
+        "activity": _activity(session, overview),
+        "active_run_id": overview.active_run_id,
         "checkout": None if session.checkout is None else checkout_document(session.checkout),
         "forked_from": None if session.home is None else session.home.forked_from,
         "file_warnings": file_warning_documents(() if session.home is None else session.home.warnings),

@@ -92,7 +92,7 @@ def test_console_goes_from_prompt_to_approval_review_and_pull_request(fleet, git
         plan = model.plan(
             Response(tool="Bash", arguments={"command": FIX}),
             "`round` sends a half cent to the even digit. `discounted` now rounds **half up**.",
-            Response(tool="Bash", arguments={"command": f"echo '{TEST}' > test_cart.py"}),
+            Response(tool="Write", arguments={"file_path": "test_cart.py", "content": TEST + "\n"}),
             "I added `test_cart.py` with the half-cent case.",
         )
         repo.push_as_person("main", "CLAUDE.md", plan)  # The directive stays out of the visible prompt.
@@ -118,6 +118,7 @@ def test_console_goes_from_prompt_to_approval_review_and_pull_request(fleet, git
         click("Comment on line 6")
         page.keyboard.type("Add a test for this.")
         click("Send")
+        expect(page.locator(".question .diff")).to_contain_text("assert discounted")
         click("Yes")
         expect(page.locator(".tree")).to_contain_text("test_cart.py")
         expect(page.get_by_text("Check passed")).to_be_visible()
