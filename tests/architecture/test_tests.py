@@ -50,6 +50,14 @@ def test_no_test_is_skipped_or_expected_to_fail() -> None:
                 assert dotted(node) not in banned, f"{name(path)}:{node.lineno}"
 
 
+def test_no_test_module_is_imported() -> None:
+    """Shared helpers belong in tests/support."""
+    imports = (
+        (path, node) for path in _test_files() for node in ast.walk(tree(path)) if isinstance(node, ast.ImportFrom)
+    )
+    assert not [name(path) for path, node in imports if ".test_" in (node.module or "")]
+
+
 Functions = dict[str, list[ast.FunctionDef | ast.AsyncFunctionDef]]
 
 

@@ -5,7 +5,7 @@ import time
 import pytest
 
 from oah.cli.supervisor.stack import free_port
-from tests.process.fleet.test_pool import page
+from tests.support.probe_pages import page
 from tests.support.scenes import open_outage_harness
 from tests.support.servers_redis import RealServer, valkey_binary
 from tests.support.servers_sql import PostgresServer

@@ -1,7 +1,6 @@
 """Golden tests for recognising dialogs and blocking screens."""
 
 import tomllib
-from pathlib import Path
 
 import pytest
 
@@ -9,6 +8,7 @@ from oah.adapters.pty.terminal.emulator import ScreenEmulator
 from oah.core.dialogue.screens.classify import ScreenState, classify_screen
 from oah.core.model.question import DialogKind
 from tests.golden.replay import Replay, names, recording, rules_of
+from tests.support.recorded_screens import SCREENS
 
 PERMISSIONS = names("permission")
 
@@ -40,7 +40,6 @@ def test_permission_recordings_cover_expected_profiles() -> None:
     }  # fmt: skip
 
 
-SCREENS = Path(__file__).parent / "screens"
 INDEX = tomllib.loads((SCREENS / "index.toml").read_text(encoding="utf-8"))
 
 

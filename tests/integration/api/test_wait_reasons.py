@@ -2,7 +2,7 @@
 
 from oah.core.model.ids import SessionId
 from oah.core.model.session import HoldReason
-from tests.integration.api.test_runs import new_session, problem, submit
+from tests.support.run_requests import new_session, problem, submit
 
 
 def test_workspace_recovery_settings_can_be_set_and_cleared(api):

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.main import oah
-from tests.contract.store.maintenance.test_retention import DAY, age_all, done
+from tests.support.retention import DAY, age_all, done
 from tests.support.store_driver import StoreDriver
 
 

@@ -20,7 +20,7 @@ from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.policy.retention import RetentionKind
 from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
 from oah.ports.store.protocol import Store
-from tests.integration.sql.test_postgres_plans import nodes, pages
+from tests.support.query_plans import nodes, pages, touched
 
 DAY = timedelta(days=1)
 YOUNG, OLD = 20_000, 200
@@ -61,14 +61,6 @@ INSERT INTO worker_commands (worker_id, kind, given_by, at)
 SELECT 'w' || n, 'cordon', 'x', now() - (CASE WHEN n <= {old} THEN 60 ELSE 1 END) * interval '1 day'
 FROM generate_series(1, {all}) n;
 """
-
-
-def touched(plan: dict[str, Any]) -> int:
-    """Return the most rows read by one scan, including filtered rows."""
-    return max(
-        int((node["Actual Rows"] + node.get("Rows Removed by Filter", 0)) * node["Actual Loops"])
-        for node in nodes(plan)
-    )
 
 
 WORK = {

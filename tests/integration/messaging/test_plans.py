@@ -24,9 +24,8 @@ from oah.core.model.ids import MailboxId
 from oah.core.model.message import Priority
 from oah.errors import LimitReached
 from oah.ports.store.mailboxes import Watermarks
-from tests.integration.maintenance.test_retention_plans import touched
-from tests.integration.sql.test_postgres_plans import nodes, pages
 from tests.support.mail_driver import MINUTE, MailDriver
+from tests.support.query_plans import nodes, pages, touched
 
 LONG = 100_000
 """Size of the large mailbox. Another thousand mailboxes hold a few messages each."""

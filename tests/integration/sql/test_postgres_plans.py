@@ -25,6 +25,7 @@ from oah.adapters.sql.runs import timeouts as limits
 from oah.adapters.sql.store import open_store
 from oah.core.model.run import RunClass
 from tests.support import eventually
+from tests.support.query_plans import nodes, pages
 from tests.support.store_driver import EPOCH, StoreDriver
 
 SESSIONS = 40
@@ -105,18 +106,6 @@ class Planned:
         assert found is not None
         plan: dict[str, Any] = found[0][0]["Plan"]
         return plan
-
-
-def pages(plan: dict[str, Any]) -> int:
-    """Return the pages touched, including child nodes."""
-    return int(plan["Shared Hit Blocks"]) + int(plan["Shared Read Blocks"])
-
-
-def nodes(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """Yield all nodes of the plan."""
-    yield plan
-    for child in plan.get("Plans", []):
-        yield from nodes(child)
 
 
 def walked(plan: dict[str, Any]) -> int:

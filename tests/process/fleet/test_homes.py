@@ -12,9 +12,9 @@ import pytest
 from oah.bootstrap.resources import PROFILES_DIR
 from oah.testing import profiles
 from tests.support.arena import FleetHarness, Own, Row, open_fleet_harness
+from tests.support.home_sessions import commit, git
 from tests.support.servers_redis import RealServer
 from tests.support.servers_sql import PostgresServer
-from tests.unit.adapters.test_homes_worktree import commit, git
 
 FIRST, SECOND = "worker-1", "worker-2"
 MODES = ("local", "archived", "shared")

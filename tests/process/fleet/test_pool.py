@@ -1,8 +1,5 @@
 """Test elastic slots, agent weights and resource pressure with real workers."""
 
-import json
-import urllib.error
-import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -14,6 +11,7 @@ from oah.bootstrap.resources import PROFILES_DIR
 from oah.cli.supervisor.stack import free_port
 from oah.testing.fleet import Fleet
 from tests.support import eventually
+from tests.support.probe_pages import page
 
 pytestmark = pytest.mark.process
 
@@ -23,15 +21,6 @@ kind = "command"
 argv = ["bash", "-c", "{input}"]
 slot_weight = 3
 """
-
-
-def page(port: int, path: str) -> tuple[int, Any]:
-    """Fetch a worker's public status endpoint."""
-    try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=30) as answer:
-            return answer.status, json.load(answer)
-    except urllib.error.HTTPError as error:
-        return error.code, json.load(error)
 
 
 def test_slots_open_when_they_are_needed_and_close_again(start_fleet: Callable[..., Fleet], short_tmp: Path) -> None:

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.up.test_system import Up
 from tests.support import eventually
 from tests.support.doc_examples import console_examples
 from tests.support.source import ROOT
+from tests.support.up import Up
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 

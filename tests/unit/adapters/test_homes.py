@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -15,26 +14,12 @@ from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.core.model.home import HomeMode, HomeRules, SessionHome, session_home_from_dict
-from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.lane import Lane
-from oah.core.model.session import Session, SessionState
 from oah.errors import AgentError, Unavailable
+from tests.support.home_sessions import session
 
 ARCHIVED = HomeRules(mode=HomeMode.ARCHIVED)
 LOCAL = HomeRules(mode=HomeMode.LOCAL)
 SHARED = HomeRules(mode=HomeMode.SHARED)
-
-
-def session(home: SessionHome | None = None, cwd: str | None = "/w") -> Session:
-    return Session(
-        SessionId("ses_1"),
-        WorkspaceId("ws_1"),
-        Lane("default", "diary"),
-        SessionState.OPEN,
-        datetime(2030, 1, 1, tzinfo=UTC),
-        home=home,
-        cwd=cwd,
-    )
 
 
 class Hosts:

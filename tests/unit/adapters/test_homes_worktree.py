@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
@@ -21,28 +20,11 @@ from oah.adapters.homes.worktree import GitWorktrees, read_worktree_metadata
 from oah.core.model.home import HomeRules, Worktree, is_valid_git_ref
 from oah.core.model.ids import SessionId
 from oah.errors import AgentError
-from tests.unit.adapters.test_homes import session
+from tests.support.home_sessions import commit, git, session
 
 BRANCH = "oah/ses_1"
 # Only root can run agents as another user. Other users exercise the same code with their own ids.
 UID, GID = (65534, 65534) if os.getuid() == 0 else (os.getuid(), os.getgid())
-
-
-def git(at: Path, *words: str) -> str:
-    env = {
-        **{name: value for name, value in os.environ.items() if not name.startswith("GIT_")},
-        "GIT_CONFIG_GLOBAL": "/dev/null",
-        "GIT_AUTHOR_NAME": "a", "GIT_AUTHOR_EMAIL": "a@b", "GIT_COMMITTER_NAME": "a", "GIT_COMMITTER_EMAIL": "a@b",
-    }  # fmt: skip
-    done = subprocess.run(["git", *words], cwd=at, env=env, check=True, capture_output=True, text=True)
-    return done.stdout.strip()
-
-
-def commit(at: Path, name: str) -> str:
-    (at / name).write_text(name)
-    git(at, "add", name)
-    git(at, "commit", "-q", "-m", name)
-    return git(at, "rev-parse", "HEAD")
 
 
 @pytest.fixture

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.sql.columns import MICROSECOND
 from oah.core.model.artifact import output_key, recording_key
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.run import RunStatus
@@ -22,37 +21,10 @@ from oah.ports.store.retention import RetentionCursor
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.retention import RetentionPruner
 from oah.services.runs.events import StreamSource, find_reset_position
+from tests.support.retention import DAY, RULES, age, age_all, done, prune
 from tests.support.store_driver import StoreDriver
 
 S1 = SessionId("s1")
-DAY = timedelta(days=1)
-RULES = Rules()
-
-
-def age(store_driver: StoreDriver, by: timedelta, *columns: str, where: str = "1 = 1") -> None:
-    """Backdate the timestamps in the given `table.column` columns."""
-    given: Any = by if store_driver.url.startswith("postgres") else by // MICROSECOND
-    for name in columns:
-        table, column = name.split(".")
-        store_driver.behind.query(f"UPDATE {table} SET {column} = {column} - ? WHERE {where}", given)
-
-
-def age_all(store_driver: StoreDriver, by: timedelta) -> None:
-    """Backdate the retention timestamps of existing rows."""
-    age(
-        store_driver,
-        by,
-        *("runs.ended_at", "runs.created_at", "run_events.at", "run_attempts.ended_at", "sessions.closed_at"),
-        *("dead_letters.last_at", "audit.at", "idempotency_keys.created_at", "workers.started_at"),
-        *("worker_commands.at", "jobs.created_at", "jobs.ended_at"),
-    )
-
-
-def done(store_driver: StoreDriver, run: str, session: str = "s1", **more: Any) -> str:
-    """Submit and complete a run."""
-    store_driver.submit(session, run)
-    store_driver.settle(store_driver.start(session), **more)
-    return run
 
 
 def count(store_driver: StoreDriver, table: str, where: str = "1 = 1") -> int:
@@ -62,16 +34,6 @@ def count(store_driver: StoreDriver, table: str, where: str = "1 = 1") -> int:
 @pytest.fixture
 def blobs(tmp_path: Path) -> DirectoryBlobs:
     return DirectoryBlobs(tmp_path / "blobs")
-
-
-def prune(
-    store_driver: StoreDriver, blobs: DirectoryBlobs, rules: Rules = RULES, **more: Any
-) -> dict[RetentionKind, int]:
-    """Run a full pruning pass and return the nonzero counts."""
-    keeper = RetentionPruner(
-        store_driver.store.retention, blobs, more.pop("registry", None), NullTelemetry(), rules, windows=None, **more
-    )
-    return {what: number for what, number in keeper().items() if number}
 
 
 def test_prune_deletes_old_runs_and_dependent_rows(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:

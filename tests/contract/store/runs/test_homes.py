@@ -28,7 +28,7 @@ from oah.ports.store.protocol import (
 from oah.ports.store.retention import RemovableSessions
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.home_cleanup import HomeCleanup
-from tests.contract.store.maintenance.test_retention import age_all, prune
+from tests.support.retention import age_all, prune
 from tests.support.store_driver import StoreDriver, fence_of, started
 
 S1, S2, GONE = SessionId("s1"), SessionId("s2"), SessionId("gone")
