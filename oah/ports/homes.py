@@ -23,7 +23,7 @@ class PreparedHome:
         own_cwd: Whether `cwd` belongs to the session and is created if missing.
         state: Home metadata to store on the session.
         lost: Why the conversation cannot be resumed here: `home_lost` or `cwd_changed`.
-        tmp: The session's private temporary directory.
+        tmp: The session's private temporary directory. A session that names its `cwd` has none.
         omitted: Paths that were left out of the snapshot just restored. Those in the home start with `~/`.
         forked: Whether another session saved that snapshot.
         warnings: How the directories differ from those that the last run left.

@@ -71,10 +71,13 @@ class DirectoryHomes:
         trees = SessionTrees(config, self._blobs, session, rules)
         if session.cwd is not None and config.sandbox is not None:
             config.sandbox.authorize_cwd(session.cwd, session.workspace_id, session.id)
+        # A private TMPDIR is a mount of its own in the sandbox, so its files could not be renamed into a project.
+        tmp = config.temporary_directory(session.id) if session.cwd is None else None
         try:
             place = self._storage_id(config.home_root(rules.mode))
             recovered = self._recover(trees, session, place)
-            config.user.make_directory(config.temporary_directory(session.id))
+            if tmp is not None:
+                config.user.make_directory(tmp)
         except (OSError, ValueError, Unavailable) as error:
             raise AgentError(f"cannot prepare the session's files: {error}", code="home_unavailable") from error
         cwd = session.cwd or str(trees.paths[WORK])
@@ -91,7 +94,7 @@ class DirectoryHomes:
             home=str(trees.paths[HOME]),
             cwd=cwd,
             own_cwd=session.cwd is None and trees.worktree is None,
-            tmp=str(config.temporary_directory(session.id)),
+            tmp=None if tmp is None else str(tmp),
             state=replace(state, warnings=carry_warnings(previous, recovered.warnings)),
             lost=lost,
             omitted=recovered.omitted,

@@ -1,5 +1,7 @@
 """Session files on a fleet with separate disks, and forks on a laptop."""
 
+import tempfile
+
 import pytest
 
 from oah.cli.doctor.files import examine_files
@@ -89,6 +91,12 @@ def test_temporary_directory_is_private_and_lasts_between_runs(arena):
     [path] = output(arena, session, "mktemp")
     probe = f"cat {path} 2> /dev/null && echo readable || echo hidden"
     assert (output(arena, session, probe), output(arena, arena.session("exec"), probe)) == (["readable"], ["hidden"])
+
+
+def test_temporary_file_can_be_renamed_into_the_users_directory(arena):
+    with tempfile.TemporaryDirectory(dir="/tmp") as project:
+        session = arena.fleet.client.create_session("exec", cwd=project)["id"]
+        assert output(arena, session, """perl -e 'rename shift, "saved" or die $!' $(mktemp) && ls""") == ["saved"]
 
 
 def test_worker_completes_sessions_that_total_ten_times_its_disk(arena):
