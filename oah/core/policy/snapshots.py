@@ -9,15 +9,17 @@ from datetime import timedelta
 from oah.core.model.artifact import blob_generation, is_snapshot_key, snapshot_timestamp
 from oah.core.policy.pressure import Usage
 
-HOME_CACHES = (".cache", ".npm", ".bun", "node_modules", "Cache", "*.json.lock")
-"""Names that are always left out of a home. Agents keep their own downloads and locks there."""
+HOME_CACHES = (
+    "~/.cache", "~/.npm", "~/.bun/install/cache", "~/.config/*/node_modules", "~/.config/*/Cache", "~/.*.json.lock",
+)  # fmt: skip
+"""Downloads and locks of agents, which are always left out. Elsewhere in a home, these names may hold a user's work."""
 _REBUILDABLE_NAMES = frozenset(
     {"node_modules", ".venv", "__pycache__", ".tox", ".nox", ".next", ".nuxt", ".turbo", ".terraform", ".cache"}
 )
 _REBUILDABLE_PATHS = frozenset({
     "target", "build", "dist", "venv", "logs", "tmp", "go/pkg", "go/bin", ".cargo/registry", ".cargo/git", ".rustup",
     ".m2/repository", ".gradle/caches", ".gradle/wrapper", ".nuget/packages", ".nvm", ".pyenv", ".local/lib",
-    ".local/share/pnpm", ".local/share/uv",
+    ".local/share/pnpm", ".local/share/uv", ".bun",
 })  # fmt: skip
 _REBUILDABLE_MARKERS = ("CACHEDIR.TAG", "pyvenv.cfg")
 _EVICTION_MARGIN = 0.2

@@ -262,6 +262,14 @@ def test_fork_is_relocated_and_outlives_its_source(moving, tmp_path):
     assert (fork.place.forked, fork.place.lost, fork.warnings) == (True, None, [])
 
 
+def test_eviction_keeps_home_files_that_are_only_named_like_caches(moving):
+    kept = ["./.bun/bin/bun", "./.local/lib/node_modules/tool/index.js", "./shop/src/Cache/Store.php"]
+    caches = [".cache/pip/wheel", ".config/agent/node_modules/plugin", ".agent/state.json.lock"]
+    moving.run("a", "; ".join(fill(f"~/{path}", 9) for path in kept + caches))
+    assert moving.evict("a")
+    assert sorted(moving.run("a", "cd; find . -type f")) == kept
+
+
 def test_files_are_read_from_a_snapshot(moving):
     moving.run("a", "mkdir src; echo code > src/app; ln -s app src/link")
     directory, content = BlobSnapshots(moving.blobs, 100).open(moving.session), io.BytesIO()

@@ -62,17 +62,24 @@ class TreeRules:
 def walk(root: Path, *, names: Collection[str] = (), paths: Collection[str] = ()) -> Iterator[Entry]:
     """Yield files, directories and links in a stable order, skipping `paths` and the glob patterns `names`.
 
-    A missing root is empty. Raises TreeTooLarge or OSError.
+    A pattern that starts with `~/` matches the whole path from `root`. A missing root is empty.
+    Raises TreeTooLarge or OSError.
     """
-    matches = re.compile("|".join(map(fnmatch.translate, names)) or "(?!)").match
+    by_name = compile_globs(names).match
+    by_path = compile_globs([each[2:] for each in names if each.startswith("~/")]).match
     try:
         directory = os.open(root, _OPEN | os.O_DIRECTORY)
     except FileNotFoundError:
         return
     try:
-        yield from _walk(directory, "", lambda path, name: path in paths or matches(name) is not None)
+        yield from _walk(directory, "", lambda path, name: path in paths or bool(by_name(name) or by_path(path)))
     finally:
         os.close(directory)
+
+
+def compile_globs(patterns: Collection[str]) -> re.Pattern[str]:
+    """Return an expression that matches any of the patterns, in which `*` also matches slashes."""
+    return re.compile("|".join(map(fnmatch.translate, patterns)) or "(?!)")
 
 
 def _walk(directory: int, prefix: str, skip: Callable[[str, str], bool]) -> Iterator[Entry]:
