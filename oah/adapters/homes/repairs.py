@@ -8,13 +8,22 @@ import re
 import stat
 from collections.abc import Mapping
 from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 
-from oah.adapters.homes.snapshots.scan import TreeTooLarge, is_git_lock, walk
+from oah.adapters.homes.snapshots.scan import Entry, TreeTooLarge, compile_globs, is_git_lock, walk
+from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.home import HomeRules
 
 _WITHOUT_LOCKS = ("node_modules", ".venv", "objects")
 """Large directories that need not be searched."""
+_FILES_WITH_PATHS = compile_globs((
+    "*/.git", "*/.git/worktrees/*/gitdir", "*/.git/config", "*/.git/hooks/*",
+    "*/pyvenv.cfg", "*/site-packages/*.pth", "*/site-packages/*.egg-link", "*/site-packages/__editable__*.py",
+    "/.local/bin/*", "/.bashrc", "/.profile", "/.npmrc",
+))  # fmt: skip
+"""Files in which git and installers record absolute paths."""
+_MAX_SCRIPT_BYTES = 1024 * 1024
 
 
 def remove_git_locks(directory: Path) -> None:
@@ -22,6 +31,40 @@ def remove_git_locks(directory: Path) -> None:
     with contextlib.suppress(OSError, TreeTooLarge):
         for entry in filter(is_git_lock, walk(directory, names=_WITHOUT_LOCKS)):
             os.unlink(entry.name, dir_fd=entry.parent)
+
+
+def relocate_references(root: Path, moves: Mapping[str, str], user: AgentUser) -> None:
+    """Point links, nested git worktrees and Python environments in a restored directory at the session's new paths.
+
+    Otherwise those of a fork would lead to its source's files. No agent can reach `root` yet.
+    """
+    paths = {os.fsencode(old): os.fsencode(new) for old, new in moves.items() if old != new}
+    if not paths:
+        return
+    old_paths = re.compile(rb"(?:%b)(?!\w)" % b"|".join(map(re.escape, paths)))
+    relocated = partial(old_paths.sub, lambda match: paths[match[0]])
+    for entry in walk(root, names=("node_modules",)):
+        with contextlib.suppress(PermissionError):  # write-protected entries stay as they are
+            if stat.S_ISLNK(entry.status.st_mode):
+                path = root / entry.path
+                target = os.readlink(bytes(path))
+                if old_paths.match(target):
+                    path.unlink()
+                    os.symlink(relocated(target), path)
+                    user.give_link(str(path))
+            elif _records_paths(root, entry):
+                content = (root / entry.path).read_bytes()
+                if b"\0" not in content and old_paths.search(content):
+                    (root / entry.path).write_bytes(relocated(content))
+
+
+def _records_paths(root: Path, entry: Entry) -> bool:
+    if not stat.S_ISREG(entry.status.st_mode) or entry.status.st_size > _MAX_SCRIPT_BYTES:
+        return False
+    path = f"/{entry.path}"
+    return bool(_FILES_WITH_PATHS.match(path)) or (
+        path.endswith(f"/bin/{entry.name}") and os.path.lexists((root / entry.path).parent.with_name("pyvenv.cfg"))
+    )
 
 
 def relocate_home(home: Path, moves: Mapping[str, str], rules: HomeRules) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 from oah.adapters.homes.archive import unpack_archive
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.layout import discard, sidecar, staging
-from oah.adapters.homes.repairs import relocate_home
+from oah.adapters.homes.repairs import relocate_home, relocate_references
 from oah.adapters.homes.snapshots.format import GIT_STATE, HOME, WORK, Snapshot, Tree
 from oah.adapters.homes.snapshots.index import IndexWriter
 from oah.adapters.homes.snapshots.reader import TreeReader
@@ -124,15 +124,15 @@ class SessionTrees:
     def restore(self, snapshot: Snapshot, names: Collection[str]) -> list[FileWarning]:
         """Replace directories with those of a snapshot. Nothing changes unless all were read and verified."""
         paths = {name: path for name, path in self._with_git_state(names).items() if name in snapshot.trees}
+        moves = {tree.path: str(self.paths[name]) for name, tree in snapshot.trees.items() if name in self.paths}
         with contextlib.ExitStack() as stack:
             indexes = {name: stack.enter_context(contextlib.closing(IndexWriter(path))) for name, path in paths.items()}
 
             def fill(name: str, directory: Path) -> None:
                 TreeReader(self.store, directory, self._config.user, indexes[name]).restore(snapshot.trees[name])
+                if name != GIT_STATE:
+                    relocate_references(directory, moves, self._config.user)
                 if name == HOME:
-                    moves = {
-                        tree.path: str(self.paths[each]) for each, tree in snapshot.trees.items() if each in self.paths
-                    }
                     relocate_home(directory, moves, self._rules)
 
             warnings = self._replace(paths, fill)

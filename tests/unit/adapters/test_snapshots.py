@@ -4,6 +4,7 @@ import io
 import os
 import shutil
 import stat
+import sys
 import tarfile
 from dataclasses import replace
 from datetime import timedelta
@@ -268,6 +269,24 @@ def test_eviction_keeps_home_files_that_are_only_named_like_caches(moving):
     moving.run("a", "; ".join(fill(f"~/{path}", 9) for path in kept + caches))
     assert moving.evict("a")
     assert sorted(moving.run("a", "cd; find . -type f")) == kept
+
+
+def test_fork_does_not_write_to_its_source_through_links_or_nested_worktrees(moving):
+    moving.run("a", "git init -q; git commit -q --allow-empty -m base; git worktree add -q side")
+    moving.run("a", "echo source > file; ln -s $PWD/file ~/link; pwd > log")
+    fork, state = moving.fork(), "cat file log; git log -1 --format=%s side --"
+    fork.run("a", "echo fork > ~/link; git -C side commit -q --allow-empty -m fork")
+    assert moving.run("a", state) == ["source", moving.place.cwd, "base"]
+    assert fork.run("a", state) == ["fork", moving.place.cwd, "fork"]
+
+
+def test_virtual_environment_follows_repeated_forks(moving):
+    editable = "mkdir src; touch src/app.py; echo $PWD/src > $(echo env/lib/*/site-packages)/app.pth"
+    moving.run("a", f"{sys.executable} -m venv --without-pip env; {editable}")
+    for name in ("ses_2", "ses_3"):
+        moving = moving.fork(name)
+        found = moving.run("a", ". env/bin/activate; python -c 'import app, sys; print(sys.prefix, app.__file__)'")
+        assert found == [f"{moving.place.cwd}/env", f"{moving.place.cwd}/src/app.py"]
 
 
 def test_files_are_read_from_a_snapshot(moving):
