@@ -71,6 +71,7 @@ class MovingSession:
         fork.session, _ = ForkSession(
             sessions=SimpleNamespace(create_session=lambda session: session),
             runs=None,
+            uploads=None,
             snapshots=BlobSnapshots(self.blobs, 0),
             ids=SimpleNamespace(new=lambda prefix: session_id),
         )(self.session, None, None)

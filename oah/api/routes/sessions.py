@@ -71,7 +71,11 @@ def fork_session(
     """
     context = api_state.context
     fork = ForkSession(
-        sessions=context.store.sessions, runs=context.store.runs, snapshots=context.files.snapshots, ids=context.ids
+        sessions=context.store.sessions,
+        runs=context.store.runs,
+        snapshots=context.files.snapshots,
+        uploads=context.files.uploads,
+        ids=context.ids,
     )
     run_id = None if body is None or body.run_id is None else RunId(body.run_id)
     source = get_visible_session(api_state, caller, session_id)

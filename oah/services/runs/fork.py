@@ -12,6 +12,7 @@ from oah.core.model.session import Session
 from oah.errors import Conflict, InDoubt, NotFound, OahError
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import RunStore, SessionStore
+from oah.ports.store.results import UploadStore
 from oah.ports.workdir import Snapshots
 from oah.services.runs.sessions import save
 
@@ -23,6 +24,7 @@ class ForkSession:
     sessions: SessionStore
     runs: RunStore
     snapshots: Snapshots
+    uploads: UploadStore
     ids: Ids
 
     def __call__(self, source: Session, run_id: RunId | None, key: str | None) -> tuple[Session, bool]:
@@ -46,7 +48,18 @@ class ForkSession:
             raise
         if stored.id != fork.id:
             self._discard(fork)
+        if run_id is None and source.has_uploads:
+            self._copy_uploads(source, stored)
         return stored, stored.id != fork.id
+
+    def _copy_uploads(self, source: Session, fork: Session) -> None:
+        """Copy the uploads that wait for a run. Until the fork has run, a repeated request completes a partial copy."""
+        if fork.home is not None and fork.home.place:
+            return
+        present = self.uploads.pending_sizes(fork.id)
+        for upload in self.uploads.missing_from(source.id, storage_id="").values():
+            if upload.path not in present:
+                self.uploads.add(fork.id, upload)
 
     def _choose_snapshot(self, source: Session, run_id: RunId | None) -> str:
         run = None if run_id is None else self.runs.get_run(run_id, source.workspace_id)

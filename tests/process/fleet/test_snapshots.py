@@ -120,6 +120,15 @@ def test_draining_worker_saves_an_interrupted_turn(arena):
     assert arena.attempts(run)[-1]["worker_id"].startswith(SECOND)
 
 
+def test_fork_includes_pending_uploads_unless_it_names_a_run(arena):
+    client, session = arena.fleet.client, arena.session("exec")
+    run = complete(arena, session, "touch saved")
+    client.upload_file(session, "uploaded", b"data")
+    latest, earlier = (client.fork_session(session, run_id=each)["id"] for each in (None, run["id"]))
+    assert output(arena, latest, "ls") == output(arena, session, "ls") == ["saved", "uploaded"]
+    assert output(arena, earlier, "ls") == ["saved"]
+
+
 def test_fork_with_default_storage_settings():
     with (
         short_directory() as root,
