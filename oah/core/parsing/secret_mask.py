@@ -2,7 +2,7 @@
 
 The length never changes, so terminal layouts and stream offsets stay valid.
 
-A value is found as it is, URL-encoded, JSON-escaped and base64-encoded. Programs wrap, colour and shorten long
+A value is found as it is, quoted, URL-encoded, JSON-escaped and base64-encoded. Programs wrap, colour and shorten long
 tokens, so any `FRAGMENT_BYTES` consecutive bytes of a token or of a base64 form are masked on their own.
 """
 
@@ -11,7 +11,9 @@ from __future__ import annotations
 import base64
 import json
 import re
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import accumulate
 from typing import Any
 
 from oah.core.parsing.drawn_secrets import TOKEN, DrawnSecrets
@@ -24,6 +26,7 @@ _WORD_BYTES = 8
 _MIN_HELD_BYTES = 4
 """A shorter possible start of a secret is not held back, because that would hide typed characters and prompts."""
 _MAX_ENCODED_BYTES = 4096
+_COLOUR = re.compile(rb"(\x1b\[[0-9;:]*[mK])")
 _DIGIT = re.compile(rb"\d")
 _URL_RESERVED = re.compile(rb"[^\w.~-]")
 
@@ -86,6 +89,8 @@ class SecretMask:
     def apply(self, data: bytes) -> bytes:
         """Mask complete data. Use `MaskedStream` for data that arrives in chunks."""
         spans = list(self._find_values(data)) if self._starts else []
+        if self._starts and b"\x1b" in data:
+            spans += self._find_coloured_values(data)
         unwrapped = data.translate(None, b"\r\n")
         for start, pattern in _RUN_KEYS.items():
             if start in unwrapped:
@@ -113,6 +118,19 @@ class SecretMask:
             return 0
         prefixes = (form[:end] for form in self._starts for _, end in _find_all(form[:-1], tail))
         return max((len(prefix) for prefix in prefixes if data.endswith(prefix)), default=0)
+
+    def _find_coloured_values(self, data: bytes) -> Iterator[tuple[int, int]]:
+        """Find values with colour codes inside, as `grep --color` prints them. The spans leave out the codes."""
+        pieces = _COLOUR.split(data)
+        texts = pieces[::2]
+        if not (spans := list(self._find_values(b"".join(texts)))):
+            return
+        offsets = list(accumulate(map(len, pieces), initial=0))[::2]
+        starts = list(accumulate(map(len, texts), initial=0))
+        for begin, end in spans:
+            for index in range(bisect_right(starts, begin) - 1, bisect_left(starts, end)):
+                shift = offsets[index] - starts[index]
+                yield max(begin, starts[index]) + shift, min(end, starts[index + 1]) + shift
 
     def _find_values(self, data: bytes) -> Iterator[tuple[int, int]]:
         for form in self._short:
@@ -150,7 +168,9 @@ class MaskedStream:
         self._held = 0 if final else min(mask.count_undecided(window), len(window) - start)
         self._recent = window[-(mask.context_bytes + self._held) :]
         released = slice(start, len(window) - self._held)
-        masked = (mask.apply(window) if self.prefilter(window) else window)[released]
+        coloured = mask.plain and b"\x1b" in window
+        suspect = self.prefilter(window) or (coloured and self.prefilter(_COLOUR.sub(b"", window)))
+        masked = (mask.apply(window) if suspect else window)[released]
         return _blank(masked, self._drawn.feed(window[released], mask.plain)) if mask.plain else masked
 
     def feed_text(self, text: str, *, final: bool = False) -> str:
@@ -172,15 +192,25 @@ def _encode(text: str) -> bytes:
 
 
 def _text_forms(value: str) -> set[bytes]:
-    """Return the plain, JSON and URL forms. Each line also counts alone, because programs indent and convert lines."""
+    """Return the plain, quoted, JSON and URL forms. Each line also counts alone, because programs reformat lines."""
     data = _encode(value)
     quoted = _URL_RESERVED.sub(lambda byte: b"%%%02X" % ord(byte[0]), data)
     forms = {data, data.replace(b"\n", b"\r\n"), *(line.strip() for line in data.splitlines())}
     forms |= {_encode(json.dumps(value, ensure_ascii=escaped)[1:-1]) for escaped in (True, False)}
+    forms.update(map(_encode, _quoted_forms(value)))
     for url in (quoted, quoted.replace(b"%20", b"+"), quoted.replace(b"%2F", b"/")):
         script = re.sub(rb"%(2[1789A])", lambda code: bytes([int(code[1], 16)]), url)  # JavaScript keeps !'()*
         forms |= {url, script, re.sub(rb"%..", lambda code: code[0].lower(), url)}
     return {form for form in forms if len(form) >= MIN_SECRET_BYTES}
+
+
+def _quoted_forms(value: str) -> Iterator[str]:
+    """Yield the value as shells and Python print it."""
+    yield re.sub(r'["$`\\]', r"\\\g<0>", value)  # export -p
+    yield re.sub(r"""[] !"$&'()*,;<>?[\\^`{|}]""", r"\\\g<0>", value)  # printf %q
+    yield value.replace("'", r"'\''")  # set -x
+    yield value.replace("'", "'\"'\"'")  # dash and shlex
+    yield repr(value)[1:-1]
 
 
 def _base64_forms(data: bytes) -> Iterator[bytes]:

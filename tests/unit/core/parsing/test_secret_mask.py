@@ -3,6 +3,7 @@
 import base64
 import json
 import random
+import subprocess
 from urllib.parse import quote, quote_plus
 
 import pytest
@@ -43,6 +44,19 @@ def test_base64_is_masked_at_any_position(encode):
         beyond_line_break = 15 if encode is base64.encodebytes else 0
         assert masked.count(b"*") >= len(TOKEN) * 4 // 3 - 1 - beyond_line_break
         assert b"OWY5" not in stream(RUN_KEY_MASK, encode(b"u" * offset + RUN_KEY), 50)
+
+
+def test_value_quoted_by_a_shell_or_python_is_masked():
+    value = "horse$ 'battery' \\ \"staple\"!"
+    script = 'exec 2>&1; export -p; /bin/sh -c "export -p"; printf %q "$PW"; set -x; : "$PW"'
+    printed = subprocess.check_output(["/bin/bash", "-c", script], env={"PW": value}, text=True) + repr(value)
+    assert (printed.count("battery"), SecretMask([value]).text(printed).count("battery")) == (5, 0)
+
+
+def test_partly_coloured_value_is_masked_and_keeps_its_colours():
+    line, parts = b"DB=%b\x1b[01;31m\x1b[K%b\x1b[m\x1b[K%b end\r\n", (b"postgres://", b"app", b":password@db")
+    mask = SecretMask([b"".join(parts).decode()])
+    assert stream(mask, line % parts, 100) == line % tuple(b"*" * len(part) for part in parts)
 
 
 def test_wrapped_token_and_converted_lines_are_masked():
