@@ -48,6 +48,9 @@ class Clone(Protocol):
     def ignoring_generated(self, *, edits: bool) -> AbstractContextManager[None]:
         """Leave the files that the block creates out of diffs and commits. `edits` includes files that it changes."""
 
+    def excluded_directories(self) -> list[str]:
+        """Return the directories that commits leave out although the repository's own rules do not ignore them."""
+
     def tree(self, commit: str | None = None) -> str:
         """Return the ID of a commit's tree, or of the tree that a commit would have now."""
 
@@ -82,6 +85,9 @@ class Remote(Protocol):
     def merge(self, commit: str) -> None:
         """Merge a fetched commit into the clone. After `publish_conflict`, the files are unchanged."""
 
+    def merge_base_if_squashed(self, published: str) -> None:
+        """Merge the fetched base branch if it has this commit's changes, as after a squash or rebase on the server."""
+
     def push(self, commit: str, *, base: str, replaces: str | None, has_secret: SecretScanner) -> None:
         """Set the session's branch to a commit of the clone, if the branch is still at `replaces`."""
 
@@ -105,7 +111,8 @@ class PullRequest:
     """A pull request to open or update.
 
     Attributes:
-        status: The line about the check. An update changes only this line, and the title if `rename` is set.
+        status: The line about the check. An update changes only this line, the title's draft prefix, and the title
+            if `rename` is set.
     """
 
     repository: GitUrl

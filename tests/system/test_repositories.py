@@ -82,6 +82,7 @@ def test_commands_go_from_a_url_to_one_pull_request_without_generated_files(flee
     shown = oah(fleet, repo.clone, "exec", "--agent", "shell", "--repo", "shop", "--pr", "cat deps/a > app.txt")
     [pull_request], [run] = repo.pull_requests(), fleet.client.runs(limit=1)
     session = run["session_id"]
+    assert "not publishing new files in ['deps/']" in shown
     assert "check: passed" in shown and pull_request["html_url"] in shown
     assert (repo.changes(session), run["diff"]["files"]) == ({"app.txt": "x"}, 1)
     assert [step["name"] for step in fleet.client.steps(run["id"]) if step["kind"] == "step"] == [
@@ -117,9 +118,24 @@ def test_unchanged_or_failing_work_is_not_presented_as_passing(fleet, repo):
     finish(fleet, fleet.client.publish(session, pull_request=True))
     assert [(each["draft"], "**failed**" in each["body"]) for each in repo.pull_requests()] == [(True, True)]
     turn(fleet, session, "echo good > app.txt", publish={})
-    assert "passed" in repo.pull_requests()[0]["body"]
+    assert [(each["draft"], "passed" in each["body"]) for each in repo.pull_requests()] == [(False, True)]
     assert turn(fleet, session, "echo bad > app.txt; false", "exit_nonzero")["check"]["status"] == "not_run"
     assert fleet.client.session(session)["checkout"]["check"] == "not_run"
+
+
+def test_follow_up_after_a_squash_merge_has_only_the_new_change(fleet, repo):
+    session = open_session(fleet, repo)
+    turn(fleet, session, "echo two >> app.txt; echo a > a", publish={})
+    repo.git("fetch", "-q")
+    repo.git("merge", "--squash", f"origin/oah/{session}")
+    repo.git("commit", "-qm", "Squash")
+    repo.git("push", "-q", "origin", "main", f":oah/{session}")
+    turn(fleet, session, "echo three >> app.txt", publish={})
+    assert repo.changes(session) == {"app.txt": "one\ntwo\nthree"}
+
+    repo.push_as_person("main", "unrelated", "person")
+    turn(fleet, session, "echo b > b", publish={})
+    assert repo.changes(session).keys() == {"app.txt", "b"}
 
 
 def test_a_persons_commits_survive_amends_resets_and_conflicts(fleet, repo):

@@ -17,13 +17,14 @@ from urllib.request import HTTPRedirectHandler, Request, build_opener
 
 from oah import __version__
 from oah.core.parsing.git_url import GitUrl
-from oah.core.policy.repositories import with_status
+from oah.core.policy.repositories import reports_failure, with_status
 from oah.errors import AgentError
 from oah.ports.repositories import PullRequest
 
 _TIMEOUT_SECONDS = 30
 _MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 _MAX_PAGES = 200
+_DRAFT_PREFIXES = {"gitea": "WIP: ", "gitlab": "Draft: ", "github": ""}
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,8 +66,8 @@ class HttpForge:
         if found is None:
             return None
         fields = {api.body: with_status(found[api.body] or "", request.status)}
-        if request.rename:
-            fields["title"] = request.title
+        if (title := _updated_title(api, found, request)) != found["title"]:
+            fields["title"] = title
         _call(request, api.update_method, f"{api.url}/{api.collection}/{int(found[api.number])}", fields)
         return _link(api, found)
 
@@ -82,13 +83,22 @@ class HttpForge:
         if request.draft and api.kind == "github":
             fields["draft"] = True
         elif request.draft:
-            fields["title"] = f"{'WIP' if api.kind == 'gitea' else 'Draft'}: {request.title}"
+            fields["title"] = _DRAFT_PREFIXES[api.kind] + request.title
         try:
             return _link(api, _call(request, "POST", f"{api.url}/{api.collection}", fields))
         except AgentError:
             if url := self.update(request):  # The response was lost, or a lost attempt's request arrived first.
                 return url
             raise
+
+
+def _updated_title(api: ForgeApi, found: Any, request: PullRequest) -> str:
+    """Mark a draft for as long as the check fails. A mark that a person has set on passing work stays."""
+    prefix = _DRAFT_PREFIXES[api.kind]
+    title = request.title if request.rename else str(found["title"])
+    if request.draft:
+        return prefix + title.removeprefix(prefix)
+    return title.removeprefix(prefix) if not request.rename and reports_failure(found[api.body] or "") else title
 
 
 def _detect(request: PullRequest) -> ForgeApi:

@@ -70,6 +70,11 @@ def status_line(command: str | None, status: CheckStatus, commit: str) -> str:
     return f"**OAH check:** `{subject(command)}` {result} on {commit[:12]}."
 
 
+def reports_failure(description: str) -> bool:
+    """Return whether a description's status line says that the check failed."""
+    return any("**failed**" in line for line in _STATUS_LINE.findall(description))
+
+
 def describe_change(reply: str, session_id: str) -> str:
     """Build a description from the agent's reply. Quoting keeps it from imitating the status or a forge's commands."""
     quoted = "".join(f"> {line}\n" for line in reply.strip()[:_MAX_DESCRIPTION_CHARACTERS].splitlines())

@@ -129,6 +129,8 @@ class RepositoryWorkflow:
     def publish(self, request: PublishRequest, *, despite_check: bool) -> None:
         """Commit, push, and open or update the pull request."""
         with self._tools.step("publish", self._branch) as data:
+            if excluded := self._clone.excluded_directories():
+                self._tools.show(f"not publishing new files in {excluded[:10]}; `git add -f` includes a file\n")
             earlier = self._state.published_commit
             commit = self._retry(lambda: self._push(request, despite_check=despite_check))
             self.publication = Publication(branch=self._branch, commit=commit)
@@ -179,12 +181,15 @@ class RepositoryWorkflow:
         message = f"{request.title or policy.subject(request.prompt)}\n\nOAH-Session: {self._session_id}\n"
         before, committed = clone.head(), clone.commit(message)
         remote = self._merge_remote()
+        published = remote or self._state.published_commit
+        if published and published != clone.head():
+            self._remote.merge_base_if_squashed(published)
         if not self.run_check(repeat_failure=False) and not despite_check:  # A merge changes the checked files.
             raise self._check_failure()
         head = clone.commit(message)
         if remote is None and clone.tree(head) == clone.tree(base):
             return None
-        if head == (remote or self._state.published_commit):  # A merged and deleted branch is not created again.
+        if head == published:  # A merged and deleted branch is not created again.
             return head
         self._state = policy.remember_push(self._state, head, self._run_id)
         self._update()

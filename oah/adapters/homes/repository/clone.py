@@ -45,6 +45,15 @@ _MERGE = """
 g rev-parse -q --verify MERGE_HEAD && { echo 'a merge is unfinished' >&2; exit 1; }
 g merge -q --no-edit --no-gpg-sign --ff "$1" >&2 || { g merge --abort 2>/dev/null; exit 1; }
 """
+# The link commit tells git that the base branch ($2) includes the published commit ($1), so only later work is merged.
+# After a conflict, or with a git older than 2.38, the branch stays as it is.
+_MERGE_IF_SQUASHED = """
+g index-pack --stdin || exit
+g merge-base --is-ancestor "$1" HEAD && ! g diff --quiet "$2...$1" || exit 0
+tree=$(g merge-tree --write-tree "$1" "$2") && [ "$tree" = "$(g rev-parse "$2^{tree}")" ] || exit 0
+link=$(g commit-tree --no-gpg-sign -p "$1" -p "$2" -m 'Record the merged pull request' "$tree") || exit
+g merge -q --no-gpg-sign --ff -m 'Merge the base branch' "$link" || g merge --abort || :
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,6 +95,11 @@ class GitClone:
             self._append(".git/info/exclude", ["/" + re.sub(r"[*?\[\\]", r"\\\g<0>", path) for path in directories])
             generated = self._changes("AM" if edits else "A")
             self._append(".git/oah-generated", [entry for path, entry in generated.items() if path not in changed])
+
+    def excluded_directories(self) -> list[str]:
+        """Return the directories that commits leave out although the repository's own rules do not ignore them."""
+        script = "[ ! -f .git/info/exclude ] || g ls-files -oiz --directory --exclude-from=.git/info/exclude"
+        return [path for path in self.shell(script).split("\0") if path.endswith("/")]
 
     def tree(self, commit: str | None = None) -> str:
         """Return the ID of a commit's tree, or of the tree that a commit would have now."""
@@ -134,6 +148,10 @@ class GitClone:
                 code="publish_conflict",
                 hint=f"ask the agent to merge {name}, then publish again",
             ) from error
+
+    def merge_if_squashed(self, published: str, tip: str, pack: IO[bytes]) -> None:
+        """Store a pack with the base branch's tip, and merge it if it has the changes of `published`."""
+        self.shell(_MERGE_IF_SQUASHED, published, tip, stdin=pack)
 
     def shell(self, script: str, *arguments: str, stdin: bytes | IO[bytes] = b"", into: IO[bytes] | None = None) -> str:
         """Run a script in which `g` is git, and return its output unless that goes `into` a file."""

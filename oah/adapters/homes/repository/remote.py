@@ -82,18 +82,15 @@ class GitRemote:
 
     def merge(self, commit: str) -> None:
         """Merge a fetched commit into the clone."""
-        recent = self.clone.shell(f"g rev-list -100 HEAD; g rev-parse {BASE_REF}")
-        with self._exchange() as exchange, tempfile.TemporaryFile(dir=exchange) as pack:
-            wanted = self._range(exchange, commit, re.findall(r"\b[0-9a-f]{40,64}\b", recent))
-            if objects := self._find_lfs_objects(exchange, self._list_objects(exchange, wanted)):
-                self._lfs(exchange, self.git.repository.url, "fetch", "origin", commit)
-            for path in filter(lambda each: (exchange / each).exists(), objects):
-                with (exchange / path).open("rb") as content:
-                    script = 'mkdir -p "${1%/*}" && cat > "$1.new" && mv "$1.new" "$1"'
-                    self.clone.shell(script, f".git/{path}", stdin=content)
-            self.git.local(exchange, "pack-objects", "-q", "--revs", "--stdout", stdin=wanted, into=pack)
-            pack.seek(0)
+        with self._pack_for_clone(commit) as pack:
             self.clone.merge(commit, pack)
+
+    def merge_base_if_squashed(self, published: str) -> None:
+        """Merge the fetched base branch if it has this commit's changes, as after a squash or rebase on the server."""
+        tip = self.cache.resolve(f"refs/heads/{self.base_branch()}")
+        if tip and not self.clone.contains(tip):
+            with self._pack_for_clone(tip) as pack:
+                self.clone.merge_if_squashed(published, tip, pack)
 
     def push(self, commit: str, *, base: str, replaces: str | None, has_secret: SecretScanner) -> None:
         """Set the session's branch to a commit of the clone, if the branch is still at `replaces`."""
@@ -114,6 +111,22 @@ class GitRemote:
             lease = f"--force-with-lease={ref}:{replaces or ''}"
             git.remote(exchange, "push", "--progress", lease, "origin", f"{commit}:{ref}")
         self.clone.shell('g update-ref "refs/remotes/origin/$1" "$2"', self.clone.branch, commit)
+
+    @contextlib.contextmanager
+    def _pack_for_clone(self, commit: str) -> Iterator[IO[bytes]]:
+        """Copy a fetched commit's LFS files to the clone, and yield a pack of the objects that the clone lacks."""
+        recent = self.clone.shell(f"g rev-list -100 HEAD; g rev-parse {BASE_REF}")
+        with self._exchange() as exchange, tempfile.TemporaryFile(dir=exchange) as pack:
+            wanted = self._range(exchange, commit, re.findall(r"\b[0-9a-f]{40,64}\b", recent))
+            if objects := self._find_lfs_objects(exchange, self._list_objects(exchange, wanted)):
+                self._lfs(exchange, self.git.repository.url, "fetch", "origin", commit)
+            for path in filter(lambda each: (exchange / each).exists(), objects):
+                with (exchange / path).open("rb") as content:
+                    script = 'mkdir -p "${1%/*}" && cat > "$1.new" && mv "$1.new" "$1"'
+                    self.clone.shell(script, f".git/{path}", stdin=content)
+            self.git.local(exchange, "pack-objects", "-q", "--revs", "--stdout", stdin=wanted, into=pack)
+            pack.seek(0)
+            yield pack
 
     def _populate(self, tree: Path, url: str, depth: int) -> None:
         """Download a working tree's LFS files and submodules."""
