@@ -41,6 +41,8 @@ def _parse_document(text: str) -> dict[str, Any]:
         text = decode_text(data, source=text)
     try:
         value = json.loads(text)
+    except json.JSONDecodeError as error:
+        raise ValueError(f"not valid JSON: {error}") from None
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
     if not isinstance(value, dict):
