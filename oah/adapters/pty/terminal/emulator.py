@@ -176,6 +176,7 @@ class ScreenEmulator:
                 alternate=grid is self._alternate,
                 bracketed_paste=self._modes.get(_BRACKETED_PASTE, False),
                 damaged=self._damaged,
+                cursor_hidden=grid.cursor.hidden,
             )
             return self._cached_screen
 

@@ -289,9 +289,9 @@ def _find_composer_end(screen: Screen, rule: ComposerRule, first: int) -> int | 
 
 
 def _reaches_cursor(screen: Screen, first: int) -> bool:
-    """Return whether only indented text lies between the row and the cursor."""
+    """Return whether only indented text lies between the row and the cursor, which a dialog would hide."""
     between = screen.lines[first + 1 : screen.row + 1]
-    return bool(between) and not any(line[:1].strip() for line in between)
+    return bool(between) and not screen.cursor_hidden and not any(line[:1].strip() for line in between)
 
 
 def _extract_draft(screen: Screen, rule: ComposerRule, first: int, last: int) -> str:

@@ -29,6 +29,7 @@ class Screen:
     alternate: bool = False
     bracketed_paste: bool = False
     damaged: bool = False
+    cursor_hidden: bool = False
 
     @property
     def text(self) -> str:
