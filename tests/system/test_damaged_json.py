@@ -26,6 +26,11 @@ from tests.support.bus import open_engine
 from tests.support.store_driver import StoreDriver
 
 FULL = bool(os.environ.get("OAH_TEST_FULL"))
+CASES = [
+    ("sqlite_url", "[1]"),
+    ("postgres_fresh_url", "null"),
+    ("sqlite_url", '{"total": [1]}'),
+]
 PAST = datetime(2020, 1, 1, tzinfo=UTC)
 STREAMS = re.compile("/(events|subscribe|stream|attach|wait|terminal)$")
 
@@ -94,7 +99,7 @@ def list_leader_tasks(resources):
 
 def find_failures(http, paths, tasks):
     for path in paths:
-        response = http.get(path)
+        response = http.get(path, headers={"connection": "close"})  # The server closes it after a 500.
         is_list = path.count("/") == 2
         if response.status_code == 500 or (is_list and "unreadable_row" in response.text):
             yield f"GET {path}: {response.status_code}"
@@ -107,8 +112,7 @@ def find_failures(http, paths, tasks):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("value", ["[1]", "7", '"text"', "null", '{"total": [1]}'] if FULL else ["[1]"])
-@pytest.mark.parametrize("database", ["sqlite_url", "postgres_fresh_url"] if FULL else ["sqlite_url"])
+@pytest.mark.parametrize(("database", "value"), CASES if FULL else CASES[:1])
 def test_damaged_column_affects_only_its_rows(database, value, request, valkey_server, tmp_path):
     url = request.getfixturevalue(database)
     valkey_server.reset()

@@ -140,7 +140,7 @@ def webhook_from_row(row: Sequence[Any]) -> Webhook:
         id=webhook_id,
         workspace_id=WorkspaceId(workspace_id),
         url=url,
-        events=tuple(decode_json(events)),
+        events=tuple(map(str, decode_json(events))),
         timeout=duration_from_ms(timeout_ms) or timedelta(0),
         description=description,
         active=bool(active),
