@@ -197,7 +197,7 @@ def schedule_document(schedule: Schedule) -> documents.Schedule:
         "overlap": schedule.overlap.value,
         "session_id": schedule.session_id,
         "session": schedule.template.get("session"),
-        "run": schedule.template["run"],
+        "run": schedule.template.get("run", {}),
         "paused": schedule.paused,
         "next_at": None if schedule.paused else format_timestamp(schedule.next_at),
         "last_at": format_timestamp(schedule.last_at),

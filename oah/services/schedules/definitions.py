@@ -135,7 +135,7 @@ class ScheduleService:
             session_id = values.get("session_id", before.session_id)
             if session is None and session_id is None:
                 session = before.template.get("session")
-            run = values.pop("run", None) or before.template["run"]
+            run = values.pop("run", None) or before.template.get("run", {})
             values["template"] = self._build_template(before.workspace_id, session_id, session, run)
         cron, timezone = values.get("cron", before.cron), values.get("timezone", before.timezone)
         resumed = before.paused and values.get("paused") is False
