@@ -64,7 +64,7 @@ def oah(fleet, cwd, *arguments):
 
 
 def test_commands_go_from_a_url_to_one_pull_request_without_generated_files(fleet, repo):
-    setup = "mkdir deps; echo x > deps/a; echo v2 > lock; echo x > config"
+    setup = "mkdir deps node_modules; echo x | tee deps/a node_modules/a; echo v2 > lock; echo x > config"
     oah(
         fleet,
         repo.clone,
@@ -82,7 +82,7 @@ def test_commands_go_from_a_url_to_one_pull_request_without_generated_files(flee
     shown = oah(fleet, repo.clone, "exec", "--agent", "shell", "--repo", "shop", "--pr", "cat deps/a > app.txt")
     [pull_request], [run] = repo.pull_requests(), fleet.client.runs(limit=1)
     session = run["session_id"]
-    assert "not publishing new files in ['deps/']" in shown
+    assert "not publishing new files in ['node_modules/']" in shown
     assert "check: passed" in shown and pull_request["html_url"] in shown
     assert (repo.changes(session), run["diff"]["files"]) == ({"app.txt": "x"}, 1)
     assert [step["name"] for step in fleet.client.steps(run["id"]) if step["kind"] == "step"] == [
@@ -92,9 +92,9 @@ def test_commands_go_from_a_url_to_one_pull_request_without_generated_files(flee
         "publish",
     ]
 
-    turn(fleet, session, "echo mine > config")
+    turn(fleet, session, "echo mine | tee config deps/b")
     assert pull_request["html_url"] in oah(fleet, repo.clone, "session", "publish", session, "--title", "Configure")
-    assert repo.changes(session) == {"app.txt": "x", "config": "mine"}
+    assert repo.changes(session) == {"app.txt": "x", "config": "mine", "deps/b": "mine"}
     assert [each["title"] for each in repo.pull_requests()] == ["Configure"]
     checkout = fleet.client.session(session)["checkout"]
     assert (checkout["base_commit"], checkout["pull_request_url"]) == (
@@ -102,7 +102,7 @@ def test_commands_go_from_a_url_to_one_pull_request_without_generated_files(flee
         pull_request["html_url"],
     )
     oah(fleet, repo.clone, "session", "apply", session)
-    assert repo.git("status", "--short").split() == ["M", "app.txt", "??", "config"]
+    assert repo.git("status", "--short").split() == ["M", "app.txt", "??", "config", "??", "deps/"]
     fleet.client.delete_repository("shop")
 
 

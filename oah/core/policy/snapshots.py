@@ -13,7 +13,7 @@ HOME_CACHES = (
     "~/.cache", "~/.npm", "~/.bun/install/cache", "~/.config/*/node_modules", "~/.config/*/Cache", "~/.*.json.lock",
 )  # fmt: skip
 """Downloads and locks of agents, which are always left out. Elsewhere in a home, these names may hold a user's work."""
-_REBUILDABLE_NAMES = frozenset(
+REBUILDABLE_NAMES = frozenset(
     {"node_modules", ".venv", "__pycache__", ".tox", ".nox", ".next", ".nuxt", ".turbo", ".terraform", ".cache"}
 )
 _REBUILDABLE_PATHS = frozenset({
@@ -31,7 +31,7 @@ def rebuildable_directory(path: str, *, is_directory: bool) -> str | None:
     """Return the directory that this entry identifies as build output or installed packages, if any."""
     parent, _, name = path.rpartition("/")
     if is_directory:
-        known = name in _REBUILDABLE_NAMES or path in _REBUILDABLE_PATHS
+        known = name in REBUILDABLE_NAMES or path in _REBUILDABLE_PATHS
         return path if known and "/.git/" not in f"/{path}" else None
     return parent if parent and name in _REBUILDABLE_MARKERS else None
 

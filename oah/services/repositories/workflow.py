@@ -218,7 +218,7 @@ class RepositoryWorkflow:
             token=self._tools.secret(secret).strip().split(":", 1)[-1],
             branch=self._branch,
             base=self._remote.base_branch(),
-            title=request.title or policy.subject(request.topic),
+            title=request.title or policy.subject(request.prompt if known else request.topic),
             description=policy.describe_change(request.reply, self._session_id),
             status=policy.status_line(repository.check, status, commit),
             draft=status == "failed",

@@ -13,8 +13,10 @@ from typing import IO
 
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.git import BASE_REF, git_environment, shell_prelude
+from oah.core.policy.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
 
+_MAX_TRACKED_FILES = 200
 # The agent's own index stays as it is.
 _STAGE_PRIVATELY = """
 export GIT_INDEX_FILE="$PWD/.git/oah-index"
@@ -86,12 +88,12 @@ class GitClone:
 
     @contextlib.contextmanager
     def ignoring_generated(self, *, edits: bool) -> Iterator[None]:
-        """Ignore the directories that the block creates, and its single files for as long as they are unchanged."""
+        """Ignore the block's new dependency directories, and its other files for as long as they are unchanged."""
         untracked, changed = self._untracked(), self._changes("AM")
         try:
             yield
         finally:
-            directories = sorted(path for path in self._untracked() - untracked if path.endswith("/"))
+            directories = sorted(filter(self._holds_dependencies, self._untracked() - untracked))
             self._append(".git/info/exclude", ["/" + re.sub(r"[*?\[\\]", r"\\\g<0>", path) for path in directories])
             generated = self._changes("AM" if edits else "A")
             self._append(".git/oah-generated", [entry for path, entry in generated.items() if path not in changed])
@@ -173,6 +175,15 @@ class GitClone:
 
     def _untracked(self) -> set[str]:
         return set(self.shell("g ls-files -oz --exclude-standard --directory --no-empty-directory").split("\0"))
+
+    def _holds_dependencies(self, path: str) -> bool:
+        """Return whether to ignore a new directory as a whole. A small one may also receive the agent's own files."""
+        if not path.endswith("/"):
+            return False
+        if Path(path).name in REBUILDABLE_NAMES:
+            return True
+        entries = self.shell('g --literal-pathspecs ls-files -oz --exclude-standard -- "$1"', path).split("\0")
+        return len(entries) > _MAX_TRACKED_FILES or any(entry.endswith("/") for entry in entries)  # a nested clone
 
     def _changes(self, kinds: str) -> dict[str, str]:
         """Return the uncommitted files of these kinds, each with its line in `git ls-files --stage`."""
