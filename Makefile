@@ -21,7 +21,7 @@ PYTEST  = $(VENV)/bin/python -m pytest --numprocesses $(JOBS) --dist loadfile
 RUN_OK := $(VENV)/.installed-run
 DEV_OK := $(VENV)/.installed-dev
 
-# The tests start hundreds of interpreters. Without cached bytecode, each of them compiles OAH again.
+# Without cached bytecode, every test worker and benchmark process compiles OAH again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help

@@ -17,6 +17,7 @@ DESCRIPTIONS = {
     "agent_takes_no_messages": "the agent would execute a message instead of reading it",
     "already_answered": "the question has already been answered",
     "attempts_spent": "the message has used all its delivery attempts",
+    "deadman_required": "only tests may start a PTY host without the deadman",
     "delivery_failed": "the agent did not accept the typed input",
     "election_absent": "the Kubernetes Lease cannot be found",
     "election_refused": "Kubernetes denied access to the Lease",
