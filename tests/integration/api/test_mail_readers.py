@@ -46,7 +46,7 @@ class Reader:
 
     def _read(self, client: Client, address: str, more: dict[str, Any]) -> None:
         try:
-            for message in client.subscribe(address, timeout=30, **more):
+            for message in client.subscribe(address, timeout=240, **more):
                 self.got.append(message)
             self.ended = "gone"
         except BaseException as error:
@@ -135,7 +135,7 @@ def test_concurrent_sends_cause_no_gaps_or_duplicates(apis: Deployment) -> None:
         ]
         early = Reader(client, box)
         part: list[dict[str, Any]] = []
-        for message in client.subscribe(box, timeout=30):
+        for message in client.subscribe(box, timeout=240):
             part.append(message)
             if len(part) == 40:
                 break

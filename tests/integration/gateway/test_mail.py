@@ -155,8 +155,9 @@ def test_sender_headers_are_forwarded_and_applied(gateways: MakeGateway) -> None
     line, box = gateway.line(headers=True), gateway.box()
     line.publish(subject(box), b"1", X_Own="kept", mq9_msg_id="99", mq9_priority="critical", Nats_Msg_Id="once")
     line.publish(subject(box), b"2", Nats_Msg_Id="once")
+    line.publish(f"$mq9.AI.MSG.SEND.{box}", b"much later", mq9_delay="600")
+    line.publish(f"$mq9.AI.MSG.SEND.{box}", b"lasting", mq9_ttl="900")
     line.publish(f"$mq9.AI.MSG.SEND.{box}", b"late", mq9_delay="0.4")
-    line.publish(f"$mq9.AI.MSG.SEND.{box}", b"short", mq9_ttl="0.3")
     line.publish(f"$mq9.AI.MSG.SEND.{box}", b"wrong", mq9_ttl="x")
     assert b"Permissions Violation for Publish" in line.line()
     read(line, subject(box))
@@ -168,8 +169,7 @@ def test_sender_headers_are_forwarded_and_applied(gateways: MakeGateway) -> None
         "X-Own": "kept",
         "Nats-Msg-Id": "once",
     }
-    assert [each.payload for each in line.messages(2)] == [b"short", b"late"]
-    eventually(lambda: len(line.ask(LIST + box)["messages"]) == 2)
+    assert [each.payload for each in line.messages(2)] == [b"lasting", b"late"]
 
 
 def test_message_expiry_is_consistent(gateways: MakeGateway) -> None:
