@@ -8,6 +8,9 @@ and no environment::
 The server inherits the lock descriptor and the supervisor closes its copy. The lock therefore lasts exactly as long as
 the server, even if the supervisor dies. Without a binary, the script adopts a server whose supervisor has died. A
 second lock allows only one supervisor at a time.
+
+If the directory is moved or deleted, as in a restore, the supervisor kills the server. Connected bus callers would
+otherwise keep using a server that no new process can reach.
 """
 
 from __future__ import annotations
@@ -16,9 +19,12 @@ import fcntl
 import os
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import time
+from collections.abc import Callable
+from contextlib import suppress
 
 POLL_SECONDS = 1.0
 
@@ -27,6 +33,9 @@ def main(path: str, directory: str, idle: float, start: tuple[str, int] | None) 
     """Start the server if requested, then monitor it until it exits."""
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTSTP):
         signal.signal(number, signal.SIG_IGN)
+    lock_path = os.path.join(directory, "keeper.lock")
+    adopted_pid = _find_server_pid(path) if start is None else 0
+    supervisor_lock = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     server = None
     if start is not None:
         binary, lock = start
@@ -34,14 +43,13 @@ def main(path: str, directory: str, idle: float, start: tuple[str, int] | None) 
             [binary, *_server_arguments(path, directory)], pass_fds=(lock,), stdin=subprocess.DEVNULL, cwd=directory
         )
         os.close(lock)
-    supervisor_lock = os.open(os.path.join(directory, "keeper.lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         # A supervisor that started the server waits for its predecessor. A replacement exits if another one holds the
         # lock.
         fcntl.flock(supervisor_lock, fcntl.LOCK_EX | (fcntl.LOCK_NB if server is None else 0))
     except BlockingIOError:
         return
-    _watch(path, idle, server)
+    _watch(path, idle, server, adopted_pid, lambda: _is_replaced(lock_path, supervisor_lock))
     if server is not None:
         server.wait()
 
@@ -64,13 +72,39 @@ def count_clients(path: str) -> int | None:
     return int(response.split(b"connected_clients:", 1)[1].split(b"\r\n", 1)[0]) - 1
 
 
-def _watch(path: str, idle: float, server: subprocess.Popen[bytes] | None) -> None:
+def _find_server_pid(path: str) -> int:
+    """Return the PID of the listening process, or 0 if it is unknown or in another PID namespace."""
+    with suppress(OSError, AttributeError), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
+        connection.settimeout(5)
+        connection.connect(path)
+        credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))  # Linux only
+        return int(struct.unpack("3i", credentials)[0])
+    return 0
+
+
+def _is_replaced(path: str, descriptor: int) -> bool:
+    try:
+        return not os.path.samestat(os.stat(path), os.fstat(descriptor))
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+
+
+def _watch(
+    path: str, idle: float, server: subprocess.Popen[bytes] | None, adopted_pid: int, is_replaced: Callable[[], bool]
+) -> None:
     last, unanswered = time.monotonic(), 0
     while unanswered < 10:
         time.sleep(min(POLL_SECONDS, idle / 4))
         if server is not None and server.poll() is not None:
             return
         found = count_clients(path)
+        listening_pid = _find_server_pid(path) if server is None else 0
+        if is_replaced():
+            if (pid := server.pid if server else adopted_pid) > 0:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)  # A clean shutdown would unlink the socket of the next server.
+            return
+        adopted_pid = listening_pid
         unanswered = 0 if found is not None else unanswered + 1
         if found != 0:
             last = time.monotonic()

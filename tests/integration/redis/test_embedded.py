@@ -6,6 +6,7 @@ import fcntl
 import os
 import shutil
 import signal
+import socket
 import stat
 import subprocess
 import sys
@@ -220,3 +221,22 @@ def test_open_server(data_dir: Path) -> None:
     assert private.address.startswith("embedded://")
     for server in (memory, private):
         server.close()
+
+
+@pytest.mark.parametrize("adopted", [False, True])
+def test_replacing_the_directory_disconnects_clients_of_the_old_server(data_dir: Path, adopted: bool) -> None:
+    server = start_private(data_dir, idle=LONG)
+    lock = server.directory / "keeper.lock"
+    eventually(lambda: locked(lock) and len(processes(server.directory)["keeper"]) == 1)
+    if adopted:
+        os.kill(processes(server.directory)["keeper"][0], signal.SIGKILL)
+        eventually(lambda: not locked(lock))
+        eventually(lambda: locked(lock) or server.ensure_running())
+    with socket.socket(socket.AF_UNIX) as application:
+        application.settimeout(30)
+        application.connect(str(server.socket))
+        moved = server.directory.rename(data_dir / "replaced")
+        start_private(data_dir, idle=LONG)
+        assert application.recv(1) == b""
+    eventually(lambda: not any(processes(moved).values()))
+    assert count_clients(str(server.socket)) is not None
