@@ -108,3 +108,9 @@ def test_requeue_by_filter_without_an_api(short_tmp: Path) -> None:
     job = json.loads(done.stdout)
     assert (job["state"], job["total"], job["outcomes"]) == ("completed", 247, {"requeued": 247})
     assert job["created_by"].startswith("cli:")
+
+
+def test_db_hold_names_the_database_even_if_it_is_empty(short_tmp: Path) -> None:
+    result = call("db", "hold")
+    assert result.exit_code == 5
+    assert str(short_tmp / "d" / "oah.db") in result.stderr
