@@ -12,6 +12,7 @@ from oah.bootstrap.bus_url import resolve_bus_url
 from oah.bus import Caller, Response
 from oah.bus.transports import open_transport
 from oah.core.model.bus import REQUEST_STREAM
+from oah.core.policy.session_defaults import PROBE_LABEL
 from oah.settings import Settings
 
 
@@ -22,17 +23,18 @@ def probe_bus_broker(settings: Settings) -> None:
 
 
 def send_probe(
-    settings: Settings, key: str | None, *, agent: str, pool: str, seconds: float
+    settings: Settings, key: str | None, *, agent: str, pool: str, workspace: str | None, seconds: float
 ) -> tuple[str, Response | None]:
     """Send one request, and return its ID with the response if that arrives in time."""
     probe_bus_broker(settings)
     with tempfile.TemporaryDirectory(prefix="oah-doctor-") as directory:
         engine = create_scratch_engine(Path(directory, "bus.db"), "probe")
-        with Caller(engine, resolve_bus_url(settings), key=key, name="oah-doctor") as caller:
+        with Caller(engine, resolve_bus_url(settings), key=key, workspace=workspace, name="oah-doctor") as caller:
             route = f"oah-doctor-{secrets.token_hex(4)}"
+            session = {"pool": pool, "labels": {PROBE_LABEL: "true"}}
             with engine.begin() as connection:
                 request = caller.send(
-                    connection, route=route, capability=agent, payload="true", deadline=seconds, session={"pool": pool}
+                    connection, route=route, capability=agent, payload="true", deadline=seconds, session=session
                 )
             try:
                 return request.id, caller.wait(request.id, seconds)

@@ -11,7 +11,8 @@ from oah.cli.connection import Connection, resolve_api_key
 from oah.cli.doctor.bus import is_bus_used
 from oah.cli.doctor.findings import Finding, Level, fail, ok, warn
 from oah.core.parsing.masking import mask_text
-from oah.errors import NotFound, OahError
+from oah.core.policy.session_defaults import PROBE_LABEL
+from oah.errors import Forbidden, NotFound, OahError
 
 if TYPE_CHECKING:
     from oah.client import Client
@@ -30,16 +31,26 @@ def probe_deployment(connection: Connection) -> Iterator[Finding]:
         if (agent := next((name for name in _FREE_AGENTS if name in profiles), None)) is None:
             yield warn("probe", f"pool {pool} was skipped: it serves neither shell nor exec", "oah agent check")
             continue
-        yield (finding := _probe_pool(client, pool, agent))
+        workspace = _choose_workspace(client, pool)
+        yield (finding := _probe_pool(client, pool, agent, workspace))
         if finding.level is Level.OK:
-            working = working or (pool, agent)
+            working = working or (pool, agent, workspace)
     yield _probe_bus(connection, *working) if working else warn("probe_bus", "skipped, because no pool completed a run")
 
 
-def _probe_pool(client: Client, pool: str, agent: str) -> Finding:
+def _choose_workspace(client: Client, pool: str) -> str | None:
+    """Return a workspace that may use a reserved pool, or None for the key's own."""
+    with suppress(Forbidden, NotFound):  # Only admin keys can read reservations, and an older API has none.
+        return next(iter(client.pool_reservation(pool)["workspaces"]), None)
+    return None
+
+
+def _probe_pool(client: Client, pool: str, agent: str, workspace: str | None) -> Finding:
     token, stage, session = secrets.token_hex(8), "submit", None
     try:
-        session = client.create_session(agent, pool=pool, title="oah doctor --probe")
+        session = client.create_session(
+            agent, pool=pool, workspace=workspace, title="oah doctor --probe", labels={PROBE_LABEL: "true"}
+        )
         run_id = client.submit(session, f"echo {token}", max_retries=0)["id"]
         stage = "dispatch"
         with suppress(TimeoutError):
@@ -56,6 +67,8 @@ def _probe_pool(client: Client, pool: str, agent: str) -> Finding:
         if token.encode() not in client.recording(run_id, text=True):
             raise OahError("the run's recording is incomplete", hint=hint)
     except OahError as error:
+        if error.code == "pool_reserved":
+            return warn("probe", f"pool {pool} was skipped: it is reserved for other workspaces", "use an admin key")
         return fail("probe", f"pool {pool} failed at {stage}: {mask_text(error.message)}", error.hint)
     finally:
         if session is not None:
@@ -64,7 +77,7 @@ def _probe_pool(client: Client, pool: str, agent: str) -> Finding:
     return ok("probe", f"pool {pool} completed a run, and the API read its recording from the blob store")
 
 
-def _probe_bus(connection: Connection, pool: str, agent: str) -> Finding:
+def _probe_bus(connection: Connection, pool: str, agent: str, workspace: str | None) -> Finding:
     from oah.bootstrap.bus_probe import send_probe
 
     client, settings = connection.client, connection.settings
@@ -73,7 +86,9 @@ def _probe_bus(connection: Connection, pool: str, agent: str) -> Finding:
     report = fail if is_bus_used(settings, client.bus_status()) else warn
     key = resolve_api_key(settings, connection.url)
     try:
-        request_id, response = send_probe(settings, key, agent=agent, pool=pool, seconds=TIMEOUT_SECONDS)
+        request_id, response = send_probe(
+            settings, key, agent=agent, pool=pool, workspace=workspace, seconds=TIMEOUT_SECONDS
+        )
     except OahError as error:
         return report("probe_bus", f"failed at the broker: {mask_text(error.message)}", "check OAH_BUS__URL")
     try:

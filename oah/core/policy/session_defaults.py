@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+PROBE_LABEL = "oah.probe"
+"""Marks a health check's session. It gets no defaults, which could clone a repository and publish to it."""
+
 _DIRECTORY_FIELDS = frozenset({"cwd", "worktree", "repository"})
 AGENT_FIELDS = frozenset({"model", "effort", "instructions", "permissions", "mcp_servers"})
 _MERGED_FIELDS = frozenset({"env", "labels", "metadata"})

@@ -15,7 +15,7 @@ from oah.core.model.message import WakeMode
 from oah.core.model.session import HoldReason, Session, SessionState
 from oah.core.policy import admission
 from oah.core.policy.agent_options import require_support
-from oah.core.policy.session_defaults import apply_defaults
+from oah.core.policy.session_defaults import PROBE_LABEL, apply_defaults
 from oah.core.specs.session import SessionSpec
 from oah.errors import Forbidden, InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker, HoldRequest
@@ -58,7 +58,8 @@ def prepare(
     unknown workspace.
     """
     workspace = store.access.get_workspace(workspace_id)
-    if workspace.defaults and use_defaults:
+    is_probe = PROBE_LABEL in spec.labels
+    if workspace.defaults and use_defaults and not is_probe:
         given = spec.model_dump(by_alias=True, exclude_unset=True, include=set(SessionSpec.model_fields))
         spec = SessionSpec.parse(apply_defaults(given, workspace.defaults))
     lane = _resolve_lane(spec, agents)
@@ -73,7 +74,7 @@ def prepare(
             raise InvalidRequest("specify either cwd or worktree, not both")
         worktree = Worktree(repo=spec.worktree.repo, ref=spec.worktree.ref)
         check_worktree(worktree)
-    elif spec.cwd is None:
+    elif spec.cwd is None and not is_probe:
         worktree = workspace.worktree
     session = Session(
         id=SessionId(ids.new("ses")),

@@ -224,3 +224,15 @@ def test_key_problems_name_the_fix(tmp_path: Path) -> None:
 )
 def test_invalid_input_is_explained(args: list[str], message: str) -> None:
     assert message in call(*args, code=2).stderr
+
+
+def test_probe_uses_a_reserved_pool_without_workspace_defaults() -> None:
+    call("workspace", "create", "probed")
+    call("workspace", "defaults", "probed", "--cwd", "/missing", "--secret", "MISSING")
+    call("pool", "reserve", "default", "probed")
+    try:
+        result = CliRunner().invoke(oah, ["doctor", "--probe", "--json"])
+    finally:
+        call("pool", "reserve", "default", "--clear")
+    [finding] = [each for each in json.loads(result.stdout)["findings"] if each["check"] == "probe"]
+    assert finding["level"] == "ok", finding
