@@ -7,6 +7,7 @@ import pytest
 
 from oah.cli.commands.start import standard_input
 from oah.cli.commands.start.standard_input import StandardInput
+from oah.errors import InvalidRequest
 
 TABLE = "1\n2\ntotal\n"
 
@@ -65,3 +66,17 @@ def test_script_gets_any_text_as_its_answer(pipe):
 
 def test_endless_yes_counts_as_answers():
     assert standard_input.has_only_answers(b"yes\n" * 20_000 + b"ye")
+
+
+def test_invalid_bytes_in_a_log_are_escaped(pipe, capsys):
+    pipe.buffer.write(b"caf\xe9 caf\xc3\xa9\n")
+    pipe.close()
+    assert StandardInput(None).read_context(lambda: True) == "caf\\xe9 café\n"
+    assert "line 1" in capsys.readouterr().err
+
+
+def test_binary_input_is_refused(pipe):
+    pipe.buffer.write(b"\x89PNG\r\n\x1a\n\0")
+    pipe.close()
+    with pytest.raises(InvalidRequest, match="not UTF-8"):
+        StandardInput(None).read_context(lambda: True)

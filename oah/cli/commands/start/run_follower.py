@@ -52,7 +52,7 @@ class RunFollower:
             self.shown += data["text"]
             self._mid_line = not self.shown.endswith("\n")
         elif event.type == "run.step_started" and data["kind"] == "tool":
-            self._say(format_cell(f"> {data['name']} {format_cell(data['data'].get('input'))}", width=120))
+            self._say(format_cell(f"> {data['name']} {_summarize_input(data['data'].get('input'))}", width=120))
         elif event.type == "run.step_finished" and data["kind"] == "tool" and data["outcome"] != "completed":
             self._say(format_cell(f"> {data['name']}: {data['outcome']}"))
         elif event.type == "run.retrying":
@@ -107,3 +107,10 @@ class RunFollower:
         if self._mid_line:
             click.echo(err=True)
             self._mid_line = False
+
+
+def _summarize_input(value: object) -> str:
+    """Return a tool call's command or file, or else its whole input."""
+    if isinstance(value, dict):
+        value = value.get("command") or value.get("cmd") or value.get("file_path") or value
+    return format_cell(value)

@@ -14,7 +14,7 @@ import click
 from oah.cli.arguments import MAX_INPUT_BYTES
 from oah.cli.errors import print_warning
 from oah.core.parsing.text import decode_text
-from oah.errors import PayloadTooLarge
+from oah.errors import InvalidRequest, PayloadTooLarge
 
 SILENCE_SECONDS = 3.0
 _POLL_SECONDS = 1.0
@@ -60,7 +60,7 @@ class StandardInput:
             click.echo("waiting for the end of standard input; pass --stdin=ignore to skip it", err=True)
         while self._fill(None):
             pass
-        text = decode_text(self._buffer, source="standard input")
+        text = _decode(self._buffer)
         self._buffer, self._at_end, self._descriptor = b"", False, _open_terminal()
         return text
 
@@ -107,6 +107,17 @@ class StandardInput:
         if len(self._buffer) > MAX_INPUT_BYTES:
             raise PayloadTooLarge(f"standard input exceeds {MAX_INPUT_BYTES} bytes", code="input_too_large")
         return bool(data)
+
+
+def _decode(data: bytes) -> str:
+    """Decode piped text. A log or a diff may mix encodings, so only binary data is refused."""
+    try:
+        return decode_text(data, source="standard input")
+    except InvalidRequest as error:
+        if b"\0" in data:
+            raise InvalidRequest(error.message, hint="send a binary file with --attach") from None
+        print_warning(f"{error.message}; invalid bytes are sent as \\xNN")
+        return data.decode(errors="backslashreplace")
 
 
 def _open_terminal() -> int | None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import difflib
+
 import click
 
 from oah.cli.arguments import DURATION, read_text
@@ -59,8 +61,11 @@ def _show_question(run: Document, *, as_json: bool) -> None:
 
 
 def format_question(question: Document) -> list[str]:
-    """Format a question's text, followed by its choices and their keys."""
+    """Format a question's text and edits, followed by its choices and their keys."""
     lines = [format_cell(line) for line in str(question.get("text") or "").splitlines() if line.strip()]
+    for edit in question.get("edits") or ():
+        old, new = (edit[side].splitlines() for side in ("old", "new"))
+        lines += map(format_cell, difflib.unified_diff(old, new, edit["path"], edit["path"], lineterm=""))
     heading = f"question {question['number']} ({question['kind']})"
     until = f", until {question['deadline']}" if question.get("deadline") else ""
     choices = [format_cell(f"  {each['key']}: {each['words']}") for each in question.get("choices") or ()]

@@ -11,6 +11,7 @@ from oah.core.dialogue.acp.fields import Json, get_list, get_text
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 
 _OUTCOMES = {"completed": StepOutcome.COMPLETED, "failed": StepOutcome.FAILED}
+_KINDS_WITH_INPUT = ("read", "edit", "search", "execute", "fetch")
 
 
 class StepLog:
@@ -19,6 +20,7 @@ class StepLog:
     def __init__(self) -> None:
         self._reports: list[StepReport] = []
         self._open_tools: dict[str, dict[str, Any]] = {}
+        self._started_tools: set[str] = set()
         self._ended_tools: set[str] = set()
         self._model_call: str | None = None
         self.denied = False
@@ -40,12 +42,11 @@ class StepLog:
         call_id = get_text(update, "toolCallId")
         if call_id in self._ended_tools:
             return update
-        if call_id not in self._open_tools:
-            self.end_model_call(StepOutcome.COMPLETED)
-            name = get_text(update, "name") or get_text(update, "_meta", "toolName") or get_text(update, "kind")
-            self._reports.append(StepReport(call_id, StepKind.TOOL, name or "tool", data=_describe_input(update)))
+        is_new = call_id not in self._open_tools
         call = self._open_tools.setdefault(call_id, {})
         call.update((key, value) for key, value in update.items() if value is not None)
+        if call_id not in self._started_tools and not (is_new and _awaits_input(call)):
+            self._start_tool(call_id, call)
         if outcome := _OUTCOMES.get(get_text(update, "status")):
             self._end_tool(call_id, outcome, _describe_output(call))
         return call
@@ -67,6 +68,12 @@ class StepLog:
         reports, self._reports = self._reports, []
         return reports
 
+    def _start_tool(self, call_id: str, call: Json) -> None:
+        self.end_model_call(StepOutcome.COMPLETED)
+        self._started_tools.add(call_id)
+        name = get_text(call, "name") or get_text(call, "_meta", "toolName") or get_text(call, "kind")
+        self._reports.append(StepReport(call_id, StepKind.TOOL, name or "tool", data=_describe_input(call)))
+
     def _end_tool(self, call_id: str, outcome: StepOutcome, output: Json) -> None:
         data = {**_describe_input(self._open_tools.pop(call_id)), **output}
         self._ended_tools.add(call_id)
@@ -77,6 +84,11 @@ class StepLog:
     def _start_model_call(self) -> None:
         self._model_call = f"oah-model-{self.tool_count}"
         self._reports.append(StepReport(self._model_call, StepKind.MODEL, "model"))
+
+
+def _awaits_input(call: Json) -> bool:
+    """Return whether the model is still writing the call's input, which a later update brings."""
+    return call.get("status") == "pending" and call.get("rawInput") == {} and call.get("kind") in _KINDS_WITH_INPUT
 
 
 def _describe_input(call: Json) -> Json:

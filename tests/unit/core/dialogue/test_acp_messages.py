@@ -7,6 +7,7 @@ import pytest
 from oah.adapters.pty.profiles import load_profiles
 from oah.core.dialogue.acp.permissions import PermissionOption, PermissionPrompt
 from oah.core.dialogue.acp.rules import parse_acp_rules
+from oah.core.dialogue.acp.steps import StepLog
 from oah.core.dialogue.acp.turn import RpcError, TurnEnding, TurnState
 from oah.core.dialogue.acp.usage import UsageMeter, parse_tokens
 from oah.core.model.usage import Usage
@@ -127,3 +128,13 @@ def test_resumed_session_is_not_charged_for_earlier_runs() -> None:
 def test_invalid_table_names_the_file_and_key(table: dict) -> None:
     with pytest.raises(InvalidRequest, match=f"my.toml.*{next(iter(table))}"):
         parse_acp_rules(table, source="my.toml")
+
+
+@pytest.mark.parametrize(("kind", "shown"), [("execute", {"command": "make"}), ("other", "Title")])
+def test_step_waits_for_input_only_if_its_tool_always_has_some(kind, shown):
+    steps = StepLog()
+    steps.update_tool({**tool("a", "pending"), "kind": kind, "name": "Bash", "title": "Title", "rawInput": {}})
+    assert steps.has_open_tools
+    for _ in range(2):
+        steps.update_tool({"toolCallId": "a", "rawInput": {"command": "make"}})
+    assert [each.data for each in steps.take_reports() if each.name == "Bash"] == [{"input": shown}]
