@@ -390,3 +390,29 @@ def test_workspace_settings_and_schedules_are_managed_in_forms(page, client):
     assert client.delete_repository("web")["secret"] == client.delete_secret("GIT")["name"]
     assert client.usage()["budget"]["max_tokens"] == 900_000
     client.remove_budget("default")
+
+
+def test_adding_a_used_name_replaces_nothing_and_shows_the_error(page, client):
+    client.set_repository("taken", "https://git.example.test/first.git")
+    client.set_secret("taken", "dummy-first")
+    dialog = page.get_by_role("dialog")
+    page.set_viewport_size({**PHONE, "height": 500})
+    try:
+        for tab, label, field in (("repositories", "Add repository", "url"), ("secrets", "Add secret", "value")):
+            page.goto(f"#/settings?tab={tab}")
+            button(page, label).click()
+            dialog.locator(f"[name={field}]").fill("https://git.example.test/second.git")
+            dialog.locator("[name=name]").fill("taken")
+            page.keyboard.press("Enter")
+            expect(dialog.get_by_text("already in use")).to_be_in_viewport()
+    finally:
+        page.set_viewport_size(DESKTOP)
+        client.delete_secret("taken")
+    assert client.delete_repository("taken")["url"].endswith("first.git")
+
+
+def test_fork_links_to_its_earlier_turns(page, client):
+    run = submit(client, "shell", "echo kept > notes.txt")
+    page.goto(f"#/sessions/{run['session_id']}")
+    button(page, "Fork").click()
+    expect(page.get_by_text("Earlier turns").get_by_title(run["session_id"])).to_be_visible()

@@ -7,7 +7,7 @@ import { useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { href, navigate, withQuery } from "../lib/router.js";
 import { PastActivity } from "./activity.js";
-import { ActionButton, Badge, Card, Empty, RunLink, Time } from "./basics.js";
+import { ActionButton, Badge, Card, Empty, RunLink, SessionLink, Time } from "./basics.js";
 import { Reply, RunNotices } from "./reply.js";
 import { Pager } from "./table.js";
 
@@ -43,6 +43,7 @@ export function Conversation({ session, page, cursor }) {
   return html`<div class="conversation" tabindex="0" ref=${element}>
     <div class="stack">
       <${Pager} page=${page} back="Newer" forward="Older" />
+      ${session.forked_from && !page.next_cursor && html`<p class="muted">Earlier turns are in session <${SessionLink} id=${session.forked_from} />, from which this one was forked.</p>`}
       ${page.items.toReversed().map((run) => html`<${Turn} key=${run.id} run=${run} session=${session} cursor=${cursor} />`)}
       ${!page.items.length && html`<${Card}><${Empty} title="No prompts yet" hint="Prompts and replies appear here." /><//>`}
     </div>

@@ -1,7 +1,8 @@
 // Modal dialogs. They render outside the page, so that they survive the row or button that opened them.
 import { useAction, useWindowEvent, withValues } from "../lib/hooks.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
-import { Code, ErrorNotice } from "./basics.js";
+import { ErrorNotice } from "./basics.js";
+import { Source } from "./markdown.js";
 
 export const openDialog = (content) => dispatchEvent(new CustomEvent("oah:dialog", { detail: content }));
 export const closeDialog = () => openDialog(null);
@@ -20,11 +21,14 @@ export function DialogHost() {
 
 /** A dialog's form. `confirm` labels the button that passes the form's values to `action`, from `useAction`. */
 export function Dialog({ title, confirm, action, disabled, children }) {
+  const footer = useRef();
+  // A long form that is submitted with the keyboard would hide its error.
+  useLayoutEffect(() => void (action?.error && footer.current.scrollIntoView()), [action?.error]);
   return html`<form class="stack" onSubmit=${withValues((values) => action.run(values))}>
     <h2 id="dialog-title">${title}</h2>
     ${children}
     <${ErrorNotice} error=${action?.error} />
-    <footer class="row">
+    <footer class="row" ref=${footer}>
       <button type="button" onClick=${closeDialog}>Close</button>
       ${confirm && html`<button class="primary" disabled=${disabled || action.busy}>${confirm}</button>`}
     </footer>
@@ -37,7 +41,7 @@ export const DialogButton = ({ label, primary, children }) =>
 function Form({ action, reveals, title, confirm = "Save", children }) {
   const submit = useAction((values) => action(values).then((result) => (reveals ? result.secret : void closeDialog())));
   if (!submit.result) return html`<${Dialog} title=${title} confirm=${confirm} action=${submit}>${children}<//>`;
-  return html`<${Dialog} title=${title}><p>Copy this secret now. It is not shown again.</p><${Code} text=${submit.result} /><//>`;
+  return html`<${Dialog} title=${title}><p>Copy this secret now. It is not shown again.</p><${Source} text=${submit.result} /><//>`;
 }
 
 /** A button that opens its children as a form. With `reveals`, the dialog then shows the response's `secret`. */

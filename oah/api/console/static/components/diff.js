@@ -49,7 +49,8 @@ function File({ file, selected, ...props }) {
     setOpen(true);
     element.current.scrollIntoView({ block: "start" });
   }, [selected]);
-  const note = file.binary ? "Download the patch to get this binary file." : "No lines changed.";
+  const unchanged = file.change === "modified" ? "Only the file mode changed." : "No lines changed.";
+  const note = file.binary ? "Download the patch to get this binary file." : unchanged;
   return html`<details class="diff" ref=${element} open=${open} onToggle=${(event) => setOpen(event.target.open)}>
     <summary>
       <${Counts} ...${file} />${file.old_path && `${file.old_path} → `}${file.path}

@@ -58,7 +58,7 @@ export function SessionFields() {
         <${Field} label="Branch, tag or commit" name="ref" />
         <${Field} label="Publish after each run" name="auto_publish" options=${{ "": "Default", ...stateOptions("branch", "pull_request") }} />
         <${Field} label="Model" name="model" />
-        <${Field} label="Effort" name="effort" />
+        <${Field} label="Effort" name="effort" options=${{ "": "Default", ...stateOptions("low", "medium", "high", "xhigh", "max") }} />
         <${Field} label="Permissions" name="permissions" options=${{ "": "Default", ...stateOptions("ask", "edit", "all", "read_only") }} />
         <${Field} label="Secrets" name="secrets" placeholder="VARIABLE=SECRET_NAME" />
         <${Field} label="Instructions" name="instructions" rows="2" />

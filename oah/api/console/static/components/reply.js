@@ -29,7 +29,8 @@ export const Reply = ({ run }) => html`<${isFinished(run) ? FinalReply : LiveAct
 function notice(tone, reason) {
   if (!reason) return null;
   const [title, message] = [words(reason.code), sentence(reason.message ?? "")];
-  return html`<${Notice} tone=${tone} title=${title}>${message.startsWith(`${title} `) ? message.slice(title.length) : message}<//>`;
+  const repeated = [`${title} `, `${title}: `].find((prefix) => message.startsWith(prefix));
+  return html`<${Notice} tone=${tone} title=${title}>${message.slice(repeated?.length)}<//>`;
 }
 
 function Publication({ branch, commit, pull_request_url: link }) {

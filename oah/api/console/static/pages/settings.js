@@ -2,7 +2,7 @@
 import { ActionButton, Badge, Card, Facts, Loaded, PageHeader, Tabs, Time } from "../components/basics.js";
 import { ConfirmButton, Field, FormButton, withoutBlanks } from "../components/dialog.js";
 import { PagedTable, stateOptions } from "../components/table.js";
-import { patch, post, put, remove } from "../lib/api.js";
+import { get, patch, post, put, remove } from "../lib/api.js";
 import { can, workspaces } from "../lib/auth.js";
 import { useDraft } from "../lib/drafts.js";
 import { dollars, number, tokens, words } from "../lib/format.js";
@@ -12,9 +12,17 @@ import { html } from "../lib/preact.js";
 const clipped = (text) => html`<span class="clip" title=${text}>${text}</span>`;
 const item = (kind, name) => `${kind}/${encodeURIComponent(name)}`;
 
+/** Saving replaces an item of the same name, which a form that adds one must not do. */
+async function requireUnused(kind, name, workspace) {
+  const { items } = await get(kind, { workspace });
+  if (items.some((each) => each.name === name)) throw new Error(`The name ${name} is already in use.`);
+}
+
 function RepositoryForm({ workspace, stored = {}, ...button }) {
-  const save = ({ name, ...fields }) =>
-    put(item("repositories", name), withoutBlanks({ ...stored, name: "", ...fields }), { workspace });
+  async function save({ name, ...fields }) {
+    if (!stored.name) await requireUnused("repositories", name, workspace);
+    await put(item("repositories", name), withoutBlanks({ ...stored, name: "", ...fields }), { workspace });
+  }
   const field = (name, label, props) =>
     html`<${Field} name=${name} label=${label} defaultValue=${stored[name]} ...${props} />`;
   return html`<${FormButton} ...${button} action=${save}>
@@ -47,8 +55,12 @@ function Repositories({ workspace }) {
 }
 
 function Secrets({ workspace }) {
+  async function save({ name, value }, isNew) {
+    if (isNew) await requireUnused("secrets", name, workspace);
+    await put(item("secrets", name), { value: value.trim() }, { workspace });
+  }
   const form = (label, name) =>
-    html`<${FormButton} label=${label} action=${({ name, value }) => put(item("secrets", name), { value: value.trim() }, { workspace })}>
+    html`<${FormButton} label=${label} action=${(values) => save(values, !name)}>
       <${Field} label="Name" name="name" defaultValue=${name} readonly=${Boolean(name)} required />
       <${Field} label="Value" name="value" class="concealed" rows="3" spellcheck=${false} required />
     <//>`;
