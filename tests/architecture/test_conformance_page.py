@@ -8,4 +8,4 @@ def test_page_matches_the_suite() -> None:
 
 
 def test_every_cell_has_a_recorded_pass_or_a_limit() -> None:
-    assert "| ? " not in render_page(), "run `OAH_TEST_RECORD=1 make test-agents`"
+    assert "|?|" not in render_page(), "run `OAH_TEST_RECORD=1 make test-agents`"
