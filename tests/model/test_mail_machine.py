@@ -168,7 +168,7 @@ class MailMachine(RuleBasedStateMachine):
     @rule(name=st.sampled_from(NAMES))
     def create(self, name: str) -> None:
         made = self.mail.store.mailboxes.create_mailbox(
-            self.mail.new_box(name, ttl=LIFE * MINUTE if name == "b" else None, most=LIMIT)
+            self.mail.new_box(name, ttl=LIFE * MINUTE if name == "b" else None, limit=LIMIT)
         )
         there = self.alive(name)
         assert made.new == (there is None)

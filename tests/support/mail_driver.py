@@ -38,12 +38,12 @@ class MailDriver:
         self.behind = RawDatabase(url)
         self._numbers = count(1)
 
-    def box(self, address: str = "team.reviews", *, ttl: timedelta | None = None, most: int = 1_000) -> MailboxId:
+    def box(self, address: str = "team.reviews", *, ttl: timedelta | None = None, limit: int = 1_000) -> MailboxId:
         """Get or create a mailbox and return its ID."""
-        return self.store.mailboxes.create_mailbox(self.new_box(address, ttl=ttl, limit=most)).mailbox.id
+        return self.store.mailboxes.create_mailbox(self.new_box(address, ttl=ttl, limit=limit)).mailbox.id
 
     def new_box(
-        self, address: str, *, ttl: timedelta | None = None, most: int = 1_000, workspace: WorkspaceId | None = None
+        self, address: str, *, ttl: timedelta | None = None, limit: int = 1_000, workspace: WorkspaceId | None = None
     ) -> NewMailbox:
         """Build a mailbox creation request."""
         return NewMailbox(
@@ -52,7 +52,7 @@ class MailDriver:
             address=address,
             public=True,
             ttl=ttl,
-            max_messages=most,
+            max_messages=limit,
         )
 
     def new(self, payload: bytes | str = b"x", *, to: str = "team.reviews", **more: Any) -> NewMessage:

@@ -30,7 +30,7 @@ def test_list_cost_is_independent_of_history_size(api, sqlite_url):
     for size in (SMALL, 10 * SMALL):
         with closing(sqlite3.connect(database)) as connection:
             connection.executescript("DELETE FROM runs; DELETE FROM sessions")
-        fill(database, size)
+        fill(f"sqlite:///{database}", size)
         for who in ("admin", "reader"):
             with api.http(who) as http:
                 for name, path in PAGES.items():

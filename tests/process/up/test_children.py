@@ -133,7 +133,10 @@ def test_controller_uses_free_port_on_conflict(tmp_path: Path) -> None:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         settings = Settings(data_dir=tmp_path, controller={"port": taken.getsockname()[1]}, gateway={"probe_port": 0})
-        assert plan_from_settings(settings, workers=0, slots=None).env == {"OAH_CONTROLLER__PORT": "0"}
+        assert plan_from_settings(settings, workers=0, slots=None).env == {
+            "OAH_CONTROLLER__PORT": "0",
+            "OAH_WORKER__REPOSITORIES": '["https://", "http://", "ssh://"]',
+        }
     assert plan_from_settings(settings, workers=0, slots=None).env == {}
 
 

@@ -32,7 +32,7 @@ def stores(*kept: Cordon, alive: list[WorkerReport]) -> tuple[Scripted, Scripted
 def test_cordon_targets_latest_incarnation_despite_lost_hint() -> None:
     store, broker = stores(alive=[W1, W2])
     assert cordons.cordon(store, broker, "w", duration=timedelta(hours=1), by="op") == cordons.CordonResult(W2.id, "w")
-    assert store.calls[-1] == ("cordon_workers", ([W2],), {"lasting": timedelta(hours=1), "by": "op"})
+    assert store.calls[-1] == ("cordon_workers", ([W2],), {"duration": timedelta(hours=1), "by": "op"})
 
 
 def test_absent_worker_can_be_uncordoned() -> None:

@@ -282,7 +282,7 @@ def test_payloads_are_bytes_end_to_end(mail: MailDriver) -> None:
 
 
 def test_a_message_that_cannot_be_stored_fails_alone(mail: MailDriver) -> None:
-    box = mail.box(most=2)
+    box = mail.box(limit=2)
     answers = mail.store.message_sends.send_messages(
         [
             mail.new("1"),
@@ -301,7 +301,7 @@ def test_a_message_that_cannot_be_stored_fails_alone(mail: MailDriver) -> None:
 
 
 def test_full_mailbox_rejects_new_messages(mail: MailDriver) -> None:
-    box = mail.box(most=256)
+    box = mail.box(limit=256)
     answers = mail.store.message_sends.send_messages([mail.new(str(n)) for n in range(257)])
     assert [isinstance(each, SendReceipt) for each in answers] == [True] * 256 + [False]
     refused = answers[-1]
@@ -313,7 +313,7 @@ def test_full_mailbox_rejects_new_messages(mail: MailDriver) -> None:
 
 
 def test_capacity_counts_delayed_but_not_expired_messages(mail: MailDriver) -> None:
-    mail.box(most=2)
+    mail.box(limit=2)
     mail.send("short", ttl=30 * SECOND)
     mail.send("later", delay=MINUTE)
     assert code(mail.try_send("third")) == "mailbox_full"

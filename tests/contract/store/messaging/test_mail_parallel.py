@@ -81,7 +81,7 @@ def test_concurrent_operations_preserve_invariants(mail: MailDriver) -> None:
     """Mix sends, leases, nacks, releases, deletes, purges and sweeps. None may deadlock."""
     names = ["a", "b"]
     for name in names:
-        mail.box(name, most=50)
+        mail.box(name, limit=50)
     stores = [open_store(mail.url) for _ in range(5)]
 
     def play(number: int) -> int:
