@@ -117,7 +117,7 @@ def test_console_goes_from_prompt_to_approval_review_and_pull_request(fleet, git
         click("Yes")
         click("Comment on line 6")
         page.keyboard.type("Add a test for this.")
-        click("Send")
+        page.keyboard.press("Control+Enter")
         expect(page.locator(".question .diff")).to_contain_text("assert discounted")
         click("Yes")
         expect(page.locator(".tree")).to_contain_text("test_cart.py")

@@ -2,7 +2,7 @@
 import { get, getText } from "../lib/api.js";
 import { useDraft } from "../lib/drafts.js";
 import { count, number } from "../lib/format.js";
-import { useResource } from "../lib/hooks.js";
+import { submitOnControlEnter, useResource } from "../lib/hooks.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../lib/preact.js";
 import { Card, Download, Empty, Loaded, Notice } from "./basics.js";
 import { Hunks } from "./hunks.js";
@@ -22,6 +22,7 @@ function Comment({ comment, onChange }) {
   useLayoutEffect(() => void (comment.text || field.current.focus()), []);
   return html`<div class="comment">
     <textarea ref=${field} aria-label="Comment" placeholder="Sent with your next prompt" rows="2" value=${comment.text}
+      form="prompt" onKeyDown=${submitOnControlEnter}
       onInput=${(event) => onChange({ ...comment, text: event.target.value })} />
     <button onClick=${() => onChange([])}>Remove</button>
   </div>`;

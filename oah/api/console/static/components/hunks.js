@@ -37,7 +37,8 @@ export function Hunks({ path, patch, edit, onLine, below }) {
     );
   }, [patch, edit?.old, edit?.new]);
   function line(row) {
-    const numbers = html`<i>${row.before}</i><i>${row.after}</i>`;
+    // An edit may be a fragment of its file, so its line numbers are unknown.
+    const numbers = !edit && html`<i>${row.before}</i><i>${row.after}</i>`;
     const label = row.after ? `line ${row.after}` : row.before && `removed line ${row.before}`;
     return html`<div class="line ${row.tone ?? ""}">
         ${

@@ -33,7 +33,7 @@ export function PromptBox({ id, active }) {
     <span class="clip"><code>${comment.path}, ${comment.line}</code> ${comment.text}</span>
     <button type="button" class="quiet" onClick=${() => setComments(drafts.filter((each) => each !== comment))}>Remove</button>
   </div>`;
-  return html`<form class="card padded stack" onSubmit=${onSubmit}>
+  return html`<form id="prompt" class="card padded stack" onSubmit=${onSubmit}>
     ${comments.map(pending)}
     <textarea aria-label="Prompt" placeholder="Send a prompt…" rows="2" required=${!comments.length} readonly=${send.busy}
       value=${text} onInput=${(event) => setText(event.target.value)} onKeyDown=${submitOnControlEnter} />
