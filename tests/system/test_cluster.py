@@ -255,7 +255,7 @@ def test_shared_volume_works_across_uids_and_a_broken_pool_is_not_ready(namespac
     assert oah.output(session, READ) == ["work", "home"]
 
     blobs = oah.kubelet.disks / "oah-shared/blobs"
-    assert list(blobs.rglob("*.cast")) and list(blobs.rglob("*.work"))
+    assert list(blobs.rglob("*.cast")) and list(blobs.rglob("*.snapshot"))
     assert (blobs / "recordings").is_dir() and blobs.stat().st_mode & 0o007 == 0
     oah.client.close_session(session)
     oah.kubectl(f"set env deploy/oah-controller {SHORT_RETENTION}")

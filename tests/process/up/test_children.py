@@ -137,7 +137,7 @@ def test_controller_uses_free_port_on_conflict(tmp_path: Path) -> None:
             "OAH_CONTROLLER__PORT": "0",
             "OAH_WORKER__REPOSITORIES": '["https://", "http://", "ssh://"]',
         }
-    assert plan_from_settings(settings, workers=0, slots=None).env == {}
+    assert plan_from_settings(settings, workers=0, slots=None).env.keys() == {"OAH_WORKER__REPOSITORIES"}
 
 
 def test_a_port_that_is_taken_is_a_conflict() -> None:
