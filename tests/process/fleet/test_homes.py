@@ -274,7 +274,7 @@ def test_agent_gets_secrets_limits_and_noninteractive_env(arena: FleetHarness) -
         arena.session("diary", env=asked), "[[env TOKEN]] [[env PAGER]] [[env GIT_TERMINAL_PROMPT]] [[pid]]"
     )
     [row] = arena.wait_done(run, within=20)
-    assert f"TOKEN={SECRET} PAGER=cat GIT_TERMINAL_PROMPT=0" in row["result"], arena.story(run)
+    assert f"TOKEN={'*' * len(SECRET)} PAGER=cat GIT_TERMINAL_PROMPT=0" in row["result"], arena.story(run)
     assert "files=200" in row["result"]
     [stored] = arena.sql("SELECT env, cwd FROM sessions WHERE id = %s", row["session_id"])
     assert (stored["env"]["TOKEN"], stored["cwd"]) == ({"secret": "TOKEN"}, None)
