@@ -111,6 +111,8 @@ class QueueGroup:
                 self._drop_members()
                 return
             if not leased:
+                # The member keeps its turn. Otherwise, one of two members would get every message that arrives alone.
+                self._next_index -= 1
                 return
             self._limit = min(MAX_LEASE_BATCH, self._limit * 2) if len(leased) == limit else 1
             await self._deliver_batch(member, leased)

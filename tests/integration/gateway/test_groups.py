@@ -2,6 +2,8 @@
 
 from datetime import timedelta
 
+import pytest
+
 from oah.services.messaging.mailboxes import MailRules
 from tests.support.gateway import Gateway, MakeGateway, Message, RawNatsClient, subject
 from tests.support.waiting import eventually
@@ -151,16 +153,17 @@ def _non_ping_lines(line: RawNatsClient) -> list[bytes]:
     return found
 
 
-def test_unresponsive_member_loses_leases(gateways: MakeGateway) -> None:
+@pytest.mark.parametrize("count", [1, 2])
+def test_unresponsive_member_loses_leases(gateways: MakeGateway, count: int) -> None:
     gateway = gateways(lease=timedelta(seconds=1))
     box = gateway.box()
-    fill(gateway, box, 2)
+    fill(gateway, box, count)
     dead = gateway.line(headers=True)
     join(dead, box)
-    assert [each.number for each in dead.messages(2)] == [1, 2]
+    assert [each.number for each in dead.messages(count)] == [1, 2][:count]
     living = gateway.line(headers=True)  # The first member now ignores PINGs.
     join(living, box)
-    got = living.messages(2)
+    got = living.messages(count)
     assert all(int(each.headers["mq9-attempt"]) > 1 for each in got)
 
 
