@@ -35,7 +35,10 @@ class WorkerTurnControl:
     """Set for a command beside the agent, which a drain or a lost lease does not close."""
 
     def cancel_requested(self) -> bool:
-        """Return whether the run was asked to stop for a reason other than a timeout or lease loss."""
+        """Return whether the run was asked to stop for a reason other than a timeout or lease loss.
+
+        With `stops_when_withdrawn`, a drain or a lost lease also counts as a request to stop.
+        """
         if self.stops_when_withdrawn and self.assignment.is_withdrawn():
             return True
         return self.entry.cancel_requested and self.overdue() is None and not self.assignment.is_lost()
