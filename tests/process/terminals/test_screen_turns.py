@@ -498,7 +498,7 @@ def test_steer_is_delivered_to_live_turn(harness: Bench, path: Path, pool: Threa
 def test_steer_is_not_typed_into_dialog_or_draft(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(harness, path)
     turn = start_turn(inky, pool, "[[draft half a li]]\n[[sleep 3]]")
-    eventually(lambda: "half a li" in draft(inky), what="a person types")
+    eventually(lambda: draft(inky) == "half a li", what="the draft has replaced the submitted prompt")
     assert inky.agent.steer("hello", timedelta(seconds=0.7)) is InputDelivery.MISSED
     inky.agent.started_process.terminal.write(b"\x15", timedelta(seconds=1))
     assert turn.result().status is DONE
