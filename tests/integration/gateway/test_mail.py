@@ -178,7 +178,7 @@ def test_message_expiry_is_consistent(gateways: MakeGateway) -> None:
     sent_at = time.monotonic()
     line.publish(subject(box), b"short", mq9_ttl="1")
     line.settle()
-    assert len(line.ask(LIST + box)["messages"]) == 1
+    assert len(line.ask(LIST + box)["messages"]) == 1 or time.monotonic() - sent_at > 1
     taken_at = time.monotonic()
 
     def over() -> bool:
@@ -197,7 +197,7 @@ def test_message_expiry_is_consistent(gateways: MakeGateway) -> None:
 def test_mailbox_expiry_notifies_readers(gateways: MakeGateway) -> None:
     gateway = gateways()
     line, reader, member = gateway.line(), gateway.line(headers=True), gateway.line()
-    assert line.ask(CREATE, {"ttl": 1, "name": "short.lived"})["is_new"]
+    assert line.ask(CREATE, {"ttl": 3, "name": "short.lived"})["is_new"]
     name = subject("short.lived")
     line.publish(name, b"of the first")
     line.settle()

@@ -233,14 +233,14 @@ _LEFT = {
 
 
 @pytest.mark.parametrize("end", ["exit", "cancel"])
-def test_detached_grandchildren_are_killed(harness: Bench, end: str) -> None:
+def test_detached_grandchildren_are_killed(harness: Bench, end: str, tmp_path) -> None:
     script = "\n".join(each.format(sleep_argument(7605)) for each in _LEFT.values())
     control, wait = HeldTurn(), f"while :; do sleep {sleep_argument(7606)}; done"
     with ThreadPoolExecutor(1) as pool:
-        text = f"{script}\n" + ("sleep 0.2; exit 0" if end == "exit" else wait)
+        text = f"{script}\n" + (f"until [ -e {tmp_path}/seen ]; do sleep 0.02; done" if end == "exit" else wait)
         turn = pool.submit(harness.once, text, control=control)
         eventually(lambda: len(sleeping_pids(7605)) == len(_LEFT), what="all of them")
-        control.cancel() if end == "cancel" else None
+        control.cancel() if end == "cancel" else (tmp_path / "seen").touch()
         result = turn.result()
     assert result.status is (DONE if end == "exit" else CANCELLED)
     assert result.tree_empty
