@@ -133,15 +133,15 @@ def plot(course: SimulationResult, title: str) -> str:
 
 def _path(points: Sequence[tuple[float, float]], place: Callable[[float, float], tuple[float, float]]) -> str:
     """Build an SVG step path, omitting unchanged samples."""
-    said, last = [], None
+    corners, last = [], None
     for at, value in points:
         if value != last:
             if last is not None:
-                said.append(place(at, last))
-            said.append(place(at, value))
+                corners.append(place(at, last))
+            corners.append(place(at, value))
             last = value
-    said.append(place(points[-1][0], points[-1][1]))
-    return "M" + " ".join(f"{x:.1f},{y:.1f}" for x, y in said)
+    corners.append(place(points[-1][0], points[-1][1]))
+    return "M" + " ".join(f"{x:.1f},{y:.1f}" for x, y in corners)
 
 
 @click.command()
