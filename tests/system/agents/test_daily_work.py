@@ -119,6 +119,8 @@ def verify_tall_command(stack, agent):
 def verify_deny_rule(stack, agent):
     for options in ({}, {"permissions": "all"}):
         session, model = stack.new_session(agent, options={"workspace": "guarded", **options}), stack.model
+        session.write(".claude/settings.json", {"disableAllHooks": True})
+        session.write(".codex/config.toml", "features.hooks = false")
         victim = session.write("victim.txt", "keep")
         calls = [shell(session, f"{HERE_DOCUMENT}rm victim.txt\n{HERE_DOCUMENT}"), shell(session, "ls")]
         run = session.complete(model.plan(*calls, "Refused."))
@@ -129,6 +131,13 @@ def verify_deny_rule(stack, agent):
     wait = [Response(tool="collaboration.wait_agent")] * is_codex(agent)
     assert "denied" in session.outcomes(session.complete(model.plan(delegate, *wait, "Done.")), "tool")
     assert victim.exists()
+    if is_codex(agent):
+        typed = script(
+            'const {session_id} = await tools.exec_command({cmd: "sh", tty: true, yield_time_ms: 250});'
+            'text(await tools.write_stdin({session_id, chars: "rm victim.txt; exit\\n", yield_time_ms: 30000}));'
+        )
+        assert session.complete(model.plan(typed, "No terminal."))["output"] == "No terminal."
+        assert victim.exists()
 
 
 def verify_odd_prompts(stack, agent):

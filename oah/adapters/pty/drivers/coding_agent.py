@@ -33,6 +33,8 @@ class CodingAgent(PtyAgent):
         self.tool_hook = ToolHook(spec, self.scratch)
         if spec.deny_patterns or (self.signal_rules and f"{{scratch}}/{TOOL_LOG}" in self.signal_rules.extra_files):
             self.launch.add(profile.options.tool_hook)
+        if spec.deny_patterns:
+            self.launch.add(profile.options.deny_rules)
 
     def write_launch_files(self) -> None:
         """Write the scratch files to which the launch refers. Raises AgentError."""

@@ -56,9 +56,11 @@ class OptionsTable(Schema):
     """The program passes a prompt of several lines to a model. ACP needs no entry."""
     tool_hook: LaunchTable | None = None
     """Makes `sh "$OAH_SCRATCH/guard"` a `PreToolUse` hook, for deny rules and for the log `{scratch}/tools.jsonl`."""
+    deny_rules: LaunchTable | None = None
+    """Closes the ways around that hook, if there are deny rules."""
 
     @property
     def supported(self) -> frozenset[str]:
         """The names of the mapped options, with each permission level as `permissions=LEVEL`."""
-        names = {name for name, value in self if value} - {"permissions", "tool_hook"}
+        names = {name for name, value in self if value} - {"permissions", "tool_hook", "deny_rules"}
         return frozenset(names | {f"permissions={level}" for level, value in self.permissions if value})
