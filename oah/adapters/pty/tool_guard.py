@@ -7,23 +7,35 @@ directory and the directory that contains the re2 package.
 from __future__ import annotations
 
 import json
+import re
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 PATTERNS_FILE = "deny.json"
 DENIALS_FILE = "denied.jsonl"
 _TARGET_KEYS = ("command", "file_path", "notebook_path", "path", "url")
+_CONTINUATION = re.compile(r"\\\r?\n\s*")
 
 
 def describe_call(name: str, arguments: Any) -> str:
     """Return the text that rules match: a command, path or URL, or an MCP call. File contents are left out."""
     if name.startswith("mcp__") or not isinstance(arguments, dict):
-        return f"{name}\n{json.dumps(arguments, ensure_ascii=False)}"
+        return "\n".join([name, json.dumps(arguments, ensure_ascii=False), *_find_strings(arguments)])
     text = "\n".join(str(arguments[key]) for key in _TARGET_KEYS if key in arguments)
     if name == "apply_patch":
         return "\n".join(line.partition(": ")[2] for line in text.splitlines() if line.lstrip().startswith("*** "))
     return text
+
+
+def _find_strings(value: Any) -> Iterator[str]:
+    """Yield the strings of a JSON value, whose escapes would hide line starts and quotes from a pattern."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _find_strings(each)
 
 
 def main() -> None:
@@ -34,8 +46,9 @@ def main() -> None:
 
     call = json.load(sys.stdin.buffer)
     text = describe_call(call["tool_name"], call["tool_input"])
+    lines = {*text.splitlines(), *_CONTINUATION.sub("", text).splitlines()}  # as in `auto_answer.Rule.matches`
     for pattern in json.loads((scratch / PATTERNS_FILE).read_bytes()):
-        if any(re2.search(pattern, line) for line in text.splitlines()):
+        if any(re2.search(pattern, line) for line in lines):
             record = {"id": call.get("tool_use_id"), "name": call["tool_name"], "text": text}
             with (scratch / DENIALS_FILE).open("ab", buffering=0) as log:
                 log.write(json.dumps(record).encode() + b"\n")

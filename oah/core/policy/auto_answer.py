@@ -10,6 +10,7 @@ an applicable rule has a pattern, the user is asked. No rule approves a permissi
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
@@ -21,6 +22,7 @@ UNKNOWN = "unknown"
 """The name given to a dialog that the profile does not recognize."""
 _FORMERLY_UNKNOWN = ("mcp-servers", "hooks", "bypass-permissions", "mcp-tool", "plan", "ask-user")
 """Dialogs that earlier releases did not recognize. Rules for `unknown` still apply to them."""
+_CONTINUATION = re.compile(r"\\\r?\n\s*")
 
 
 class Pattern(Protocol):
@@ -63,7 +65,10 @@ class Rule:
         """Return whether the question matches the rule's names, kinds and pattern."""
         if not self.applies_to(question):
             return False
-        return self.pattern is None or any(self.pattern.search(line) for line in question.text.splitlines())
+        lines = question.text.splitlines()
+        if self.action is Action.DENY:  # A command may continue after a backslash.
+            lines += _CONTINUATION.sub("", question.text).splitlines()
+        return self.pattern is None or any(self.pattern.search(line) for line in lines)
 
     def applies_to(self, question: Question) -> bool:
         """Return whether the question matches the rule's names and kinds, ignoring its pattern."""

@@ -1,11 +1,15 @@
 """Portable options, structured output, forms, and questions that are completed from a log."""
 
+import json
+import subprocess
 import tomllib
+from types import SimpleNamespace
 
 import pytest
 
 from oah.adapters.pty.profiles import load_profiles
 from oah.adapters.pty.signals.expressions import compile_signal_rules
+from oah.adapters.pty.signals.tool_hook import ToolHook
 from oah.adapters.pty.tool_guard import describe_call
 from oah.core.dialogue.acp.forms import FormPrompt
 from oah.core.dialogue.config.profile import list_recommended
@@ -104,6 +108,26 @@ def test_shortened_dialog_is_approved_only_with_its_own_call(commands, approved)
 def test_deny_rules_see_paths_but_not_file_contents():
     assert describe_call("Write", {"file_path": "a.md", "content": "rm x"}) == "a.md"
     assert describe_call("apply_patch", {"command": "*** Begin Patch\n*** Add File: a.md\n+rm x"}).split() == ["a.md"]
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments", "status"),
+    [
+        ("Bash", {"command": "git push \\\n  --force origin"}, 2),
+        ("Bash", {"command": "git push\necho --force"}, 0),
+        ("mcp__db__query", {"sql": "BEGIN;\nDROP TABLE users"}, 2),
+        ("mcp__db__query", {"batch": [{"sql": "DROP TABLE users"}]}, 2),
+        ("mcp__db__query", {"sql": "SELECT 'DROP TABLE'", "limit": 1}, 0),
+    ],
+)
+def test_hook_matches_continued_commands_and_lines_of_mcp_arguments(tmp_path, name, arguments, status):
+    spec = SimpleNamespace(deny_patterns=("git push.*--force", r"^DROP\b"), uid=None)
+    for file, text in ToolHook(spec, tmp_path).build_files().items():
+        (tmp_path / file).write_text(text)
+    call = json.dumps({"tool_name": name, "tool_input": arguments})
+    env = {"OAH_SCRATCH": str(tmp_path), "PATH": "/usr/bin:/bin"}
+    done = subprocess.run(["sh", tmp_path / "guard"], input=call, env=env, text=True, capture_output=True)
+    assert (done.returncode, "denies the call" in done.stderr) == (status, bool(status))
 
 
 def test_completed_path_is_another_prompt():

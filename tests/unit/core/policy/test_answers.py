@@ -52,6 +52,12 @@ def test_deny_rule_always_takes_precedence() -> None:
     assert decide(both, of(DENY_RM, profile=(ALLOW_ALL,))) == Deny("3", "rm")
 
 
+def test_only_deny_rules_match_across_a_continued_line() -> None:
+    push, pattern = question("  git push \\\n    --force origin"), {"name": "force", "matches": "git push --force"}
+    assert decide(push, of(ALLOW_ALL, {"action": "deny", **pattern})) == Deny("3", "force")
+    assert decide(push, of({"action": "allow", **pattern})) == AskUser()
+
+
 def test_workspace_rules_override_profile_rules() -> None:
     asks = {"action": "ask", "names": ["permission"]}
     assert decide(question(), of(asks, profile=(ALLOW_ALL,))) == AskUser()
