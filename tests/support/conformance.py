@@ -128,7 +128,7 @@ KEEPS_PROMPT = f"{NO_REWIND} aider*"
 
 # What runs without OAH_TEST_FULL. Starting a program is the main cost.
 DEFAULT_CELLS = [
-    ("codex-acp", "approval cancel message"),
+    ("codex-acp", "approval cancel message mcp_server"),
     ("*", "exact_reply usage denial"),
     ("claude-code codex gemini", "repeated_reply long_prompt approval tool_and_diff cancel rollback idle_timeout"),
     ("gemini *-headless", "wrong_key"),

@@ -14,6 +14,8 @@ from oah.errors import AgentError
 
 _PLACEHOLDER = re.compile(r"\{(value|toml)\}")
 _VARIABLE = re.compile(r"\$\{(\w+)(?::-([^}]*))?\}")
+_AWAIT_SERVER = {"required": True, "startup_timeout_sec": 60}
+"""Otherwise the program begins a turn without a slow server, and ignores one that fails."""
 
 
 @dataclass(slots=True)
@@ -32,7 +34,10 @@ class Launch:
             values = {"value": value, "toml": _format_toml(toml or value)}
             self.argv += _fill(list(table.argv), values)
             self.env |= _fill(table.env, values)
-            self.config = merge_config(self.config, _fill(table.config, values))
+            config = {
+                key: (toml or value) if each == "{toml}" else _fill(each, values) for key, each in table.config.items()
+            }
+            self.config = merge_config(self.config, config)
             self.mode = table.mode or self.mode
 
 
@@ -47,7 +52,7 @@ def plan_launch(table: OptionsTable, options: SessionOptions, env: Mapping[str, 
         launch.add(getattr(table.permissions, options["permissions"]))
     if servers and table.mcp_servers is not None:
         variables: dict[str, str] = {}
-        toml = {name: _move_values_to_env(server, variables) for name, server in launch.mcp_servers.items()}
+        toml = {name: _move_values_to_env(each, variables) | _AWAIT_SERVER for name, each in launch.mcp_servers.items()}
         launch.add(table.mcp_servers, mcp_file, toml=toml)
         launch.env |= variables
     return launch

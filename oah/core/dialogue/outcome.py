@@ -109,7 +109,8 @@ def _outcome_from_exit(facts: TurnFacts) -> Outcome:
         return Outcome(verdict=Verdict.COMPLETED, exit_code=0)
     if code < 0:
         return _build_failure("agent_killed", f"the agent was killed by signal {-code}", exit_code=code)
-    return _build_failure("exit_nonzero", f"exit status {code}", exit_code=code)
+    status = f"{code}: {facts.message}" if facts.message else code
+    return _build_failure("exit_nonzero", f"exit status {status}", exit_code=code)
 
 
 def _build_failure(code: str, message: str, *, exit_code: int | None = None) -> Outcome:

@@ -11,6 +11,7 @@ from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
 _ERROR_LINES = 6
+_MAX_WARNINGS = 10
 
 
 def find_provider_error(output: str) -> tuple[str, str] | None:
@@ -32,6 +33,7 @@ class TurnLog:
         exits_with_turn: The program stops all work when its turn ends. Work that is aborted then stays unfinished.
         prompt: The first prompt, as the program logged it.
         last_message: The model's last message, joined with those that it continues.
+        warnings: Problems that the program logged and went on with.
     """
 
     def __init__(self) -> None:
@@ -41,6 +43,7 @@ class TurnLog:
         self.prompt_count = 0
         self.exits_with_turn = False
         self.tools = ToolCalls()
+        self.warnings: list[str] = []
         self._subagents: set[str] = set()
         self._background: set[str] = set()
         self._result = ""
@@ -176,6 +179,10 @@ class TurnLog:
         self._earlier_replies.append(signal.text())
         self._unread_text.append(signal.text())
 
+    def _on_warning(self, signal: Signal) -> None:
+        if (text := signal.text()[:MAX_ERROR_CHARACTERS]) and text not in self.warnings:
+            self.warnings = [*self.warnings, text][:_MAX_WARNINGS]
+
     def _on_result(self, signal: Signal) -> None:
         self._result = signal.text()
 
@@ -237,6 +244,7 @@ _HANDLERS: Mapping[str, Callable[[TurnLog, Signal], None]] = {
     "begin": TurnLog._on_begin,
     "blocked": TurnLog._on_blocked,
     "note": TurnLog._on_note,
+    "warning": TurnLog._on_warning,
     "request": lambda log, signal: log.tools.add_request(signal),
     "result": TurnLog._on_result,
     "task_start": TurnLog._on_task_start,

@@ -356,18 +356,25 @@ def verify_permissions(stack, agent):
 
 
 def verify_mcp_server(stack, agent):
-    server, value = {"command": "python3", "args": ["server.py"], "env": {"LOOKUP": "${TOKEN}"}}, unique()
+    start = "sleep 5; " * is_codex(agent) + "exec python3 server.py"  # Codex must wait for it.
+    server, value = {"command": "sh", "args": ["-c", start], "env": {"LOOKUP": "${TOKEN}"}}, unique()
     options = {"mcp_servers": {"notes": server}, "permissions": "all" if agent.endswith("headless") else "ask"}
     allow = "--allowedTools=mcp__notes" if agent == "claude-code-headless" else ""
     session = stack.new_session(agent, options=options, TOKEN=value, OAH_AGENT_ARGS=allow)
     _add_mcp_server(session)
-    session.complete("hello")
+    if not is_codex(agent):
+        session.complete("hello")
     call = (
         script("text(await tools.mcp__notes__lookup({}))") if is_codex(agent) else Response(tool="mcp__notes__lookup")
     )
     run = session.complete(stack.model.plan(call, "Found."))
     assert (session.outcomes(run, "tool"), len(session.questions)) == (["completed"], not agent.endswith("headless"))
     assert value in sent(stack)
+    session = stack.new_session(agent, options={"mcp_servers": {"notes": {"command": "no-such-server"}}})
+    if is_codex(agent):
+        assert "notes" in failure(session, "hello")["error"]["message"]
+    else:
+        assert "the MCP server notes did not start" in session.complete("hello")["warnings"][0]
 
 
 def verify_attachments(stack, agent):

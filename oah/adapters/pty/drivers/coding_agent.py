@@ -61,9 +61,10 @@ class CodingAgent(PtyAgent):
         ref = self.resume_info.session_ref
         return SignalReader(self.signal_rules, self.spec, self.scratch, prompt, ref=ref, hook=self.tool_hook)
 
-    def check_enforcement(self, *, used_tools: bool) -> tuple[str, ...]:
-        """Return a warning if tool calls may have escaped the deny rules. Call this before the turn is finished."""
-        return (UNENFORCED_WARNING,) if used_tools and self.tool_hook.leaves_rules_unenforced else ()
+    def collect_warnings(self, signals: SignalReader | None, *, used_tools: bool) -> tuple[str, ...]:
+        """Return the log's warnings, and one if calls may have escaped the deny rules. Call this before finishing."""
+        logged = tuple(signals.log.warnings) if signals else ()
+        return (UNENFORCED_WARNING, *logged) if used_tools and self.tool_hook.leaves_rules_unenforced else logged
 
     def stop_leftovers(self, result: TurnResult, signals: SignalReader | None) -> TurnResult:
         """Give up the process if the turn's commands or subagents may still be running. Closing it stops them."""

@@ -163,7 +163,7 @@ class HeadlessAgent(CodingAgent):
         log = signals.log if signals else TurnLog()
         if log.ended and not (log.started or log.error or request.command):
             log.error = "prompt_blocked", "the program refused the prompt, as it does for a UserPromptSubmit hook"
-        warnings = self.check_enforcement(used_tools=log.used_tools or not log.started)
+        warnings = self.collect_warnings(signals, used_tools=log.used_tools or not log.started)
         result = self._build_result(monitor, collector, facts, log, (stdout, stderr.text()), command=request.command)
         return self.stop_leftovers(replace(result, warnings=warnings), signals)
 

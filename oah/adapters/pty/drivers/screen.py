@@ -252,7 +252,8 @@ class ScreenAgent(CodingAgent):
         elif screen_turn.failure is not None:
             facts = replace(facts, fault=screen_turn.failure)
         elif self.signal_rules is not None and facts.exited and (facts.exit_code or 0) > 0:
-            facts = replace(facts, fault=find_provider_error(self.model.capture().text))
+            text = self.model.capture().text
+            facts = replace(facts, fault=find_provider_error(text), message=summarize_screen(text))
         elif screen_turn.delivery is None and facts.exited and facts.exit_code == 0:
             facts = replace(facts, signalled=True, fault=("agent_exited", "the program exited before it got the input"))
         return self._build_result(screen_turn, facts)
@@ -267,7 +268,7 @@ class ScreenAgent(CodingAgent):
     def _build_result(self, screen_turn: ScreenTurn, facts: TurnFacts) -> TurnResult:
         signals = screen_turn.signals
         self.conversation.confirm_ref(signals.ref if signals else None)
-        warnings = self.check_enforcement(used_tools=signals is None or signals.log.used_tools)
+        warnings = self.collect_warnings(signals, used_tools=signals is None or signals.log.used_tools)
         if (
             signals
             and signals.log.started

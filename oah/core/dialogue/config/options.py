@@ -19,7 +19,7 @@ class LaunchTable(Schema):
     env: Mapping[str, str] = {}
     """Variables."""
     config: Mapping[str, Any] = {}
-    """ACP: merged into the session's `_meta`, or into `acp.config_env`."""
+    """ACP: merged into the session's `_meta`, or into `acp.config_env`. A top-level `{toml}` stays a table."""
     mode: str = ""
     """ACP: the session mode."""
 

@@ -31,6 +31,7 @@ EVENTS = {
         "Model text. The next message continues a `cut` one, and replaces a `provisional` one before any `usage`.",
     ),
     "note": ("text", "Text for the user, such as a question, that stays before the reply."),
+    "warning": ("text", "Added to the run's `warnings`."),
     "line": ("text", "One line of model text."),
     "result": ("text", "The reply, in place of all messages."),
     "usage": ("id input output cached cost total_cost", "One model call. `input` includes cached tokens."),

@@ -40,6 +40,11 @@ def test_steered_turn_keeps_both_replies() -> None:
     assert log.reply == "a\n\nb"
 
 
+def test_repeated_warning_is_kept_once() -> None:
+    warning = event("warning", text=["no ", "server"])
+    assert fold(warning, warning, event("warning")).warnings == ["no server"]
+
+
 def test_successful_retry_clears_the_error() -> None:
     log = fold(event("error", status=429), event("message", text="ok"))
     assert (log.error, [step.outcome for step in log.take_steps() if step.outcome]) == (None, ["failed", "completed"])

@@ -101,7 +101,8 @@ class AcpAgent(CodingAgent):
         )
         deadline = time.monotonic() + self.profile.ready.total_seconds()
         handshake = Handshake(self._client, self._rules, lambda call: self._await_startup(call, deadline))
-        self.conversation.opening = handshake.run(spec, self.launch)
+        launch = replace(self.launch, mcp_servers={}) if self.profile.options.mcp_servers else self.launch
+        self.conversation.opening = handshake.run(spec, launch)
         self._prompt_capabilities = get_object(handshake.capabilities, "promptCapabilities")
         self._skip_backlog()
         if self.conversation.is_resuming:
@@ -225,7 +226,7 @@ class AcpAgent(CodingAgent):
             self.steering.end()
         if monitor.cancelled and (turn.state.steps.has_open_tools or control.kill_after() is not None):
             monitor.kill()  # Some programs confirm a cancel and leave their commands running.
-        warnings = self.check_enforcement(used_tools=turn.state.steps.tool_count > 0)
+        warnings = self.collect_warnings(turn.signals, used_tools=turn.state.steps.tool_count > 0)
         result = self.stop_leftovers(replace(self._end_turn(turn, monitor, fault), warnings=warnings), turn.signals)
         if outcome := _STEP_OUTCOMES.get(result.status):
             turn.state.steps.end_model_call(outcome)
