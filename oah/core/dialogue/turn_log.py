@@ -10,6 +10,7 @@ from oah.core.model.provider_error import ProviderError, classify_provider_error
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
+REFUSAL_WARNING = "the agent stopped at a refused call, so its work may be unfinished"
 _ERROR_LINES = 6
 _MAX_WARNINGS = 10
 
@@ -69,6 +70,11 @@ class TurnLog:
     def denied(self) -> str | None:
         """The name of the last tool, if its call was denied."""
         return self.tools.denied
+
+    @property
+    def stopped_at_refusal(self) -> bool:
+        """Whether the last call was denied, and the model has said nothing since."""
+        return self.denied is not None and not self._reply
 
     @property
     def awaits_subagent(self) -> bool:

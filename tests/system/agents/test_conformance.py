@@ -16,6 +16,7 @@ import pytest
 
 from oah.adapters.mock_model import Response
 from oah.adapters.pty.signals.checkpoint import REPEAT_NOTE
+from oah.core.dialogue.turn_log import REFUSAL_WARNING
 from tests.support.agent_stack import Stack, processes_in
 from tests.support.conformance import (
     BEHAVIOURS,
@@ -139,6 +140,10 @@ def verify_denial(stack: Stack, agent: str) -> None:
     run = session.wait(session.submit(_script(session, "touch denied")), allow=False)
     assert session.outcomes(run, "tool") == ["denied"], session.client.steps(run["id"])
     assert not (session.repository / "denied").exists()
+    if agent in ("claude-code", "codex-acp"):  # Their turn ends at the refusal.
+        assert (run["status"], run["warnings"]) == ("completed", [REFUSAL_WARNING])
+    elif agent == "claude-code-acp":
+        assert (run["status"], run["warnings"]) == ("completed", [])
 
 
 def verify_cancel(stack: Stack, agent: str) -> None:

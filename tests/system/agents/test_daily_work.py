@@ -11,6 +11,7 @@ import pytest
 
 from oah.adapters.mock_model import TOKENS, Response
 from oah.adapters.pty.drivers.coding_agent import BACKGROUND_WARNING
+from oah.core.dialogue.turn_log import REFUSAL_WARNING
 from tests.support import eventually, mcp_server
 from tests.support.agent_stack import processes_in
 from tests.support.conformance import DAILY_WORK, SECONDS, selected_cells, unique
@@ -348,7 +349,8 @@ def verify_permissions(stack, agent):
     session = stack.new_session(agent, options={"permissions": "read_only"})
     for call in (write_file(session, "a.txt", "a\n"), session.program.call_shell("touch a.txt")):
         run = session.complete(stack.model.plan(call, "Tried."))
-        assert (run["diff"]["files"], run["warnings"], session.questions) == (0, [], [])
+        warnings = [] if run["output"] == "Tried." else [REFUSAL_WARNING]
+        assert (run["diff"]["files"], run["warnings"], session.questions) == (0, warnings, [])
         assert session.outcomes(run, "tool") in (["denied"], ["failed"])
     session = stack.new_session(agent, options={"permissions": "edit"})
     run = session.complete(stack.model.plan(write_file(session, "a.txt", "a\n"), "Wrote."))

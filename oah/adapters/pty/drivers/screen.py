@@ -31,7 +31,7 @@ from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.screens.classify import ScreenState
 from oah.core.dialogue.terminal.screen import Screen
-from oah.core.dialogue.turn_log import find_provider_error
+from oah.core.dialogue.turn_log import REFUSAL_WARNING, find_provider_error
 from oah.core.policy.input_backoff import InputBackoff
 from oah.errors import AgentError, Conflict, LeaseError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
@@ -277,6 +277,8 @@ class ScreenAgent(CodingAgent):
         ):
             warnings += ("the program replaced the prompt's tabs with spaces; attach the text or use an ACP profile",)
         result = self.finish_turn(screen_turn.monitor, screen_turn.collector, facts)
+        if result.status is TurnStatus.COMPLETED and signals and signals.log.stopped_at_refusal:
+            warnings += (REFUSAL_WARNING,)
         result = self.stop_leftovers(replace(result, warnings=warnings), signals)
         result = replace(result, source=screen_turn.source, usage=signals.log.usage if signals else result.usage)
         result = replace(result, delivery=screen_turn.delivery, output_cut=screen_turn.truncated)

@@ -102,6 +102,10 @@ class TurnState:
             self._omitted_bytes += len(text.encode(errors="replace"))
         return separator + text
 
+    def stopped_at_refusal(self, response: Json | RpcError | None) -> bool:
+        """Return whether the program cancelled the turn because a permission was refused, as some do."""
+        return self.steps.denied and get_text(response, "stopReason") == "cancelled"
+
     def agrees_with(self, log: TurnLog) -> bool:
         """Return whether the program's log has caught up with the protocol's last message."""
         reply, logged = self.reply.strip(), log.last_message.strip()
@@ -133,8 +137,7 @@ class TurnState:
         if self._chunks and self._chunks[-1].startswith(tuple(self._rules.error_prefixes)):
             return _provider_failure(self._chunks[-1], reply="".join(self._chunks[:-1]))
         reason = get_text(response, "stopReason")
-        # Some programs cancel the turn when a permission is refused.
-        if reason != "end_turn" and not (reason == "cancelled" and self.steps.denied):
+        if reason != "end_turn" and not self.stopped_at_refusal(response):
             return TurnEnding(self.reply, "agent_stopped", f"the agent stopped early: {reason or 'no reason given'}")
         if not (self.answered or self._command):
             return TurnEnding("", "no_reply", "the agent ended its turn without a reply or a tool call" + self._notice)

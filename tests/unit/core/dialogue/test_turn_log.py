@@ -45,6 +45,13 @@ def test_repeated_warning_is_kept_once() -> None:
     assert fold(warning, warning, event("warning")).warnings == ["no server"]
 
 
+def test_turn_stopped_at_a_refusal_until_the_model_speaks_again() -> None:
+    log = fold(event("message", text="I will fix it."), event("tool_end", id="1", name="rm", denied=True))
+    assert (log.stopped_at_refusal, log.reply) == (True, "I will fix it.")
+    log.apply(event("message", text="I may not."))
+    assert not log.stopped_at_refusal
+
+
 def test_successful_retry_clears_the_error() -> None:
     log = fold(event("error", status=429), event("message", text="ok"))
     assert (log.error, [step.outcome for step in log.take_steps() if step.outcome]) == (None, ["failed", "completed"])

@@ -31,6 +31,7 @@ from oah.core.dialogue.launch import merge_config
 from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.terminal.text import strip_escapes
+from oah.core.dialogue.turn_log import REFUSAL_WARNING
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.result_source import ResultSource
 from oah.core.model.step import StepOutcome
@@ -227,7 +228,10 @@ class AcpAgent(CodingAgent):
         if monitor.cancelled and (turn.state.steps.has_open_tools or control.kill_after() is not None):
             monitor.kill()  # Some programs confirm a cancel and leave their commands running.
         warnings = self.collect_warnings(turn.signals, used_tools=turn.state.steps.tool_count > 0)
-        result = self.stop_leftovers(replace(self._end_turn(turn, monitor, fault), warnings=warnings), turn.signals)
+        result = self._end_turn(turn, monitor, fault)
+        if result.status is TurnStatus.COMPLETED and turn.state.stopped_at_refusal(turn.prompt.response):
+            warnings += (REFUSAL_WARNING,)
+        result = self.stop_leftovers(replace(result, warnings=warnings), turn.signals)
         if outcome := _STEP_OUTCOMES.get(result.status):
             turn.state.steps.end_model_call(outcome)
         turn.report_steps(control)
