@@ -79,7 +79,8 @@ def _expand_server(server: McpServer, env: Mapping[str, str]) -> McpServer:
 
     if "url" in server:
         return {"type": "http", "url": server["url"], "headers": expand(server.get("headers", {}))}
-    return {"command": server["command"], "args": server.get("args", []), "env": expand(server.get("env", {}))}
+    command, *args = (_VARIABLE.sub(lookup, each) for each in (server["command"], *server.get("args", ())))
+    return {"command": command, "args": args, "env": expand(server.get("env", {}))}
 
 
 def _move_values_to_env(server: McpServer, variables: dict[str, str]) -> dict[str, Any]:

@@ -23,6 +23,7 @@ from oah.core.policy import auto_answer
 from oah.core.policy.agent_choice import choose_agent
 from oah.core.policy.agent_options import child_permissions, require_support
 from oah.core.specs.run import RunSpec
+from oah.core.specs.session import SessionSpec
 from oah.errors import AgentError, Forbidden, InvalidRequest
 
 PROFILES = load_profiles()
@@ -50,6 +51,15 @@ def test_mcp_secrets_stay_off_the_command_line():
     assert launch.env[tomllib.loads(launch.argv[1])["mcp_servers"]["b"]["env_http_headers"]["H"]] == "Bearer hunter2"
     with pytest.raises(AgentError, match="env lacks"):
         plan_launch(PROFILES["codex"].options, {"mcp_servers": servers}, {}, mcp_file="")
+
+
+def test_mcp_variables_are_expanded_in_the_command_and_refused_in_the_url():
+    servers = {"db": {"command": "${BIN:-dbhub}", "args": ["--dsn=${DSN}", "$1"]}}
+    launch = plan_launch(PROFILES["claude-code-acp"].options, {"mcp_servers": servers}, {"DSN": "a.db"}, mcp_file="")
+    assert launch.mcp_servers == {"db": {"command": "dbhub", "args": ["--dsn=a.db", "$1"], "env": {}}}
+    for url in ("${BASE}/mcp", "https://b.test/mcp?key=${KEY}"):
+        with pytest.raises(InvalidRequest, match="variables are not expanded"):
+            SessionSpec.parse({"agent": "codex", "mcp_servers": {"b": {"url": url}}})
 
 
 @pytest.mark.parametrize("reply", ['{"a":"```"}', 'Here:\n{"a": "```"}', 'Here:\n```json\n{"a": "```"}\n```\nDone.'])
