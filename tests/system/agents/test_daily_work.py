@@ -390,7 +390,9 @@ def verify_attachments(stack, agent):
         text = text[3:]
     assert json.dumps(text)[1:-1] in sent(stack)
     assert PNG[:20] in sent(stack)
-    assert failure(session, "Look", attachments=[{"name": "missing.txt"}])["error"]["code"] == "input_rejected"
+    error = failure(session, "Look", attachments=[{"name": "missing.txt"}])["error"]
+    assert error["code"] == "input_rejected"
+    assert f"missing.txt from the working directory {session.repository}" in error["message"]
 
 
 def verify_output_schema(stack, agent):

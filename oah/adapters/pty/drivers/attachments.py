@@ -29,7 +29,8 @@ def load_attachments(spec: AgentSpec, request: TurnRequest) -> list[AttachedFile
         try:
             files.append(_load(spec, attachment, f"attachments/{request.run_id}/{number}"))
         except OSError as error:
-            raise AgentError(f"cannot attach {attachment['name']}: {error.strerror}", code="input_rejected") from None
+            name = attachment["name"] + ("" if "data" in attachment else f" from the working directory {spec.cwd}")
+            raise AgentError(f"cannot attach {name}: {error.strerror}", code="input_rejected") from None
         if sum(len(file.data) for file in files) > MAX_TOTAL_BYTES:
             raise AgentError(f"the attachments exceed {MAX_TOTAL_BYTES} bytes", code="input_rejected")
     return files
