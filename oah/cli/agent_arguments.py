@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import json
 from pathlib import Path
 from typing import Any
@@ -30,7 +31,9 @@ def _parse_attachment(text: str) -> Attachment:
         return {"name": path.name, "data": base64.b64encode(data).decode()}
     if not path.resolve().is_relative_to(Path.cwd()):
         raise ValueError(f"{path} exceeds {MAX_INLINE_BYTES} bytes; copy it into the agent's working directory")
-    return {"name": path.resolve().relative_to(Path.cwd()).as_posix()}
+    with path.open("rb") as file:  # The agent may work on another copy of this directory.
+        digest = hashlib.file_digest(file, "sha256").hexdigest()
+    return {"name": path.resolve().relative_to(Path.cwd()).as_posix(), "sha256": digest}
 
 
 def _parse_document(text: str) -> dict[str, Any]:

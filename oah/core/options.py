@@ -26,6 +26,7 @@ class Attachment(TypedDict):
 
     name: Annotated[str, "File name. Without `data`, a path in the working directory."]
     data: NotRequired[Annotated[str, "Content in base64. Responses omit it."]]
+    sha256: NotRequired[Annotated[str, "Expected SHA-256 of the content, in hexadecimal."]]
 
 
 class RepositoryFields(TypedDict):

@@ -44,6 +44,9 @@ class AttachmentBody(Body):
 
     name: str = Field(max_length=1024, description="File name. Without `data`, a path in the working directory.")
     data: str | None = Field(default=None, description="Content in base64.")
+    sha256: str | None = Field(
+        default=None, pattern=r"^[0-9a-f]{64}$", description="Expected SHA-256 of the content, in hexadecimal."
+    )
 
     @field_validator("name")
     @classmethod

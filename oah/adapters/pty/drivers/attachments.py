@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -33,6 +34,9 @@ def load_attachments(spec: AgentSpec, request: TurnRequest) -> list[AttachedFile
             raise AgentError(f"cannot attach {name}: {error.strerror}", code="input_rejected") from None
         if sum(len(file.data) for file in files) > MAX_TOTAL_BYTES:
             raise AgentError(f"the attachments exceed {MAX_TOTAL_BYTES} bytes", code="input_rejected")
+        if (expected := attachment.get("sha256")) and expected != hashlib.sha256(files[-1].data).hexdigest():
+            reason = f"cannot attach {files[-1].path}: its content differs from the file that was given"
+            raise AgentError(f"{reason}; upload that file to the session first", code="input_rejected")
     return files
 
 
