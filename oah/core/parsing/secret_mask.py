@@ -17,6 +17,7 @@ from itertools import accumulate
 from typing import Any
 
 from oah.core.parsing.drawn_secrets import TOKEN, DrawnSecrets
+from oah.core.parsing.embedded_secrets import find_embedded_secrets
 
 MIN_SECRET_BYTES = 8
 """Shorter values are not masked, because they also occur in ordinary output."""
@@ -45,11 +46,12 @@ _TO_ASTERISKS = bytes(byte if byte in b"\r\n" else ord("*") for byte in range(25
 
 
 class SecretMask:
-    """An immutable set of values to hide. Run keys are always hidden."""
+    """An immutable set of values to hide, with the credentials inside them. Run keys are always hidden."""
 
     def __init__(self, values: Iterable[str] = ()) -> None:
         self._values = frozenset(values)
-        self.plain = [data for data in map(_encode, self._values) if len(data) >= MIN_SECRET_BYTES]
+        hidden = self._values.union(*map(find_embedded_secrets, self._values))
+        self.plain = [data for data in map(_encode, hidden) if len(data) >= MIN_SECRET_BYTES]
         exact: set[bytes] = set()
         tokens: set[bytes] = set()
         for data in self.plain:

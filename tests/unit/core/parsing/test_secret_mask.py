@@ -53,6 +53,41 @@ def test_value_quoted_by_a_shell_or_python_is_masked():
     assert (printed.count("battery"), SecretMask([value]).text(printed).count("battery")) == (5, 0)
 
 
+@pytest.mark.parametrize(
+    "template",
+    [
+        "postgres://app:%s@db.internal:5432/shop",
+        "redis://:%s@cache",
+        "https://example.test/hook?user=app&access_token=%s&page=1",
+        "host=db password='%s' user=app",
+        "Server=db;Pwd=%s;Database=shop",
+        '{"client_id":"shop","client_secret":"%s"}',
+        "REGION=north\nAPI_KEY=%s\n",
+        "user: app\npassword: %s\n",
+        "app:%s",
+        "Bearer %s",
+    ],
+)
+def test_credential_inside_a_value_is_masked_on_its_own(template):
+    mask = SecretMask([template % "Sup3r!S3cret"])
+    assert mask.text("app cannot log in to shop with Sup3r!S3cret.") == "app cannot log in to shop with ************."
+    assert patch_contains_secret(b'+PASSWORD = "Sup3r!S3cret"\n', mask)
+
+
+def test_password_of_a_url_is_masked_after_decoding():
+    assert SecretMask(["amqp://app:p%40ss%2Fw0rd@broker"]).text("with p@ss/w0rd") == "with *********"
+
+
+@pytest.mark.parametrize("part", ["postgres", "Password", "change-me", "CHANGE_ME", "/run/keys/1", "${DB_PASSWORD}"])
+def test_ordinary_text_inside_a_value_flags_no_patch(part):
+    mask = SecretMask([f"postgres://app:{part}@db/shop", f'{{"password": "{part}", "project": "shop-2031"}}'])
+    assert not patch_contains_secret(f"+Use {part} for shop-2031\n".encode(), mask)
+
+
+def test_path_of_a_git_address_is_not_taken_for_a_token():
+    assert not SecretMask(["git@example.test:team/shop-2.git"]).found_in(b"Clone team/shop-2.git")
+
+
 def test_partly_coloured_value_is_masked_and_keeps_its_colours():
     line, parts = b"DB=%b\x1b[01;31m\x1b[K%b\x1b[m\x1b[K%b end\r\n", (b"postgres://", b"app", b":password@db")
     mask = SecretMask([b"".join(parts).decode()])
