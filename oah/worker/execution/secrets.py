@@ -8,11 +8,13 @@ from weakref import WeakKeyDictionary
 
 from oah.core.model.question import Question
 from oah.core.parsing.secret_mask import SecretMask
+from oah.errors import OahError
 from oah.ports.agent import Agent, TurnResult
 from oah.ports.secrets import Secrets, require_secret
 from oah.worker.state.assignments import Assignment
 
 _RESTARTED = "a secret changed, so the agent was restarted without the state of its earlier runs"
+_STOPPED = "a secret could not be read, so the agent was stopped and lost the state of its earlier runs"
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,12 +41,21 @@ class AgentSecrets:
             if isinstance(value, str):
                 env[name] = value
             else:
-                env[name] = require_secret(self._secrets, value.get("secret", ""), session.workspace_id)
+                env[name] = self._require(assignment, warm, value.get("secret", ""))
                 values.append(env[name])
         if values:
             given = None if warm is None else self._given.get(warm)
             assignment.mask = (given or assignment).mask.including(values)
         return env
+
+    def _require(self, assignment: Assignment, warm: Agent | None, name: str) -> str:
+        """Return a secret's value. After a failure the launcher stops the warm agent, which may hold a deleted one."""
+        try:
+            return require_secret(self._secrets, name, assignment.started.session.workspace_id)
+        except OahError:
+            if warm is not None and not warm.resume_info.resumable:
+                assignment.warnings += (_STOPPED,)
+            raise
 
     def refresh(self, assignment: Assignment, warm: Agent, env: Mapping[str, str]) -> bool:
         """Arrange for a warm agent to get the changed values. Return False if only a restart can do that."""

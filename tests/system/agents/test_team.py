@@ -126,6 +126,15 @@ def test_warm_shell_gets_a_rotated_secret_and_keeps_its_state(team):
     assert (result["output"].strip(), "restarted" in result["warnings"][0]) == ("9", True)
 
 
+def test_run_warns_that_a_deleted_secret_ended_the_warm_shell(team):
+    session = team.client.create_session("shell", env=ENV)
+    team.client.execute("kept=yes", session=session, check=True)
+    team.client.delete_secret("TOKEN")
+    first, second = (team.client.execute("true", session=session) for _ in range(2))
+    assert first["error"]["code"] == second["error"]["code"] == "secret_missing"
+    assert (["lost the state" in each for each in first["warnings"]], second["warnings"]) == ([True], [])
+
+
 def test_secret_that_each_driver_prints_is_published_nowhere(site, team, tmp_path):
     client, fleet = team.client, site.fleet
     client.create_webhook(site.receiver.url)
