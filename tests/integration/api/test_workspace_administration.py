@@ -104,6 +104,15 @@ def test_manager_administers_keys_and_rules_but_not_quotas(api):
             manager.update_workspace("default", **{quota: 100})
 
 
+def test_defaults_warn_about_each_secret_that_is_not_stored(api):
+    api.client("manager").set_secret("STORED", "the value")
+    api.client("foreigner").set_secret("TYPO", "foreign value")
+    result = command(api, "workspace", "defaults", "--secret", "STORED", "--secret", "KEY=TYPO", "--env", "A=1")
+    [warning] = result.stderr.splitlines()
+    assert (result.exit_code, warning.split(",")[0]) == (0, "warning: no secret named TYPO is stored")
+    assert sorted(api.client("runner").create_session("shell")["env"]) == ["A", "KEY", "STORED"]
+
+
 def test_defaults_fill_in_the_fields_that_a_session_omits(api):
     assert command(api, "workspace", "defaults", "--agent", "python", "--worktree", "/srv/app").exit_code == 0
     assert command(api, "workspace", "defaults", "--secret", "TOKEN").exit_code == 0

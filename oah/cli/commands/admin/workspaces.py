@@ -10,6 +10,7 @@ import click
 from oah.cli.arguments import INPUT_FILE, WORKTREE, Choice, omit_unset, read_file
 from oah.cli.commands.work.usage import budget
 from oah.cli.connection import Connection, pass_connection
+from oah.cli.errors import print_warning
 from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.spec_options import STRATEGIES, Spec, merge_specs, session_options
 
@@ -187,3 +188,9 @@ def defaults(
     if session_spec or reset:
         found = client.update_workspace(found, defaults=merge_specs({} if reset else found["defaults"], session_spec))
     print_item(found["defaults"], as_json=as_json)
+    if named := {value["secret"] for value in session_spec.get("env", {}).values() if isinstance(value, dict)}:
+        for name in sorted(named - {secret["name"] for secret in client.secrets(workspace=found)}):
+            print_warning(
+                f"no secret named {name} is stored, so new sessions will fail unless the workers have it; "
+                f"run `oah secret set {name}`"
+            )
