@@ -71,6 +71,14 @@ class Session:
                 self.update({"sessionUpdate": "tool_call_update", "toolCallId": message["id"], "status": "completed"})
         self.say(",".join(answers[command] for command in commands))
 
+    def edit(self, *changes: list[str | None]) -> None:
+        """Ask for permission to replace old with new texts."""
+        content = [{"type": "diff", "path": "notes.txt", "oldText": old, "newText": new} for old, new in changes]
+        call = {"toolCallId": "edit", "kind": "edit", "content": content}
+        params = {"sessionId": self.id, "toolCall": call, "options": OPTIONS}
+        send(id="edit", method="session/request_permission", params=params)
+        receive()
+
     def wait(self) -> dict[str, Any] | None:
         message = receive()
         if message["method"] == "session/cancel":

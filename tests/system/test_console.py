@@ -416,3 +416,75 @@ def test_fork_links_to_its_earlier_turns(page, client):
     page.goto(f"#/sessions/{run['session_id']}")
     button(page, "Fork").click()
     expect(page.get_by_text("Earlier turns").get_by_title(run["session_id"])).to_be_visible()
+
+
+def test_review_warns_of_a_secret_and_names_a_mode_change(page, client, tmp_path):
+    client.set_secret("REVIEWED", "dummy-token-1")
+    cwd = str(create_repository(tmp_path / "repository", {"a": b"a\n"}))
+    session = client.create_session("shell", cwd=cwd, env={"TOKEN": {"secret": "REVIEWED"}})
+    clean, leaking = (client.execute(script, session=session) for script in ("chmod +x a", "echo $TOKEN > .env"))
+    client.delete_secret("REVIEWED")
+    assert [run["diff"]["contains_secret"] for run in (clean, leaking)] == [False, True]
+    page.goto(f"#/runs/{leaking['id']}?tab=diff")
+    expect(page.get_by_text("Contains a secret")).to_be_visible()
+    page.goto(f"#/runs/{clean['id']}?tab=diff")
+    expect(page.locator(".diff summary .after")).to_have_text("mode changed")
+    expect(page.get_by_text("Contains a secret")).to_have_count(0)
+
+
+def test_run_shows_its_cpu_time_and_peak_memory(page, client):
+    run = client.execute("true", agent="shell")
+    page.goto(f"#/runs/{run['id']}")
+    usage = page.locator(".card", has=page.get_by_role("heading", name="Usage"))
+    expect(usage.locator("dt")).to_have_text(["CPU time", "Peak memory"])
+    assert usage.locator("dd").last.inner_text() == f"{int(run['peak_memory_bytes'] / 2**20 + 0.5)} MiB"
+
+
+def test_edits_show_their_file_names_and_only_their_own_lines(page, client):
+    session = client.create_session("coder")
+    paths = [f"/data/work/{session['id']}/src/cart.py", "/home/me/code/shop/src/cart.py", "/etc/hosts"]
+    calls = [{"sessionUpdate": "tool_call", "toolCallId": path, "rawInput": {"file_path": path}} for path in paths]
+    edits = [[None, "new\n"], ["a\n", "b\n"], ["c", "d"], ["e\n", ""]]
+    run = client.submit(session, json.dumps([*(["update", call] for call in calls), ["edit", *edits]]))
+    page.goto(f"#/sessions/{session['id']}")
+    expect(page.locator(".step small")).to_contain_text(["src/cart.py", "…/shop/src/cart.py", "/etc/hosts"])
+    assert page.locator(".step small").first.inner_text() == "src/cart.py"
+    expect(page.locator(".question .line:not(.info) > span")).to_have_text(["+new", "-a", "+b", "-c", "+d", "-e"])
+    client.cancel(run, force=True)
+
+
+def test_publishing_clears_the_error_of_the_other_button(page, client):
+    session = client.create_session("noop")
+    checkout = {"repository": {"url": "u"}, "checkout": {"base_commit": "0" * 40}}
+    requests = []
+
+    def publish(route):
+        requests.append(route.request.post_data_json)
+        route.fulfill(
+            status=400 if requests[-1]["pull_request"] else 202, json={"detail": "a pull request needs a token"}
+        )
+
+    address = f"**/v1/sessions/{session['id']}"
+    page.route(address, lambda route: route.fulfill(json=session | checkout))
+    page.route(f"{address}/publish", publish)
+    try:
+        page.goto(f"#/sessions/{session['id']}")
+        button(page, "Open pull request").click()
+        expect(page.get_by_role("alert")).to_contain_text("needs a token")
+        with page.expect_response(f"{address}/publish"):
+            button(page, "Push branch").click()
+        expect(page.get_by_role("alert")).to_have_count(0)
+        assert requests == [{"pull_request": True}, {"pull_request": False}]
+    finally:
+        page.unroute_all(behavior="wait")
+
+
+def test_phone_menu_scrolls_to_the_current_page(page):
+    page.set_viewport_size(PHONE)
+    try:
+        for name in ("Settings", "Schedules", "Overview"):
+            page.goto(f"#/{name.lower()}")
+            expect(page.get_by_label("Main").get_by_role("link", name=name)).to_be_in_viewport(ratio=0.99)
+            assert page.evaluate("scrollX") == 0
+    finally:
+        page.set_viewport_size(DESKTOP)

@@ -51,11 +51,13 @@ function File({ file, selected, ...props }) {
     element.current.scrollIntoView({ block: "start" });
   }, [selected]);
   const unchanged = file.change === "modified" ? "Only the file mode changed." : "No lines changed.";
+  const modeOnly = !file.binary && file.insertions + file.deletions === 0;
+  const label = file.change === "modified" ? modeOnly && "mode changed" : file.change;
   const note = file.binary ? "Download the patch to get this binary file." : unchanged;
   return html`<details class="diff" ref=${element} open=${open} onToggle=${(event) => setOpen(event.target.open)}>
     <summary>
       <${Counts} ...${file} />${file.old_path && `${file.old_path} → `}${file.path}
-      ${file.change !== "modified" && html`<small class="after">${file.change}</small>`}
+      ${label && html`<small class="after">${label}</small>`}
     </summary>
     ${open && (file.insertions + file.deletions ? html`<${FileContent} file=${file} ...${props} />` : html`<p class="padded muted">${note}</p>`)}
   </details>`;
@@ -109,6 +111,7 @@ export function Diff({ run, whole, commentable }) {
   const actions = html`<${Counts} ...${diff} /><${Download} path="${source}/diff" name="${id}.patch" />`;
   return html`<${Card} title="${count(diff.files, "file")} changed" actions=${actions}>
     ${warning}
+    ${diff.contains_secret && files.data && html`<${Notice} tone="warn" title="Contains a secret">Remove it before you share this change.<//>`}
     <${Loaded} resource=${files}>${({ items }) => html`<${Files} files=${items} source=${source} session=${commentable && run.session_id} />`}<//>
   <//>`;
 }

@@ -26,11 +26,18 @@ function buildRows(hunks, path) {
   });
 }
 
+/** A fragment may end inside a line. Ending both sides alike avoids a "No newline" note without adding an empty line. */
+function compare(edit) {
+  const sides = [edit.old ?? "", edit.new ?? ""];
+  const end = sides.some((text) => text && !text.endsWith("\n")) ? "\n" : "";
+  return structuredPatch("", "", ...sides.map((text) => text && text + end));
+}
+
 /** Show a git `patch` or an `edit` with old and new text. `onLine` makes the line numbers buttons. */
 export function Hunks({ path, patch, edit, onLine, below }) {
   const [limit, setLimit] = useState(PAGE);
   const rows = useMemo(() => {
-    const files = edit ? [structuredPatch("", "", `${edit.old ?? ""}\n`, `${edit.new ?? ""}\n`)] : parsePatch(patch);
+    const files = edit ? [compare(edit)] : parsePatch(patch);
     return buildRows(
       files.flatMap(({ hunks }) => hunks),
       path,

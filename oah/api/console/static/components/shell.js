@@ -41,7 +41,7 @@ function Account({ identity }) {
 }
 
 export function Shell({ sections, route, identity }) {
-  const main = useRef();
+  const [main, menu] = [useRef(), useRef()];
   const loadWaiting = () => get("runs", { status: "waiting_tool", limit: 99 });
   const { data, error } = useResource("approvals", loadWaiting, undefined, { inBackground: true });
   const approvals = data?.items.filter(needsAnswer).length;
@@ -49,6 +49,11 @@ export function Shell({ sections, route, identity }) {
   useLayoutEffect(() => {
     main.current.focus({ preventScroll: true });
   }, [route.path, route.query.cursor]);
+  useLayoutEffect(() => {
+    // On a phone, the menu is one row that scrolls.
+    const current = menu.current.querySelector("[aria-current=page]");
+    if (current) menu.current.scrollLeft += current.getBoundingClientRect().right - menu.current.clientWidth * 0.75;
+  }, [route.section]);
   useLayoutEffect(() => setTabTitle({ approvals }), [approvals]);
   useScrollMemory(`${route.path} ${route.query.cursor}`);
   const link = ([name, { title, scope = "read" }]) =>
@@ -64,7 +69,7 @@ export function Shell({ sections, route, identity }) {
   return html`<div class="shell">
     <aside class="sidebar">
       <a class="brand" href="#/"><img src="logo.svg" alt="" />OAH</a>
-      <nav aria-label="Main">${Object.entries(sections).map(link)}</nav>
+      <nav aria-label="Main" ref=${menu}>${Object.entries(sections).map(link)}</nav>
       <${Account} identity=${identity} />
     </aside>
     <main class="stack" tabindex="-1" ref=${main}>

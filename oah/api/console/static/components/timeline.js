@@ -7,8 +7,12 @@ import { Badge, Card, Json, Loaded, toneOf } from "./basics.js";
 
 const PAGE = 200;
 
+/** Drop the session's directory or other leading directories, so that a clipped line still shows the file's name. */
+const shortenPath = (path) => path.replace(/^\/.*?\/ses_\w{26}\//, "").replace(/^\/.+((?:\/[^/]+){3})$/, "…$1");
+
 export function describeStep({ input }) {
-  return [input?.command, input?.cmd, input?.file_path, input].find((value) => typeof value === "string");
+  const path = typeof input?.file_path === "string" && shortenPath(input.file_path);
+  return [input?.command, input?.cmd, path, input].find((value) => typeof value === "string");
 }
 
 function buildSpans(run, attempts, steps) {

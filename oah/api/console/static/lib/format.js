@@ -8,6 +8,7 @@ export const words = (code) => sentence(code.toLowerCase().replaceAll("_", " "))
 export const number = (value) => value?.toLocaleString("en") ?? NONE;
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const dollars = (value) => (value == null ? NONE : `$${value.toFixed(value > 0 && value < 0.1 ? 4 : 2)}`);
+export const mebibytes = (bytes) => (bytes == null ? NONE : `${number(Math.round(bytes / 2 ** 20))} MiB`);
 export const sum = (items, pick) => items.reduce((total, item) => total + (pick(item) ?? 0), 0);
 export const isFinished = (run) => !["queued", "running", "waiting_tool"].includes(run.status);
 

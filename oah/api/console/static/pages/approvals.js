@@ -11,8 +11,9 @@ import { html, useRef } from "../lib/preact.js";
 function Approval({ run }) {
   const session = useApi(`sessions/${run.session_id}`, {}, 0).data;
   const details = html`<small>${run.agent} · ${workspaceName(run.workspace_id)}</small><${RunLink} id=${run.id} />`;
-  return html`<${Card} title=${sessionTitle(session ?? {}) || `Session ${shortId(run.session_id)}`} actions=${details} padded>
-    <p class="clip muted" title=${run.input}>${run.input}</p>
+  const title = sessionTitle(session ?? {}) || `Session ${shortId(run.session_id)}`;
+  return html`<${Card} title=${title} actions=${details} padded>
+    ${run.input !== title && html`<p class="clip muted" title=${run.input}>${run.input}</p>`}
     <${RunNotices} run=${run} />
   <//>`;
 }

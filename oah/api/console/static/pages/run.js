@@ -18,7 +18,7 @@ import { Reply, RunNotices } from "../components/reply.js";
 import { LiveTerminal } from "../components/terminal.js";
 import { Timeline } from "../components/timeline.js";
 import { can, workspaceName } from "../lib/auth.js";
-import { dollars, isFinished, number, shortId, words, workerName } from "../lib/format.js";
+import { dollars, duration, isFinished, mebibytes, NONE, number, shortId, words, workerName } from "../lib/format.js";
 import { useApi } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 
@@ -45,8 +45,10 @@ function Summary({ run }) {
     Cached: number(run.usage.cached_tokens),
     "Output tokens": number(run.usage.output_tokens),
     Cost: dollars(run.usage.cost_usd),
+    "CPU time": duration(run.cpu_seconds),
+    "Peak memory": mebibytes(run.peak_memory_bytes),
   };
-  const reported = Object.values(run.usage).some((value) => value != null);
+  const reported = Object.values(usage).some((value) => value !== NONE);
   return html`<div class="detail">
     <div class="stack">
       <${Card} title="Prompt" padded><p class="text">${run.input}</p><//>

@@ -3,6 +3,7 @@ import {
   ActionButton,
   Badge,
   Card,
+  ErrorNotice,
   ExternalLink,
   Facts,
   Labels,
@@ -20,7 +21,7 @@ import { SessionFiles } from "../components/session-files.js";
 import { post, remove } from "../lib/api.js";
 import { can, workspaceName } from "../lib/auth.js";
 import { dollars, sessionState, sessionTitle, shortId, tokens, words } from "../lib/format.js";
-import { useApi } from "../lib/hooks.js";
+import { useAction, useApi } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { href, withQuery } from "../lib/router.js";
 
@@ -29,7 +30,7 @@ const TURNS_PER_PAGE = 20;
 const isWritable = (session) => can("run") && session.state === "open";
 
 function Publishing({ session: { id, checkout, repository }, writable }) {
-  const publish = (pull_request) => () => post(`sessions/${id}/publish`, { pull_request });
+  const publish = useAction((pull_request) => post(`sessions/${id}/publish`, { pull_request }));
   const link = checkout.pull_request_url;
   return html`<div class="row spread">
     <div class="row">
@@ -39,11 +40,14 @@ function Publishing({ session: { id, checkout, repository }, writable }) {
     ${
       writable &&
       html`<div class="row">
-      ${!link && html`<${ActionButton} label="Push branch" action=${publish(false)} />`}
-      <${ActionButton} primary label=${link ? "Update pull request" : "Open pull request"} action=${publish(true)} />
+      ${!link && html`<button disabled=${publish.busy} onClick=${() => publish.run(false)}>Push branch</button>`}
+      <button class="primary" disabled=${publish.busy} onClick=${() => publish.run(true)}>
+        ${link ? "Update pull request" : "Open pull request"}
+      </button>
     </div>`
     }
-  </div>`;
+  </div>
+  <${ErrorNotice} error=${publish.error} />`;
 }
 
 function Changes({ session, latest, query }) {
