@@ -202,12 +202,17 @@ def open_adapters(settings: Settings, env_secrets: dict[str, str], *, process: s
     )
 
 
-def _build_secrets(settings: Settings, store: Store, env_secrets: dict[str, str]) -> WorkspaceSecrets:
+def build_cipher(settings: Settings) -> AesCipher:
+    """Build the cipher for stored secrets."""
     keys = None if settings.secrets_key is None else settings.secrets_key.get_secret_value()
+    return AesCipher(keys, settings.data_dir)
+
+
+def _build_secrets(settings: Settings, store: Store, env_secrets: dict[str, str]) -> WorkspaceSecrets:
     local = WorkerSecrets(
         settings.secrets_dir, env_secrets, workspace_name=lambda id_: store.access.get_workspace(id_).name
     )
-    return WorkspaceSecrets(store.secrets, AesCipher(keys, settings.data_dir), local)
+    return WorkspaceSecrets(store.secrets, build_cipher(settings), local)
 
 
 def _create_brokers(settings: Settings, telemetry: PrometheusTelemetry | None) -> tuple[Broker, Broker]:

@@ -26,10 +26,14 @@ class NullSecrets:
 
 
 class SecretCipher(Protocol):
-    """Encrypts stored secrets. Each method raises `Conflict` (`secrets_key_missing`, `secrets_key_wrong`)."""
+    """Encrypts stored secrets. Both directions raise `Conflict` (`secrets_key_missing`, `secrets_key_wrong`)."""
 
     def encrypt(self, workspace_id: WorkspaceId, name: str, value: str) -> EncryptedSecret: ...
     def decrypt(self, secret: EncryptedSecret) -> str: ...
+
+    def key_ids(self) -> frozenset[str]:
+        """Return the IDs of this process's keys, or an empty set if they are missing or invalid."""
+        ...
 
 
 def require_secret(secrets: Secrets, name: str, workspace_id: WorkspaceId) -> str:

@@ -58,6 +58,13 @@ class AesCipher:
             message = f"the stored value of the secret {identity} is damaged"
             raise Conflict(message, code="secret_damaged", hint="delete the secret and set it again") from None
 
+    def key_ids(self) -> frozenset[str]:
+        """See ports.secrets.SecretCipher."""
+        try:
+            return frozenset(self._load_keys())
+        except Conflict:
+            return frozenset()
+
     def _load_keys(self) -> dict[str, bytes]:
         """Return the AES keys by ID, in their configured order."""
         lines = (self._configured or self._read_file()).splitlines()

@@ -37,7 +37,8 @@ def set_secret(
 ) -> Response:
     """Create or replace a secret. Sessions that refer to it get the value with their next run."""
     workspace_id = workspaces.resolve(state.context.store.access, workspace, caller.workspace_id)
-    return json_response(_secret_document(state.context.secrets.put(workspace_id, name, body.value, by=caller.actor)))
+    stored = state.context.secrets.put(workspace_id, name, body.value, by=caller.actor)
+    return json_response(_secret_document(stored, state.context.secrets.key_ids()))
 
 
 @router.get("/secrets", **returns_page(documents.Secret), **needs_scope(Scope.READ))
@@ -45,7 +46,8 @@ def list_secrets(state: ApiStateDep, caller: Caller, workspace: Filter = None) -
     """List a workspace's stored secrets without their values."""
     store = state.context.store
     workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
-    return page_response(map(_secret_document, store.secrets.list_secrets(workspace_id)))
+    key_ids = state.context.secrets.key_ids()
+    return page_response(_secret_document(each, key_ids) for each in store.secrets.list_secrets(workspace_id))
 
 
 @router.delete("/secrets/{name}", **returns(documents.Secret), **needs_scope(Scope.MANAGE))
@@ -53,7 +55,8 @@ def delete_secret(name: SecretName, state: ApiStateDep, caller: Caller, workspac
     """Delete a secret. Later runs that need it fail with `secret_missing`."""
     store = state.context.store
     workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
-    return json_response(_secret_document(store.secrets.delete_secret(workspace_id, name, by=caller.actor)))
+    deleted = store.secrets.delete_secret(workspace_id, name, by=caller.actor)
+    return json_response(_secret_document(deleted, state.context.secrets.key_ids()))
 
 
 @router.post("/secrets:reencrypt", **returns(documents.Reencryption), **needs_scope(Scope.ADMIN))
@@ -62,11 +65,12 @@ def reencrypt_secrets(state: ApiStateDep, caller: Caller) -> Response:
     return json_response(documents.Reencryption(count=state.context.secrets.reencrypt(by=caller.actor)))
 
 
-def _secret_document(secret: SecretSummary) -> documents.Secret:
+def _secret_document(secret: SecretSummary, key_ids: frozenset[str]) -> documents.Secret:
     return {
         "name": secret.name,
         "workspace_id": secret.workspace_id,
         "key_id": secret.key_id,
+        "readable": secret.key_id in key_ids,
         "created_at": format_timestamp(secret.created_at),
         "updated_at": format_timestamp(secret.updated_at),
         "updated_by": secret.updated_by,

@@ -39,6 +39,7 @@ from oah.cli.doctor.findings import (
 from oah.cli.doctor.kubernetes import check_cluster, check_election
 from oah.cli.doctor.probe import probe_deployment
 from oah.cli.doctor.scaling import check_scaling
+from oah.cli.doctor.secrets import examine_secrets, examine_stored_secrets
 from oah.cli.doctor.servers import check_database_server, check_redis_server
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.errors import Exit
@@ -138,6 +139,7 @@ def examine_api(connection: Connection) -> list[Finding]:
         "scaling": scaling,
         "stuck": stuck,
         "files": lambda: examine_files(client),
+        "secrets": lambda: examine_secrets(client),
     }
     return [*found, *(finding for check, probe in probes.items() for finding in run_check(check, probe))]
 
@@ -241,6 +243,7 @@ def examine_stores(settings: Settings) -> list[Finding]:
             yield from check_database_server(facts)
             yield from _check_schema(store)
             found.extend(run_check("blobs", lambda: examine_blobs(settings, store)))
+            found.extend(run_check("secrets", lambda: examine_stored_secrets(settings, store)))
             found.extend(run_check("spawn", lambda: examine_spawn(settings)))
             found.extend(run_check("broker", lambda: _examine_broker(settings, store)))
             found.extend(run_check("bus", lambda: examine_bus(settings, asdict(store.bus.status(None)))))

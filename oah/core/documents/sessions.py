@@ -132,6 +132,7 @@ class Secret(TypedDict):
     name: Annotated[str, "Name by which sessions refer to the secret."]
     workspace_id: Annotated[str, "ID of the workspace."]
     key_id: Annotated[str, "Fingerprint of the key that encrypts the value."]
+    readable: Annotated[bool, "Whether the API has that key."]
     created_at: Annotated[Timestamp, "Creation time."]
     updated_at: Annotated[Timestamp, "When the value was last set."]
     updated_by: Annotated[str, "Actor that last set the value."]

@@ -44,6 +44,10 @@ class WorkspaceSecrets:
             lambda secret: cipher.encrypt(secret.workspace_id, secret.name, cipher.decrypt(secret)), by=by
         )
 
+    def key_ids(self) -> frozenset[str]:
+        """Return the IDs of the keys with which this process can decrypt secrets."""
+        return self._cipher.key_ids()
+
     def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
         """See ports.secrets.Secrets. Raises `AgentError` if the secret exists but cannot be read."""
         try:

@@ -176,6 +176,8 @@ HEALTHY = {
     "/v1/bus/status": {"outbox": {"DLQ": 0}, "oldest_undelivered_seconds": 0},
     "/v1/diagnosis": {"waiting": [], "silent": []},
     "/v1/sessions": {"items": [], "next_cursor": None},
+    "/v1/workspaces": {"items": [{"id": "default", "name": "default"}], "next_cursor": None},
+    "/v1/secrets": {"items": [{"name": "TOKEN", "readable": True}], "next_cursor": None},
     "/v1/pools": {"items": [], "next_cursor": None},
     "/v1/controller/decisions": {"items": [], "next_cursor": None},
 }

@@ -1,0 +1,51 @@
+"""Report stored secrets whose encryption key is missing, as after a restore without it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from oah.cli.doctor.findings import Finding, fail, warn
+from oah.errors import NotFound
+
+if TYPE_CHECKING:
+    from oah.client import Client
+    from oah.ports.store.protocol import Store
+    from oah.settings import Settings
+
+_MAX_LISTED = 5
+_HINT = "add their key to OAH_SECRETS_KEY or secrets.key; if it is lost, delete the secrets and set them again"
+
+
+def examine_secrets(client: Client) -> Iterator[Finding]:
+    """Check that the API has the key of every secret that the client can list."""
+    unreadable: list[str] = []
+    with suppress(NotFound):  # Releases before 0.3.0 store no secrets.
+        unreadable = [
+            f"{workspace['name']}/{secret['name']}"
+            for workspace in client.workspaces()
+            for secret in client.secrets(workspace=workspace["id"])
+            if not secret["readable"]
+        ]
+    if unreadable:
+        yield fail("secrets", _describe("the API", unreadable), _HINT)
+
+
+def examine_stored_secrets(settings: Settings, store: Store) -> Iterator[Finding]:
+    """Check the keys in the local settings. This only warns, because a controller or an operator needs none."""
+    from oah.bootstrap.resources import build_cipher
+
+    key_ids = build_cipher(settings).key_ids()
+    unreadable = [
+        f"{workspace.name}/{secret.name}"
+        for workspace in store.access.list_workspaces()
+        for secret in store.secrets.list_secrets(workspace.id)
+        if secret.key_id not in key_ids
+    ]
+    if unreadable:
+        yield warn("secrets", _describe("an API or worker with these settings", unreadable), _HINT)
+
+
+def _describe(reader: str, names: Sequence[str]) -> str:
+    return f"{reader} cannot decrypt {len(names)} stored secret(s): {', '.join(names[:_MAX_LISTED])}"
