@@ -137,6 +137,19 @@ def test_batch_keeps_its_order_and_reports_refused_lines() -> None:
     assert "error: line 4: " in result.stderr
 
 
+def test_batch_continues_after_a_refused_session() -> None:
+    lines = '"echo 1"\n{"input": "echo 2", "agent": "shel"}\n"echo 3"'
+    result = call("run", "batch", "-", "--agent", "shell", "--wait", "--json", stdin=lines, code=1)
+    items = json.loads(result.stdout)["items"]
+    assert [(item["line"], item.get("output", "").strip()) for item in items] == [(1, "1"), (2, ""), (3, "3")]
+    assert "error: line 2: unknown agent 'shel' (hint: " in result.stderr
+
+
+def test_batch_reports_a_mistyped_option_once() -> None:
+    result = call("run", "batch", "-", "--agent", "shel", stdin='"a"\n"b"', code=2)
+    assert result.stderr.count("unknown agent") == 1
+
+
 def test_malformed_batch_submits_nothing() -> None:
     session = new_session()
     assert "line 2: invalid JSON" in call("run", "batch", "-", "--session", session, stdin='"a"\n{', code=2).stderr

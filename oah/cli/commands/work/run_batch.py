@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
+from heapq import merge
+from operator import itemgetter
 from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
@@ -26,7 +28,7 @@ from oah.cli.spec_options import (
 from oah.cli.waiting import describe_state, progress_bar
 from oah.core.parsing.names import normalize_name
 from oah.core.parsing.values import parse_duration
-from oah.errors import InvalidRequest, PayloadTooLarge
+from oah.errors import InvalidRequest, PayloadTooLarge, RequestError
 
 if TYPE_CHECKING:
     from oah.client import Client, SubmitItem
@@ -75,7 +77,7 @@ def batch(
     A line without a session gets a new one, so that the lines run in parallel. It may have session fields such as
     "cwd", at the top level or in a "session" object. A line's fields take precedence over the options.
 
-    Nothing is submitted if the file is malformed. If the API refuses a run, the others are still submitted and the
+    Nothing is submitted if the file is malformed. If the API refuses a line, the others are still submitted and the
     command exits with 1.
     """
     if session_id:
@@ -164,16 +166,35 @@ def _submit_all(client: Client, entries: Sequence[Entry]) -> Iterator[dict[str, 
     # A batch request needs full IDs, and the file may have short ones.
     short_ids = {name for _, request in entries if _is_short_id(name := request["session_id"])}
     full_ids = {name: client.session(name.strip())["id"] for name in short_ids}
+    first = entries[0][1]
+    if all(request["session_id"] == first["session_id"] for _, request in entries):
+        _resolve_session(client, first, full_ids)  # A refusal would apply to every line, so it ends the command.
     with progress_bar("submitting") as advance:
         for start in range(0, len(entries), _CHUNK_RUNS):
             advance(start, len(entries))
-            chunk = entries[start : start + _CHUNK_RUNS]
-            for _, request in chunk:
-                if isinstance(request["session_id"], dict):
-                    key = omit_unset(idempotency_key=request.get("idempotency_key"))
-                    request["session_id"] = client.create_session(**request["session_id"], **key)["id"]
-                request["session_id"] = full_ids.get(str(request["session_id"]), request["session_id"])
-            yield from _submit_chunk(client, chunk)
+            chunk: list[Entry] = []
+            refused: list[dict[str, Any]] = []
+            for line, request in entries[start : start + _CHUNK_RUNS]:
+                try:
+                    _resolve_session(client, request, full_ids)
+                    chunk.append((line, request))
+                except RequestError as error:
+                    refused.append({"line": line, **_describe_refusal(error)})
+            yield from merge(_submit_chunk(client, chunk) if chunk else (), refused, key=itemgetter("line"))
+
+
+def _resolve_session(client: Client, request: dict[str, Any], full_ids: Mapping[str, str]) -> None:
+    """Replace a request's short ID, or the fields of its new session, with a full session ID."""
+    session = request["session_id"]
+    if isinstance(session, dict):
+        key = omit_unset(idempotency_key=request.get("idempotency_key"))
+        request["session_id"] = client.create_session(**session, **key)["id"]
+    else:
+        request["session_id"] = full_ids.get(str(session), session)
+
+
+def _describe_refusal(error: RequestError) -> dict[str, Any]:
+    return {"error": omit_unset(code=error.code, detail=error.message, hint=error.hint)}
 
 
 def _is_short_id(value: object) -> bool:
@@ -190,7 +211,7 @@ def _submit_chunk(client: Client, chunk: Sequence[Entry]) -> Iterator[dict[str, 
             yield from _submit_chunk(client, chunk[:middle])
             yield from _submit_chunk(client, chunk[middle:])
             return
-        results = [{"error": {"code": error.code, "detail": error.message}}]
+        results = [_describe_refusal(error)]
     for (line, _), result in zip(chunk, results, strict=True):
         yield {"line": line, **result}
 
