@@ -164,6 +164,12 @@ def test_repeated_batch_returns_the_same_runs() -> None:
     assert listed(*command) == runs
 
 
+def test_repeat_with_a_relative_deadline_names_the_cause() -> None:
+    command = ("run", "submit", new_session(), "true", "--idempotency-key", "relative", "--deadline")
+    call(*command, "1h")
+    assert "relative deadline" in call(*command, "2h", code=4).stderr
+
+
 def test_cancel_by_filter_affects_only_matching_runs() -> None:
     chosen, other = queued_run("--label", "job=a"), queued_run("--label", "job=b")
     assert listed("run", "cancel", "--label", "job=a", "--dry-run") == [chosen]

@@ -484,7 +484,11 @@ def _check_stop_permission(new: NewRun, active: ActiveRow | None) -> Forbidden |
 
 
 def _key_conflict(key: str) -> Conflict:
-    return Conflict(f"the idempotency key '{key}' was used for another request", code="idempotency_conflict")
+    return Conflict(
+        f"the idempotency key '{key}' was used for another request",
+        code="idempotency_conflict",
+        hint="repeat it unchanged or use a new key; a relative deadline or start time changes with every call",
+    )
 
 
 def _is_key_conflict(answer: object) -> bool:
