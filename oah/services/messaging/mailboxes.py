@@ -198,7 +198,7 @@ class MailboxService:
             _validate_identifier("tag", tag)
         if outgoing.delay is not None and not timedelta(0) <= outgoing.delay <= MAX_MESSAGE_DELAY:
             raise InvalidRequest(
-                f"the delay must be 0 to {MAX_MESSAGE_DELAY.total_seconds():g} seconds", code="invalid_delay"
+                f"the delay must be 0 to {MAX_MESSAGE_DELAY.total_seconds():.10g} seconds", code="invalid_delay"
             )
         ttl = self._message_ttl(outgoing)
         given = {each.name: getattr(outgoing, each.name) for each in fields(outgoing)}
@@ -211,7 +211,7 @@ class MailboxService:
             return self.rules.message_ttl if outgoing.address.startswith(SESSION_PREFIX) else None
         if not timedelta(0) < outgoing.ttl <= self.rules.max_ttl:
             raise InvalidRequest(
-                f"the message TTL must be more than 0 and at most {self.rules.max_ttl.total_seconds():g} seconds",
+                f"the message TTL must be more than 0 and at most {self.rules.max_ttl.total_seconds():.10g} seconds",
                 code="invalid_ttl",
             )
         return outgoing.ttl
@@ -320,7 +320,7 @@ class MailboxService:
         """Acknowledge or release a leased message, notifying readers if it is available again."""
         if not timedelta(0) <= delay <= MAX_MESSAGE_DELAY:
             raise InvalidRequest(
-                f"the delay must be 0 to {MAX_MESSAGE_DELAY.total_seconds():g} seconds", code="invalid_delay"
+                f"the delay must be 0 to {MAX_MESSAGE_DELAY.total_seconds():.10g} seconds", code="invalid_delay"
             )
         settled = self._store.queue_groups.settle_lease(mailbox_id, lease_id, ack=ack, delay=delay, untried=untried)
         if settled and not ack and not delay:
@@ -359,7 +359,7 @@ class MailboxService:
             return None
         if not timedelta(0) < ttl <= rules.max_ttl:
             raise InvalidRequest(
-                f"the mailbox TTL must be more than 0 and at most {rules.max_ttl.total_seconds():g} seconds",
+                f"the mailbox TTL must be more than 0 and at most {rules.max_ttl.total_seconds():.10g} seconds",
                 code="invalid_ttl",
             )
         return ttl

@@ -14,7 +14,7 @@ from typing import Any
 import httpx
 import pytest
 
-from oah.client import Client
+from oah.client import ApiWarning, Client
 from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound, PayloadTooLarge
 from oah.services.access.run_keys import run_key
 from oah.services.messaging.mailboxes import MailboxService, MailRules
@@ -206,6 +206,20 @@ def test_delayed_message_is_hidden_before_due(client: Client, box: str) -> None:
     sent = client.send_message(box, "later", delay=0.3)
     assert sent["seq"] is None
     assert client.messages(box) == []
+
+
+@pytest.mark.filterwarnings("error::oah.client.ApiWarning")
+def test_delay_beyond_the_mailbox_ttl_is_a_warning(client: Client) -> None:
+    box = client.create_mailbox(ttl=timedelta(days=1))
+    client.send_message(box, "in time", delay=timedelta(hours=1))
+    with pytest.warns(ApiWarning, match="will not be delivered"):
+        sent = client.send_message(box, "too late", delay=timedelta(days=2))
+    assert sent["seq"] is None
+
+
+def test_ttl_limit_is_printed_as_a_plain_number(client: Client) -> None:
+    with pytest.raises(InvalidRequest, match="at most 2592000 seconds"):
+        client.create_mailbox(ttl=timedelta(days=31))
 
 
 def test_unknown_mailbox_returns_404(http: httpx.Client) -> None:

@@ -186,7 +186,8 @@ def _send(
         else:
             _require_capacity(transaction.connection, box, writes.at)
             writes.rows.append(_build_message_row(message, box, writes.at))
-            sent = _build_send_result(box, message.id, _allocate_seq(box, message))
+            too_late = message.delay is not None and not is_unexpired(box.mailbox, writes.at + message.delay)
+            sent = _build_send_result(box, message.id, _allocate_seq(box, message), due_after_expiry=too_late)
             box.count += 1
     except RequestError as error:
         return error
