@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+import psycopg
 import pytest
 from click.testing import CliRunner, Result
 
@@ -51,6 +52,17 @@ def test_db_upgrade_and_current() -> None:
     upgraded = json.loads(call("db", "upgrade", "--json").stdout)
     assert upgraded["schema"] == upgraded["schema_wanted"]
     assert json.loads(call("db", "current", "--json").stdout) == upgraded
+
+
+def test_db_upgrade_does_not_advise_ending_a_transaction(postgres_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OAH_DATABASE_URL", postgres_url)
+    with psycopg.connect(postgres_url) as other:
+        other.execute("SELECT txid_current()")
+        assert "snapshot_remedy" in json.loads(call("db", "current", "--json").stdout)
+        for command in ("upgrade", "current"):
+            printed = call("db", command).stdout
+            assert "schema" in printed
+            assert "snapshot" not in printed
 
 
 def test_doctor_finds_a_database_without_a_schema() -> None:

@@ -5,6 +5,8 @@ These commands connect directly because the running API may be a different relea
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import click
 
 from oah.cli.connection import load_client_settings
@@ -28,7 +30,7 @@ def upgrade(*, as_json: bool) -> None:
     settings = load_client_settings()
     with direct_store(settings) as store:
         store.migrate()
-        print_item({"url": mask_url(settings.database), **store.server_info()}, as_json=as_json)
+        _print_database(settings.database, store.server_info(), as_json=as_json)
 
 
 @db.command()
@@ -38,7 +40,7 @@ def current(*, as_json: bool) -> None:
     settings = load_client_settings()
     with direct_store(settings) as store:
         store.check()
-        print_item({"url": mask_url(settings.database), **store.server_info()}, as_json=as_json)
+        _print_database(settings.database, store.server_info(), as_json=as_json)
 
 
 @db.command()
@@ -80,3 +82,9 @@ def hold(*, as_json: bool) -> None:
     for session_id, run_ids in held.items():
         click.echo(" ".join([session_id, *run_ids]))
     click.echo(f"paused {len(held)} session(s)", err=True)
+
+
+def _print_database(url: str, facts: Mapping[str, str], *, as_json: bool) -> None:
+    # The oldest snapshot is usually a healthy transaction. `oah doctor` decides when to advise ending it.
+    snapshot = [name for name in facts if name.startswith("snapshot_")]
+    print_item({"url": mask_url(url), **facts}, as_json=as_json, skip=snapshot)
