@@ -126,3 +126,9 @@ def test_db_hold_names_the_database_even_if_it_is_empty(short_tmp: Path) -> None
     result = call("db", "hold")
     assert result.exit_code == 5
     assert str(short_tmp / "d" / "oah.db") in result.stderr
+
+
+def test_bus_commands_create_no_database(short_tmp: Path) -> None:
+    result = call("bus", "status", "--database", "sqlite:///typo.db")
+    assert (result.exit_code, result.stderr) == (2, f"error: the SQLite file {short_tmp / 'typo.db'} does not exist\n")
+    assert not (short_tmp / "typo.db").exists()

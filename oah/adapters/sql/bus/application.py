@@ -54,6 +54,10 @@ class ApplicationDatabase(BusDatabase):
             parsed = make_url(url)
             if parsed.get_backend_name() in ("postgres", "postgresql"):
                 parsed = parsed.set(drivername="postgresql+psycopg")
+            elif parsed.get_backend_name() == "sqlite" and "uri" not in parsed.query:
+                path = Path(parsed.database or "").absolute()
+                if not path.is_file():  # Connecting would create it.
+                    raise InvalidRequest(f"the SQLite file {path} does not exist")
             return cls(create_engine(parsed, poolclass=NullPool))
         except (exc.ArgumentError, ImportError, ValueError) as error:
             raise InvalidRequest("invalid database URL: expected sqlite:///PATH or postgresql://HOST/NAME") from error
