@@ -82,8 +82,14 @@ class Remote(Protocol):
     def check_out(self, base: str | None) -> str:
         """Create the clone at `base` or at the repository's ref, and return that commit."""
 
-    def merge(self, commit: str) -> None:
-        """Merge a fetched commit into the clone. After `publish_conflict`, the files are unchanged."""
+    def find_dropped(self, head: str) -> str | None:
+        """Return the server's earlier head, if a forced push of `head` dropped it and the clone still builds on it."""
+
+    def merge(self, commit: str, *, dropped: str | None = None) -> None:
+        """Merge a fetched commit into the clone, leaving out the history of `dropped`.
+
+        After `publish_conflict`, the files are unchanged.
+        """
 
     def merge_base_if_squashed(self, published: str) -> None:
         """Merge the fetched base branch if it has this commit's changes, as after a squash or rebase on the server."""

@@ -158,6 +158,46 @@ def test_a_persons_commits_survive_amends_resets_and_conflicts(fleet, repo):
     assert (repo.changes(session)["app.txt"], repo.git("rev-list", "--count", "origin/main")) == ("both", "1")
 
 
+@pytest.mark.parametrize(
+    "unpublished",
+    ["true", "echo two > app.txt", "echo two > app.txt; git commit -qm Two app.txt"],
+    ids=["none", "edit", "commit"],
+)
+def test_commits_that_a_person_removes_stay_removed(fleet, repo, unpublished):
+    session = open_session(fleet, repo, setup="echo v2 > lock")
+    branch = f"oah/{session}"
+    turn(fleet, session, "echo a > a; echo x > private", publish={})
+    turn(fleet, session, unpublished)
+    repo.git("fetch", "-q")
+    repo.git("checkout", "-q", branch)
+    repo.git("rm", "-q", "private")
+    repo.git("commit", "-q", "--amend", "-m", "Cleaned")
+    repo.git("push", "-qf", "origin", branch)
+    turn(fleet, session, "test ! -e private && grep v2 lock && echo b > b", publish={"title": "B"})
+    changes = {"a": "a", "b": "b"} | ({"app.txt": "two"} if "two" in unpublished else {})
+    commits = ["B", *(["Two"] if "Two" in unpublished else []), "Cleaned"]
+    assert (repo.changes(session), repo.commits(session)) == (changes, commits)
+
+    turn(fleet, session, "echo x > unwanted", publish={})
+    repo.git("fetch", "-q")
+    repo.git("push", "-qf", "origin", f"origin/{branch}~:{branch}")
+    finish(fleet, fleet.client.publish(session))
+    assert (repo.changes(session), repo.commits(session)) == (changes, commits)
+
+
+def test_conflict_with_a_forced_push_keeps_the_agents_edit_and_names_the_remedy(fleet, repo):
+    session = open_session(fleet, repo)
+    turn(fleet, session, "echo two > app.txt", publish={})
+    turn(fleet, session, "echo agent > app.txt")
+    repo.git("checkout", "-q", "--detach")
+    repo.git("commit", "-q", "--allow-empty", "-m", "Start over")
+    repo.git("push", "-qf", "origin", f"HEAD:oah/{session}")
+    turn(fleet, session, 'grep -x agent app.txt && test "$(git status -s; git stash list)" = " M app.txt"')
+    remedy = finish(fleet, fleet.client.publish(session, title="Mine"), "publish_conflict")["error"]["message"]
+    turn(fleet, session, f"{remedy.split('`')[-2]} -X theirs", publish={})
+    assert (repo.changes(session), repo.commits(session)) == ({"app.txt": "agent"}, ["Mine", "Start over"])
+
+
 def test_credentials_stay_away_from_the_agent_and_secrets_from_the_server(fleet, gitea, repo):
     fleet.client.set_secret("KEY", "dummy-provider-key")
     session = open_session(fleet, repo, env={"KEY": {"secret": "KEY"}}, setup="env > ~/setup.env")

@@ -41,6 +41,11 @@ def remember_push(checkout: Checkout, commit: str, run_id: str) -> Checkout:
     return replace(checkout, pushes=[*checkout.pushes, f"{commit} {run_id}"][-_REMEMBERED_PUSHES:])
 
 
+def was_pushed_by(checkout: Checkout, commit: str, run_id: str) -> bool:
+    """Return whether an attempt of the run set out to push a commit."""
+    return f"{commit} {run_id}" in checkout.pushes
+
+
 def may_replace(checkout: Checkout, remote: str, run_id: str, *, known_locally: bool, keeps_protected: bool) -> bool:
     """Return whether a push may drop the remote branch's head instead of merging it.
 

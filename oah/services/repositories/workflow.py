@@ -1,7 +1,8 @@
 """Check out, set up, check and publish a session's repository during one attempt.
 
 Each push is recorded in SQL before it starts. An attempt that follows a lost one therefore recognises that attempt's
-commit on the server and replaces it. Any other commit on the session's branch is merged.
+commit on the server and replaces it. Any other commit on the session's branch is merged, and commits that a person has
+removed from it stay removed.
 """
 
 from __future__ import annotations
@@ -162,6 +163,10 @@ class RepositoryWorkflow:
         clone, head = self._clone, self._remote.fetch()
         if head is None:
             return None
+        if not policy.was_pushed_by(self._state, head, self._run_id) and (dropped := self._remote.find_dropped(head)):
+            self._update(protected_commit=head)
+            self._remote.merge(head, dropped=dropped)
+            return head
         protected = self._state.protected_commit
         replaceable = policy.may_replace(
             self._state,

@@ -17,6 +17,8 @@ from oah.core.policy.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
 
 _MAX_TRACKED_FILES = 200
+_SYNCED_REF = "refs/oah/synced"
+"""The last head of the server's branch that the clone has pushed or taken in."""
 # The agent's own index stays as it is.
 _STAGE_PRIVATELY = """
 export GIT_INDEX_FILE="$PWD/.git/oah-index"
@@ -46,6 +48,15 @@ done
 _MERGE = """
 g rev-parse -q --verify MERGE_HEAD && { echo 'a merge is unfinished' >&2; exit 1; }
 g merge -q --no-edit --no-gpg-sign --ff "$1" >&2 || { g merge --abort 2>/dev/null; exit 1; }
+"""
+# Move the work since commit $2 onto $1. Git reports success even if the uncommitted files then conflict.
+_REPLAY = """
+if [ -n "$(g ls-files -u)" ] || [ -e .git/MERGE_HEAD ] || [ -d .git/rebase-merge ] || [ -d .git/rebase-apply ]; then
+  echo 'a merge or rebase is unfinished' >&2; exit 1
+fi
+before=$(g rev-parse HEAD)
+g rebase -q --autostash --rebase-merges --no-gpg-sign --onto "$1" "$2" >&2 || { g rebase --abort 2>/dev/null; exit 1; }
+[ -z "$(g ls-files -u)" ] || { g reset -q --hard "$before" && g stash pop -q --index; exit 1; }
 """
 # The link commit tells git that the base branch ($2) includes the published commit ($1), so only later work is merged.
 # After a conflict, or with a git older than 2.38, the branch stays as it is.
@@ -134,22 +145,37 @@ class GitClone:
         """Return whether the commit is in a branch's history or was once checked out."""
         return bool(self.shell('g rev-list --branches --reflog | grep -Fxm1 "$1" || :', commit))
 
-    def contains(self, commit: str) -> bool:
-        """Return whether the commit is in the head's history."""
-        return bool(self.shell('if g merge-base --is-ancestor "$1" HEAD; then echo yes; fi', commit))
+    def contains(self, commit: str, tip: str = "HEAD") -> bool:
+        """Return whether the commit is in the history of `tip`."""
+        return bool(self.shell('if g merge-base --is-ancestor "$1" "$2"; then echo yes; fi', commit, tip))
 
-    def merge(self, commit: str, pack: IO[bytes]) -> None:
-        """Store a pack of commits from the server as the remote-tracking branch, and merge that."""
+    def synced_commit(self) -> str | None:
+        """Return the last head of the server's branch that the clone had, if it is still in the head's history."""
+        return self._object_id(f"g rev-parse --verify {_SYNCED_REF}") if self.contains(_SYNCED_REF) else None
+
+    def mark_synced(self, commit: str) -> None:
+        """Record that the server's branch is at a commit of the head's history."""
+        self.shell(
+            f'g update-ref "refs/remotes/origin/$1" "$2" && g update-ref {_SYNCED_REF} "$2"', self.branch, commit
+        )
+
+    def merge(self, commit: str, pack: IO[bytes], *, dropped: str | None) -> None:
+        """Store a pack of commits from the server as the remote-tracking branch, and merge that.
+
+        With `dropped`, only the later work is kept, on top of the server's commits.
+        """
         name = f"origin/{self.branch}"
         self.shell('g index-pack --stdin && g update-ref "refs/remotes/$1" "$2"', name, commit, stdin=pack)
         try:
-            self.shell(_MERGE, name)
+            self.shell(_REPLAY if dropped else _MERGE, name, dropped or "")
         except AgentError as error:
+            remedy = f"run `git rebase --onto {name} {dropped[:12]}`" if dropped else f"merge {name}"
             raise AgentError(
                 f"the branch has commits on the server that cannot be merged automatically: {error.message}",
                 code="publish_conflict",
-                hint=f"ask the agent to merge {name}, then publish again",
+                hint=f"ask the agent to {remedy}, then publish again",
             ) from error
+        self.mark_synced(commit)
 
     def merge_if_squashed(self, published: str, tip: str, pack: IO[bytes]) -> None:
         """Store a pack with the base branch's tip, and merge it if it has the changes of `published`."""

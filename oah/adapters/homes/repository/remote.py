@@ -80,10 +80,18 @@ class GitRemote:
             self._hand_over(tree)
         return commit
 
-    def merge(self, commit: str) -> None:
-        """Merge a fetched commit into the clone."""
+    def find_dropped(self, head: str) -> str | None:
+        """Return the server's earlier head, if a forced push of `head` dropped it and the clone still builds on it."""
+        synced = self.clone.synced_commit()
+        if synced is None or self.git.query(self.cache.path, "merge-base", synced, head) == synced:
+            return None
+        merged_by_agent = self.clone.contains(head) and not self.clone.contains(head, synced)
+        return None if merged_by_agent else synced
+
+    def merge(self, commit: str, *, dropped: str | None = None) -> None:
+        """Merge a fetched commit into the clone, leaving out the history of `dropped`."""
         with self._pack_for_clone(commit) as pack:
-            self.clone.merge(commit, pack)
+            self.clone.merge(commit, pack, dropped=dropped)
 
     def merge_base_if_squashed(self, published: str) -> None:
         """Merge the fetched base branch if it has this commit's changes, as after a squash or rebase on the server."""
@@ -110,7 +118,7 @@ class GitRemote:
             self._push_lfs(exchange, objects, has_secret)
             lease = f"--force-with-lease={ref}:{replaces or ''}"
             git.remote(exchange, "push", "--progress", lease, "origin", f"{commit}:{ref}")
-        self.clone.shell('g update-ref "refs/remotes/origin/$1" "$2"', self.clone.branch, commit)
+        self.clone.mark_synced(commit)
 
     @contextlib.contextmanager
     def _pack_for_clone(self, commit: str) -> Iterator[IO[bytes]]:
