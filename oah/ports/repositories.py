@@ -58,7 +58,7 @@ class Clone(Protocol):
         """Commit outstanding changes, if any, and return the head."""
 
     def has(self, commit: str) -> bool:
-        """Return whether the commit is in the clone, on any branch or none."""
+        """Return whether the commit is or once was in the current branch's history."""
 
     def contains(self, commit: str) -> bool:
         """Return whether the commit is in the head's history."""

@@ -198,6 +198,13 @@ def test_conflict_with_a_forced_push_keeps_the_agents_edit_and_names_the_remedy(
     assert (repo.changes(session), repo.commits(session)) == ({"app.txt": "agent"}, ["Mine", "Start over"])
 
 
+def test_work_on_a_new_branch_does_not_replace_the_published_work(fleet, repo):
+    session = open_session(fleet, repo)
+    turn(fleet, session, "git switch -c first; echo a > a", publish={})
+    turn(fleet, session, "git switch -c second origin/main; echo b > b", publish={})
+    assert repo.changes(session) == {"a": "a", "b": "b"}
+
+
 def test_credentials_stay_away_from_the_agent_and_secrets_from_the_server(fleet, gitea, repo):
     fleet.client.set_secret("KEY", "dummy-provider-key")
     session = open_session(fleet, repo, env={"KEY": {"secret": "KEY"}}, setup="env > ~/setup.env")

@@ -142,8 +142,9 @@ class GitClone:
         self.shell('g reset -q "$1"', commit)
 
     def has(self, commit: str) -> bool:
-        """Return whether the commit is in a branch's history or was once checked out."""
-        return bool(self.shell('g rev-list --branches --reflog | grep -Fxm1 "$1" || :', commit))
+        """Return whether the commit is or once was in the current branch's history."""
+        former_heads = 'g reflog show --format=%H "$(g symbolic-ref -q HEAD || echo HEAD)" --'
+        return bool(self.shell(f'{former_heads} | g rev-list --stdin HEAD -- | grep -Fxm1 "$1" || :', commit))
 
     def contains(self, commit: str, tip: str = "HEAD") -> bool:
         """Return whether the commit is in the history of `tip`."""
