@@ -205,6 +205,20 @@ def test_work_on_a_new_branch_does_not_replace_the_published_work(fleet, repo):
     assert repo.changes(session) == {"a": "a", "b": "b"}
 
 
+def test_the_agents_own_commit_leaves_out_generated_files(fleet, repo):
+    setup = "mkdir gen; echo x | tee .env 'a [1] ' gen/a config cache"
+    session = open_session(fleet, repo, setup=setup, check="date +%N > log")
+    turn(fleet, session, "echo a > a")
+    edits = "echo mine | tee config cache; echo cache > .gitignore"
+    run = turn(fleet, session, f"{edits}; git add -A; git commit -m Mine", publish={})
+    assert repo.changes(session) == {"a": "a", "config": "mine", ".gitignore": "cache"}
+    assert (run["diff"]["files"], run["session_diff"]["files"]) == (2, 3)
+
+    turn(fleet, session, "echo mine > .env")
+    repo.push_as_person(f"oah/{session}", ".env", "person")
+    turn(fleet, session, "grep mine .env", "publish_conflict", publish={})
+
+
 def test_credentials_stay_away_from_the_agent_and_secrets_from_the_server(fleet, gitea, repo):
     fleet.client.set_secret("KEY", "dummy-provider-key")
     session = open_session(fleet, repo, env={"KEY": {"secret": "KEY"}}, setup="env > ~/setup.env")

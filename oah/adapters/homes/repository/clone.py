@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -105,13 +105,17 @@ class GitClone:
             yield
         finally:
             directories = sorted(filter(self._holds_dependencies, self._untracked() - untracked))
-            self._append(".git/info/exclude", ["/" + re.sub(r"[*?\[\\]", r"\\\g<0>", path) for path in directories])
-            generated = self._changes("AM" if edits else "A")
-            self._append(".git/oah-generated", [entry for path, entry in generated.items() if path not in changed])
+            self._exclude(directories)
+            after = self._changes("AM" if edits else "A")
+            generated = {path: entry for path, entry in after.items() if path not in changed}
+            self._append(".git/oah-generated", list(generated.values()))
+            self._exclude(generated)  # This keeps them from the agent's own `git add -A`.
 
     def excluded_directories(self) -> list[str]:
         """Return the directories that commits leave out although the repository's own rules do not ignore them."""
-        script = "[ ! -f .git/info/exclude ] || g ls-files -oiz --directory --exclude-from=.git/info/exclude"
+        script = """
+            grep -s '/$' .git/info/exclude > .git/oah-excluded
+            g ls-files -oiz --directory --exclude-from=.git/oah-excluded && rm .git/oah-excluded"""
         return [path for path in self.shell(script).split("\0") if path.endswith("/")]
 
     def tree(self, commit: str | None = None) -> str:
@@ -168,6 +172,7 @@ class GitClone:
         name = f"origin/{self.branch}"
         self.shell('g index-pack --stdin && g update-ref "refs/remotes/$1" "$2"', name, commit, stdin=pack)
         try:
+            self._refuse_overwrite(commit)
             self.shell(_REPLAY if dropped else _MERGE, name, dropped or "")
         except AgentError as error:
             remedy = f"run `git rebase --onto {name} {dropped[:12]}`" if dropped else f"merge {name}"
@@ -200,6 +205,11 @@ class GitClone:
             raise AgentError("git returned an invalid object ID", code="repository_failed")
         return found
 
+    def _refuse_overwrite(self, commit: str) -> None:
+        """Protect the agent's edits of generated files, which a merge would overwrite because they are excluded."""
+        if names := self._changes("A").keys() & set(self.shell('g ls-tree -rz --name-only "$1"', commit).split("\0")):
+            raise AgentError(f"they would overwrite {', '.join(sorted(names))}", code="repository_failed")
+
     def _untracked(self) -> set[str]:
         return set(self.shell("g ls-files -oz --exclude-standard --directory --no-empty-directory").split("\0"))
 
@@ -217,6 +227,9 @@ class GitClone:
         fields = self.shell(_STAGE_PRIVATELY + 'g diff-index --cached -z --diff-filter="$1" HEAD', kinds).split("\0")
         rows = zip(map(str.split, fields[::2]), fields[1::2], strict=False)
         return {path: f"{mode} {blob} 0\t{path}" for (_, mode, _, blob, _), path in rows}
+
+    def _exclude(self, paths: Iterable[str]) -> None:
+        self._append(".git/info/exclude", ["/" + re.sub(r"[*?\[\\ ]", r"\\\g<0>", path) for path in paths])
 
     def _append(self, name: str, lines: list[str]) -> None:
         if text := "".join(f"{line}\n" for line in lines if "\n" not in line):

@@ -10,6 +10,7 @@ stage() {
   fi
   # A file from a setup or check command stays out until its content changes.
   if [ -s .git/oah-generated ]; then
+    list_generated | g update-index --add -z --stdin || [ $status != 0 ] || status=1
     g ls-files -sz | grep -zFxf .git/oah-generated | cut -zf2- | tr '\0' '\n' > "$GIT_INDEX_FILE.paths"
     if [ -s "$GIT_INDEX_FILE.paths" ]; then
       g --literal-pathspecs reset -q HEAD --pathspec-from-file="$GIT_INDEX_FILE.paths" || status=128
@@ -18,6 +19,14 @@ stage() {
   fi
   return $status
 }
+
+# List the untracked files of those commands, which .git/info/exclude hides from `git add`.
+list_generated() (
+  set -f
+  IFS='
+'
+  g --literal-pathspecs ls-files -oz --exclude-per-directory=.gitignore -- $(cut -f2- .git/oah-generated | sort -u)
+)
 
 list_encoded() {
   g ls-files -coz --exclude-standard | g check-attr -z --stdin working-tree-encoding |
