@@ -91,6 +91,9 @@ class Remote(Protocol):
         After `publish_conflict`, the files are unchanged.
         """
 
+    def track_base(self) -> None:
+        """Bring the clone's copy of the fetched base branch up to date, because the agent cannot fetch it."""
+
     def merge_base_if_squashed(self, published: str) -> None:
         """Merge the fetched base branch if it has this commit's changes, as after a squash or rebase on the server."""
 

@@ -219,6 +219,15 @@ def test_the_agents_own_commit_leaves_out_generated_files(fleet, repo):
     turn(fleet, session, "grep mine .env", "publish_conflict", publish={})
 
 
+def test_agent_can_resolve_a_conflict_with_the_newer_base_branch(fleet, repo):
+    session = open_session(fleet, repo)
+    turn(fleet, session, "echo agent > app.txt", publish={})
+    repo.push_as_person("main", "app.txt", "person")
+    turn(fleet, session, "git merge origin/main; echo both > app.txt; git add app.txt", publish={})
+    assert repo.changes(session) == {"app.txt": "both"}
+    assert repo.git("merge-base", "origin/main", f"origin/oah/{session}") == repo.git("rev-parse", "origin/main")
+
+
 def test_credentials_stay_away_from_the_agent_and_secrets_from_the_server(fleet, gitea, repo):
     fleet.client.set_secret("KEY", "dummy-provider-key")
     session = open_session(fleet, repo, env={"KEY": {"secret": "KEY"}}, setup="env > ~/setup.env")

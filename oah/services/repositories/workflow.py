@@ -94,7 +94,9 @@ class RepositoryWorkflow:
         elif self._state.pushes:
             # The agent can work without the server, and it is the one to resolve a conflict.
             with contextlib.suppress(AgentError), self._tools.step("pull", self._branch):
-                self._merge_remote()
+                head = self._remote.fetch()
+                self._remote.track_base()
+                self._merge_head(head)
         if self.repository.setup and (lost_directories or not self._clone.is_set_up()):
             self._set_up(self.repository.setup)
         if self._state.check != "not_run":  # If this attempt ends early, its files are unchecked.
@@ -160,14 +162,18 @@ class RepositoryWorkflow:
 
     def _merge_remote(self) -> str | None:
         """Merge the server's branch unless a push may replace it, and return its head."""
-        clone, head = self._clone, self._remote.fetch()
+        head = self._remote.fetch()
+        self._merge_head(head)
+        return head
+
+    def _merge_head(self, head: str | None) -> None:
         if head is None:
-            return None
+            return
         if not policy.was_pushed_by(self._state, head, self._run_id) and (dropped := self._remote.find_dropped(head)):
             self._update(protected_commit=head)
             self._remote.merge(head, dropped=dropped)
-            return head
-        protected = self._state.protected_commit
+            return
+        clone, protected = self._clone, self._state.protected_commit
         replaceable = policy.may_replace(
             self._state,
             head,
@@ -179,7 +185,6 @@ class RepositoryWorkflow:
             self._update(protected_commit=head)
             if not clone.contains(head):
                 self._remote.merge(head)
-        return head
 
     def _push(self, request: PublishRequest, *, despite_check: bool) -> str | None:
         clone, base = self._clone, self._state.base_commit

@@ -164,13 +164,17 @@ class GitClone:
             f'g update-ref "refs/remotes/origin/$1" "$2" && g update-ref {_SYNCED_REF} "$2"', self.branch, commit
         )
 
+    def track(self, branch: str, commit: str, pack: IO[bytes]) -> None:
+        """Store a pack of commits from the server as a remote-tracking branch."""
+        self.shell('g index-pack --stdin && g update-ref "refs/remotes/origin/$1" "$2"', branch, commit, stdin=pack)
+
     def merge(self, commit: str, pack: IO[bytes], *, dropped: str | None) -> None:
         """Store a pack of commits from the server as the remote-tracking branch, and merge that.
 
         With `dropped`, only the later work is kept, on top of the server's commits.
         """
         name = f"origin/{self.branch}"
-        self.shell('g index-pack --stdin && g update-ref "refs/remotes/$1" "$2"', name, commit, stdin=pack)
+        self.track(self.branch, commit, pack)
         try:
             self._refuse_overwrite(commit)
             self.shell(_REPLAY if dropped else _MERGE, name, dropped or "")

@@ -93,6 +93,14 @@ class GitRemote:
         with self._pack_for_clone(commit) as pack:
             self.clone.merge(commit, pack, dropped=dropped)
 
+    def track_base(self) -> None:
+        """Bring the clone's copy of the fetched base branch up to date, because the agent cannot fetch it."""
+        branch = self.base_branch()
+        tip = self.cache.resolve(f"refs/heads/{branch}")
+        if tip and not self.clone.contains(tip, f"refs/remotes/origin/{branch}"):
+            with self._pack_for_clone(tip) as pack:
+                self.clone.track(branch, tip, pack)
+
     def merge_base_if_squashed(self, published: str) -> None:
         """Merge the fetched base branch if it has this commit's changes, as after a squash or rebase on the server."""
         tip = self.cache.resolve(f"refs/heads/{self.base_branch()}")
@@ -123,7 +131,7 @@ class GitRemote:
     @contextlib.contextmanager
     def _pack_for_clone(self, commit: str) -> Iterator[IO[bytes]]:
         """Copy a fetched commit's LFS files to the clone, and yield a pack of the objects that the clone lacks."""
-        recent = self.clone.shell(f"g rev-list -100 HEAD; g rev-parse {BASE_REF}")
+        recent = self.clone.shell(f"g rev-list -100 HEAD; g rev-parse --remotes {BASE_REF}")
         with self._exchange() as exchange, tempfile.TemporaryFile(dir=exchange) as pack:
             wanted = self._range(exchange, commit, re.findall(r"\b[0-9a-f]{40,64}\b", recent))
             if objects := self._find_lfs_objects(exchange, self._list_objects(exchange, wanted)):
