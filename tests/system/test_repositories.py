@@ -228,6 +228,37 @@ def test_agent_can_resolve_a_conflict_with_the_newer_base_branch(fleet, repo):
     assert repo.git("merge-base", "origin/main", f"origin/oah/{session}") == repo.git("rev-parse", "origin/main")
 
 
+def test_a_persons_submodule_update_is_checked_out_and_never_reverted(fleet, gitea, repo):
+    library = gitea.create({"lib.txt": b"1"})
+    repo.git("submodule", "-q", "add", f"../{library.name}.git", "my lib")
+    repo.git("commit", "-qm", "Add the library")
+    repo.git("push", "-q", "origin", "main")
+    session = open_session(fleet, repo)
+    branch = f"oah/{session}"
+
+    def update_library(on, version):
+        library.push_as_person("main", "lib.txt", version)
+        repo.git("fetch", "-q")
+        repo.git("checkout", "-q", "--detach", f"origin/{on}")
+        repo.git("-C", "my lib", "pull", "-q", "origin", "main")
+        repo.git("commit", "-qam", "Update the library")
+        repo.git("push", "-q", "origin", f"HEAD:{on}")
+
+    def published():
+        repo.git("fetch", "-q")
+        return repo.git("rev-parse", f"origin/{branch}:my lib"), repo.git("show", f"origin/{branch}:seen")
+
+    turn(fleet, session, "cat */lib.txt > seen", publish={})
+    update_library(branch, "2")
+    turn(fleet, session, "cat */lib.txt > seen", publish={})
+    assert published() == (library.git("rev-parse", "HEAD"), "2")
+
+    update_library("main", "3")
+    turn(fleet, session, "git merge --no-edit origin/main", "publish_incomplete", publish={})
+    turn(fleet, session, "git submodule update && cat */lib.txt > seen", publish={})
+    assert published() == (library.git("rev-parse", "HEAD"), "3")
+
+
 def test_credentials_stay_away_from_the_agent_and_secrets_from_the_server(fleet, gitea, repo):
     fleet.client.set_secret("KEY", "dummy-provider-key")
     session = open_session(fleet, repo, env={"KEY": {"secret": "KEY"}}, setup="env > ~/setup.env")

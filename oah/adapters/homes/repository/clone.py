@@ -39,11 +39,23 @@ g ls-files -sz | grep -z ^160000 | cut -zf2- | tr '\\0' '\\n' | while IFS= read 
   [ -e "$path/.git" ] || continue
   base=$(g rev-parse -q --verify "{BASE_REF}:$path")
   unset GIT_INDEX_FILE
+  if recorded=$(g rev-parse -q --verify ":0:$path") &&
+    ! (g -C "$path" rev-parse HEAD; g -C "$path" reflog show --format=%H HEAD --) | grep -qFx "$recorded"; then
+    echo "submodule $path is behind the branch; run git submodule update, or git add to keep it there" >&2; exit 1
+  fi
   if [ -n "$(g -C "$path" status --porcelain; g -C "$path" rev-list -1 HEAD --not --remotes $base)" ] ||
     ! g config -f .gitmodules --get-regexp 'path$' | grep -qF ".path $path"; then
     echo "$path is a nested repository, or a submodule with changes that are not on its server" >&2; exit 1
   fi
 done
+"""
+# A submodule that stays at its old commit would revert the merged update in the next commit.
+_UPDATE_SUBMODULES = r"""
+g -c core.quotePath=false diff-tree -r "$1" HEAD | sed -n 's/^:160000 160000 \([0-9a-f]*\) [^\t]*\t/\1 /p' |
+  while read -r old path; do
+    [ "$(g -C "$path" rev-parse HEAD)" != "$old" ] ||
+      g --literal-pathspecs submodule -q update --no-fetch --checkout --recursive -- "$path" </dev/null || :
+  done
 """
 _MERGE = """
 g rev-parse -q --verify MERGE_HEAD && { echo 'a merge is unfinished' >&2; exit 1; }
@@ -175,6 +187,7 @@ class GitClone:
         """
         name = f"origin/{self.branch}"
         self.track(self.branch, commit, pack)
+        before = self.head()
         try:
             self._refuse_overwrite(commit)
             self.shell(_REPLAY if dropped else _MERGE, name, dropped or "")
@@ -186,10 +199,23 @@ class GitClone:
                 hint=f"ask the agent to {remedy}, then publish again",
             ) from error
         self.mark_synced(commit)
+        self.shell(_UPDATE_SUBMODULES, before)
 
     def merge_if_squashed(self, published: str, tip: str, pack: IO[bytes]) -> None:
         """Store a pack with the base branch's tip, and merge it if it has the changes of `published`."""
+        before = self.head()
         self.shell(_MERGE_IF_SQUASHED, published, tip, stdin=pack)
+        self.shell(_UPDATE_SUBMODULES, before)
+
+    def lacks_submodule_commit(self, path: str, commit: str) -> bool:
+        """Return whether a submodule is checked out and cannot be updated to a commit."""
+        script = '[ ! -e "$1/.git" ] || [ -n "$(g -C "$1" branch -r --contains "$2")" ] || echo yes'
+        return bool(self.shell(script, path, commit))
+
+    def store_submodule_commit(self, path: str, commit: str, pack: IO[bytes]) -> None:
+        """Store a pack from a submodule's server, if the submodule is checked out."""
+        store = 'g -C "$1" index-pack --stdin && g -C "$1" update-ref "refs/remotes/oah/$2" "$2"'
+        self.shell(f'[ ! -e "$1/.git" ] || {{ {store}; }}', path, commit, stdin=pack)
 
     def shell(self, script: str, *arguments: str, stdin: bytes | IO[bytes] = b"", into: IO[bytes] | None = None) -> str:
         """Run a script in which `g` is git, and return its output unless that goes `into` a file."""

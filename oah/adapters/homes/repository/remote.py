@@ -26,6 +26,7 @@ from oah.errors import AgentError
 from oah.ports.repositories import SecretScanner
 
 _LFS_POINTER = re.compile(r"\nversion https://git-lfs\S+\noid sha256:([0-9a-f]{64})\nsize \d+\n")
+_SUBMODULE_ENTRY = re.compile(r"(?:^|\0)160000 commit (\w+)\t([^\0]+)")
 _MAX_POINTER_BYTES = 200
 _MAX_SUBMODULE_DEPTH = 8
 
@@ -130,7 +131,9 @@ class GitRemote:
 
     @contextlib.contextmanager
     def _pack_for_clone(self, commit: str) -> Iterator[IO[bytes]]:
-        """Copy a fetched commit's LFS files to the clone, and yield a pack of the objects that the clone lacks."""
+        """Copy a fetched commit's LFS files and submodules to the clone, and yield a pack of its other new objects."""
+        with contextlib.suppress(AgentError):  # `publish_incomplete` reports a submodule that is needed and behind.
+            self._copy_submodules(commit)
         recent = self.clone.shell(f"g rev-list -100 HEAD; g rev-parse --remotes {BASE_REF}")
         with self._exchange() as exchange, tempfile.TemporaryFile(dir=exchange) as pack:
             wanted = self._range(exchange, commit, re.findall(r"\b[0-9a-f]{40,64}\b", recent))
@@ -143,6 +146,27 @@ class GitRemote:
             self.git.local(exchange, "pack-objects", "-q", "--revs", "--stdout", stdin=wanted, into=pack)
             pack.seek(0)
             yield pack
+
+    def _copy_submodules(self, commit: str) -> None:
+        """Download the commit's submodules if the clone lacks one of their commits."""
+        git = self.git
+        links = _SUBMODULE_ENTRY.findall(git.local(self.cache.path, "ls-tree", "-rdz", commit))
+        if not any(self.clone.lacks_submodule_commit(path, wanted) for wanted, path in links):
+            return
+        with tempfile.TemporaryDirectory(dir=git.private, prefix="tmp-") as name:
+            tree = Path(name)
+            git.local(tree, "clone", "-qn", "--shared", "--template=", str(self.cache.path), ".")
+            git.local(tree, "remote", "set-url", "origin", git.repository.url)
+            git.local(tree, "checkout", "-q", "--detach", commit)
+            self._populate(tree, git.repository.url, _MAX_SUBMODULE_DEPTH)
+            listing = git.local(tree, "submodule", "foreach", "-q", "--recursive", 'echo "$sha1 $displaypath"')
+            for wanted, _, path in (line.partition(" ") for line in listing.splitlines()):
+                with tempfile.TemporaryFile(dir=tree) as pack:
+                    git.local(
+                        tree / path, "pack-objects", "-q", "--revs", "--stdout", stdin=f"{wanted}\n".encode(), into=pack
+                    )
+                    pack.seek(0)
+                    self.clone.store_submodule_commit(path, wanted, pack)
 
     def _populate(self, tree: Path, url: str, depth: int) -> None:
         """Download a working tree's LFS files and submodules."""
