@@ -6,22 +6,46 @@ import os
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 
-from oah.core.parsing.patch import split_patch
+from oah.core.parsing.patch import FilePatch, split_patch
 from oah.errors import Conflict, InvalidRequest
 
+_APPLY = ("apply", "--whitespace=nowarn")
+_STAGE = ("update-index", "--add", "--remove", "-z", "--stdin")
 
-def apply_patch(patch: bytes, directory: Path) -> list[str]:
+
+def apply_patch(patch: bytes, directory: Path, session_id: str) -> list[str]:
     """Merge a patch into the working tree around `directory`, and return the files that have conflicts.
 
     Uncommitted edits take part in the merge, and the index stays as it is. Raises Conflict, with no file changed,
     if git cannot merge the patch at all.
+
+    The patch is the session's whole change, so it would conflict with its own earlier version. The effect of each call
+    is therefore recorded, and the next call first takes back the files in which it is still intact.
     """
     located = _git(directory, "rev-parse", "--show-toplevel", "--absolute-git-dir")
     if located.returncode:
         raise InvalidRequest(f"{directory} is not in a git repository", hint="change to your checkout first")
     top, git_dir = map(Path, os.fsdecode(located.stdout).splitlines())
+    record = git_dir / "oah-applied" / f"{session_id}.patch"
+    earlier = split_patch(record.read_bytes()) if record.exists() else []
+    undone = [each for each in earlier if not _git(top, *_APPLY, "--reverse", stdin=each.text).returncode]
+    try:
+        paths = _list_paths(split_patch(patch))
+        before = _write_tree(top, paths)
+        conflicts = _merge(patch, top, git_dir)
+    except BaseException:
+        for each in undone:
+            _git(top, *_APPLY, stdin=each.text)
+        raise
+    record.parent.mkdir(exist_ok=True)
+    record.write_bytes(_git(top, "diff-tree", "--binary", "--find-renames", before, _write_tree(top, paths)).stdout)
+    return conflicts
+
+
+def _merge(patch: bytes, top: Path, git_dir: Path) -> list[str]:
     # An earlier apply may already have deleted a file, which git would refuse to do again.
     files = [
         each
@@ -35,11 +59,8 @@ def apply_patch(patch: bytes, directory: Path) -> list[str]:
         index = os.path.join(scratch, "index")
         if (git_dir / "index").exists():
             shutil.copy2(git_dir / "index", index)
-        paths = b"".join(os.fsencode(path) + b"\0" for each in files for path in (each.path, each.old_path) if path)
-        _git(top, "update-index", "--add", "--remove", "-z", "--stdin", stdin=paths, index=index)
-        merged = _git(
-            top, "apply", "--3way", "--whitespace=nowarn", stdin=b"".join(each.text for each in files), index=index
-        )
+        _git(top, *_STAGE, stdin=b"\0".join(_list_paths(files)), index=index)
+        merged = _git(top, *_APPLY, "--3way", stdin=b"".join(each.text for each in files), index=index)
         unmerged = os.fsdecode(_git(top, "ls-files", "-uz", index=index).stdout).split("\0")[:-1]
     if merged.returncode and not unmerged:
         errors = [
@@ -50,6 +71,19 @@ def apply_patch(patch: bytes, directory: Path) -> list[str]:
             hint="run `git fetch` if you lack the session's base commit, or apply it on a new branch from there",
         )
     return sorted({entry.partition("\t")[2] for entry in unmerged})
+
+
+def _list_paths(files: Iterable[FilePatch]) -> list[bytes]:
+    return [os.fsencode(path) for each in files for path in (each.path, each.old_path) if path]
+
+
+def _write_tree(top: Path, paths: list[bytes]) -> str:
+    """Return the ID of a tree with the current content of these files."""
+    files = (path for path in paths if (top / os.fsdecode(path)).is_symlink() or (top / os.fsdecode(path)).is_file())
+    with tempfile.TemporaryDirectory() as scratch:
+        index = os.path.join(scratch, "index")
+        _git(top, *_STAGE, stdin=b"\0".join(files), index=index)
+        return _git(top, "write-tree", index=index).stdout.decode().strip()
 
 
 def _git(

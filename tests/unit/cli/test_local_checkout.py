@@ -24,7 +24,7 @@ def test_change_merges_with_nearby_edits_and_can_be_repeated(change):
     (repo / "a").write_text("1\n2\n3\nmine\n")
     (repo / "sub").mkdir()
     for _ in range(2):
-        assert apply_patch(patch, repo / "sub") == []
+        assert apply_patch(patch, repo / "sub", "ses_1") == []
         assert (repo / "a").read_text() == "agent\n2\n3\nmine\n"
         assert git(repo, "status", "--short").splitlines() == [" M a", " D gone", "?? new"]
 
@@ -33,7 +33,7 @@ def test_change_merges_with_nearby_edits_and_can_be_repeated(change):
 def test_conflict_keeps_both_versions(change, name):
     repo, patch = change
     (repo / name).write_text("mine\n2\n3\n4\n")
-    assert apply_patch(patch, repo) == [name]
+    assert apply_patch(patch, repo, "ses_1") == [name]
     assert {"mine", "agent", "======="} <= set((repo / name).read_text().split())
 
 
@@ -41,5 +41,49 @@ def test_edited_file_is_not_deleted(change):
     repo, patch = change
     (repo / "gone").write_text("mine\n")
     with pytest.raises(Conflict, match="gone"):
-        apply_patch(patch, repo)
+        apply_patch(patch, repo, "ses_1")
     assert git(repo, "status", "--short") == " M gone\n"
+
+
+def follow_up(repo):
+    """Return the session's change after a turn that edits its line again, restores one file and drops another."""
+    other = repo.with_name("other")
+    git(repo, "clone", "-q", ".", str(other))
+    (other / "a").write_text("second\n2\n3\n4\n")
+    return git(other, "diff", "--binary").encode()
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [[], [("add", "-A"), ("commit", "-qm", "Apply")], [("checkout", "-q", "."), ("clean", "-qf")]],
+    ids=["kept", "committed", "discarded"],
+)
+def test_follow_up_replaces_the_earlier_change(change, commands):
+    repo, patch = change
+    later = follow_up(repo)
+    (repo / "a").write_text("1\n2\n3\nmine\n")
+    git(repo, "commit", "-qam", "Mine")
+    apply_patch(patch, repo, "ses_1")
+    for command in commands:
+        git(repo, *command)
+    assert apply_patch(later, repo, "ses_1") == []
+    files = {path.name: path.read_text() for path in repo.iterdir() if path.is_file()}
+    assert files == {"a": "second\n2\n3\nmine\n", "gone": "bye\n"}
+
+
+def test_follow_up_keeps_edits_to_the_earlier_change(change):
+    repo, patch = change
+    apply_patch(patch, repo, "ses_1")
+    (repo / "new").write_text("agent\nmine\n")
+    (repo / "a").write_text("mine\n2\n3\n4\n")
+    assert apply_patch(follow_up(repo), repo, "ses_1") == ["a"]
+    assert {"mine", "second"} <= set((repo / "a").read_text().split())
+    assert (repo / "new").read_text() == "agent\nmine\n"
+
+
+def test_refused_follow_up_leaves_the_earlier_change(change):
+    repo, patch = change
+    apply_patch(patch, repo, "ses_1")
+    with pytest.raises(Conflict, match="missing"):
+        apply_patch(follow_up(repo).replace(b"/a", b"/missing"), repo, "ses_1")
+    assert git(repo, "status", "--short").splitlines() == [" M a", " D gone", "?? new"]

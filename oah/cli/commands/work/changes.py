@@ -62,7 +62,7 @@ def apply(connection: Connection, /, session_id: str) -> None:
     from oah.cli.local_checkout import apply_patch
 
     patch = _fetch_change(connection, session_id)
-    conflicts = apply_patch(patch, Path.cwd())
+    conflicts = apply_patch(patch, Path.cwd(), session_id)
     _list_files(split_patch(patch), err=False)
     if conflicts:
         print_error(format_cell(f"resolve the conflicts in {', '.join(conflicts)} (a binary file keeps your version)"))
