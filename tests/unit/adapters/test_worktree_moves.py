@@ -73,6 +73,19 @@ def test_fork_gets_its_own_branch(moving):
     assert moving.run("a", log) == ["##", "oah/ses_1", "??", "draft", "left", "one", "app"]
 
 
+def test_nested_worktree_moves_and_a_fork_gets_its_own(moving):
+    enter = "cd '.agent/my task'"
+    work = f"{commit('one')}; echo staged > new; git add new; echo edited > new"
+    before = moving.run("a", f"git worktree add -qb task '.agent/my task'; {enter}; {work}; {STATE}")
+    assert (moving.run("b", f"{enter}; {STATE}"), moving.warnings) == (before, [])
+    after = moving.run("b", f"{enter}; {commit('two')}; {STATE}")
+    assert (moving.run("a", f"{enter}; git fsck --no-dangling; {STATE}"), moving.warnings) == (after, [])
+
+    fork = moving.fork()
+    assert fork.run("a", f"{enter}; {commit('fork')}; git log --format=%s") == ["fork", "two", "one", "app"]
+    assert (moving.run("a", f"{enter}; {STATE}"), fork.warnings) == (after, ["git_state"])
+
+
 def test_evicted_worktree_returns_and_stale_locks_do_not(moving):
     moving.run("a", "touch $(git rev-parse --git-path index.lock --git-path refs/heads/oah/ses_1.lock)")
     before = moving.run("a", f"{commit('one')}; touch staged; git add staged; {STATE}")

@@ -30,10 +30,26 @@ if [ -d "$admin/modules" ]; then
         'at=$(git rev-parse --absolute-git-dir); printf "%s\n%s\n" "$displaypath" "${at#"$ADMIN"/}"' || :
 fi > "$state/submodules"
 
+# Worktrees that the agent has added inside its own. Their HEAD and index are in the shared repository.
+rm -rf "$state/nested"
+mkdir "$state/nested"
+count=0
+for link in "$common"/worktrees/*/gitdir; do
+    read -r target 2> /dev/null < "$link" || continue
+    case $target in "$PWD"/*/.git) [ -f "$target" ] || continue ;; *) continue ;; esac
+    commit=$(git --git-dir="${link%/*}" rev-parse -q --verify HEAD) || continue
+    copy=$state/nested/$((count += 1))
+    mkdir -p "$copy"
+    cp -Rp "${link%/*}" "$copy/admin"
+    find "$copy" -name '*.lock' -type f -delete
+    printf '%s %s\n' "$commit" "${target#"$PWD"/}" > "$copy/place"
+done
+
 # The repository is shared. The session's refs are those that it has checked out, or that point to its commits.
 branches=$(
     echo "$own"
     git symbolic-ref -q --short HEAD || :
+    cat "$state"/nested/*/admin/HEAD 2> /dev/null | sed -n 's|^ref: refs/heads/||p'
     [ ! -f "$admin/logs/HEAD" ] || sed -n 's/.*\tcheckout: moving from .* to \([^ ]*\)$/\1/p' "$admin/logs/HEAD"
 )
 set -f
@@ -49,9 +65,15 @@ cut -d' ' -f1 "$state/stashes" | sort -u -o "$state/stashes-seen" - "$state/stas
 # Each turn packs only the objects that earlier turns have not.
 {
     cut -d' ' -f1 "$state/refs" "$state/stashes"
-    grep -rhoIE --exclude-dir=modules --exclude=FETCH_HEAD '\b[0-9a-f]{40,64}\b' "$state/admin" || :
+    grep -rhoIE --exclude-dir=modules --exclude=FETCH_HEAD '\b[0-9a-f]{40,64}\b' "$state/admin" "$state/nested" || :
 } | git rev-list --objects --no-object-names --ignore-missing --single-worktree --indexed-objects --stdin \
     "^$base" "^$base^{tree}" > "$state/reachable"
+set +f
+for copy in "$state"/nested/*; do
+    [ -d "$copy" ] || continue
+    GIT_INDEX_FILE=$copy/admin/index git rev-list --objects --no-object-names --single-worktree --indexed-objects \
+        "$(cut -d' ' -f1 "$copy/place")" "^$base" "^$base^{tree}" >> "$state/reachable"
+done
 sort -u "$state/reachable" | comm -23 - "$state/packed" > "$state/new"
 if [ -s "$state/new" ]; then
     git pack-objects -q --stdout < "$state/new" > "$state/pack"

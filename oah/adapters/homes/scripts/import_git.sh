@@ -20,6 +20,12 @@ if [ -n "$(ls "$state/lfs")" ]; then
 fi
 cp -Rp "$state/admin/." "$admin"
 
+# Nested worktrees from the session's earlier stay on this host are out of date.
+for link in "$common"/worktrees/*/gitdir; do
+    read -r target 2> /dev/null < "$link" || continue
+    case $target in "$PWD"/*/.git) rm -rf "${link%/*}" ;; esac
+done
+
 current=$(git symbolic-ref -q HEAD || :)
 in_use=$(git worktree list --porcelain | sed -n "\\|^worktree .*/${own#oah/}\$|,/^\$/d; s/^branch //p")
 
@@ -62,6 +68,21 @@ while read -r commit ref; do
         echo "$ref differs in this worker's repository, so the session's version is now $renamed"
     fi
 done < "$state/refs"
+
+for copy in "$state"/nested/*; do
+    [ -f "$copy/place" ] || continue
+    read -r commit link < "$copy/place"
+    [ -f "$link" ] || continue
+    nested=$(mktemp -d "$common/worktrees/nested-XXXXXX")
+    cp -Rp "$copy/admin/." "$nested"
+    printf '%s\n' "$PWD/$link" > "$nested/gitdir"
+    printf 'gitdir: %s\n' "$nested" > "$link"
+    branch=$(git --git-dir="$nested" symbolic-ref -q HEAD) || continue
+    if [ "$exported_by" != "$own" ] || [ "$(git rev-parse -q --verify "$branch")" != "$commit" ]; then
+        echo "$commit" > "$nested/HEAD"
+        echo "the worktree ${link%/.git} now has a detached HEAD, because $branch is in use elsewhere"
+    fi
+done
 
 # Drop the stashes that the session has popped elsewhere, and add its new ones.
 git stash list --format='%H %gd' | tac | while read -r commit name; do
