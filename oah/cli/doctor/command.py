@@ -47,7 +47,6 @@ from oah.cli.output import STATUS_COLOURS, Document, emit_json, json_option
 from oah.core.model.worker import describe_pressure
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.errors import InvalidRequest, NotFound, OahError
-from oah.services.monitoring import wait_reasons
 
 if TYPE_CHECKING:
     from oah.ports.broker.protocol import Broker
@@ -279,6 +278,8 @@ def _check_schema(store: Store) -> Iterator[Finding]:
 
 
 def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
+    from oah.services.monitoring import wait_reasons
+
     try:
         with direct_broker(settings) as broker:
             yield from check_broker(broker.server_info())

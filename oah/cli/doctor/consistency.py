@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 from oah.cli.doctor.findings import Finding, fail, ok, warn
 from oah.core.model.ids import EpochId, SessionId
 from oah.core.policy.ready_faults import FAULT_DESCRIPTIONS, Fault
-from oah.services.recovery.queue_repair import QueueRepair, ScanPhase, ScanReport
 
 if TYPE_CHECKING:
     from oah.ports.broker.protocol import Broker
@@ -50,6 +49,8 @@ def check_consistency(
     store: Store, broker: Broker, *, lease: timedelta, pause: Callable[[float], None]
 ) -> ConsistencyReport:
     """Run a full consistency scan. Raises `Unavailable`, or `EpochMismatch` if a rebuild starts meanwhile."""
+    from oah.services.recovery.queue_repair import QueueRepair, ScanPhase, ScanReport
+
     epoch = store.recovery.current_epoch()
     if epoch is None:
         return ConsistencyReport(None)

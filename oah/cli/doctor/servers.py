@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
-from oah.services.dispatch import reservation
 
 if TYPE_CHECKING:
     from oah.ports.broker.protocol import Broker
@@ -37,6 +36,8 @@ def check_database_server(facts: Mapping[str, str]) -> Iterator[Finding]:
 
 def check_redis_server(store: Store, broker: Broker) -> Iterator[Finding]:
     """Check that this deployment can use Redis. Raises `Unavailable` for a replica or a missing permission."""
+    from oah.services.dispatch import reservation
+
     broker.check()
     if (other := reservation.find_other_deployment(store.recovery, broker)) is not None:
         yield fail(reservation.CODE, reservation.describe_conflict(other), reservation.HINT)

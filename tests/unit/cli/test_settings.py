@@ -143,7 +143,7 @@ def test_addresses(text: str, address: tuple) -> None:
 def test_cli_import_loads_no_heavy_dependencies() -> None:
     code = "import sys, oah.cli.main; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=30)
-    heavy = {"httpx", "pydantic", "sqlalchemy", "redis", "rich", "fastapi", "pexpect", "psutil"}
+    heavy = {"httpx", "pydantic", "sqlalchemy", "redis", "rich", "fastapi", "pexpect", "psutil", "oah.services"}
     assert done.returncode == 0, done.stderr
     assert not heavy & set(done.stdout.split())
 
