@@ -1,15 +1,16 @@
-"""Command-line entry point: `python -m benchmarks [compare|density|growth|snapshots|turns] [--quick]`."""
+"""Command-line entry point: `python -m benchmarks [compare|density|fleet|growth|snapshots|turns] [--quick]`."""
 
 from __future__ import annotations
 
 import click
 
-from benchmarks import compare, density, growth, snapshots, turns
+from benchmarks import compare, density, fleet, growth, snapshots, turns
 from benchmarks.report import publish
 
 BENCHMARKS = {
     "compare": compare.measure,
     "density": density.measure,
+    "fleet": fleet.measure,
     "growth": growth.measure,
     "snapshots": snapshots.measure,
     "turns": turns.measure,

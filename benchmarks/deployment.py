@@ -31,6 +31,7 @@ class Deployment:
 
     env: BenchmarkEnv
     client: Client
+    url: str
     controller_url: str
     pids: dict[str, int]
 
@@ -98,7 +99,7 @@ def deploy(**api_settings: str) -> Iterator[Deployment]:
         env.epoch(within=TIMEOUT_SECONDS)
         wait_until(lambda: responds_ok(f"{url}/readyz", timeout=5))
         with Client(url, key_path(data_dir)) as client:
-            yield Deployment(env, client, f"http://127.0.0.1:{controller_port}", pids)
+            yield Deployment(env, client, url, f"http://127.0.0.1:{controller_port}", pids)
 
 
 def wait_until(condition: Callable[[], object], *, interval: float = 0.2) -> None:

@@ -38,7 +38,7 @@ from oah.ports.broker.protocol import Broker
 from oah.ports.store.protocol import Store
 
 POSTGRES = """
-max_connections = 200
+max_connections = 500
 fsync = on
 synchronous_commit = on
 full_page_writes = on
