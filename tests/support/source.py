@@ -2,6 +2,7 @@
 
 import ast
 import functools
+import gc
 import re
 import tomllib
 from collections.abc import Iterator
@@ -36,7 +37,9 @@ def name(path: Path) -> str:
 @functools.cache
 def tree(path: Path) -> ast.Module:
     """The syntax tree of a Python file."""
-    return ast.parse(path.read_text(), filename=str(path))
+    parsed = ast.parse(path.read_text(), filename=str(path))
+    gc.freeze()  # Scanning the cached trees would stall later tests in this process for seconds.
+    return parsed
 
 
 def python(under: Path = PACKAGE) -> list[Path]:
