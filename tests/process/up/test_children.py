@@ -132,7 +132,8 @@ def test_controller_uses_free_port_on_conflict(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
-        settings = Settings(data_dir=tmp_path, controller={"port": taken.getsockname()[1]}, gateway={"probe_port": 0})
+        controller = {"port": taken.getsockname()[1]}
+        settings = Settings(data_dir=tmp_path, controller=controller, worker={"port": 0}, gateway={"probe_port": 0})
         assert plan_from_settings(settings, workers=0, slots=None).env == {
             "OAH_CONTROLLER__PORT": "0",
             "OAH_WORKER__REPOSITORIES": '["https://", "http://", "ssh://"]',
