@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.conda import conda_bin
 
-pytestmark = pytest.mark.timeout(1500)
+pytestmark = pytest.mark.timeout(2400)  # Compiling the packages without wheels is slow beside other tests.
 
 ROOT = Path(__file__).parents[2]
 METADATA = tomllib.loads((ROOT / "pyproject.toml").read_text())
