@@ -42,7 +42,8 @@ class Size:
     duration: int = 60
 
 
-SIZES = (Size(workers=2, runs=200), Size(workers=20, runs=2000))
+SIZES = (Size(workers=4, runs=100),)
+"""About the most that two cores carry. Add larger sizes on a larger machine."""
 QUICK_SIZES = (Size(workers=2, runs=10, duration=6),)
 
 
