@@ -96,14 +96,14 @@ def build_job_reenqueuer(resources: ProcessResources, queue: JobQueue) -> Reenqu
     return ReenqueueStalled(queue, build_pending_queries(resources))
 
 
-def build_job_runners(resources: ProcessResources, queue: JobQueue, *, on_demand: bool) -> Sequence[Component]:
+def build_job_runners(resources: ProcessResources, queue: JobQueue) -> Sequence[Component]:
     """Build the components that execute tasks: a thread for an inline queue, or else child processes.
 
-    With `on_demand`, the processes start when the first task is enqueued.
+    The processes start when the first task is enqueued.
     """
     if isinstance(queue, InlineJobQueue):
         return [_build_inline_runner(resources, queue)]
-    needed = _create_rq_queue(resources.settings).has_tasks if on_demand else lambda: True
+    needed = _create_rq_queue(resources.settings).has_tasks
     return [
         ChildProcess(
             f"jobs-{number}",
