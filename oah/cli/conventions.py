@@ -23,17 +23,17 @@ _ENV_FILE_GROUPS = frozenset({"run", "schedule"})
 """Their commands accepted --env-file before they had --env."""
 
 
-def apply_conventions(group: click.Group) -> None:
-    """Update every command below `group` in place."""
-    for command in group.commands.values():
-        # click truncates the summary that it derives, but wraps an explicit one.
-        command.short_help = command.short_help or inspect.cleandoc(command.help or "").partition("\n\n")[0]
-        for param in command.params:
-            _accept_common_forms(param)
-        if isinstance(command, click.Group):
-            apply_conventions(command)
-        else:
-            _add_global_options(command, group.name)
+def apply_conventions(command: click.Command, group: str | None = None) -> None:
+    """Update a command and its subcommands in place. `group` names its parent."""
+    # click truncates the summary that it derives, but wraps an explicit one.
+    command.short_help = command.short_help or inspect.cleandoc(command.help or "").partition("\n\n")[0]
+    for param in command.params:
+        _accept_common_forms(param)
+    if isinstance(command, click.Group):
+        for subcommand in command.commands.values():
+            apply_conventions(subcommand, command.name)
+    else:
+        _add_global_options(command, group)
 
 
 def _accept_common_forms(param: click.Parameter) -> None:

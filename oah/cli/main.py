@@ -5,50 +5,18 @@ Commands import the client, settings and adapters only when they run, to keep `o
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import click
 
 from oah import __version__
-from oah.cli.commands.admin.audit import audit
-from oah.cli.commands.admin.blobs import blobs
-from oah.cli.commands.admin.controllers import controller as controller_group
-from oah.cli.commands.admin.database import db
-from oah.cli.commands.admin.keys import key
-from oah.cli.commands.admin.repositories import repo
-from oah.cli.commands.admin.secrets import secret
-from oah.cli.commands.admin.workspaces import workspace
-from oah.cli.commands.completion import completion
-from oah.cli.commands.failures.dead_letters import dead_letter, quarantine
-from oah.cli.commands.failures.jobs import job
-from oah.cli.commands.failures.recovery import recovery
-from oah.cli.commands.failures.requeue import requeue
-from oah.cli.commands.fleet.pauses import cap, pause, pauses, resume
-from oah.cli.commands.fleet.pools import pool
-from oah.cli.commands.fleet.queue import queue
-from oah.cli.commands.fleet.rollouts import rollout
-from oah.cli.commands.fleet.workers import worker as worker_group
-from oah.cli.commands.messaging.bus import bus, relay_run
-from oah.cli.commands.messaging.gateways import gateway as gateway_group
-from oah.cli.commands.messaging.mailboxes import mailbox
-from oah.cli.commands.messaging.messages import message
-from oah.cli.commands.messaging.webhooks import webhook
-from oah.cli.commands.serve import api_run, controller_run, gateway_run, worker_run
-from oah.cli.commands.start.console import console
-from oah.cli.commands.start.execute import execute
-from oah.cli.commands.start.login import login, logout
-from oah.cli.commands.start.private_server import start_for_command
-from oah.cli.commands.start.top import top
-from oah.cli.commands.start.up import up
-from oah.cli.commands.work.agents import agent
-from oah.cli.commands.work.runs import run
-from oah.cli.commands.work.schedules import schedule
-from oah.cli.commands.work.sessions import session
-from oah.cli.commands.work.usage import usage
-from oah.cli.configuration import config
+from oah.cli.command_tree import LazyCommands
 from oah.cli.connection import Connection
-from oah.cli.conventions import apply_conventions
-from oah.cli.doctor.command import doctor
 from oah.cli.environment import env_file_option
 from oah.cli.errors import OneLineErrors
+
+if TYPE_CHECKING:
+    from oah.client import Client
 
 COMMAND_GROUPS = {
     "Get started": "up login logout exec console doctor top",
@@ -77,6 +45,7 @@ class Root(OneLineErrors, click.Group):
 
 @click.group(
     cls=Root,
+    commands=LazyCommands(),
     params=[env_file_option()],
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
@@ -94,61 +63,26 @@ def oah(ctx: click.Context, /, *, url: str | None) -> None:
     """
     connection = ctx.ensure_object(Connection)
     connection.override_url(url)
-    connection.start_private_server = start_for_command
+    connection.start_private_server = _start_private_server
 
 
-@click.command()
+def _start_private_server(connection: Connection) -> Client | None:
+    from oah.cli.commands.start.private_server import start_for_command
+
+    return start_for_command(connection)
+
+
+@oah.command()
 def version() -> None:
     """Print the version."""
     click.echo(__version__)
 
 
-for command in (
-    up,
-    login,
-    logout,
-    execute,
-    console,
-    usage,
-    session,
-    run,
-    requeue,
-    worker_group,
-    rollout,
-    pool,
-    queue,
-    pause,
-    resume,
-    pauses,
-    cap,
-    dead_letter,
-    quarantine,
-    job,
-    audit,
-    blobs,
-    recovery,
-    controller_group,
-    gateway_group,
-    bus,
-    workspace,
-    key,
-    secret,
-    repo,
-    webhook,
-    schedule,
-    mailbox,
-    message,
-    agent,
-    db,
-    doctor,
-    top,
-    config,
-    completion,
-    version,
-    api_run,
-):
-    oah.add_command(command)
-apply_conventions(oah)
+def _run_subcommand(group_name: str, name: str, *, prog_name: str) -> None:
+    """Run a subcommand as a program of its own."""
+    group = oah.commands[group_name]
+    assert isinstance(group, click.Group)
+    group.commands[name].main(prog_name=prog_name)
 
 
 def main() -> None:
@@ -158,24 +92,24 @@ def main() -> None:
 
 def api() -> None:
     """Run the `oah-api` console script."""
-    api_run.main(prog_name="oah-api")
+    oah.commands["api"].main(prog_name="oah-api")
 
 
 def worker() -> None:
     """Run the `oah-worker` console script."""
-    worker_run.main(prog_name="oah-worker")
+    _run_subcommand("worker", "run", prog_name="oah-worker")
 
 
 def controller() -> None:
     """Run the `oah-controller` console script."""
-    controller_run.main(prog_name="oah-controller")
+    _run_subcommand("controller", "run", prog_name="oah-controller")
 
 
 def gateway() -> None:
     """Run the `oah-gateway` console script."""
-    gateway_run.main(prog_name="oah-gateway")
+    _run_subcommand("gateway", "run", prog_name="oah-gateway")
 
 
 def relay() -> None:
     """Run the `oah-relay` console script."""
-    relay_run.main(prog_name="oah-relay")
+    _run_subcommand("bus", "relay", prog_name="oah-relay")

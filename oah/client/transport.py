@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import httpx
-from websockets.sync.client import connect
 
 from oah.client.encoding import encode_body, encode_query
 from oah.client.endpoint import is_loopback, resolve_endpoint
@@ -161,6 +160,8 @@ class Transport:
 
     def open_websocket(self, url: str, **options: Any) -> AbstractContextManager[WebSocket]:
         """Connect to a WebSocket."""
+        from websockets.sync.client import connect  # Slow to import, and most commands never attach.
+
         connection: AbstractContextManager[WebSocket] = connect(url, **options)
         return connection
 

@@ -20,6 +20,8 @@ from oah.testing.nursery import receive, send
 
 WARM = (
     "oah.cli.main",
+    "oah.cli.commands.admin.controllers",
+    "oah.cli.commands.fleet.workers",
     "oah.bootstrap.api",
     "oah.bootstrap.controller",
     "oah.bootstrap.gateway",
