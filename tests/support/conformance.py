@@ -60,6 +60,7 @@ DAILY_WORK = {
     "background": "A background command ends within the run, or is stopped with a warning",
     "tall_command": "A question has the whole of a command that is taller than the screen",
     "deny_rule": "A deny rule stops a command, also in a subagent and with `permissions=all`",
+    "allow_rule": "An allow pattern approves a command only if it matches every line",
     "odd_prompts": "Prompts with `@path`, markup, tabs or a final backslash arrive, or the run warns",
     "slash_text": "A prompt that starts with `/clear` never runs as a command",
     "blocked_prompt": "A prompt that a hook refuses fails as `prompt_blocked`",
@@ -102,7 +103,11 @@ LIMITS = [
     ("pi*", "approval denial", "The program never asks for permission."),
     ("llm", "long_prompt", "The program reads one line at a time, so OAH rejects the prompt."),
     ("*-acp", "attach", "The terminal shows a log of the turn and takes no input."),
-    ("*-headless", "tall_command questions plan startup_dialog large_edit", "Headless mode asks no questions."),
+    (
+        "*-headless",
+        "tall_command allow_rule questions plan startup_dialog large_edit",
+        "Headless mode asks no questions.",
+    ),
     ("*-acp", "startup_dialog", "The adapter has no startup dialogs."),
     ("claude-code claude-code-headless", "compaction_usage", "The transcript does not record these tokens."),
     ("codex-acp codex-headless", "new_conversation", "The mode has no such command."),
@@ -136,7 +141,7 @@ DEFAULT_CELLS = [
     ("claude-code", "step_timeout tall_command slash_text blocked_prompt"),
     ("claude-code codex", "subagent odd_prompts"),
     ("claude-code-acp codex-acp", "deny_rule output_schema"),
-    ("claude-code-acp", "questions output_limit"),
+    ("claude-code-acp", "allow_rule questions output_limit"),
 ]
 
 # The settings below are those that docs/how-to/drive-real-agents.md gives.

@@ -38,6 +38,13 @@ class ToolCall:
         return self.name, "\n".join(sorted(" ".join(text.split()) for text in _find_strings(self.input)))
 
 
+def find_commands(tool_input: object) -> tuple[str, ...]:
+    """Return the shell command in a tool's input, or its arguments if it is a list."""
+    if not isinstance(tool_input, dict):
+        return ()
+    return tuple(_find_strings([tool_input.get("command"), tool_input.get("cmd")]))
+
+
 def _find_strings(value: object) -> Iterator[str]:
     pending = [value]
     while pending:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from oah.core.dialogue.screens.classify import Dialog
 from oah.core.dialogue.terminal.screen import fold_text
-from oah.core.dialogue.tool_calls import ToolCall
+from oah.core.dialogue.tool_calls import ToolCall, find_commands
 from oah.core.model.question import MAX_QUESTION_CHARACTERS, DialogKind, Question
 
 _MIN_SHARED_LINES = 3
@@ -29,6 +29,13 @@ def complete_question(dialog: Dialog, calls: Iterable[ToolCall]) -> Question:
             rest = [line for line in lines if line not in shared[text]]
             return replace(dialog.question, text="\n".join([text, *rest]), whole=True)
     return replace(dialog.question, whole=False)
+
+
+def add_commands(question: Question, calls: Iterable[ToolCall]) -> Question:
+    """Return the question with the commands of the open calls that it shows."""
+    shown = fold_text(question.text)
+    commands = (command for call in calls for command in find_commands(call.input))
+    return replace(question, commands=tuple(each for each in commands if fold_text(each) in shown))
 
 
 def _shared_lines(lines: list[str], folded_input: str) -> list[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
@@ -53,6 +53,7 @@ class Question:
         whole: Whether `text` is the entire dialog and nothing else.
         edits: The `path`, `old` and `new` text of each file change to approve. Rules do not see them.
         multiple: Whether an answer may list several choices, separated by commas. Such a question is also `free`.
+        commands: The exact shell commands that the question may be about, if known. They are not stored.
     """
 
     name: str
@@ -63,6 +64,7 @@ class Question:
     whole: bool = True
     multiple: bool = False
     edits: tuple[Mapping[str, str], ...] = ()
+    commands: tuple[str, ...] = field(default=(), compare=False)
 
     def match_choice(self, answer: str) -> Choice | None:
         """Match an answer to a choice by key, then label, then unique label prefix, ignoring case.

@@ -5,7 +5,8 @@ matches, or if the rule's answer does not identify exactly one choice. Rules nev
 apply to unrecognised dialogs only if they list `unknown`.
 
 Patterns see only the dialog's own lines, so a prompt cannot imitate a question. If those lines cannot be isolated and
-an applicable rule has a pattern, the user is asked. No rule approves a permission request that is incomplete.
+an applicable rule has a pattern, the user is asked. No rule approves a permission request that is incomplete. A
+pattern that matches only some lines of a command does not approve it.
 """
 
 from __future__ import annotations
@@ -65,10 +66,15 @@ class Rule:
         """Return whether the question matches the rule's names, kinds and pattern."""
         if not self.applies_to(question):
             return False
+        if (pattern := self.pattern) is None:
+            return True
         lines = question.text.splitlines()
-        if self.action is Action.DENY:  # A command may continue after a backslash.
-            lines += _CONTINUATION.sub("", question.text).splitlines()
-        return self.pattern is None or any(self.pattern.search(line) for line in lines)
+        if self.action is Action.DENY:
+            lines += _split_command(question.text)
+        matching = [line for line in lines if pattern.search(line)]
+        if matching and self.action is Action.ALLOW:
+            return all(_covers_command(pattern, command, matching) for command in question.commands)
+        return bool(matching)
 
     def applies_to(self, question: Question) -> bool:
         """Return whether the question matches the rule's names and kinds, ignoring its pattern."""
@@ -79,6 +85,23 @@ class Rule:
         if question.name == UNKNOWN and UNKNOWN not in self.names:
             return False
         return not self.kinds or question.kind in self.kinds
+
+
+def _split_command(command: str) -> list[str]:
+    """Return the lines that are not blank, joining those that continue after a backslash."""
+    return [line for line in _CONTINUATION.sub("", command).splitlines() if line.strip()]
+
+
+def _covers_command(pattern: Pattern, command: str, matching: list[str]) -> bool:
+    """Return whether a pattern that matches these dialog lines applies to the whole command.
+
+    It does if it matches every line of the command, or the program's own wording, such as the dialog's title.
+    """
+    parts = ["".join(line.split()) for line in command.splitlines() if line.strip()]
+    if len(parts) < 2 or all(pattern.search(line) for line in _split_command(command)):
+        return True
+    shown = ("".join(line.split()) for line in matching)
+    return any(not any(part in line or line in part for part in parts) for line in shown)
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,4 +24,8 @@ def stack():
             fleet.client.update_workspace(
                 "guarded", answers=[{"action": "deny", "name": "no-rm", "matches": r"\brm victim"}]
             )
+            fleet.client.create_workspace("permissive")
+            fleet.client.update_workspace(
+                "permissive", answers=[{"action": "allow", "name": "touch", "matches": r"^[\s$│]*touch \w+\s*$"}]
+            )
             yield Stack(fleet, model, Path(name))

@@ -141,6 +141,17 @@ def verify_deny_rule(stack, agent):
         assert victim.exists()
 
 
+def verify_allow_rule(stack, agent):
+    session = stack.new_session(agent, options={"workspace": "permissive", "permissions": "ask"})
+    victim = session.write("victim.txt", "keep")
+    session.complete(stack.model.plan(session.program.call_shell("touch first\ntouch second"), "Done."))
+    assert (session.questions, (session.repository / "second").exists()) == ([], True)
+    prompt = stack.model.plan(session.program.call_shell("touch third\nrm victim.txt"), "Refused.")
+    session.wait(session.submit(prompt), allow=False)
+    assert "rm victim.txt" in session.questions[-1]["text"]
+    assert victim.exists()
+
+
 def verify_odd_prompts(stack, agent):
     session = stack.new_session(agent)
     session.write("build/keep.py", "")

@@ -40,7 +40,7 @@ from oah.core.dialogue.screens.reply import (
 )
 from oah.core.dialogue.terminal.progress import ScreenProgress
 from oah.core.dialogue.terminal.screen import Screen, fold_text
-from oah.core.dialogue.tool_question import complete_question, needs_tool_input
+from oah.core.dialogue.tool_question import add_commands, complete_question, needs_tool_input
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import DialogKind, Question
 from oah.core.model.result_source import ResultSource
@@ -397,13 +397,17 @@ class ScreenTurn:
         return None
 
     def _build_question(self, dialog: Dialog) -> Question:
-        """Return the dialog's question, with any hidden part of its tool call taken from the log."""
-        if self.signals is None or not needs_tool_input(dialog):
+        """Return the dialog's question, with its command and any hidden part of its call taken from the log."""
+        if self.signals is None:
             return dialog.question
+        question = self._complete_question(dialog, self.signals) if needs_tool_input(dialog) else dialog.question
+        return add_commands(question, self.signals.log.tools.undecided)
+
+    def _complete_question(self, dialog: Dialog, signals: SignalReader) -> Question:
         deadline = time.monotonic() + _LOG_LAG_SECONDS
         while True:
-            self._read_log(self.signals, force=True)
-            question = complete_question(dialog, self.signals.log.tools.undecided)
+            self._read_log(signals, force=True)
+            question = complete_question(dialog, signals.log.tools.undecided)
             if question.whole or time.monotonic() > deadline or not self.screen.pump(PUMP_INTERVAL):
                 return question
 

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from oah.core.dialogue.acp.fields import Json, get_list, get_text
+from oah.core.dialogue.tool_calls import find_commands
 from oah.core.model.question import MAX_QUESTION_CHARACTERS, Choice, DialogKind, Question
 from oah.errors import InvalidRequest
 
@@ -49,6 +50,7 @@ class PermissionPrompt:
             choices=tuple(self._options),
             whole=whole,
             edits=_list_edits(call),
+            commands=find_commands(call.get("rawInput")),
         )
 
     def select(self, answer: str) -> PermissionOption:

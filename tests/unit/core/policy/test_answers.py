@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from oah.core.dialogue.acp.permissions import PermissionOption, PermissionPrompt
+from oah.core.dialogue.tool_calls import ToolCall
+from oah.core.dialogue.tool_question import add_commands
 from oah.core.model.question import Choice, DialogKind, Question, question_from_dict
 from oah.core.policy.answer_schema import parse_answer_rules
 from oah.core.policy.auto_answer import ASK_ALWAYS, Action, Approve, AskUser, Deny, Rule, Rules, decide
@@ -56,6 +60,35 @@ def test_only_deny_rules_match_across_a_continued_line() -> None:
     push, pattern = question("  git push \\\n    --force origin"), {"name": "force", "matches": "git push --force"}
     assert decide(push, of(ALLOW_ALL, {"action": "deny", **pattern})) == Deny("3", "force")
     assert decide(push, of({"action": "allow", **pattern})) == AskUser()
+
+
+@pytest.mark.parametrize("prefix", ["", "  ", "$ "])
+@pytest.mark.parametrize(
+    ("command", "approved"),
+    [
+        ("ls -la", True),
+        ("ls a\n\nls b\n", True),
+        ("ls \\\n  -la", True),
+        ("ls a\nrm -r b", False),
+        ("rm -r b\r\nls a", False),
+        ("sh <<END\nls a\nrm b\nEND", False),
+    ],
+)
+def test_allow_pattern_must_match_every_line_of_a_command(command, approved, prefix):
+    calls = [ToolCall("1", "Bash", {"command": command}), ToolCall("2", "Bash", {"command": "make\nmake install"})]
+    asked = add_commands(question(f"Bash command\n{textwrap.indent(command, prefix)}\nProceed?"), calls)
+    rule = {**ALLOW_LS, "matches": r"^[\s$]*ls "}
+    assert decide(asked, of(rule)) == (Approve("1", "ls") if approved else AskUser())
+    assert decide(asked, of({**rule, "matches": "^Bash command$"})) == Approve("1", "ls")
+
+
+@pytest.mark.parametrize("command", ["ls a\nrm -r b", ["bash", "-lc", "ls a\nrm -r b"]])
+def test_allow_pattern_does_not_approve_a_longer_command_over_acp(command):
+    options = [PermissionOption("y", "allow_once", "Allow"), PermissionOption("n", "reject_once", "Reject")]
+    call = {"kind": "execute", "title": "ls a\nrm -r b", "rawInput": {"command": command}}
+    assert decide(PermissionPrompt(call, options).question, of(ALLOW_LS)) == AskUser()
+    call = {"kind": "execute", "rawInput": {"command": "ls a"}}
+    assert decide(PermissionPrompt(call, options).question, of(ALLOW_LS)) == Approve("1", "ls")
 
 
 def test_workspace_rules_override_profile_rules() -> None:
