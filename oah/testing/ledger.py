@@ -8,7 +8,9 @@ the deadman disabled.
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -53,10 +55,32 @@ class Violation:
 
 def read_ledger(path: Path) -> list[Line]:
     """Read the ledger, skipping partial lines left by killed processes. A missing file is treated as empty."""
-    lines: list[Line] = []
-    if not path.exists():
-        return lines
-    for text in path.read_text(errors="replace").splitlines():
+    return _parse_lines(path.read_bytes()) if path.exists() else []
+
+
+class LedgerReader:
+    """Polls a growing ledger and parses each line only once. Thread-safe."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._lock = threading.Lock()
+        self._offset = 0
+        self._lines: list[Line] = []
+
+    def read(self) -> list[Line]:
+        """Return all complete lines so far."""
+        with self._lock:
+            with suppress(FileNotFoundError), self._path.open("rb") as file:
+                file.seek(self._offset)
+                complete, newline, _ = file.read().rpartition(b"\n")
+                self._offset += len(complete + newline)
+                self._lines += _parse_lines(complete)
+            return list(self._lines)
+
+
+def _parse_lines(content: bytes) -> list[Line]:
+    lines = []
+    for text in content.decode(errors="replace").splitlines():
         try:
             row = json.loads(text)
             line = Line(row["session"], row["run"], row["attempt"], row["number"], row["at"], row["pid"])

@@ -23,7 +23,7 @@ from psycopg.rows import dict_row
 from oah.errors import OahError
 from oah.testing import ledger_agent, processes, verdict
 from oah.testing.fleet import Fleet
-from oah.testing.ledger import LedgerRun, Line, Violation, judge, read_ledger
+from oah.testing.ledger import LedgerReader, LedgerRun, Line, Violation, judge
 from oah.testing.profiles import install_testing_agents
 from tests.support.servers_redis import RealServer, valkey_binary
 from tests.support.servers_sql import PostgresServer
@@ -52,6 +52,7 @@ class FleetHarness:
         self.fleet = fleet
         self.redis = redis
         self.ledger = ledger
+        self._ledger = LedgerReader(ledger)
         self.server = server
         self.database = database
         self._sql = psycopg.connect(server.url(database), autocommit=True, row_factory=dict_row)
@@ -113,9 +114,7 @@ class FleetHarness:
     def lines(self, run_id: str, attempt: int | None = None) -> list[Line]:
         """Return the run's ledger lines."""
         return [
-            line
-            for line in read_ledger(self.ledger)
-            if line.run == run_id and (attempt is None or line.attempt == attempt)
+            line for line in self._ledger.read() if line.run == run_id and (attempt is None or line.attempt == attempt)
         ]
 
     def worker_of(self, run_id: str) -> str | None:
@@ -177,7 +176,7 @@ class FleetHarness:
             for row in runs
             if not sessions or row["session_id"] in sessions
         ]
-        lines = [line for line in read_ledger(self.ledger) if not sessions or line.session in sessions]
+        lines = [line for line in self._ledger.read() if not sessions or line.session in sessions]
         return judge(lines, rows)
 
     def unexplained(self) -> list[str]:

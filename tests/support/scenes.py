@@ -27,7 +27,7 @@ from oah.bootstrap.resources import PROFILES_DIR
 from oah.client import Client
 from oah.testing import processes
 from oah.testing.fleet import Fleet
-from oah.testing.ledger import Line, judge, read_ledger
+from oah.testing.ledger import LedgerReader, Line, judge
 from oah.testing.profiles import install_testing_agents, ledger_runs
 from tests.support.proxy import Commits, Proxy
 from tests.support.servers_redis import RealServer
@@ -80,6 +80,7 @@ class OutageHarness:
     near: StoreProxies
     far: StoreProxies
     acts: int = 0
+    _connection: psycopg.Connection[Any] | None = None
 
     @property
     def client(self) -> Client:
@@ -87,8 +88,15 @@ class OutageHarness:
 
     def query(self, statement: str, *arguments: object) -> list[Any]:
         """Query the database directly, bypassing the proxies."""
-        with self.postgres.connect(self.database) as connection:
-            return connection.execute(statement, arguments or None).fetchall()
+        if self._connection is None:
+            self._connection = self.postgres.connect(self.database)
+        return self._connection.execute(statement, arguments or None).fetchall()
+
+    def close(self) -> None:
+        """Close the connection of `query`, which opens another when it is next called."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
 
     def post(self, path: str, body: object) -> httpx.Response:
         """Send a POST without retries."""
@@ -145,6 +153,7 @@ class OutageHarness:
 
     def stop_postgres(self) -> None:
         """SIGQUIT to the postmaster: every backend ends at once, as in a crash."""
+        self.close()
         pid = self.postgres.handle.get_pid()
         os.kill(pid, signal.SIGQUIT)
         eventually(lambda: not processes.alive(pid), within=15, what="PostgreSQL is gone")
@@ -176,6 +185,7 @@ class OutageHarness:
             error.add_note(self.fleet.report())
             raise
         finally:
+            self.close()
             self.heal()
             self._wake_up()
 
@@ -195,6 +205,7 @@ class RunTracker:
     def __init__(self, scene: OutageHarness, ledger: Path) -> None:
         self.scene = scene
         self.ledger = ledger
+        self._ledger = LedgerReader(ledger)
         self.runs: list[str] = []
         self._writing: set[str] = set()
 
@@ -255,7 +266,7 @@ class RunTracker:
         return [r for r, row in rows if row["worker_id"] and row["worker_id"].rpartition(".")[0] == worker]
 
     def lines(self) -> list[Line]:
-        return read_ledger(self.ledger)
+        return self._ledger.read()
 
     def untouched(self, runs: Sequence[str], status: str = "completed") -> None:
         """Assert that the runs reached `status` on their first attempt."""
@@ -413,6 +424,6 @@ def open_outage_harness(
             wait=not cold,
             starter=warm(),
         )
-        with fleet:
-            yield OutageHarness(fleet, server, postgres, database, near, far)
+        with fleet, closing(OutageHarness(fleet, server, postgres, database, near, far)) as harness:
+            yield harness
         assert fleet.stubborn == [], f"had to be killed: {fleet.stubborn}\n{fleet.report()}"

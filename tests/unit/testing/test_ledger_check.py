@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from oah.testing.ledger import LedgerRun, Line, judge, read_ledger
+from oah.testing.ledger import LedgerReader, LedgerRun, Line, judge, read_ledger
 
 
 def lines(run: str, attempt: int, first: int, last: int, *, session: str = "s") -> list[Line]:
@@ -69,3 +69,13 @@ def test_malformed_ledger_lines_are_skipped(tmp_path: Path) -> None:
     path.write_text('{"session":"s","run":"a","attempt":1,"number":1,"at":5,"pid":7}\n[]\n{"session":"s","ru')
     assert read_ledger(path) == [Line("s", "a", 1, 1, 5, 7)]
     assert read_ledger(tmp_path / "missing") == []
+
+
+def test_reader_returns_a_line_once_it_is_complete(tmp_path):
+    path = tmp_path / "ledger"
+    reader = LedgerReader(path)
+    assert reader.read() == []
+    text = '{"session": "s", "run": "a", "attempt": 1, "number": 1, "at": 5, "pid": 7}\n'
+    for end, count in ((10, 0), (len(text) + 10, 1), (2 * len(text), 2), (2 * len(text), 2)):
+        path.write_text((2 * text)[:end])
+        assert reader.read() == [Line("s", "a", 1, 1, 5, 7)] * count
