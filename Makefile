@@ -5,7 +5,10 @@ VENV   ?= .venv
 # Arguments for pytest: make test ARGS="tests/unit -x"
 ARGS   ?=
 # Test files run in parallel. Many tests wait for leases to expire, so this can exceed the number of cores.
-JOBS   ?= 5
+JOBS   ?= 4
+# System tests start many processes each. Chaos tests also bound real time, so they run last, with a core each.
+SYSTEM_JOBS ?= 3
+CHAOS_JOBS  ?= 2
 DEMO   ?= $(VENV)/bin/python -m oah.cli.demo
 BENCH  ?= $(VENV)/bin/python -m benchmarks
 
@@ -18,6 +21,8 @@ KEEP    ?= /tmp/oah-chaos
 # Deferred variables: expanded only by the recipes that use them.
 PIP     = $(VENV)/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
 PYTEST  = $(VENV)/bin/python -m pytest --numprocesses $(JOBS) --dist loadfile
+# ARGS may select no test in one part of a suite. pytest then exits with 5.
+OR_NONE = $(if $(ARGS),|| [ $$? = 5 ])
 RUN_OK := $(VENV)/.installed-run
 DEV_OK := $(VENV)/.installed-dev
 
@@ -63,7 +68,8 @@ system-packages: $(DEV_OK)
 
 test-system: system-packages ## Install servers and agent programs, then run the system tests (needs root)
 	@$(VENV)/bin/python -m tests.support.real_agents quick
-	@$(PYTEST) -m system $(ARGS)
+	@$(PYTEST) --numprocesses $(SYSTEM_JOBS) -m "system and not chaos" $(ARGS) $(OR_NONE)
+	@$(PYTEST) --numprocesses $(CHAOS_JOBS) -m chaos -o testpaths=tests/chaos $(ARGS) $(OR_NONE)
 
 test-full: system-packages ## Run all tests at full size: thousands of runs, 200 MB of output (about twice as long)
 	@OAH_TEST_FULL=1 $(PYTEST) $(ARGS)
