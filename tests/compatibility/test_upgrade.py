@@ -38,7 +38,9 @@ def upgraded(request: pytest.FixtureRequest) -> Iterator[Upgraded]:
         with stored_data.valkey(directory) as redis:
             assert redis_lost or redis.client().dbsize(), "the Redis snapshot was not loaded"
             env = stored_data.settings(directory)
-            fleet = Fleet(directory, workers=1, database_url=url, redis_url=redis.url, env=env, starter=warm())
+            fleet = Fleet(
+                directory, workers=1, database_url=url, redis_url=redis.url, env=env, lease_seconds=30, starter=warm()
+            )
             with fleet, Api(fleet) as api:
                 yield api, json.loads((directory / "manifest.json").read_text())
 

@@ -112,7 +112,7 @@ def test_guide_for_postgresql_and_s3(short_tmp, postgres_server, start_fleet):
         assert history[2] in shell(short_tmp, f"unset AWS_CA_BUNDLE; {GUIDE[3]}", **new)
         (short_tmp / "new").mkdir(mode=0o700)
         (short_tmp / "new/admin.key").write_text(fleet.key)
-        fleet = start_fleet("new", workers=1, env=new)
+        fleet = start_fleet("new", workers=1, lease_seconds=30, env=new)
         check_restored(fleet.client, *history)
         fleet.close()
 

@@ -25,7 +25,7 @@ def test_generated_client_completes_a_run(tmp_path):
     shutil.copy(Path(__file__).parent / "typescript" / "run.mts", tmp_path)
     with (
         short_directory() as directory,
-        Fleet(directory, workers=1, starter=warm(), ready_within=120) as fleet,
+        Fleet(directory, workers=1, lease_seconds=30, starter=warm(), ready_within=120) as fleet,
     ):
         run_node("node_modules/.bin/openapi-typescript", f"{fleet.url}/openapi.json", "-o", "schema.ts")
         run_node("node_modules/.bin/tsc", "--strict", "--skipLibCheck", "--module", "nodenext", "run.mts")

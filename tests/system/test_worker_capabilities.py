@@ -49,7 +49,9 @@ def test_worker_runs_an_agent_and_removes_its_home(deployment, short_tmp, start_
         "OAH_RETENTION__EVERY_SECONDS": "1",
         "OAH_RETENTION__HOMES_DAYS": "0.00001",
     }
-    fleet = start_fleet(workers=1, env=env, starter=restricted_starter(worker_capabilities(deployment)))
+    fleet = start_fleet(
+        workers=1, env=env, lease_seconds=30, starter=restricted_starter(worker_capabilities(deployment))
+    )
     session = fleet.client.create_session("shell")["id"]
 
     run = fleet.client.submit(session, "mkdir ~/cache && touch ~/cache/marker && chmod 500 ~/cache && id -u")["id"]
@@ -66,7 +68,9 @@ def test_worker_restores_a_worktree_for_the_agents_user(short_tmp, start_fleet):
     shell(short_tmp, "git init -q repo; git -C repo commit -q --allow-empty -m base; chown -R 10002:10002 repo")
     env = {f"OAH_WORKER__AGENT_{name}": "10002" for name in ("UID", "GID")}
     env |= {"OAH_WORKER__REPOSITORIES": f'["{short_tmp}/repo"]', "OAH_HOMES_MODE": "archived"}
-    client = start_fleet(workers=1, env=env, starter=restricted_starter(worker_capabilities("compose"))).client
+    client = start_fleet(
+        workers=1, env=env, lease_seconds=30, starter=restricted_starter(worker_capabilities("compose"))
+    ).client
 
     def turn(session):
         script = "mkdir -p src && mktemp >> src/file && git add . && git commit -qm turn && git log --format=%s"

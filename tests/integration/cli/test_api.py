@@ -22,7 +22,9 @@ from tests.support.warm import warm
 @pytest.fixture(scope="module")
 def system() -> Iterator[Fleet]:
     directory = Path(tempfile.mkdtemp(prefix="oah-t-", dir="/tmp"))
-    with Fleet(directory / "d", api_with_workers=True, redis_url="memory://", starter=warm()) as fleet:
+    with Fleet(
+        directory / "d", api_with_workers=True, redis_url="memory://", lease_seconds=30, starter=warm()
+    ) as fleet:
         yield fleet
     shutil.rmtree(directory, ignore_errors=True)
 

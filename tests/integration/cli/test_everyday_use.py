@@ -32,7 +32,9 @@ def system() -> Iterator[Fleet]:
             "OAH_WORKER__PROFILES": "shell,noop,pyton",
             "OAH_LIMITS__BATCH_RUNS": "2",
         }
-        with Fleet(directory / "d", api_with_workers=True, redis_url="memory://", env=env, starter=warm()) as fleet:
+        with Fleet(
+            directory / "d", api_with_workers=True, redis_url="memory://", env=env, lease_seconds=30, starter=warm()
+        ) as fleet:
             yield fleet
 
 

@@ -28,7 +28,9 @@ BYTES = bytes(range(256))
 @pytest.fixture(scope="module")
 def system() -> Iterator[Fleet]:
     directory = Path(tempfile.mkdtemp(prefix="oah-m-", dir="/tmp"))
-    with Fleet(directory / "d", api_with_workers=True, redis_url="memory://", starter=warm()) as fleet:
+    with Fleet(
+        directory / "d", api_with_workers=True, redis_url="memory://", lease_seconds=30, starter=warm()
+    ) as fleet:
         yield fleet
     shutil.rmtree(directory, ignore_errors=True)
 
@@ -228,7 +230,9 @@ def test_messages_outlive_the_process() -> None:
     """After the API is killed, accepted messages remain and the reader resumes from its position."""
     directory = Path(tempfile.mkdtemp(prefix="oah-m-", dir="/tmp"))
     env = {"OAH_MAIL__LEASE_SECONDS": "600"}
-    with Fleet(directory / "d", api_with_workers=True, redis_url="memory://", env=env, starter=warm()) as fleet:
+    with Fleet(
+        directory / "d", api_with_workers=True, redis_url="memory://", env=env, lease_seconds=30, starter=warm()
+    ) as fleet:
         client = fleet.client
         box = client.create_mailbox()["address"]
         for number in range(20):

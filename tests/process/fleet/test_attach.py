@@ -44,7 +44,7 @@ OAH = "from oah.cli.main import main; main()"
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
-    with short_fleet(own={"worker-1": {"OAH_WORKER__PORT": str(PORT)}}) as made:
+    with short_fleet(lease_seconds=30, own={"worker-1": {"OAH_WORKER__PORT": str(PORT)}}) as made:
         yield made
 
 

@@ -23,7 +23,9 @@ def test_a_child_runs_in_the_slot_of_the_run_that_waits_for_it(tmp_path: Path) -
     script.write_text(f"set -eu\n{lines}\n")
     directory = Path(tempfile.mkdtemp(prefix="oah-c-", dir="/tmp"))
     env = {"OAH_WORKER__SLOTS": "1"}
-    with Fleet(directory / "d", api_with_workers=True, redis_url="memory://", env=env, starter=warm()) as fleet:
+    with Fleet(
+        directory / "d", api_with_workers=True, redis_url="memory://", env=env, lease_seconds=30, starter=warm()
+    ) as fleet:
         client = fleet.client
         session = client.create_session("shell", cwd=str(tmp_path))["id"]
         done = client.wait(client.submit(session, f"bash {script}", timeout=90)["id"], timeout=90)

@@ -38,6 +38,11 @@ def dial(fleet: Fleet) -> RawNatsClient:
     return found
 
 
+def ask_until_available(client, request):
+    """Repeat a request while the gateway answers 503, as it does when SQLite stays locked by deliveries."""
+    return eventually(lambda: (answer := client.ask(request)).get("code") != 503 and answer, within=30)
+
+
 def test_gateway_kill_loses_no_messages(start_fleet: Callable[..., Fleet]) -> None:
     fleet = start_fleet(workers=0, gateway=True, env={"OAH_MAIL__LEASE_SECONDS": "3"})
     line = dial(fleet)
@@ -54,7 +59,7 @@ def test_gateway_kill_loses_no_messages(start_fleet: Callable[..., Fleet]) -> No
         member.say(b"SUB %b workers 1\r\n" % subject(box).encode())
     for member in members:
         for message in member.messages(20):
-            assert line.ask(f"$mq9.AI.MAILBOX.DELETE.{box}.{message.number}") == {"deleted": True}
+            assert ask_until_available(line, f"$mq9.AI.MAILBOX.DELETE.{box}.{message.number}") == {"deleted": True}
             deleted.add(message.number)
     fleet.kill(GATEWAY)
     assert len(deleted) == 60

@@ -27,11 +27,12 @@ from tests.support import eventually
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.timeout(120)
 def test_scale_down_removes_idle_then_drains_busy(
     start_fleet: Callable[..., Fleet], short_tmp: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fleet = start_fleet(workers=10, slots=1, env={"OAH_WORKER__HEARTBEAT_SECONDS": "1"})
+    # The fleet's own controller has no target. For this pool, it would abandon the test's decision after a minute.
+    env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_SCALE__POOL": "unused"}
+    fleet = start_fleet(workers=10, slots=1, env=env)
     monkeypatch.setenv("OAH_CONFIG", os.devnull)
     settings = Settings(data_dir=fleet.data_dir, redis_url="embedded://", lease_seconds=6)
     crew = LocalWorkerPool(

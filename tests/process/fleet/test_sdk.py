@@ -26,7 +26,7 @@ SEPARATORS = "a\u2028b\u2029c\x85d😀"
 def fleet():
     with (
         short_directory() as directory,
-        Fleet(directory, workers=1, starter=warm(), ready_within=120) as fleet,
+        Fleet(directory, workers=1, lease_seconds=30, starter=warm(), ready_within=120) as fleet,
     ):
         yield fleet
 

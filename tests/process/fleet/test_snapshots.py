@@ -132,7 +132,9 @@ def test_fork_includes_pending_uploads_unless_it_names_a_run(arena):
 def test_fork_with_default_storage_settings():
     with (
         short_directory() as root,
-        Fleet(root / "d", workers=1, starter=warm(), env={"OAH_WORKER__REPOSITORIES": f'["{root}/r"]'}) as fleet,
+        Fleet(
+            root / "d", workers=1, lease_seconds=30, starter=warm(), env={"OAH_WORKER__REPOSITORIES": f'["{root}/r"]'}
+        ) as fleet,
     ):
         client = fleet.client
 
