@@ -22,7 +22,7 @@ from oah.settings import Settings
 
 
 def build_controller(
-    resources: ProcessResources, *, endpoint: ProbeConfig | None, jobs: JobQueue
+    resources: ProcessResources, *, endpoint: ProbeConfig | None, jobs: JobQueue, jobs_on_demand: bool = False
 ) -> Sequence[Component]:
     """Build the controller's components, including its job runners."""
     rules = build_controller_config(resources.settings, resources.recovery_overrides())
@@ -48,7 +48,8 @@ def build_controller(
         traces=build_trace_exporter(resources.settings.tracing, resources.store),
         schedules=build_scheduler(resources),
     )
-    return [*build_job_runners(resources, jobs), *_build_embedded_relay(resources), *create_controller(context)]
+    job_runners = build_job_runners(resources, jobs, on_demand=jobs_on_demand)
+    return [*job_runners, *_build_embedded_relay(resources), *create_controller(context)]
 
 
 def _build_embedded_relay(resources: ProcessResources) -> Sequence[Component]:
@@ -67,10 +68,12 @@ def run_controller(settings: Settings) -> int:
     return run_process(resources, group, grace=timedelta(seconds=5))
 
 
-def build_controller_service(resources: ProcessResources) -> Sequence[Component]:
+def build_controller_service(resources: ProcessResources, *, jobs_on_demand: bool = False) -> Sequence[Component]:
     """Build a controller with its own probe server, in start order."""
     section = resources.settings.controller
     endpoint = ProbeConfig(section.host, section.port, resources.telemetry.exposition, resources.check_redis)
-    *components, probe = build_controller(resources, endpoint=endpoint, jobs=create_job_queue(resources))
+    *components, probe = build_controller(
+        resources, endpoint=endpoint, jobs=create_job_queue(resources), jobs_on_demand=jobs_on_demand
+    )
     startup_gate = build_startup_gate(resources, "controller-prelude", resources.store.migrate, lambda: components)
     return [probe, startup_gate]

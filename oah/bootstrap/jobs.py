@@ -96,14 +96,16 @@ def build_job_reenqueuer(resources: ProcessResources, queue: JobQueue) -> Reenqu
     return ReenqueueStalled(queue, build_pending_queries(resources))
 
 
-def build_job_runners(resources: ProcessResources, queue: JobQueue) -> Sequence[Component]:
+def build_job_runners(resources: ProcessResources, queue: JobQueue, *, on_demand: bool) -> Sequence[Component]:
     """Build the components that execute tasks: a thread for an inline queue, or else child processes.
 
-    The processes start when the first task is enqueued.
+    With `on_demand` or a private Redis, the processes start when the first task is enqueued. Otherwise they start at
+    once, because operators may monitor rq's workers.
     """
     if isinstance(queue, InlineJobQueue):
         return [_build_inline_runner(resources, queue)]
-    needed = _create_rq_queue(resources.settings).has_tasks
+    on_demand = on_demand or resources.settings.jobs_url.startswith("embedded:")
+    needed = _create_rq_queue(resources.settings).has_tasks if on_demand else lambda: True
     return [
         ChildProcess(
             f"jobs-{number}",

@@ -31,7 +31,7 @@ def run_server(settings: Settings, *, gateway: bool) -> int:
         components = [
             *(build_gateway_service(resources("gateway")) if gateway else ()),
             *build_api_service(resources("api"), api_only=True),
-            *build_controller_service(resources("controller")),
+            *build_controller_service(resources("controller"), jobs_on_demand=True),
         ]
         freeze_gc()
         return serve(ComponentGroup(components, clock=SystemClock()), grace=timedelta(seconds=5))
