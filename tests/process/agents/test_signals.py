@@ -86,6 +86,17 @@ def test_unreadable_log_falls_back_to_the_screen_or_fails(tmp_path: Path, change
     assert report.wrong_result
 
 
+def test_program_that_looks_idle_before_its_reply_gets_more_time(tmp_path: Path) -> None:
+    log_prompt = "print(json.dumps({'user': record.pop('user')}), file=open(os.path.expanduser('~/log.jsonl'), 'a'))"
+    install(tmp_path, f"{log_prompt}; print('you> ', end='', flush=True); __import__('time').sleep(4); print()")
+    (tmp_path / "logger.toml").write_text(PROFILE.replace("unseen_seconds = 1", "unseen_seconds = 3"))
+    with bench(tmp_path, profiles=tmp_path) as harness, mock_model() as model:
+        agent = harness.open("logger", env={"PATH": str(tmp_path), "MODEL_URL": model.url})
+        result = harness.turn(agent, "hi [[say:Late.]]")
+        harness.close_agents()
+    assert (result.status, result.output) == ("completed", "Late.")
+
+
 def test_pending_check_delays_only_the_runs_of_its_profile(tmp_path: Path) -> None:
     install(tmp_path)
     data = tmp_path / "d"

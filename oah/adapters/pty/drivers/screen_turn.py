@@ -321,10 +321,10 @@ class ScreenTurn:
             return False
         # Programs do not reliably log the end of an interrupted turn or of a command.
         unlogged = self.monitor.cancelled or (self.request.command and reading.condition is ScreenState.READY)
-        # A program can look idle while it initialises with the prompt queued, or blocks on a tool.
-        may_be_busy = not unlogged and (
-            signals.log.awaits_tool or not (signals.log.started or signals.log.ended or self._state.worked)
-        )
+        # A program can look idle while it initialises with the prompt queued, prepares its request or blocks on a tool.
+        log = signals.log
+        responded = log.ended or (bool(log.reply) or log.used_tools if log.started else self._state.worked)
+        may_be_busy = not unlogged and (log.awaits_tool or not responded)
         if may_be_busy and self.screen.quiet_seconds < _PATIENCE_FACTOR * self.screen.rules.turn.unseen.total_seconds():
             return False
         return turn.is_logged_turn_over(
