@@ -2,11 +2,9 @@
 
 
 def test_search_and_activity(apis):
-    client = apis.client()
+    client, prompt = apis.client(), "Fix 100% CPU in résumé"
     titled, untitled = (client.create_session("shell", title=title)["id"] for title in ("Nightly Build", None))
-    build, first, _ = (
-        client.submit(*each)["id"] for each in ((titled, "make"), (untitled, "Fix 100% CPU"), (untitled, "go"))
-    )
+    build, first, _ = (client.submit(*each)["id"] for each in ((titled, "make"), (untitled, prompt), (untitled, "go")))
     for text, runs, sessions in (
         ("nightly b", [build], [titled]),
         (" fix ", [first], [untitled]),
@@ -14,12 +12,13 @@ def test_search_and_activity(apis):
         (first[-8:], [first], [untitled]),
         (titled, [build], [titled]),
         ("m_ke", [], []),
+        ("RéSUMé", [first], [untitled]),
     ):
         assert [each["id"] for each in client.runs(q=text)] == runs, text
         assert [each["id"] for each in client.sessions(q=text)] == sessions, text
     assert apis.client("foreigner").runs(q="fix") == []
     apis.start(untitled)
     assert [(each["first_prompt"], each["activity"], each["active_run_id"]) for each in client.sessions()] == [
-        ("Fix 100% CPU", "working", first),
+        (prompt, "working", first),
         ("make", "queued", None),
     ]

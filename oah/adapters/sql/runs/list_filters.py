@@ -20,14 +20,19 @@ def list_conditions(connection: Connection, table: Table, where: ListFilter) -> 
     if where.until is not None:
         conditions.append(table.c.created_at < where.until)
     if where.search:
-        conditions.append(_contains(table, where.search))
+        conditions.append(_contains(connection, table, where.search))
     return conditions
 
 
-def _contains(table: Table, search: str) -> ColumnElement[bool]:
+def _contains(connection: Connection, table: Table, search: str) -> ColumnElement[bool]:
     """Match a session also by its runs, and a run also by its session. Each table is read once."""
+    # PostgreSQL folds case about three times as fast in the C collation, which folds only ASCII letters.
+    is_ascii = connection.dialect.name == "postgresql" and search.isascii()
     in_run, in_session = (
-        or_(text.icontains(search, autoescape=True), owner.c.id.contains(search.lower(), autoescape=True))
+        or_(
+            (text.collate("C") if is_ascii else text).icontains(search, autoescape=True),
+            owner.c.id.contains(search.lower(), autoescape=True),
+        )
         for owner, text in ((runs, runs.c.input), (sessions, sessions.c.title))
     )
     if table is sessions:
