@@ -25,7 +25,7 @@ RUNS = 5
 def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_CONTROLLER__LEADER_LEASE_SECONDS": "4", "OAH_CONTROLLER__LEADER_RENEW_SECONDS": "1"}
     env |= {"OAH_STALE_RUN_RECOVERY_MAX_ATTEMPTS": "50"}
-    with open_fleet_harness(postgres_server, workers=2, slots=8, env=env) as opened:
+    with open_fleet_harness(postgres_server, workers=2, slots=8, lease_seconds=6, env=env) as opened:
         yield opened
 
 

@@ -30,6 +30,7 @@ from tests.support.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 from tests.support.warm import warm
 
+LEASE_SECONDS = 12
 TERMINAL = ("completed", "failed", "cancelled", "timed_out")
 LEDGER_AGENT = f"{os.path.realpath(sys.executable)} -I -S {Path(ledger_agent.__file__).resolve()}"
 Row = dict[str, Any]
@@ -220,11 +221,16 @@ Own = dict[str, dict[str, str]]
 
 @contextlib.contextmanager
 def open_fleet_harness(
-    server: PostgresServer, *, own: Callable[[Path, str, RealServer], Own] | None = None, **options: Any
+    server: PostgresServer,
+    *,
+    own: Callable[[Path, str, RealServer], Own] | None = None,
+    lease_seconds: float = LEASE_SECONDS,
+    **options: Any,
 ) -> Iterator[FleetHarness]:
     """Start a fleet on dedicated stores.
 
-    `own` builds per-process settings from the directory, the database URL and the Redis server.
+    `own` builds per-process settings from the directory, the database URL and the Redis server. A shorter lease
+    speeds up recovery, but a healthy worker may lose it on a busy machine.
     """
     with contextlib.ExitStack() as stack:
         directory = Path(tempfile.mkdtemp(prefix="oah-a-", dir="/tmp"))
@@ -239,7 +245,14 @@ def open_fleet_harness(
         if own is not None:
             options["own"] = own(directory, url, redis)
         fleet = stack.enter_context(
-            Fleet(directory / "d", database_url=url, redis_url=redis.url, starter=warm(), **options)
+            Fleet(
+                directory / "d",
+                database_url=url,
+                redis_url=redis.url,
+                lease_seconds=lease_seconds,
+                starter=warm(),
+                **options,
+            )
         )
         arena = FleetHarness(fleet, server, database, redis, directory / "ledger")
         stack.callback(arena.close)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from oah.adapters.pty.signals.checkpoint import REPEAT_NOTE
 from oah.bootstrap.resources import PROFILES_DIR
 from tests.support.arena import FleetHarness, Own, open_fleet_harness
 from tests.support.mock_llm import MockModel, ModelRequest, mock_model
@@ -103,7 +104,10 @@ def test_killed_agent_resumes_elsewhere(arena: FleetHarness, model: MockModel, n
             _asked(model, marks[mode]), key=lambda each: (model.asked.index(each) >= before, len(each.texts))
         )
         told = f"{name} {mode}: {kind} {reason}\n{arena.story(row['id'])}"
-        assert f"heard=go on {marks[mode]}" in " ".join((row["result"] or "").split()), told
+        # The note follows the prompt if the program was killed before it had logged that.
+        endings = (f"heard=go on {marks[mode]}", REPEAT_NOTE[-40:])
+        assert any(each in " ".join((row["result"] or "").split()) for each in endings), told
+        assert any(marks[mode] in each.last for each in model.asked[before:]), told
         knows = any(words[mode] in text for text in question.texts)
         assert knows and kind in ("resumed", "repaired"), told
         assert attempt["home"] == mode, told

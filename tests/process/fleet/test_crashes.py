@@ -13,7 +13,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from oah.testing import processes
-from tests.support.arena import FleetHarness, Own, first_long, open_fleet_harness
+from tests.support.arena import LEASE_SECONDS, FleetHarness, Own, first_long, open_fleet_harness
 from tests.support.proxy import Commits, Loss, Proxy, RedisReplies, Replies
 from tests.support.servers_redis import RealServer
 from tests.support.servers_sql import PostgresServer
@@ -117,7 +117,7 @@ def test_claim_is_retried_after_lost_reply(arena: FleetHarness) -> None:
     [row] = arena.wait_done(run, within=20)
     assert wires.redis.lost
     assert (row["status"], row["attempt"], row["recovery_attempts"]) == ("completed", 1, 0), arena.story(run)
-    assert (row["started_at"] - row["queued_at"]).total_seconds() < 4, arena.story(run)
+    assert (row["started_at"] - row["queued_at"]).total_seconds() < LEASE_SECONDS * 2 / 3, arena.story(run)
 
 
 def test_crash_before_start_preserves_queue_position(arena: FleetHarness) -> None:

@@ -29,7 +29,7 @@ KILLS = {
 def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_STALE_RUN_RECOVERY_MAX_ATTEMPTS": str(MOST)}
     env["OAH_WORKER__ISOLATION"] = "off"  # isolated agents cannot signal their worker
-    with open_fleet_harness(postgres_server, workers=WORKERS, slots=SLOTS, env=env) as opened:
+    with open_fleet_harness(postgres_server, workers=WORKERS, slots=SLOTS, lease_seconds=30, env=env) as opened:
         yield opened
 
 
@@ -39,14 +39,15 @@ def _supervised(arena: FleetHarness, *runs: str, within: float) -> tuple[dict[st
 
     def done() -> bool:
         nonlocal died
+        unfinished = arena.sql(
+            "SELECT 1 FROM runs WHERE id = ANY(%s) AND status IN ('queued', 'running', 'waiting_tool')", list(runs)
+        )
         for number in range(WORKERS):
             name = f"worker-{number + 1}"
             if name not in arena.fleet.pids:
                 died += 1
                 arena.fleet.restart(name)
-        return not arena.sql(
-            "SELECT 1 FROM runs WHERE id = ANY(%s) AND status IN ('queued', 'running', 'waiting_tool')", list(runs)
-        )
+        return not unfinished
 
     try:
         eventually(done, within=within, every=0.1, what="all are terminal")
@@ -71,7 +72,7 @@ def test_only_worker_killing_run_is_quarantined(arena: FleetHarness, victim: str
     assert ended["recovery"]["reason"] == "max_attempts_exhausted"
     hit = [attempt["worker_id"] for attempt in arena.attempts(killer)]
     assert len(hit) == MOST + 1
-    assert died == (MOST + 1 if victim == "worker" else 0)
+    assert died == (MOST + 1 if victim == "worker" else 0), arena.story(killer)
     assert rows[behind]["status"] == "completed"
 
     for run in innocents:

@@ -28,7 +28,9 @@ def named(_: Path, __: str, redis: RealServer) -> Own:
 @pytest.fixture(scope="module")
 def opened(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_CONTROLLER__LEADER_LEASE_SECONDS": f"{LEADER_LEASE:g}", "OAH_CONTROLLER__LEADER_RENEW_SECONDS": "1"}
-    with open_fleet_harness(postgres_server, workers=2, slots=2, controllers=2, own=named, env=env) as arena:
+    with open_fleet_harness(
+        postgres_server, workers=2, slots=2, controllers=2, lease_seconds=6, own=named, env=env
+    ) as arena:
         yield arena
 
 

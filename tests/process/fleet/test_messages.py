@@ -26,7 +26,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     install_testing_agents(directory / "d")
     env = {"OAH_MAIL__WAKE_PAUSE_SECONDS": "0.2", "OAH_WORKER__HEARTBEAT_SECONDS": "1"}
     try:
-        with Fleet(directory / "d", workers=1, slots=4, env=env, starter=warm()) as opened:
+        with Fleet(directory / "d", workers=1, slots=4, lease_seconds=12, env=env, starter=warm()) as opened:
             yield opened
     finally:
         stop_if_unused(directory / "d")

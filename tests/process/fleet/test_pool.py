@@ -32,6 +32,7 @@ def test_slots_open_when_they_are_needed_and_close_again(start_fleet: Callable[.
     fleet = start_fleet(
         workers=2,
         slots=4,
+        lease_seconds=30,
         env={
             "OAH_WORKER__SLOTS_MIN": "1",
             "OAH_WORKER__SLOT_IDLE_SECONDS": "0.5",

@@ -78,7 +78,7 @@ def fleet(directory: Path) -> Iterator[Fleet]:
         "worker-1": {"OAH_WORKER__PORT": str(PORTS["worker-1"])},
         "controller": {"OAH_CONTROLLER__PORT": str(PORTS["controller"])},
     }
-    with Fleet(directory / "d", workers=1, slots=12, own=own, starter=warm()) as started:
+    with Fleet(directory / "d", workers=1, slots=12, lease_seconds=12, own=own, starter=warm()) as started:
         yield started
 
 
