@@ -1,5 +1,6 @@
 """Test each turn timeout and its reported outcome."""
 
+import sys
 from collections.abc import Iterator
 from datetime import timedelta
 
@@ -10,9 +11,13 @@ from oah.ports.agent import TurnResult, TurnStatus
 from oah.testing.turns import HeldTurn
 from tests.support.terminals import Bench, bench, sleep_argument, sleeping_pids
 
-SPINNER = r"""
-i=0
-while :; do for c in '|' / - '\'; do i=$((i+1)); printf '\r%s Working... (%ss)' $c $i; sleep 0.05; done; done
+# One process, because starting `sleep` for each frame uses enough CPU on a slow machine to count as progress.
+SPINNER = rf"""
+{sys.executable} -IS -c '
+import time
+for i in range(9999):
+    print("\r%s Working... (%ds)" % ("|/-\\"[i % 4], i), end="", flush=True)
+    time.sleep(0.05)'
 """
 
 
