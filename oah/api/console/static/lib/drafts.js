@@ -2,7 +2,7 @@
 import { useWindowEvent } from "./hooks.js";
 import { useLayoutEffect, useState } from "./preact.js";
 
-const RESTORE_MS = 5000;
+const RESTORE_MS = 15000;
 const unsaved = new Map(); // Values that did not fit into the storage.
 
 const read = (key) => unsaved.get(key) ?? JSON.parse(sessionStorage.getItem(`oah.${key}`));
@@ -47,6 +47,8 @@ export function useScrollMemory(key, ref) {
     }
     for (const name of ["wheel", "pointerdown", "keydown"]) addEventListener(name, () => (restoreUntil = 0), options);
     (ref ? element : window).addEventListener("scroll", save, options);
+    // Scroll events wait for the next frame, and a click on a link can leave the page before that.
+    addEventListener("click", save, { ...options, capture: true });
     restore();
     return () => unmounted.abort();
   }, [key]);
