@@ -1,4 +1,4 @@
-"""The command tree and the entry points of the console scripts.
+"""The root command and the entry points of the console scripts.
 
 Commands import the client, settings and adapters only when they run, to keep `oah --help` and completion fast.
 """

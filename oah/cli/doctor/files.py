@@ -31,7 +31,7 @@ def examine_files(client: Client) -> Iterator[Finding]:
 
 
 def examine_stored_files(store: Store) -> Iterator[Finding]:
-    """Check the sessions in the database."""
+    """Report open sessions with missing or unsaved files, reading the database directly."""
     page = store.sessions.list_sessions(None, state=SessionState.OPEN, file_warnings=True, limit=_MAX_SESSIONS)
     return _check({each.id: [warning.code for warning in each.home.warnings] for each in page.items if each.home})
 

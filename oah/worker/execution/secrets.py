@@ -71,7 +71,7 @@ class AgentSecrets:
         return True
 
     def record(self, assignment: Assignment, agent: Agent, env: Mapping[str, str]) -> None:
-        """Remember the values with which an agent executes this attempt."""
+        """Record the secrets given to an agent, so that its next run can detect a rotation."""
         if env:
             self._given[agent] = _Given(env, assignment.rotated_secrets, assignment.mask)
 

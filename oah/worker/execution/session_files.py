@@ -45,7 +45,7 @@ class AttemptFiles:
         return place
 
     def reuse(self, assignment: Assignment, place: PreparedHome) -> PreparedHome:
-        """Return a warm agent's directories, with the state that the last run has settled."""
+        """Assign a warm agent's directories to its next run, updated with the session's stored snapshot state."""
         home = assignment.started.session.home
         state = home if home is not None and home.place == place.state.place else place.state
         state = replace(state, bound=True, preferred=True, warnings=carry_warnings(home))
