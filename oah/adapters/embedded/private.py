@@ -102,7 +102,7 @@ class PrivateServer:
 
     def _start_unless_running(self) -> None:
         """Start the server if its lock is free. A running or starting server holds that lock."""
-        lock = self._try_lock("server.lock")
+        lock = _try_lock(self.directory / "server.lock")
         if lock is None:
             return
         try:
@@ -112,9 +112,7 @@ class PrivateServer:
 
     def _ensure_supervisor(self) -> None:
         """Replace a supervisor that has died, since the server would otherwise never stop."""
-        lock = self._try_lock("keeper.lock")
-        if lock is not None:
-            os.close(lock)
+        if not _is_supervised(self.directory):
             self._spawn()
 
     def _spawn(self, *start: str, pass_fds: tuple[int, ...] = ()) -> None:
@@ -135,15 +133,23 @@ class PrivateServer:
                 check=False,
             )
 
-    def _try_lock(self, name: str) -> int | None:
-        """Return a descriptor holding the lock, or None if the lock is taken."""
-        lock = os.open(self.directory / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(lock)
-            return None
-        return lock
+
+def _try_lock(path: Path) -> int | None:
+    """Return a descriptor holding the lock, or None if the lock is taken."""
+    lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os.close(lock)
+        return None
+    return lock
+
+
+def _is_supervised(directory: Path) -> bool:
+    lock = _try_lock(directory / "keeper.lock")
+    if lock is not None:
+        os.close(lock)
+    return lock is None
 
 
 def start_private(data_dir: Path, *, binary: str | None = None, idle: timedelta = IDLE_TIMEOUT) -> PrivateServer:
@@ -159,7 +165,7 @@ def start_private(data_dir: Path, *, binary: str | None = None, idle: timedelta 
 
 
 def stop_if_unused(data_dir: Path, *, within: timedelta = timedelta(seconds=1)) -> bool:
-    """Stop the embedded server now if it has no clients. Return False if it is still running.
+    """Stop the embedded server and its supervisor if it has no clients. Return False if it is still running.
 
     `oah up` calls this after all its children have exited. The supervisor's polls also count as clients, so the check
     is retried for the duration of `within`.
@@ -174,6 +180,11 @@ def stop_if_unused(data_dir: Path, *, within: timedelta = timedelta(seconds=1)) 
             supervisor.shutdown_server(path)
         elif time.monotonic() > deadline:
             return False
+        time.sleep(0.02)
+    deadline = time.monotonic() + START_TIMEOUT.total_seconds()
+    while _is_supervised(directory) and time.monotonic() < deadline:
+        if supervisor.count_clients(path) is not None:
+            return False  # Another process has started a new server.
         time.sleep(0.02)
     return True
 

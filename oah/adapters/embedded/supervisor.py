@@ -22,6 +22,7 @@ import socket
 import struct
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -89,13 +90,24 @@ def _is_replaced(path: str, descriptor: int) -> bool:
         return isinstance(error, FileNotFoundError)
 
 
+def _notify_on_exit(server: subprocess.Popen[bytes]) -> threading.Event:
+    exited = threading.Event()
+
+    def wait() -> None:
+        server.wait()
+        exited.set()
+
+    threading.Thread(target=wait, daemon=True).start()
+    return exited
+
+
 def _watch(
     path: str, idle: float, server: subprocess.Popen[bytes] | None, adopted_pid: int, is_replaced: Callable[[], bool]
 ) -> None:
     last, unanswered = time.monotonic(), 0
+    exited = threading.Event() if server is None else _notify_on_exit(server)
     while unanswered < 10:
-        time.sleep(min(POLL_SECONDS, idle / 4))
-        if server is not None and server.poll() is not None:
+        if exited.wait(min(POLL_SECONDS, idle / 4)):
             return
         found = count_clients(path)
         listening_pid = _find_server_pid(path) if server is None else 0
@@ -104,6 +116,8 @@ def _watch(
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)  # A clean shutdown would unlink the socket of the next server.
             return
+        if server is None and not os.path.exists(path):
+            return  # The adopted server has shut down and removed its socket.
         adopted_pid = listening_pid
         unanswered = 0 if found is not None else unanswered + 1
         if found != 0:
