@@ -26,18 +26,21 @@ def list_conditions(connection: Connection, table: Table, where: ListFilter) -> 
 
 def _contains(connection: Connection, table: Table, search: str) -> ColumnElement[bool]:
     """Match a session also by its runs, and a run also by its session. Each table is read once."""
-    # PostgreSQL folds case about three times as fast in the C collation, which folds only ASCII letters.
-    is_ascii = connection.dialect.name == "postgresql" and search.isascii()
-    in_run, in_session = (
-        or_(
-            (text.collate("C") if is_ascii else text).icontains(search, autoescape=True),
-            owner.c.id.contains(search.lower(), autoescape=True),
-        )
-        for owner, text in ((runs, runs.c.input), (sessions, sessions.c.title))
-    )
+    in_run = _has_text(connection, runs.c.id, runs.c.input, search)
+    in_session = _has_text(connection, sessions.c.id, sessions.c.title, search)
     if table is sessions:
         return in_session | sessions.c.id.in_(select(runs.c.session_id).where(in_run).correlate(None))
     return in_run | runs.c.session_id.in_(select(sessions.c.id).where(in_session).correlate(None))
+
+
+def _has_text(
+    connection: Connection, key: ColumnElement[str], text: ColumnElement[str], search: str
+) -> ColumnElement[bool]:
+    lowered = search.lower()
+    if connection.dialect.name == "postgresql" and search.isascii():
+        # This is about four times as fast as ILIKE. The C collation folds only ASCII letters.
+        return or_(*(func.strpos(each, lowered) > 0 for each in (func.lower(text.collate("C")), key)))
+    return text.icontains(search, autoescape=True) | key.contains(lowered, autoescape=True)
 
 
 def _has_label(connection: Connection, key: str, value: str | None) -> ColumnElement[bool]:
