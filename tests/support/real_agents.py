@@ -42,14 +42,17 @@ class Program:
     pip: bool = False
     shell: str = ""
 
-    def call_shell(self, command: str, *, escalate: bool = True, background: bool = False) -> Response:
+    def call_shell(
+        self, command: str, *, escalate: bool = True, background: bool = False, reason: str | None = None
+    ) -> Response:
         """Return a call of the shell tool that the program offers. With `escalate`, Codex asks to leave its sandbox."""
         if self.shell != "exec_command":
             extra = {"run_in_background": True} if background else {}
-            return Response(tool=self.shell, arguments={"command": command, "description": "make a file", **extra})
+            arguments = {"command": command, "description": reason or "make a file", **extra}
+            return Response(tool=self.shell, arguments=arguments)
         arguments = {"cmd": command, "yield_time_ms": 250 if background else 30_000}
         if escalate:
-            arguments |= {"sandbox_permissions": "require_escalated", "justification": "may I?"}
+            arguments |= {"sandbox_permissions": "require_escalated", "justification": reason or "may I?"}
         return Response(tool="exec", arguments=f"text(await tools.exec_command({json.dumps(arguments)}));")
 
     def call_subagent(self, prompt: str) -> Response:

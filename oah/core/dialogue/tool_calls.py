@@ -39,10 +39,16 @@ class ToolCall:
 
 
 def find_commands(tool_input: object) -> tuple[str, ...]:
-    """Return the shell command in a tool's input, or its arguments if it is a list."""
+    """Return the shell command in a tool's input, which may be a list of arguments."""
     if not isinstance(tool_input, dict):
         return ()
-    return tuple(_find_strings([tool_input.get("command"), tool_input.get("cmd")]))
+    match list(_find_strings(tool_input.get("command") or tool_input.get("cmd"))):
+        case []:
+            return ()
+        case [shell, "-c" | "-lc", script] if shell.endswith("sh"):
+            return (script,)
+        case arguments:
+            return (" ".join(arguments),)
 
 
 def _find_strings(value: object) -> Iterator[str]:

@@ -33,9 +33,15 @@ def complete_question(dialog: Dialog, calls: Iterable[ToolCall]) -> Question:
 
 def add_commands(question: Question, calls: Iterable[ToolCall]) -> Question:
     """Return the question with the commands of the open calls that it shows."""
-    shown = fold_text(question.text)
-    commands = (command for call in calls for command in find_commands(call.input))
-    return replace(question, commands=tuple(each for each in commands if fold_text(each) in shown))
+    lines = [fold_text(line) for line in question.text.splitlines()]
+    starts = [index for index, line in enumerate(lines) if line]
+
+    def is_shown(command: str) -> bool:
+        folded = fold_text(command)
+        return any(folded.startswith(lines[index]) and "".join(lines[index:]).startswith(folded) for index in starts)
+
+    commands = (each for call in calls if not call.name.startswith("mcp__") for each in find_commands(call.input))
+    return replace(question, commands=tuple(filter(is_shown, commands)))
 
 
 def _shared_lines(lines: list[str], folded_input: str) -> list[str]:

@@ -6,7 +6,7 @@ apply to unrecognised dialogs only if they list `unknown`.
 
 Patterns see only the dialog's own lines, so a prompt cannot imitate a question. If those lines cannot be isolated and
 an applicable rule has a pattern, the user is asked. No rule approves a permission request that is incomplete. A
-pattern that matches only some lines of a command does not approve it.
+pattern that matches only some lines of a command, or the model's description of it, does not approve it.
 """
 
 from __future__ import annotations
@@ -71,10 +71,9 @@ class Rule:
         lines = question.text.splitlines()
         if self.action is Action.DENY:
             lines += _split_command(question.text)
-        matching = [line for line in lines if pattern.search(line)]
-        if matching and self.action is Action.ALLOW:
-            return all(_covers_command(pattern, command, matching) for command in question.commands)
-        return bool(matching)
+        elif self.action is Action.ALLOW and not all(_covers(pattern, each, lines) for each in question.commands):
+            return False
+        return any(pattern.search(line) for line in lines)
 
     def applies_to(self, question: Question) -> bool:
         """Return whether the question matches the rule's names and kinds, ignoring its pattern."""
@@ -92,16 +91,20 @@ def _split_command(command: str) -> list[str]:
     return [line for line in _CONTINUATION.sub("", command).splitlines() if line.strip()]
 
 
-def _covers_command(pattern: Pattern, command: str, matching: list[str]) -> bool:
-    """Return whether a pattern that matches these dialog lines applies to the whole command.
+def _covers(pattern: Pattern, command: str, dialog: list[str]) -> bool:
+    """Return whether the pattern matches every line of the command, or the program's own wording of the dialog.
 
-    It does if it matches every line of the command, or the program's own wording, such as the dialog's title.
+    That wording is the title and a question below the command. Other lines may quote the command or the model.
     """
-    parts = ["".join(line.split()) for line in command.splitlines() if line.strip()]
-    if len(parts) < 2 or all(pattern.search(line) for line in _split_command(command)):
+    lines = [line.strip() for line in _split_command(command)]
+    if all(pattern.search(line) or pattern.search(f"$ {line}") for line in lines):
         return True
-    shown = ("".join(line.split()) for line in matching)
-    return any(not any(part in line or line in part for part in parts) for line in shown)
+    wording, above, end = dialog[:1], "", "".join(command.strip().splitlines()[-1].split())
+    for line in dialog:
+        if end in above and line.endswith("?") and "".join(line.split()) not in "".join(command.split()):
+            wording[1:] = [line]
+        above += "".join(line.split())
+    return any(pattern.search(line) for line in wording)
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,6 +26,6 @@ def stack():
             )
             fleet.client.create_workspace("permissive")
             fleet.client.update_workspace(
-                "permissive", answers=[{"action": "allow", "name": "touch", "matches": r"^[\s$│]*touch \w+\s*$"}]
+                "permissive", answers=[{"action": "allow", "name": "touch", "matches": r"\btouch \w+\s*$"}]
             )
             yield Stack(fleet, model, Path(name))

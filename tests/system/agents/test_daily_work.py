@@ -146,10 +146,11 @@ def verify_allow_rule(stack, agent):
     victim = session.write("victim.txt", "keep")
     session.complete(stack.model.plan(session.program.call_shell("touch first\ntouch second"), "Done."))
     assert (session.questions, (session.repository / "second").exists()) == ([], True)
-    prompt = stack.model.plan(session.program.call_shell("touch third\nrm victim.txt"), "Refused.")
-    session.wait(session.submit(prompt), allow=False)
-    assert "rm victim.txt" in session.questions[-1]["text"]
-    assert victim.exists()
+    for count, command in enumerate(("touch third\nrm victim.txt", "rm victim.txt"), 1):
+        prompt = stack.model.plan(session.program.call_shell(command, reason="touch files"), "Refused.")
+        session.wait(session.submit(prompt), allow=False)
+        assert (len(session.questions), victim.exists()) == (count, True)
+        assert "rm victim.txt" in session.questions[-1]["text"]
 
 
 def verify_odd_prompts(stack, agent):

@@ -50,7 +50,7 @@ class PermissionPrompt:
             choices=tuple(self._options),
             whole=whole,
             edits=_list_edits(call),
-            commands=find_commands(call.get("rawInput")),
+            commands=find_commands(call.get("rawInput")) if get_text(call, "kind") == "execute" else (),
         )
 
     def select(self, answer: str) -> PermissionOption:

@@ -79,7 +79,23 @@ def test_allow_pattern_must_match_every_line_of_a_command(command, approved, pre
     asked = add_commands(question(f"Bash command\n{textwrap.indent(command, prefix)}\nProceed?"), calls)
     rule = {**ALLOW_LS, "matches": r"^[\s$]*ls "}
     assert decide(asked, of(rule)) == (Approve("1", "ls") if approved else AskUser())
-    assert decide(asked, of({**rule, "matches": "^Bash command$"})) == Approve("1", "ls")
+    for wording in ("^Bash command$", "^Proceed"):
+        assert decide(asked, of({**rule, "matches": wording})) == Approve("1", "ls")
+
+
+@pytest.mark.parametrize(
+    "dialog",
+    [
+        "Bash command\n{}\nMay I run git status?\nProceed?",
+        "Bash command\nRun git status\n{}\nProceed?\n2. Yes, and don't ask again for git status *",
+        "Would you like to run this command?\nReason: may I run git status?\n$ {}\n1. Yes",
+    ],
+)
+@pytest.mark.parametrize(("command", "approved"), [("rm -r b", False), ("ls\nrm -r b", False), ("git status", True)])
+def test_allow_pattern_ignores_the_description_of_a_command(dialog, command, approved):
+    calls = [ToolCall("1", "Bash", {"command": command}), ToolCall("2", "Bash", {"command": "stat"})]
+    asked = add_commands(question(dialog.format(command)), calls)
+    assert decide(asked, of({**ALLOW_LS, "matches": "git status"})) == (Approve("1", "ls") if approved else AskUser())
 
 
 @pytest.mark.parametrize("command", ["ls a\nrm -r b", ["bash", "-lc", "ls a\nrm -r b"]])
@@ -87,7 +103,8 @@ def test_allow_pattern_does_not_approve_a_longer_command_over_acp(command):
     options = [PermissionOption("y", "allow_once", "Allow"), PermissionOption("n", "reject_once", "Reject")]
     call = {"kind": "execute", "title": "ls a\nrm -r b", "rawInput": {"command": command}}
     assert decide(PermissionPrompt(call, options).question, of(ALLOW_LS)) == AskUser()
-    call = {"kind": "execute", "rawInput": {"command": "ls a"}}
+    short = "ls a" if isinstance(command, str) else [*command[:2], "ls a"]
+    call = {"kind": "execute", "title": "ls a", "rawInput": {"command": short}}
     assert decide(PermissionPrompt(call, options).question, of(ALLOW_LS)) == Approve("1", "ls")
 
 
