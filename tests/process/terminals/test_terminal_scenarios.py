@@ -191,6 +191,20 @@ def test_blank_startup_fails_and_unknown_dialog_waits(harness: Bench) -> None:
         assert "are you sure" in result.question.text
 
 
+@pytest.mark.parametrize(("banner", "unseen"), [("Welcome", 60), ("Hidden", 5)])
+def test_startup_waits_for_the_banner_or_a_longer_silence(harness: Bench, banner, unseen) -> None:
+    directory = harness.directory / f"{banner}.d"
+    directory.mkdir()
+    (directory / "late.toml").write_text(
+        'name = "late"\nkind = "screen"\n'
+        """argv = ["sh", "-c", "printf '> '; sleep 1; printf '\\\\rWelcome\\\\n> '; sleep 600"]\n"""
+        f"[screen]\nsettle_seconds = 0.1\nunseen_seconds = {unseen}\nbanner = '{banner}'\n"
+        "[screen.composer]\nstart = '^> ?()$'\n"
+    )
+    with bench(harness.directory / banner, profiles=directory) as other:
+        assert "Welcome" in other.open("late").snapshot().text
+
+
 def test_terminal_query_is_answered_once() -> None:
     """Queries are stripped from viewer output, so viewers never answer them."""
     cleaner, said, drawn = EscapeFilter(), b"", ""

@@ -110,10 +110,12 @@ class ScreenAgent(CodingAgent):
         self.context.idle_pump.register(self)
 
     def _await_ready(self, screen: ScreenTerminal) -> None:
-        begun = time.monotonic()
+        begun, banner = time.monotonic(), self.rules.banner
         while True:
             alive = screen.pump(PUMP_INTERVAL)
-            found = self._input_readiness(screen)
+            if banner is not None and any(map(banner.search, screen.capture().lines)):
+                banner = None
+            found = self._input_readiness(screen, awaits_banner=banner is not None)
             waited = timedelta(seconds=time.monotonic() - begun)
             if found in (InputReadiness.FREE, InputReadiness.TAKEN, InputReadiness.ASKS) or self._can_assume_ready(
                 screen, waited
@@ -123,11 +125,11 @@ class ScreenAgent(CodingAgent):
             if waited >= self.profile.ready:
                 raise self._not_ready_error(f"not ready after {self.profile.ready.total_seconds():g} s")
 
-    def _input_readiness(self, screen: ScreenTerminal) -> InputReadiness:
+    def _input_readiness(self, screen: ScreenTerminal, *, awaits_banner: bool) -> InputReadiness:
         turn, reading = self.rules.turn, screen.classify()
-        blind = self.rules.injection.blind
+        settle = turn.unseen if awaits_banner else turn.settle  # The program's settings may hide its banner.
         return check_input_readiness(
-            reading, quiet=screen.stable_seconds(reading), settle=turn.settle, rules=turn, blind=blind
+            reading, quiet=screen.stable_seconds(reading), settle=settle, rules=turn, blind=self.rules.injection.blind
         )
 
     def _can_assume_ready(self, screen: ScreenTerminal, waited: timedelta) -> bool:

@@ -56,6 +56,7 @@ class ScreenProfile:
     version_argv: tuple[str, ...] = ()
     versions: tuple[str, ...] = ()
     release: timedelta
+    banner: Pattern | None = None
     idle_spinner: str = ""
 
 
@@ -90,6 +91,7 @@ def parse_screen_profile(table: Mapping[str, Any], compile_: Compile, *, source:
         headless=_parse_headless(table["headless"], source) if "headless" in table else None,
         version_argv=tuple(version.argv),
         versions=tuple(version.known),
+        banner=patterns.compile_optional(screen.banner),
         idle_spinner=screen.idle_spinner,
         release=timedelta(seconds=screen.ready_without),
     )

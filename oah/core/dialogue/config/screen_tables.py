@@ -145,6 +145,8 @@ class ScreenTable(Schema):
     """Quiet time before an unknown screen becomes a question: 20, or 0 (never) for a plain prompt."""
     still_seconds: float = 0
     """The same for a frozen busy line."""
+    banner: str = ""
+    """Line that must appear at startup, or else the wait is `unseen_seconds`."""
     ready_without: float = 60
     """Seconds until an unknown startup screen counts as ready."""
 
