@@ -479,6 +479,21 @@ def test_publishing_clears_the_error_of_the_other_button(page, client):
         page.unroute_all(behavior="wait")
 
 
+def test_comment_stays_with_its_code_when_a_turn_moves_the_line(page, client, tmp_path):
+    run = submit(client, "shell", "echo old > a", cwd=str(create_repository(tmp_path / "repository", {"a": b""})))
+    page.goto(f"#/sessions/{run['session_id']}")
+    comment = page.get_by_role("textbox", name="Comment")
+    button(page, "Comment on line 1").click()
+    comment.fill("first")
+    client.submit(run["session_id"], "sed -i '1i new' a")
+    expect(page.locator(".line.good > span")).to_have_text(["+new"])
+    button(page, "Comment on line 1").click()
+    expect(comment).to_have_value("")
+    comment.fill("second")
+    button(page, "Send").click()
+    expect(page.locator(".bubble").last).to_contain_text("> old first Review comment on a, line 1: > new second")
+
+
 def test_phone_menu_scrolls_to_the_current_page(page):
     page.set_viewport_size(PHONE)
     try:

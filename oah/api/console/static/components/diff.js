@@ -31,12 +31,14 @@ function Comment({ comment, onChange }) {
 function FileContent({ file: { path, patch }, source, session }) {
   const [comments, setComments] = useComments(session);
   const loaded = useResource(path, () => patch ?? getText(`${source}/diff`, { path }), 0);
-  const find = (line) => comments.find((each) => each.path === path && each.line === line);
-  const add = (line, code) => find(line) ?? setComments([...comments, { path, line, code, text: "" }]);
-  const below = (line) =>
-    find(line) &&
-    html`<${Comment} comment=${find(line)}
-      onChange=${(changed) => setComments(comments.flatMap((each) => (each === find(line) ? changed : each)))} />`;
+  // Another turn can put other code at the same line number. The first character is the diff's sign.
+  const find = (line, code) =>
+    comments.find((each) => each.path === path && each.line === line && each.code.slice(1) === code.slice(1));
+  const add = (line, code) => find(line, code) ?? setComments([...comments, { path, line, code, text: "" }]);
+  const below = (line, code) =>
+    find(line, code) &&
+    html`<${Comment} comment=${find(line, code)}
+      onChange=${(changed) => setComments(comments.flatMap((each) => (each === find(line, code) ? changed : each)))} />`;
   return html`<${Loaded} resource=${patch ? { data: patch } : loaded}>
     ${(text) => html`<${Hunks} path=${path} patch=${text} onLine=${session && add} below=${below} />`}
   <//>`;

@@ -55,7 +55,7 @@ export function Hunks({ path, patch, edit, onLine, below }) {
         }
         <span>${row.text?.[0]}${row.content}</span>
       </div>
-      ${label && below?.(label)}`;
+      ${label && below?.(label, row.text)}`;
   }
   return html`${rows.slice(0, limit).map(line)}
     ${
