@@ -494,6 +494,15 @@ def test_comment_stays_with_its_code_when_a_turn_moves_the_line(page, client, tm
     expect(page.locator(".bubble").last).to_contain_text("> old first Review comment on a, line 1: > new second")
 
 
+def test_closed_session_shows_the_unsent_prompt(page, client):
+    session = client.create_session(agent="noop")
+    page.goto(f"#/sessions/{session['id']}")
+    page.get_by_label("Prompt").fill("keep this")
+    client.close_session(session)
+    expect(page.locator(".card", has_text="Unsent prompt")).to_contain_text("keep this")
+    expect(button(page, "Send")).to_have_count(0)
+
+
 def test_phone_menu_scrolls_to_the_current_page(page):
     page.set_viewport_size(PHONE)
     try:

@@ -4,18 +4,30 @@ import { useDraft } from "../lib/drafts.js";
 import { submitOnControlEnter, useAction } from "../lib/hooks.js";
 import { html, useMemo } from "../lib/preact.js";
 import { navigate, withQuery } from "../lib/router.js";
-import { ActionButton, ErrorNotice } from "./basics.js";
+import { ActionButton, Card, ErrorNotice } from "./basics.js";
 import { useComments } from "./diff.js";
+import { Source } from "./markdown.js";
 
 const formatComment = ({ path, line, code, text }) =>
   `Review comment on ${path}, ${line}:\n> ${code.slice(1)}\n${text}`;
 
-/** `active` is the ID of the session's active run, if it has one. */
-export function PromptBox({ id, active }) {
+function usePrompt(id) {
   const [text, setText] = useDraft(`prompt.${id}`, "");
   const [drafts, setComments] = useComments(id);
   const comments = drafts.filter((each) => each.text.trim());
   const input = [text, ...comments.map(formatComment)].filter(Boolean).join("\n\n");
+  return { text, setText, drafts, comments, setComments, input };
+}
+
+/** Show the draft of a session that no longer takes prompts, so that it can be copied. */
+export function UnsentPrompt({ id }) {
+  const { input } = usePrompt(id);
+  return input && html`<${Card} title="Unsent prompt" padded><${Source} text=${input} /><//>`;
+}
+
+/** `active` is the ID of the session's active run, if it has one. */
+export function PromptBox({ id, active }) {
+  const { text, setText, drafts, comments, setComments, input } = usePrompt(id);
   // Sending the same draft again after a lost response must not create a second run.
   const key = useMemo(newIdempotencyKey, [input]);
   const send = useAction(async (on_busy) => {

@@ -16,7 +16,7 @@ import {
 import { Conversation } from "../components/conversation.js";
 import { ConfirmButton } from "../components/dialog.js";
 import { Diff } from "../components/diff.js";
-import { PromptBox } from "../components/prompt-box.js";
+import { PromptBox, UnsentPrompt } from "../components/prompt-box.js";
 import { SessionFiles } from "../components/session-files.js";
 import { post, remove } from "../lib/api.js";
 import { can, workspaceName } from "../lib/auth.js";
@@ -108,7 +108,7 @@ function SessionView({ session, query: { cursor } }) {
     <div class="workbench ${inGit ? "even" : ""}">
       <div class="stack">
         <${Loaded} resource=${cursor ? older : newest}>${(page) => html`<${Conversation} session=${session} page=${page} cursor=${cursor} />`}<//>
-        ${isWritable(session) && html`<${PromptBox} id=${id} active=${session.active_run_id} />`}
+        <${isWritable(session) ? PromptBox : UnsentPrompt} id=${id} active=${session.active_run_id} />
       </div>
       <div class="stack"><${Tabs} tabs=${tabs} session=${session} latest=${latest} /></div>
     </div>`;
