@@ -503,6 +503,25 @@ def test_closed_session_shows_the_unsent_prompt(page, client):
     expect(button(page, "Send")).to_have_count(0)
 
 
+def test_new_schedule_keeps_its_prompt_until_it_is_saved(page):
+    dialog = page.get_by_role("dialog")
+    prompt = dialog.locator("[name=input]")
+    page.goto("#/schedules")
+    button(page, "New schedule").click()
+    prompt.fill("keep this")
+    page.keyboard.press("Escape")
+    expect(page.locator("dialog form")).to_have_count(0)
+    button(page, "New schedule").click()
+    expect(prompt).to_have_value("keep this")
+    dialog.locator("[name=name]").fill("drafted")
+    dialog.locator("[name=cron]").fill("@yearly")
+    dialog.locator("[name=agent]").select_option("noop")
+    button(dialog, "Save").click()
+    expect(page.get_by_role("row", name="drafted")).to_contain_text("keep this")
+    button(page, "New schedule").click()
+    expect(prompt).to_have_value("")
+
+
 def test_phone_menu_scrolls_to_the_current_page(page):
     page.set_viewport_size(PHONE)
     try:

@@ -5,15 +5,16 @@ import { SessionFields, toSession } from "../components/new-session.js";
 import { PagedTable, workspaceColumn } from "../components/table.js";
 import { patch, post, remove } from "../lib/api.js";
 import { can } from "../lib/auth.js";
+import { useDraft } from "../lib/drafts.js";
 import { useApi, useList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { href, navigate } from "../lib/router.js";
 
 const stateOf = (schedule) => (schedule.paused ? "paused" : "active");
 
-const ScheduleFields = ({ name, cron, run, timezone = Intl.DateTimeFormat().resolvedOptions().timeZone }) =>
+const ScheduleFields = ({ name, cron, run, onPrompt, timezone = Intl.DateTimeFormat().resolvedOptions().timeZone }) =>
   html`<${Field} label="Name" name="name" defaultValue=${name} required />
-    <${Field} label="Prompt" name="input" defaultValue=${run?.input} rows="3" required />
+    <${Field} label="Prompt" name="input" defaultValue=${run.input} onInput=${onPrompt} rows="3" required />
     <div class="columns">
       <${Field} label="Cron expression" name="cron" defaultValue=${cron} placeholder="0 3 * * MON-FRI" required />
       <${Field} label="Time zone" name="timezone" defaultValue=${timezone} required />
@@ -21,6 +22,14 @@ const ScheduleFields = ({ name, cron, run, timezone = Intl.DateTimeFormat().reso
 
 const create = ({ name, cron, timezone, input, workspace, ...session }) =>
   post("schedules", { name, cron, timezone, workspace, run: { input }, session: toSession(session) });
+
+function NewScheduleButton() {
+  const [input, setInput] = useDraft("prompt.schedule", "");
+  return html`<${FormButton} label="New schedule" primary action=${(values) => create(values).then(() => setInput(""))}>
+    <${ScheduleFields} run=${{ input }} onPrompt=${(event) => setInput(event.target.value)} />
+    <${SessionFields} />
+  <//>`;
+}
 
 function Actions({ schedule: { id, paused } }) {
   return html`<${ActionButton} label="Run now" action=${() => post(`schedules/${id}/trigger`)} />
@@ -43,7 +52,7 @@ export function Schedules({ query }) {
     Actions: can("run") && ((row) => html`<div class="actions"><${Actions} schedule=${row} /></div>`),
   };
   return html`<${PageHeader} title="Schedules" description="Prompts that are submitted on a cron schedule.">
-      ${can("run") && html`<${FormButton} label="New schedule" primary action=${create}><${ScheduleFields} /><${SessionFields} /><//>`}
+      ${can("run") && html`<${NewScheduleButton} />`}
     <//>
     <${Card}><${PagedTable} resource=${useList("schedules", query)} columns=${columns} empty="No schedules" /><//>`;
 }
