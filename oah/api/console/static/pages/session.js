@@ -22,7 +22,7 @@ import { post, remove } from "../lib/api.js";
 import { can, workspaceName } from "../lib/auth.js";
 import { dollars, sessionState, sessionTitle, shortId, tokens, words } from "../lib/format.js";
 import { useAction, useApi } from "../lib/hooks.js";
-import { html } from "../lib/preact.js";
+import { html, useRef } from "../lib/preact.js";
 import { href, withQuery } from "../lib/router.js";
 
 const TURNS_PER_PAGE = 20;
@@ -52,8 +52,12 @@ function Publishing({ session: { id, checkout, repository }, writable }) {
 
 function Changes({ session, latest, query }) {
   const chosen = useApi(query.run && `runs/${encodeURIComponent(query.run)}`, {}, 0).data;
-  const whole = latest.find((each) => each.session_diff);
-  const run = chosen ?? whole ?? latest.find((each) => each.diff?.files) ?? latest.find((each) => each.diff) ?? {};
+  // A newer diff waits while a comment is being typed, because it would replace the text area.
+  const shown = useRef(latest);
+  if (!document.activeElement?.closest(".comment")) shown.current = latest;
+  const runs = shown.current;
+  const whole = runs.find((each) => each.session_diff);
+  const run = chosen ?? whole ?? runs.find((each) => each.diff?.files) ?? runs.find((each) => each.diff) ?? {};
   return html`${session.checkout && html`<${Publishing} session=${session} writable=${isWritable(session)} />`}
     ${
       run.id &&
