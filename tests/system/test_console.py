@@ -485,13 +485,33 @@ def test_comment_stays_with_its_code_when_a_turn_moves_the_line(page, client, tm
     comment = page.get_by_role("textbox", name="Comment")
     button(page, "Comment on line 1").click()
     comment.fill("first")
-    client.submit(run["session_id"], "sed -i '1i new' a")
+    client.submit(run["session_id"], "sed -i '1i new' a; echo $((6 * 7))")
+    expect(page.locator("article").last).to_contain_text("42")
+    expect(page.locator("article").last).to_contain_text("Completed")
+    page.keyboard.type(" still typing")
+    expect(comment).to_have_value("first still typing")
+    comment.blur()
     expect(page.locator(".line.good > span")).to_have_text(["+new"])
     button(page, "Comment on line 1").click()
     expect(comment).to_have_value("")
     comment.fill("second")
     button(page, "Send").click()
-    expect(page.locator(".bubble").last).to_contain_text("> old first Review comment on a, line 1: > new second")
+    expect(page.locator(".bubble").last).to_contain_text(
+        "> old first still typing Review comment on a, line 1: > new second"
+    )
+
+
+def test_repository_field_takes_a_local_directory(page, tmp_path):
+    repository = create_repository(tmp_path / "my shop", {"a": b""})
+    dialog = page.get_by_role("dialog")
+    page.goto("#/sessions")
+    button(page, "New session").click()
+    dialog.get_by_label("Prompt").fill("echo local > a")
+    dialog.locator("[name=repository]").fill(str(repository))
+    dialog.locator("[name=agent]").select_option("shell")
+    button(dialog, "Start").click()
+    expect(page.locator(".line.good > span")).to_have_text(["+local"])
+    assert (repository / "a").read_text() == "local\n"
 
 
 def test_closed_session_shows_the_unsent_prompt(page, client):

@@ -19,7 +19,9 @@ function parsePairs(entries, form, convert) {
 /** Turn the values of `SessionFields` into a request body. */
 export function toSession(values) {
   const { secrets = "", variables = "", repository, worktree, ref, ...fields } = withoutBlanks(values);
-  if (ref && !repository && !worktree) throw new Error("A branch needs a repository or a worktree.");
+  const [, directory] = /^(?:file:\/\/)?(\/.*)$/.exec(repository) ?? [];
+  if (directory && !fields.cwd && !worktree) return toSession({ ...values, repository: "", cwd: directory });
+  if (ref && !repository && !worktree) throw new Error("A branch needs a repository name, a URL or a worktree.");
   return {
     ...fields,
     ...(repository && { repository: { [repository.includes(":") ? "url" : "name"]: repository, ref } }),
@@ -43,7 +45,7 @@ export function SessionFields() {
       name + (workers ? (recommended ? " (recommended)" : "") : " (no worker)"),
     ]);
   return html`<div class="columns">
-      <${Field} label="Repository" name="repository" list="repositories" placeholder=${repository ? "Workspace default" : "Name or URL (optional)"} />
+      <${Field} label="Repository" name="repository" list="repositories" placeholder=${repository ? "Workspace default" : "Name, URL or /directory"} />
       <${Field} label="Agent" name="agent" required=${!agent}
         options=${{ "": agent ? `${agent} (default)` : "Choose an agent", ...Object.fromEntries(choices) }} />
     </div>
