@@ -34,3 +34,11 @@ def test_later_commands_reach_the_results():
         assert "n.txt" in laptop.oah("session", "files", session)
         laptop.oah("session", "apply", session)
         assert ((laptop.repository / "n.txt").read_text(), laptop.processes()) == ("new\n", [])
+
+
+def test_answer_rules_can_be_set_before_the_first_run():
+    with open_laptop() as laptop:
+        rules = laptop.home / "rules.json"
+        rules.write_text('[{"action": "deny", "name": "no-rm", "matches": "rm "}]')
+        laptop.oah("workspace", "update", "default", "--answers", str(rules))
+        assert "no-rm" in laptop.oah("workspace", "show", "default", "--json")

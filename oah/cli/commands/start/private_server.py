@@ -35,6 +35,7 @@ _DATA_COMMANDS = (
     *(f"run {name}" for name in ("list", "show", "diff", "logs", "result", "steps", "attempts")),
     *(f"session {name}" for name in ("list", "show", "diff", "apply", "fork", "close", "upload")),
 )
+_SETUP_COMMANDS = ("secret set", "repo add", "workspace update")
 _WORKER_COMMANDS = ("session publish", "session files", "session download")
 _LOCK_FILE = "exec.lock"
 _START_SECONDS = 120
@@ -82,7 +83,7 @@ def start_for_command(connection: Connection) -> Client | None:
         return None
     server = PrivateServer(connection.settings, context.with_resource(ExitStack()))
     has_data = (server.settings.data_dir / _LOCK_FILE).exists()
-    if not (has_data or command in ("secret set", "repo add")) or finds_server(connection):
+    if not (has_data or command in _SETUP_COMMANDS) or finds_server(connection):
         return None
     client = server.start()
     if command in _WORKER_COMMANDS:
