@@ -8,7 +8,9 @@ in the data directory. The key in that file is only sent to a local API.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -31,6 +33,8 @@ ADMIN_KEY_FILE = "admin.key"
 RETRIES = 3
 """About half a second in total, to keep commands responsive. Scripts can retry on exit code 5."""
 _LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
+_PLAIN_URL = re.compile(r"https?://[\w.:/-]+")
+_PLAIN_KEY = re.compile(r"oahk_[\w-]+")
 
 
 def load_settings(**overrides: Any) -> Settings:
@@ -69,17 +73,48 @@ def is_local(url: str) -> bool:
     return (urlsplit(url).hostname or "") in _LOOPBACK
 
 
-def resolve_api_key(settings: Settings, url: str) -> str | None:
-    """Return the key to use for the API at `url`, or None if there is none."""
+@dataclass(frozen=True, slots=True)
+class _Server:
+    """The settings that a command needs to reach the API."""
+
+    url: str
+    key: str | None = field(repr=False)
+    data_dir: Path
+
+    @classmethod
+    def from_settings(cls, settings: Settings) -> _Server:
+        key = None if settings.api_key is None else settings.api_key.get_secret_value()
+        return cls(settings.api_url, key, settings.data_dir)
+
+    def resolve_key(self, url: str) -> str | None:
+        from oah.runtime.credentials import load_credentials
+
+        if self.key is not None:
+            return self.key
+        if key := os.environ.get("OAH_RUN_KEY") or load_credentials().keys.get(url):
+            return key
+        return read_admin_key(self.data_dir) if is_local(url) else None
+
+
+def _find_server_without_settings() -> _Server | None:
+    """Return the user's server if nothing is configured that needs parsing or validation.
+
+    Importing the settings models would take a third of a short command's time.
+    """
     from oah.runtime.credentials import load_credentials
 
-    if settings.api_key is not None:
-        return settings.api_key.get_secret_value()
-    if key := os.environ.get("OAH_RUN_KEY") or load_credentials().keys.get(url):
-        return key
-    if not is_local(url):
+    variables = {name: value for name, value in os.environ.items() if name.upper().startswith("OAH_")}
+    url, key = variables.pop("OAH_API_URL", None), variables.pop("OAH_API_KEY", None)
+    if variables or os.path.lexists("oah.toml") or not (key is None or _PLAIN_KEY.fullmatch(key)):
         return None
-    return read_admin_key(settings.data_dir)
+    data_dir = find_data_dir()
+    url = url or read_published_settings(data_dir).get("api_url") or load_credentials().url
+    return _Server(url, key, data_dir) if url and _PLAIN_URL.fullmatch(url) else None
+
+
+def resolve_api_key(settings: Settings, url: str) -> str | None:
+    """Return the key to use for the API at `url`, or None if there is none."""
+    return _Server.from_settings(settings).resolve_key(url)
 
 
 def read_admin_key(data_dir: Path) -> str | None:
@@ -112,6 +147,8 @@ class Connection:
     @property
     def has_server(self) -> bool:
         """Whether the user has named a server or its stores, is logged in, or runs `oah up`."""
+        if self._plain_server is not None:
+            return True
         named = self.settings.model_fields_set & {"api_url", "api_key", "database_url", "redis_url"}
         return bool(self._url or named) or is_inside_run() or self._open_client is not _open_client
 
@@ -121,9 +158,17 @@ class Connection:
         return load_client_settings()
 
     @cached_property
+    def _plain_server(self) -> _Server | None:
+        return _find_server_without_settings()
+
+    @property
+    def _server(self) -> _Server:
+        return self._plain_server or _Server.from_settings(self.settings)
+
+    @cached_property
     def url(self) -> str:
         """The API's base URL."""
-        url = (self._url or self.settings.api_url).strip()
+        url = (self._url or self._server.url).strip()
         if not _is_http_url(url):
             raise InvalidRequest(f"invalid API URL {mask_url(url)!r}", hint="expected a URL like http://127.0.0.1:8787")
         return url.rstrip("/")
@@ -137,7 +182,7 @@ class Connection:
     @cached_property
     def configured_client(self) -> Client:
         """The client for `url`, which is closed when the command ends."""
-        client = self._open_client(self.url, resolve_api_key(self.settings, self.url))
+        client = self._open_client(self.url, self._server.resolve_key(self.url))
         context = click.get_current_context(silent=True)
         if context is not None:
             context.find_root().call_on_close(client.close)

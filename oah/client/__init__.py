@@ -4,11 +4,25 @@ Start with `Client` or `AsyncClient`. Methods return dicts whose types are in `d
 `oah.errors`. Submits always carry an idempotency key, so automatic retries cannot duplicate a run.
 """
 
-from oah.client.async_client import AsyncClient
+from typing import TYPE_CHECKING
+
 from oah.client.client import Client, Event, SubmitItem
 from oah.client.own_run import OwnRun
 from oah.client.transport import ApiWarning
 from oah.client.webhooks import verify_webhook
 from oah.core import documents
+
+if TYPE_CHECKING:
+    from oah.client.async_client import AsyncClient
+else:
+
+    def __getattr__(name: str) -> object:
+        """Load `AsyncClient` on first use, so that synchronous programs do not import asyncio."""
+        if name != "AsyncClient":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from oah.client.async_client import AsyncClient
+
+        return AsyncClient
+
 
 __all__ = ["ApiWarning", "AsyncClient", "Client", "Event", "OwnRun", "SubmitItem", "documents", "verify_webhook"]

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import httpx
-from websockets.asyncio.client import ClientConnection, connect
 
 from oah.client.bridge import await_
 from oah.client.transport import Transport, WebSocket
+
+if TYPE_CHECKING:
+    from websockets.asyncio.client import ClientConnection
 
 
 class AsyncTransport(Transport):
@@ -33,6 +35,8 @@ class AsyncTransport(Transport):
     @contextmanager
     def open_websocket(self, url: str, **options: Any) -> Iterator[WebSocket]:
         """Connect to a WebSocket."""
+        from websockets.asyncio.client import connect  # Slow to import, and most programs never attach.
+
         connection = await_(connect(url, **options))
         try:
             yield _BridgedWebSocket(connection)

@@ -47,6 +47,28 @@ def test_explicit_key_overrides_admin_key(tmp_path, monkeypatch: pytest.MonkeyPa
     assert resolve_api_key(load_settings(), "https://oah.example.org") == "mine"
 
 
+@pytest.mark.parametrize(
+    ("variables", "file", "key", "loads_settings"),
+    [
+        ({"OAH_API_URL": "http://localhost:1"}, None, "oahk_secret", False),
+        ({"OAH_API_URL": "http://localhost:1/", "OAH_API_KEY": "oahk_mine"}, None, "oahk_mine", False),
+        ({"OAH_API_URL": "'http://localhost:1'"}, None, "oahk_secret", True),
+        ({"OAH_API_URL": "http://localhost:1", "OAH_API_KEY": "oahk_mine\n"}, None, "oahk_mine", True),
+        ({"OAH_API_URL": "http://localhost:1", "OAH_DATA_DIR": "other"}, None, None, True),
+        ({"OAH_API_URL": "http://localhost:1"}, 'api_key = "oahk_file"', "oahk_file", True),
+    ],
+)
+def test_settings_are_loaded_only_if_the_server_needs_them(tmp_path, monkeypatch, variables, file, key, loads_settings):
+    _admin_key(tmp_path)
+    for name, value in {**variables, "XDG_CONFIG_HOME": str(tmp_path)}.items():
+        monkeypatch.setenv(name, value)
+    if file:
+        (tmp_path / "oah.toml").write_text(file)
+    connection = Connection(open_client=lambda *server: server)
+    assert connection.client == ("http://localhost:1", key)
+    assert ("settings" in vars(connection)) == loads_settings
+
+
 def test_api_url_is_resolved_and_validated(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OAH_API_URL", "http://there:1/")
     assert Connection().url == "http://there:1"
