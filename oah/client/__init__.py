@@ -20,7 +20,7 @@ else:
         """Load `AsyncClient` on first use, so that synchronous programs do not import asyncio."""
         if name != "AsyncClient":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from oah.client.async_client import AsyncClient
+        from oah.client.async_client import AsyncClient  # noqa: PLC0415
 
         return AsyncClient
 

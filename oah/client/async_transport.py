@@ -35,7 +35,7 @@ class AsyncTransport(Transport):
     @contextmanager
     def open_websocket(self, url: str, **options: Any) -> Iterator[WebSocket]:
         """Connect to a WebSocket."""
-        from websockets.asyncio.client import connect  # Slow to import, and most programs never attach.
+        from websockets.asyncio.client import connect  # noqa: PLC0415 - slow, and most programs never attach
 
         connection = await_(connect(url, **options))
         try:
