@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import statistics
 import subprocess
 import sys
@@ -13,12 +14,14 @@ from pathlib import Path
 
 from benchmarks.deployment import seconds
 from benchmarks.report import Report, describe_machine, progress, table
+from oah.adapters.pty.profiles import load_profiles
 from oah.testing.fleet import Fleet
 from tests.support import real_agents
 from tests.support.git_repos import create_repository
 from tests.support.mock_llm import mock_model
 
 PROMPT = "Say hello"
+OAH = Path(sys.executable).with_name("oah")
 
 
 def direct_commands(url: str) -> dict[str, list[str]]:
@@ -26,6 +29,18 @@ def direct_commands(url: str) -> dict[str, list[str]]:
     provider = f'model_providers.mock={{name="mock",base_url="{url}/v1",env_key="OPENAI_API_KEY"}}'
     settings = ("-c", provider, "-c", "model_provider=mock", "-c", "features.plugins=false")
     return {"claude-code": ["claude", "-p", PROMPT], "codex": ["codex", "exec", *settings, PROMPT]}
+
+
+def run_bare_client(agent: str, project: Path, env: dict[str, str]) -> None:
+    """Run one turn of the profile's adapter in a new home, with the profile's variables and files."""
+    profile = load_profiles()[agent]
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
+        for file in profile.tables["files"]:
+            path = Path(home, file["path"])
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(re.sub(r"\{env:(\w+)[^}]*\}", lambda match: env[match[1]], file["text"]))
+        command = [sys.executable, str(Path(__file__).with_name("acp_client.py")), PROMPT, *profile.argv]
+        subprocess.run(command, cwd=project, env={**profile.env, **env, "HOME": home}, capture_output=True, check=True)
 
 
 def compare(rounds: int, own: Callable[[], object], other: Callable[[], object]) -> list[object]:
@@ -36,7 +51,7 @@ def compare(rounds: int, own: Callable[[], object], other: Callable[[], object])
 
 
 def measure(*, quick: bool) -> Report:
-    """Measure warm turns and one list command."""
+    """Measure warm turns, new sessions and one list command."""
     rounds, rows = 1 if quick else 7, []
     path = real_agents.path("claude-code", "codex", *map(real_agents.package_of, ("claude-code-acp", "codex-acp")))
     machine = describe_machine()
@@ -52,6 +67,7 @@ def measure(*, quick: bool) -> Report:
             if error := client.wait(client.submit(session, PROMPT), timeout=120)["error"]:
                 raise RuntimeError(error)
 
+        caller = {"PATH": os.defpath, "HOME": name, "OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
         for program, command in direct_commands(model.url).items():
             for agent in (f"{program}-acp", program):
                 progress(agent)
@@ -71,8 +87,16 @@ def measure(*, quick: bool) -> Report:
                     ]
                 )
                 client.close_session(session)
-        env = {"PATH": os.defpath, "HOME": name, "OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
-        listing = partial(run, [Path(sys.executable).with_name("oah"), "run", "list"], env=env)
-        imports = partial(run, [sys.executable, "-c", "import httpx, click"], env=env)
+        for agent in ("claude-code-acp", "codex-acp"):
+            progress(f"oah exec, {agent}")
+            env = real_agents.environment(agent, model.url, Path(name))
+            options = [f"--env={variable}={value}" for variable, value in env.items()]
+            execute = partial(run, [OAH, "exec", "--agent", agent, *options, PROMPT], env=caller)
+            bare = partial(run_bare_client, agent, project, env)
+            rows.append(
+                [f"`oah exec` in a new session, `{agent}`", "A bare ACP client", *compare(rounds, execute, bare)]
+            )
+        listing = partial(run, [OAH, "run", "list"], env=caller)
+        imports = partial(run, [sys.executable, "-c", "import httpx, click"], env=caller)
         rows.append(["`oah run list`", "Importing httpx and click", *compare(rounds, listing, imports)])
     return Report("\n\n".join([table(["Measure", "Baseline", "OAH, s", "Baseline, s", "Ratio"], rows), machine]))
