@@ -57,7 +57,9 @@ class TranscriptSource:
         self._add_subagents(signals)
         found = []
         for ref in self._subagents:  # The list grows if a subagent has started others.
-            own = [each for file in self._files.find(self._rules.subagent_files, ref) for each in self._read(file)]
+            files = self._files.find(self._rules.subagent_files, ref)
+            # The search for the prompt may already have read the start of these files.
+            own = [each for file in files for each in self._unclaimed.pop(file, []) + self._read(file)]
             self._add_subagents(own)
             events = {"usage": "usage", "tool_end": "tool_end", "begin": "task_start", "end": "task_end"}
             task = {"begin": {"id": ref}, "end": {"text": ref}}

@@ -65,6 +65,22 @@ def begin(spec: AgentSpec, **changes: object) -> Conversation:
     return conversation
 
 
+def test_subagent_that_logs_before_the_prompt_is_found_still_counts(spec: AgentSpec) -> None:
+    subagents = """
+subagent_files = [".tool/logs/{ref}.jsonl"]
+foreign = { when = "parent" }
+subagent = { when = "child", id = "child" }
+usage = { when = "tokens", input = "tokens" }
+"""
+    rules = compile_signal_rules(parse_profile(TEXT + subagents, source="tool.toml"))
+    reader = SignalReader(rules, spec, Path(spec.home), "go", ref=REF)
+    append(spec, OTHER, parent=REF, tokens=7)
+    assert reply(reader) == ""
+    append(spec, user="go")
+    append(spec, child=OTHER, reply="done")
+    assert (reply(reader), reader.log.usage.input_tokens) == ("done", 7)
+
+
 def test_only_complete_lines_after_the_prompt_count(spec: AgentSpec) -> None:
     append(spec, user="go", reply="old")
     reader = follow(spec)
