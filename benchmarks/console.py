@@ -16,12 +16,13 @@ from oah.testing.fleet import Fleet
 from tests.support.console import chromium
 from tests.support.git_repos import create_repository
 
-ROUNDS = 5
+PAGE_ROUNDS = 5
+SEARCH_ROUNDS = 31
 
 
-def report(name: str, large: partial[object], small: partial[object]) -> None:
+def report(name: str, large: partial[object], small: partial[object], rounds: int = PAGE_ROUNDS) -> None:
     """Print the median times of two alternating actions."""
-    first, second = map(statistics.median, zip(*((seconds(large), seconds(small)) for _ in range(ROUNDS)), strict=True))
+    first, second = map(statistics.median, zip(*((seconds(large), seconds(small)) for _ in range(rounds)), strict=True))
     print(f"{name}: {first * 1000:.0f} ms against {second * 1000:.0f} ms, {first / second:.2f} ×")
 
 
@@ -78,7 +79,12 @@ def main() -> None:
                 connection.execute("VACUUM ANALYZE")
             page = partial(fleet.client.runs, limit=50)
             for label, text in (("frequent", "discount"), ("absent", "needle")):
-                report(f"search of 100,000 runs for {label} text against a page", partial(page, q=text), page)
+                report(
+                    f"search of 100,000 runs for {label} text against a page",
+                    partial(page, q=text),
+                    page,
+                    SEARCH_ROUNDS,
+                )
 
 
 if __name__ == "__main__":
