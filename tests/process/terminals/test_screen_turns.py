@@ -16,6 +16,7 @@ import pytest
 
 from oah.adapters.pty.drivers.pending_question import MAX_UNPROMPTED_CHANGES
 from oah.adapters.pty.drivers.screen import ScreenAgent
+from oah.adapters.pty.drivers.screen_turn import summarize_screen
 from oah.adapters.pty.terminal.screen_terminal import ScreenTerminal
 from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
 from oah.core.model.delivery import InjectionOutcome
@@ -279,6 +280,16 @@ def test_agent_exit_is_reported(harness: Bench, path: Path) -> None:
     assert result.keep_warm is False
     result = Inky(harness, path).turn("[[kill]]")
     assert (result.error_code, result.exit_code) == ("agent_killed", -11)
+
+
+@pytest.mark.parametrize("before", ["", "banner\n"])
+def test_screen_summary_keeps_the_start_of_a_long_error(before):
+    text = "Error: server notes failed\n" + "details\n" * 200 + "last line"
+    summary = summarize_screen(before + text)
+    assert summary.startswith("Error: server notes failed / details")
+    assert summary.endswith("last line")
+    assert summarize_screen(before + "Error: short").endswith("Error: short")
+    assert len(summarize_screen(text.replace("Error", "Note"))) == 600
 
 
 def test_a_cancel_interrupts_and_keeps_the_program(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:

@@ -263,7 +263,8 @@ class ScreenAgent(CodingAgent):
     def _ensure_exited(self, screen_turn: ScreenTurn, error: AgentError | None) -> None:
         """Make sure that the process is dead after an exit, EOF or error, then read its remaining output."""
         process = self.started_process
-        if process.wait(_EXIT_TIMEOUT if error is None else timedelta(0)) is None:
+        is_exiting = error is None or error.code == "agent_gone"  # The exit explains more than the failed write.
+        if process.wait(_EXIT_TIMEOUT if is_exiting else timedelta(0)) is None:
             screen_turn.monitor.kill()
         self.screen.drain(DRAIN_SECONDS)
 

@@ -55,6 +55,7 @@ MAX_AUTO_ANSWERS = 100
 _DIALOG_STATES = (InputReadiness.ASKS, InputReadiness.BLOCKED, InputReadiness.UNKNOWN)
 _PATIENCE_FACTOR = 3
 _STATUS_LINES = 4
+_SUMMARY_CHARACTERS = 600
 _LOG_LAG_SECONDS = 3
 _KEY_PAUSE = timedelta(seconds=0.1)
 
@@ -578,8 +579,13 @@ def _is_part_of(part: str, text: str) -> bool:
 
 
 def summarize_screen(text: str) -> str:
-    """Join screen text into one line for an error message, keeping the last 600 characters."""
-    return " / ".join(line.strip() for line in text.splitlines() if line.strip())[-600:]
+    """Join screen text into one line for an error message. Keep its end, and the start of a long `Error:` line."""
+    joined = " / ".join(line.strip() for line in text.splitlines() if line.strip())
+    error = joined[f" / {joined}".rfind(" / Error: ") :]
+    if error.startswith("Error: ") and len(error) > _SUMMARY_CHARACTERS:
+        half = _SUMMARY_CHARACTERS // 2
+        return f"{error[:half]} ... {error[-half:]}"
+    return joined[-_SUMMARY_CHARACTERS:]
 
 
 def _input_line_number(screen: Screen, reading: ScreenClassification) -> int:
