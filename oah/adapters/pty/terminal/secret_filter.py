@@ -1,4 +1,4 @@
-"""Rule out secrets in terminal output with one pass, however many a session has."""
+"""Check terminal output for all secrets with one regular expression, so that output without any skips masking."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _MAX_NEEDLES = 5_000
 
 
 def compile_prefilter(mask: SecretMask) -> Callable[[bytes], object]:
-    """Return a `MaskedStream` prefilter for the mask."""
+    """Return a function whose result is false only if the bytes contain none of the mask's search strings."""
     if len(mask.needles) > _MAX_NEEDLES:
         return bool
     options = re2.Options()

@@ -16,7 +16,7 @@ _UNIT_SECONDS = {"us": 1e-6, "ms": 1e-3, "": 1e-3, "s": 1, "min": 60, "h": 3600,
 
 
 def split_options(options: str) -> tuple[dict[str, str], str]:
-    """Return the timeouts and `search_path` in `options`, and the text that remains for the server."""
+    """Split a PostgreSQL URL's `options` parameter into its timeouts and `search_path`, and all other options."""
     settings: dict[str, str] = {}
 
     def extract(option: re.Match[str]) -> str:
