@@ -53,7 +53,7 @@ class Baseline(Protocol):
         ...
 
     def branch(self) -> str | None:
-        """Return the branch that is checked out now, or None for a detached HEAD."""
+        """Return the branch that the run left checked out, or None for a detached HEAD."""
         ...
 
     def discard(self) -> None:

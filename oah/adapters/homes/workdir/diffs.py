@@ -36,6 +36,7 @@ from oah.ports.homes import PreparedHome
 MAX_UNTRACKED_BYTES = 256 * 1024 * 1024
 """Untracked files are copied for each baseline. Beyond this size, that would noticeably delay every run."""
 _BLOCK_BYTES = 4096
+_HAS_UNTRACKED = 100
 _MAX_MESSAGE_CHARACTERS = 600
 _NESTED = re.compile(rb"^:(?:160000 \d+|\d+ 160000) [^\t]*\t(.*)", re.MULTILINE)
 
@@ -91,6 +92,7 @@ class GitBaseline:
         self._user = user
         self._own = (*own, *(self._directory / name for name in ("git", "excludes", "config")))
         self._tree = ""
+        self._branch: bytes | None = None
         self._summary = DiffSummary(since_attempt=run.attempt)
 
     def record(self, *, continues: bool) -> None:
@@ -114,7 +116,9 @@ class GitBaseline:
         return self._compare(self._session_base(), summary, session_diff_key(self._run.id, self._run.attempt))
 
     def branch(self) -> str | None:
-        """Return the branch that is checked out now."""
+        """Return the branch that was checked out at the last comparison, or else now."""
+        if self._branch is not None:
+            return _message(self._branch) or None
         try:
             result = self._execute((*GIT, "branch", "--show-current"), git_environment(self._top, self._env["PATH"]))
         except OSError:
@@ -133,6 +137,7 @@ class GitBaseline:
         return self._config.worktree_base(self._top) or "main-worktree/HEAD...HEAD"
 
     def _compare(self, base: str, summary: DiffSummary, key: str) -> DiffSummary:
+        self._branch = None
         if summary.error is not None:
             return summary
         try:
@@ -149,10 +154,12 @@ class GitBaseline:
             )
             # After staging, only a nested repository can still differ from the index.
             script = (
+                "printf '%s\\n' \"$(g branch --show-current)\"; "
                 f"g -c core.quotePath=false diff-files --ignore-submodules=none; expand_lfs {shlex.quote(base)}"
                 f" && g -c core.quotePath=false diff-index --raw --numstat {shlex.join(compare[1:])}"
             )
-            listing, warning = self._add_all(then=script)
+            output, warning = self._add_all(then=script)
+            self._branch, _, listing = output.partition(b"\n")
             counts = [line.split(b"\t") for line in listing.splitlines() if not line.startswith(b":")]
             blob = self._store_patch(key, compare[0], "--binary", *compare[1:]) if counts else None
         except (OSError, OahError) as error:
@@ -216,15 +223,21 @@ class GitBaseline:
         Returns the last output, and git's message if it had to skip files. Commands share a shell, because entering the
         sandbox costs several times as much as they do.
         """
-        size, untracked = 0, "g ls-files -z --others --exclude-standard"
-        for name in self._shell(f"{first} && {untracked}").stdout.split(b"\0"):
+        script = f"stage; s=$?; [ $s -gt 1 ] || {{ {then}; }} || s=128; exit $s"
+        guard = f'{first} && list_untracked || exit 128; [ -z "$untracked" ] || exit {_HAS_UNTRACKED}'
+        result = self._shell(f"{guard}; {script}", tolerate=(1, _HAS_UNTRACKED))
+        if result.returncode == _HAS_UNTRACKED:
+            self._check_untracked_size(result.stdout.split(b"\0"))
+            result = self._shell(script, tolerate=(1,))
+        return result.stdout, _message(result.stderr) if result.returncode else None
+
+    def _check_untracked_size(self, names: list[bytes]) -> None:
+        size = 0
+        for name in names:
             with contextlib.suppress(OSError):
                 size += max((self._top / os.fsdecode(name)).lstat().st_size, _BLOCK_BYTES)
             if size > MAX_UNTRACKED_BYTES:
                 raise OahError(f"untracked files exceed {MAX_UNTRACKED_BYTES >> 20} MiB; list them in .gitignore")
-        script = f"stage; s=$?; [ $s -gt 1 ] || {{ {then}; }} || s=128; exit $s"
-        result = self._shell(script, tolerate=1)
-        return result.stdout, _message(result.stderr) if result.returncode else None
 
     def _store_patch(self, key: str, *arguments: str) -> str:
         with tempfile.TemporaryFile(dir=self._directory) as file:
@@ -238,7 +251,9 @@ class GitBaseline:
     def _git(self, *arguments: str, stdout: IO[bytes] | None = None) -> CompletedProcess[bytes]:
         return self._shell(shlex.join(("g", *arguments)), stdout)
 
-    def _shell(self, script: str, stdout: IO[bytes] | None = None, *, tolerate: int = 0) -> CompletedProcess[bytes]:
+    def _shell(
+        self, script: str, stdout: IO[bytes] | None = None, *, tolerate: tuple[int, ...] = ()
+    ) -> CompletedProcess[bytes]:
         prelude = shell_prelude(f"core.excludesFile={self._directory / 'excludes'}")
         try:
             return _check(self._execute(("/bin/sh", "-c", prelude + script), self._env, stdout), tolerate)
@@ -262,8 +277,8 @@ def _only_subdirectory(cwd: Path) -> list[Path]:
     return []
 
 
-def _check(result: CompletedProcess[bytes], tolerate: int = 0) -> CompletedProcess[bytes]:
-    if result.returncode not in (0, tolerate):
+def _check(result: CompletedProcess[bytes], tolerate: tuple[int, ...]) -> CompletedProcess[bytes]:
+    if result.returncode not in (0, *tolerate):
         raise OahError(f"git exited with status {result.returncode}: {_message(result.stderr)}")
     return result
 

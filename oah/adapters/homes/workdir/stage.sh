@@ -1,5 +1,12 @@
 # Shell functions that add a working tree's files to the index in GIT_INDEX_FILE. The caller defines `g` to run git.
 
+# Print the untracked files, and set `untracked` if there are any.
+list_untracked() {
+  untracked=
+  g ls-files -z --others --exclude-standard > "$GIT_INDEX_FILE.untracked" || return
+  if [ -s "$GIT_INDEX_FILE.untracked" ]; then untracked=1; cat "$GIT_INDEX_FILE.untracked"; fi
+}
+
 # Add every file that is not ignored. Return 1 if some could not be read, and more than 1 on failure.
 stage() {
   g add --all --sparse --ignore-errors --no-warn-embedded-repo >&2
