@@ -48,7 +48,7 @@ class TurnLog:
         self._subagents: set[str] = set()
         self._background: set[str] = set()
         self._result = ""
-        self._cut = self._provisional = self._woken = False
+        self._cut = self._provisional = self._woken = self._idle = False
         self._prompts: set[str] = set()
         self._messages: dict[str, str] = {}
         self._earlier_replies: list[str] = []
@@ -101,10 +101,16 @@ class TurnLog:
         """Whether the turn is waiting for a tool's result."""
         return self.tools.block_model and not self.ended
 
+    @property
+    def is_final(self) -> bool:
+        """Whether the program has confirmed the end, and no tool can have started work that wakes it again."""
+        return self._idle and self.error is None and not self.used_tools
+
     def apply(self, signal: Signal) -> None:
         """Apply the next event."""
         if handler := _HANDLERS.get(signal.event):
             handler(self, signal)
+        self._idle = self.started and self.ended and (self._idle or signal.event == "idle")
 
     def take_steps(self) -> list[StepReport]:
         """Return the step starts and ends since the last call."""

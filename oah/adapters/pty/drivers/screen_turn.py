@@ -118,6 +118,7 @@ class ScreenTurn:
         self._latest_reply = ""
         self._shown_at = 0.0
         self._auto_answers = 0
+        self._steered = False
 
     @property
     def question(self) -> Question | None:
@@ -336,7 +337,12 @@ class ScreenTurn:
             else self.screen.polled_at - max(signals.changed_at, self.screen.key_at),
             quiet=self.screen.quiet_seconds,
             rules=self.screen.rules.turn,
+            final=log.is_final and not self._may_have_queued_input,
         )
+
+    @property
+    def _may_have_queued_input(self) -> bool:
+        return self.request.command or self._steered or self.screen.terminal.pressed_at >= self.screen.submitted_at
 
     def _check_fatal_error(self, signals: SignalReader, screen: Screen, reading: ScreenClassification) -> None:
         """Raise AgentError if the program is retrying, or offering to retry, a request that has failed for good."""
@@ -487,6 +493,7 @@ class ScreenTurn:
     def _send_steering(
         self, message: SteeringMessage, planned: injection.InjectionPlan, screen: Screen, reading: ScreenClassification
     ) -> None:
+        self._steered = True
         live = reading.condition is ScreenState.WORKING
         mark = _input_line_number(screen, reading)
         try:

@@ -44,6 +44,7 @@ EVENTS = {
     "task_end": ("text subagents", "Ends the tasks whose ID is in `text`, or all `subagents`."),
     "error": ("text status kind fatal", "A provider error. A later response cancels it, unless it is `fatal`."),
     "end": ("aborted", "Required. The turn is over, unless more events follow."),
+    "idle": ("", "The program has finished its retries and hooks, so the driver waits less after `end`."),
 }
 """The fields and meaning of each event, in the order in which the events of one record apply."""
 

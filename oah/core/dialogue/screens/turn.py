@@ -12,6 +12,8 @@ from typing import assert_never
 
 from oah.core.dialogue.screens.classify import Dialog, ScreenClassification, ScreenState, is_same_dialog
 
+_FINAL_SETTLE_RATIO = 0.25
+
 
 @dataclass(frozen=True, slots=True)
 class TurnRules:
@@ -151,7 +153,9 @@ def evaluate_turn(
     assert_never(reading.condition)
 
 
-def is_logged_turn_over(state: ScreenState, *, ended: bool, log_quiet: float, quiet: float, rules: TurnRules) -> bool:
+def is_logged_turn_over(
+    state: ScreenState, *, ended: bool, log_quiet: float, quiet: float, rules: TurnRules, final: bool = False
+) -> bool:
     """Return whether the turn of a program with a readable log is over.
 
     A logged end needs an idle screen too, because the program may retry or take a queued message. If the log and the
@@ -161,10 +165,11 @@ def is_logged_turn_over(state: ScreenState, *, ended: bool, log_quiet: float, qu
         ended: Whether the log's latest event ends the turn.
         log_quiet: Seconds since that event.
         quiet: Seconds since the last terminal output or keystroke.
+        final: Whether the program has confirmed the end and has no queued input, which shortens the wait.
     """
     silent, unseen = min(quiet, log_quiet), rules.unseen.total_seconds()
     if state is ScreenState.READY and ended:
-        return silent >= rules.settle.total_seconds() or log_quiet >= unseen
+        return silent >= rules.settle.total_seconds() * (_FINAL_SETTLE_RATIO if final else 1) or log_quiet >= unseen
     return silent >= unseen and (state is ScreenState.READY or (state is ScreenState.WORKING and ended))
 
 

@@ -88,6 +88,26 @@ def test_end_of_a_logged_turn(state: str, ended: bool, log_quiet: float, quiet: 
     )
 
 
+@pytest.mark.parametrize(
+    ("events", "final"),
+    [
+        ("end idle", True),
+        ("end", False),
+        ("idle end", False),
+        ("end idle begin", False),
+        ("end idle prompt end", False),
+        ("error idle", False),
+        ("tool_end end idle", False),
+    ],
+)
+def test_only_a_confirmed_end_without_tools_shortens_the_wait(events: str, final: bool) -> None:
+    log = fold(*(event(name, id="1", name="ls", text="more") for name in events.split()))
+    over = turn.is_logged_turn_over(
+        ScreenState.READY, ended=log.ended, final=log.is_final, log_quiet=0.3, quiet=0.3, rules=turn.TurnRules()
+    )
+    assert over is final
+
+
 def test_hint_in_the_composer_does_not_keep_a_turn_running() -> None:
     reading = ScreenClassification(ScreenState.READY, Composer(1, 1, "Send a message"))
     _, status = turn.evaluate_turn(
