@@ -16,10 +16,10 @@ from subprocess import Popen
 from benchmarks.deployment import TIMEOUT_SECONDS, Deployment, deploy, seconds, timestamp, wait_until
 from benchmarks.report import Report, describe_machine, progress, table
 from benchmarks.world import cpu_seconds
-from oah.bootstrap.resources import PROFILES_DIR
 from oah.cli.probe_client import responds_ok
 from oah.cli.supervisor.stack import free_port, key_path
 from oah.client import Client
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.documents import ListedRun
 
 AGENT = "streaming"

@@ -22,7 +22,6 @@ from oah.bootstrap.controller import build_controller
 from oah.bootstrap.jobs import create_job_queue
 from oah.bootstrap.messaging import build_messaging
 from oah.bootstrap.resources import (
-    PROFILES_DIR,
     ProcessResources,
     load_admission_rules,
     open_resources,
@@ -32,6 +31,7 @@ from oah.bootstrap.resources import (
 from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.webhooks import build_webhook_limits
 from oah.bootstrap.workdir import build_session_files
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.ids import WorkerId
 from oah.core.policy.children import ChildAllowlist, ChildBounds
 from oah.errors import Unavailable

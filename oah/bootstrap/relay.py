@@ -10,7 +10,6 @@ from functools import cache
 from oah.adapters.pty.profiles import load_profiles
 from oah.bootstrap.bus_url import resolve_bus_url
 from oah.bootstrap.resources import (
-    PROFILES_DIR,
     ProcessResources,
     load_admission_rules,
     open_resources,
@@ -21,6 +20,7 @@ from oah.bus.loops import Periodic, ReadLoop, Step, WorkLoop
 from oah.bus.retry import RetryPolicy
 from oah.bus.transports import open_transport
 from oah.controller.config import build_retention_rules
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.bus import AGENTS, RELAY, REQUEST_STREAM, RESPONSE_STREAM, delivery_stream
 from oah.core.policy import admission
 from oah.core.policy.bus import Signer

@@ -23,6 +23,7 @@ from oah.adapters.system.secrets import WorkerSecrets
 from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.hardening import forget_secrets, secure_data_dir
 from oah.controller.config import build_recovery_rules
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.ids import EpochId
 from oah.core.policy import admission, recovery
 from oah.errors import InvalidRequest, OahError
@@ -46,8 +47,6 @@ from oah.settings import Settings
 from oah.settings.sources import find_ignored
 
 log = logging.getLogger(__name__)
-PROFILES_DIR = "agents.d"
-"""Subdirectory of the data directory that holds additional TOML profiles."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

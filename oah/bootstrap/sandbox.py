@@ -16,7 +16,7 @@ from oah.adapters.embedded.private import socket_path
 from oah.adapters.pty.hostside import landlock
 from oah.adapters.pty.sandbox import KernelSandbox, find_mechanism
 from oah.bootstrap.agent_path import agent_path
-from oah.bootstrap.resources import PROFILES_DIR
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.policy.sandbox import PathPolicy, is_within
 from oah.errors import InvalidRequest
 from oah.runtime.credentials import credentials_path

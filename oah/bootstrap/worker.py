@@ -34,7 +34,6 @@ from oah.bootstrap.homes import build_disk_eviction, build_home_directories, bui
 from oah.bootstrap.preflight import build_preflight
 from oah.bootstrap.program_gate import ProgramGate
 from oah.bootstrap.resources import (
-    PROFILES_DIR,
     ProcessResources,
     open_resources,
     require_redis_server,
@@ -47,6 +46,7 @@ from oah.bootstrap.workdir import build_change_tracker, build_checkouts, build_h
 from oah.core.dialogue.config.home_and_limits import parse_home_rules
 from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.profile import Kind, Profile
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.home import HomeMode, HomeRules
 from oah.core.model.hook import Hook
 from oah.core.model.lane import Lane

@@ -5,7 +5,8 @@ Commands import the client, settings and adapters only when they run, to keep `o
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import sys
+from typing import TYPE_CHECKING, cast
 
 import click
 
@@ -14,8 +15,11 @@ from oah.cli.command_tree import LazyCommands
 from oah.cli.connection import Connection
 from oah.cli.environment import env_file_option
 from oah.cli.errors import OneLineErrors
+from oah.runtime.gc_tuning import tune_gc_for_command
 
 if TYPE_CHECKING:
+    from types import ModuleType
+
     from oah.client import Client
 
 COMMAND_GROUPS = {
@@ -87,6 +91,9 @@ def _run_subcommand(group_name: str, name: str, *, prog_name: str) -> None:
 
 def main() -> None:
     """Run the `oah` console script."""
+    tune_gc_for_command()
+    # httpx loads its own optional command, and with it rich and pygments, unless that import fails.
+    sys.modules.setdefault("httpx._main", cast("ModuleType", None))
     oah.main(prog_name="oah")
 
 

@@ -6,6 +6,7 @@ so collection is disabled during startup and those objects are then frozen.
 
 from __future__ import annotations
 
+import atexit
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -29,6 +30,12 @@ def freeze_gc() -> None:
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS)
     gc.enable()
+
+
+def tune_gc_for_command() -> None:
+    """Collect less often while a command loads, and skip the collection at exit."""
+    gc.set_threshold(YOUNG_OBJECTS)
+    atexit.register(gc.freeze)
 
 
 def collect_garbage() -> None:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from oah.bootstrap.resources import PROFILES_DIR
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.testing.ledger import LedgerRun
 
 TESTING_AGENTS = Path(__file__).parent / "agents.d"

@@ -23,8 +23,8 @@ import httpx
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from oah.bootstrap.resources import PROFILES_DIR
 from oah.client import Client
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.testing import processes
 from oah.testing.fleet import Fleet
 from oah.testing.ledger import LedgerReader, Line, judge

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.bootstrap.resources import PROFILES_DIR
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.testing import profiles
 from tests.support.arena import FleetHarness, Own, Row, open_fleet_harness
 from tests.support.home_sessions import commit, git

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from oah.adapters.pty.profiles import load_profiles
-from oah.bootstrap.resources import PROFILES_DIR
 from oah.cli.supervisor.stack import free_port
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.testing.fleet import Fleet
 from tests.support import eventually
 from tests.support.probe_pages import page

@@ -50,6 +50,20 @@ def test_piped_text(pipe, mode, for_model, text, context, answer):
     assert (stdin.read_context(lambda: for_model), first_answer(stdin)) == (context, answer)
 
 
+def test_empty_input_needs_no_profile(pipe, monkeypatch):
+    pipe.close()
+    assert StandardInput(None).read_context(pytest.fail) == ""
+    with open(os.devnull) as stdin:
+        monkeypatch.setattr(sys, "stdin", stdin)
+        assert StandardInput(None).read_context(pytest.fail) == ""
+
+
+def test_script_leaves_the_callers_input_unread(pipe):
+    pipe.write(TABLE)
+    pipe.close()
+    assert (StandardInput(None).read_context(lambda: False), sys.stdin.read()) == ("", TABLE)
+
+
 @pytest.mark.parametrize(("late", "answer"), [("yes\n", "yes"), (TABLE, None)])
 def test_silent_pipe_does_not_hang_and_later_text_approves_nothing(pipe, capsys, late, answer):
     stdin = StandardInput(None)

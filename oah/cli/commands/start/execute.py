@@ -143,10 +143,9 @@ def _needs_private_server(connection: Connection, session_id: str | None) -> boo
     """Return whether there is no server, or the session began on a private one whose data `oah up` now serves."""
     if not finds_server(connection):
         return True
-    uses_local_data = read_published_settings(connection.settings.data_dir).get("api_url") == connection.url
-    return bool(
-        session_id and uses_local_data and connection.client.session(session_id)["pool"].startswith(POOL_PREFIX)
-    )
+    if not session_id or read_published_settings(connection.settings.data_dir).get("api_url") != connection.url:
+        return False
+    return connection.client.session(session_id)["pool"].startswith(POOL_PREFIX)
 
 
 def _open_session(

@@ -21,6 +21,7 @@ import click
 from oah.cli.commands.start.up import prepare_data_dir
 from oah.cli.connection import Connection, load_settings, read_admin_key
 from oah.cli.supervisor.stack import LocalStack, StackPlan, allow_repositories, free_port, is_port_in_use
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.policy.agent_choice import choose_agent
 from oah.errors import InvalidRequest, OahError
 
@@ -59,7 +60,6 @@ def finds_server(connection: Connection) -> bool:
 def load_local_profiles(settings: Settings) -> dict[str, Profile]:
     """Return the built-in profiles and those of the data directory."""
     from oah.adapters.pty.profiles import read_catalogue
-    from oah.bootstrap.resources import PROFILES_DIR
 
     return read_catalogue(settings.data_dir / PROFILES_DIR).profiles
 

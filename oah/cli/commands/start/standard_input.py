@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import select
+import stat
 import sys
+import termios
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -52,7 +55,9 @@ class StandardInput:
         """Return the text to add to the prompt. A script would execute that text, so it gets none by default."""
         if self._descriptor is None or self._mode == "answers":
             return ""
-        if self._mode is None and (self._is_terminal or not is_for_model() or not self._starts_with_context()):
+        if self._mode is None and (
+            self._is_terminal or self._is_empty() or not is_for_model() or not self._starts_with_context()
+        ):
             return ""
         while self._fill(SILENCE_SECONDS):
             pass
@@ -63,6 +68,14 @@ class StandardInput:
         text = _decode(self._buffer)
         self._buffer, self._at_end, self._descriptor = b"", False, _open_terminal()
         return text
+
+    def _is_empty(self) -> bool:
+        """Detect /dev/null and a closed, empty pipe without reading, because the input may be the caller's."""
+        assert self._descriptor is not None
+        status = os.fstat(self._descriptor)
+        if stat.S_ISFIFO(status.st_mode) and select.select([self._descriptor], [], [], 0)[0]:
+            return not any(fcntl.ioctl(self._descriptor, termios.FIONREAD, bytes(4)))
+        return os.path.samestat(status, os.stat(os.devnull))
 
     def _starts_with_context(self) -> bool:
         while has_only_answers(self._buffer) and len(self._buffer) < _CHUNK_BYTES and self._fill(SILENCE_SECONDS):

@@ -14,13 +14,12 @@ from oah.cli.arguments import DURATION, PAIR
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_warning
 from oah.cli.output import emit_json, field, format_cell, json_option, print_list, print_table
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.parsing.names import did_you_mean
 from oah.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
     from oah.core.dialogue.config.profile import Profile
-
-PROFILES_DIR = "agents.d"
 
 
 @click.group()

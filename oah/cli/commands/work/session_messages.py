@@ -8,10 +8,10 @@ from typing import Any
 import click
 
 from oah.cli.arguments import DURATION, limit_option, omit_unset, read_text
-from oah.cli.commands.work.agents import PROFILES_DIR
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import print_warning
 from oah.cli.output import emit_json, field, format_age, json_option, print_list
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import OahError
 
 _MESSAGE_COLUMNS = (
