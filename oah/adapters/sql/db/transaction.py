@@ -6,7 +6,7 @@ provides the operations that most session changes need.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC
@@ -130,10 +130,13 @@ class Transaction:
 
     def _allocate(self, counter: str, session_ids: Sequence[SessionId]) -> list[int]:
         """Increment a session counter once per occurrence, and return its value before each increment."""
-        column, values = sessions.c[counter], {}
+        column, values, by_amount = sessions.c[counter], {}, defaultdict(list)
         for session_id, amount in Counter(session_ids).items():
-            statement = update(sessions).where(sessions.c.id == session_id).values({column: column + amount})
-            values[session_id] = count(self.connection.execute(statement.returning(column)).scalar_one() - amount)
+            by_amount[amount].append(session_id)
+        for amount, ids in by_amount.items():
+            statement = update(sessions).where(sessions.c.id.in_(ids)).values({column: column + amount})
+            for session_id, value in self.connection.execute(statement.returning(sessions.c.id, column)):
+                values[session_id] = count(value - amount)
         return [next(values[session_id]) for session_id in session_ids]
 
     def append_step(self, run_id: RunId, attempt: int, kind: str, name: str, data: Mapping[str, Any]) -> None:

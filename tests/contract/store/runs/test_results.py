@@ -21,7 +21,7 @@ from oah.ports.store.protocol import RetryPlan, Settlement
 from oah.ports.store.results import AgentStep
 from tests.support.store_driver import StoreDriver, fence_of
 
-S1 = SessionId("s1")
+S1, S2 = SessionId("s1"), SessionId("s2")
 USAGE = Usage(input_tokens=10, output_tokens=5)
 
 
@@ -97,6 +97,24 @@ def test_agent_steps_are_idempotent_sanitized_and_fenced(store_driver: StoreDriv
     assert (step.name, step.outcome, step.data) == ("Bash\ufffd", "denied", {"input": ["\ufffd", None], "error": "no"})
     assert store_driver.events()[2:] == ["run.step_started", "run.step_finished", "run.completed"]
     store_driver.audit()
+
+
+def test_one_batch_keeps_the_steps_of_two_runs_apart(store_driver: StoreDriver) -> None:
+    store_driver.session(S2)
+    runs = [store_driver.submit(session) for session in (S1, S2)]
+    first, second = (fence_of(store_driver.start(session)) for session in (S1, S2))
+    start = StepReport("1", StepKind.TOOL, "ls", data={"input": "."})
+    end = StepReport("1", StepKind.TOOL, outcome=StepOutcome.FAILED, data={"error": "no"})
+    record = store_driver.store.agent_steps.record
+    assert record([AgentStep(first, start), AgentStep(second, start)]) == {S1: 3, S2: 3}
+    batch = [AgentStep(second, end), AgentStep(first, replace(start, call_id="2")), AgentStep(second, end)]
+    assert record([*batch, AgentStep(first, replace(end, call_id="2"))]) == {S1: 5, S2: 4}
+
+    failed = ("ls", "failed", {"input": ".", "error": "no"})
+    assert [
+        [(step.number, step.name, step.outcome, step.data) for step in store_driver.store.runs.list_steps(run.id)]
+        for run in runs
+    ] == [[(1, "ls", None, {"input": "."}), (2, *failed)], [(1, *failed)]]
 
 
 def test_uploads_are_kept_until_their_attempt_is_settled(store_driver: StoreDriver) -> None:
