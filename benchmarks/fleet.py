@@ -6,6 +6,7 @@ import json
 import re
 import statistics
 import time
+from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -42,8 +43,8 @@ class Size:
     duration: int = 60
 
 
-SIZES = (Size(workers=4, runs=100),)
-"""About the most that two cores carry. Add larger sizes on a larger machine."""
+SIZES = (Size(workers=2, runs=20), Size(workers=8, runs=200))
+"""A tenth of the most that two cores carry, and that load. Add larger sizes on a larger machine."""
 QUICK_SIZES = (Size(workers=2, runs=10, duration=6),)
 
 
@@ -153,8 +154,10 @@ def _measure_recovery(deployment: Deployment, sessions: Sequence[str], workers: 
 
     deployment.submit(sessions, len(sessions), _ENDLESS)
     wait_until(lambda: len(running()) == len(sessions), interval=1)
-    victims = {worker["id"]: workers[worker["name"]] for worker in deployment.client.workers()[::2]}
-    interrupted = sum(worker in victims for worker in running().values())
+    load = Counter(running().values())
+    busiest_first = sorted(deployment.client.workers(), key=lambda worker: -load[worker["id"]])
+    victims = {worker["id"]: workers[worker["name"]] for worker in busiest_first[::2]}
+    interrupted = sum(load[worker] for worker in victims)
     for process in victims.values():
         process.kill()
     first = seconds(wait_until, lambda: repeated() >= min(interrupted, 1), interval=1)

@@ -164,10 +164,13 @@ class Settler:
     def step(self) -> None:
         """Record one batch and free its sessions."""
         self._stepping = True
+        had_suspect = self._table.suspects > 0
         try:
             self._step()
         finally:
             self._stepping = False
+        if had_suspect and not self._table.suspects:  # Redis sends no wake token for a suspect that was passed over.
+            self.on_work_ready()
 
     def _step(self) -> None:
         with self._lock:

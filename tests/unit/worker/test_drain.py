@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any
@@ -123,6 +124,20 @@ def test_agent_kept_warm_during_drain_leaves_no_owner_row() -> None:
     of._run_shutdown()
     assert agent.closed == 1 and store.called("drop_owner") == 1
     assert len(of.table) == 0
+
+
+@pytest.mark.parametrize("recoveries", [0, 1])
+def test_end_of_a_recovered_run_prompts_a_claim_for_the_next(recoveries: int) -> None:
+    """Otherwise each recovered run would wait for the idle poll."""
+    of, _ = worker(ScriptedStore(settle=[[settled()]]))
+    start = started(F.session_id, F.token)
+    of.table.apply_claim(F.token, [ClaimedSession(F.session_id, F.token, False, ReadyClass.SUSPECT)], sent_at=1000.0)
+    of.table.record_start(
+        replace(start, run=replace(start.run, recovery_attempts=recoveries)), F.token, begun_at=1000.0
+    )
+    of._settler.queue_results(finished(F))
+    of._settler.step()
+    assert of._claimer._work_available.is_set() is bool(recoveries)
 
 
 def test_uncordon_also_ends_a_drain() -> None:
