@@ -18,6 +18,12 @@ from tests.support.git_repos import create_repository
 
 PAGE_ROUNDS = 5
 SEARCH_ROUNDS = 31
+SEARCHES = {
+    "frequent text": "discount",
+    "rare text": "login page",
+    "absent text": "needle",
+    "an ID": f"run_{500:026d}",
+}
 
 
 def report(name: str, large: partial[object], small: partial[object], rounds: int = PAGE_ROUNDS) -> None:
@@ -76,11 +82,12 @@ def main() -> None:
                 "Fix the rounding of discounts. " * 6,
             )
             with psycopg.connect(server.get_uri(), autocommit=True) as connection:
+                connection.execute("UPDATE runs SET input = input || 'Check the login page.' WHERE id LIKE '%0000'")
                 connection.execute("VACUUM ANALYZE")
             page = partial(fleet.client.runs, limit=50)
-            for label, text in (("frequent", "discount"), ("absent", "needle")):
+            for label, text in SEARCHES.items():
                 report(
-                    f"search of 100,000 runs for {label} text against a page",
+                    f"search of 100,000 runs for {label} against a page",
                     partial(page, q=text),
                     page,
                     SEARCH_ROUNDS,

@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
-from sqlalchemy import ColumnElement, Connection, Table, exists, func, or_, select
+import re
+from collections.abc import Sequence
+from typing import Any
+
+from sqlalchemy import Column, ColumnElement, Connection, Select, Table, exists, func, select
 
 from oah.adapters.sql.schema.runs import runs, sessions
+from oah.core.model.ids import WorkspaceId
 from oah.ports.store.types import ListFilter
 
+RARE_MATCHES = 200
+_ID_PART = re.compile(r"(?:[a-z]*_)?[0-9a-hjkmnp-tv-z]*")
+"""An optional prefix and Crockford base 32."""
 
-def list_conditions(connection: Connection, table: Table, where: ListFilter) -> list[ColumnElement[bool]]:
-    """Build the conditions for `sessions` or `runs`. A run has the agent and labels of its session."""
+
+def list_conditions(
+    connection: Connection, table: Table, where: ListFilter, workspace_id: WorkspaceId | None, others: Sequence[Any]
+) -> list[ColumnElement[bool]]:
+    """Build the conditions for `sessions` or `runs`. A run has the agent and labels of its session.
+
+    The workspace and the caller's `others` conditions limit the rows that a search reads.
+    """
     conditions = [_has_label(connection, key, value) for key, value in where.labels]
     if where.agent is not None:
         conditions.append(sessions.c.agent == where.agent)
@@ -20,17 +34,45 @@ def list_conditions(connection: Connection, table: Table, where: ListFilter) -> 
     if where.until is not None:
         conditions.append(table.c.created_at < where.until)
     if where.search:
-        conditions.append(_contains(connection, table, where.search))
+        conditions.append(_match_search(connection, table, where.search, workspace_id, [*others, *conditions]))
     return conditions
 
 
-def _contains(connection: Connection, table: Table, search: str) -> ColumnElement[bool]:
-    """Match a session also by its runs, and a run also by its session. Each table is read once."""
+def _match_search(
+    connection: Connection, table: Table, search: str, workspace_id: WorkspaceId | None, others: Sequence[Any]
+) -> ColumnElement[bool]:
+    """Match a session also by its runs, and a run also by its session."""
     in_run = _has_text(connection, runs.c.id, runs.c.input, search)
     in_session = _has_text(connection, sessions.c.id, sessions.c.title, search)
-    if table is sessions:
-        return in_session | sessions.c.id.in_(select(runs.c.session_id).where(in_run).correlate(None))
-    return in_run | runs.c.session_id.in_(select(sessions.c.id).where(in_session).correlate(None))
+
+    def matches(key: Column[str], has_text: ColumnElement[bool]) -> Select[Any]:
+        scope = [] if workspace_id is None else [key.table.c.workspace_id == workspace_id]
+        return select(key).where(has_text, *scope, *(others if key.table is table else ())).correlate(None)
+
+    by_run = matches(runs.c.id if table is runs else runs.c.session_id, in_run)
+    by_session = matches(sessions.c.id, in_session)
+    run_keys, session_keys = _read_rare_matches(connection, by_run, by_session)
+    if table is runs:
+        by_own_text = in_run if run_keys is None else runs.c.id.in_(run_keys)
+        return by_own_text | runs.c.session_id.in_(by_session if session_keys is None else session_keys)
+    # A scalar subquery is evaluated for each session, so the scan ends when the page is full.
+    first_match = select(runs.c.id).where(runs.c.session_id == sessions.c.id, in_run).limit(1).correlate(sessions)
+    by_runs = first_match.scalar_subquery().is_not(None) if run_keys is None else sessions.c.id.in_(run_keys)
+    return (in_session if session_keys is None else sessions.c.id.in_(session_keys)) | by_runs
+
+
+def _read_rare_matches(connection: Connection, *queries: Select[Any]) -> list[Sequence[str] | None]:
+    """Return the keys that each query selects, or None if there are many or the database is SQLite.
+
+    Finding rare text reads every row, which these unordered queries do in parallel. Frequent text ends them early.
+    """
+    if connection.dialect.name != "postgresql":
+        return [None] * len(queries)
+    # The planner expects many matches, so it would not pay for starting workers.
+    connection.exec_driver_sql("SET LOCAL parallel_setup_cost = 0; SET LOCAL parallel_tuple_cost = 0")
+    found = [connection.execute(query.limit(RARE_MATCHES + 1)).scalars().all() for query in queries]
+    connection.exec_driver_sql("SET LOCAL parallel_setup_cost = DEFAULT; SET LOCAL parallel_tuple_cost = DEFAULT")
+    return [keys if len(keys) <= RARE_MATCHES else None for keys in found]
 
 
 def _has_text(
@@ -39,8 +81,10 @@ def _has_text(
     lowered = search.lower()
     if connection.dialect.name == "postgresql" and search.isascii():
         # This is about four times as fast as ILIKE. The C collation folds only ASCII letters.
-        return or_(*(func.strpos(each, lowered) > 0 for each in (func.lower(text.collate("C")), key)))
-    return text.icontains(search, autoescape=True) | key.contains(lowered, autoescape=True)
+        in_text, in_key = (func.strpos(each, lowered) > 0 for each in (func.lower(text.collate("C")), key))
+    else:
+        in_text, in_key = text.icontains(search, autoescape=True), key.contains(lowered, autoescape=True)
+    return in_text | in_key if _ID_PART.fullmatch(lowered) else in_text
 
 
 def _has_label(connection: Connection, key: str, value: str | None) -> ColumnElement[bool]:

@@ -62,7 +62,8 @@ class RunRepository(Repository):
             conditions.append(runs.c.created_at > where.created_after)
         with self._database.read() as connection:
             if where.matching is not None:
-                conditions += list_conditions(connection, runs, where.matching)
+                others = [*conditions, runs.c.status.in_(where.status)] if where.status else conditions
+                conditions += list_conditions(connection, runs, where.matching, where.workspace_id, others)
             if where.session_id is None and where.parent_run_id is None:
                 queued = 0
                 if RunStatus.QUEUED in where.status:

@@ -137,7 +137,7 @@ class SessionRepository(Repository):
             conditions.append(cast(sessions.c.home, Text).contains('"warnings":'))
         with self._database.read() as connection:
             if matching is not None:
-                conditions += list_conditions(connection, sessions, matching)
+                conditions += list_conditions(connection, sessions, matching, workspace_id, conditions)
             candidates = PageCandidates(connection.dialect.name, workspace_id, cursor, limit)
             statement = select(*pick_columns(sessions, SESSION_COLUMNS)).where(candidates.of(sessions, conditions))
             return fetch_page(
