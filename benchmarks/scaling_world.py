@@ -41,7 +41,7 @@ class Scenario:
     start_seconds: float = 45.0
     tick: int = 5
     step: int = 1
-    away: Sequence[tuple[float, float]] = ()
+    outages: Sequence[tuple[float, float]] = ()
     blind: Sequence[tuple[float, float]] = ()
     random_gaps: bool = False
     seed: int = 1
@@ -189,7 +189,7 @@ class Fleet:
         )
 
     def _control(self, now: float) -> None:
-        if _within(now, self.scene.away):
+        if _within(now, self.scene.outages):
             self._history = History()
             return
         current = sum(not pod.draining for pod in self._pods)

@@ -129,7 +129,7 @@ def install(app: FastAPI) -> None:
     """Register handlers that turn every exception into a problem response."""
 
     @app.exception_handler(OahError)
-    async def _ours(_: Request, error: OahError) -> Response:
+    async def _handle_oah_error(_: Request, error: OahError) -> Response:
         return error_response(error)
 
     @app.exception_handler(RequestValidationError)

@@ -296,10 +296,10 @@ class Agent(Protocol):
         A user may have answered at the terminal. Callable from any thread, and cheap while the screen is unchanged.
         """
 
-    def steer(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> InputDelivery:
+    def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
         """Type text into the running turn at most once. Call from a thread other than the slot thread.
 
-        Set `asked_for` if the run is waiting for this input; it is then also sent to agents that do not support
+        Set `is_answer` if the run is waiting for this input; it is then also sent to agents that do not support
         steering. Waits up to `timeout` for the turn to accept input, and as long again for the terminal to show the
         text.
         """

@@ -104,7 +104,7 @@ class TestValid:
         assert [each for each in report["messages"] if each["severity"] > 1] == []
 
     @pytest.mark.parametrize(
-        ("changes", "says"),
+        ("changes", "expected_message"),
         [
             ({"secret": {}}, "secret.existing"),
             ({"worker": {"slotz": 3}}, "slotz"),
@@ -115,8 +115,8 @@ class TestValid:
             ({"controller": {"enabled": False}, "worker": {"scaling": {"by": "controller"}}}, "not enabled"),
         ],
     )
-    def test_invalid_chart_values_are_rejected(self, changes: Document, says: str) -> None:
-        with pytest.raises(helm_python.HelmError, match=says):
+    def test_invalid_chart_values_are_rejected(self, changes: Document, expected_message: str) -> None:
+        with pytest.raises(helm_python.HelmError, match=expected_message):
             render({**GIVEN, **changes})
 
     def test_chart_version_matches_package(self) -> None:

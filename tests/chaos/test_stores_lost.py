@@ -85,7 +85,7 @@ def test_every_twentieth_answer_of_redis_is_lost(scene: OutageHarness) -> None:
             f" leased for nobody for {stuck.unlisted:.2f} s, nothing started for {stuck.idle:.2f} s at most"
         )
         assert lost >= 20
-        assert stuck.looks > 20
+        assert stuck.poll_count > 20
         assert stuck.unlisted < 2 * PERIOD + 1.5
         assert stuck.idle < 2 * PERIOD + 1.5
         act.untouched(act.runs)

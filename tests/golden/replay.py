@@ -110,7 +110,7 @@ class Replay:
         looked = 0.0
         for at, kind, text in self.recorded.events:
             for moment in _ticks(looked, at):
-                self._look(moment)
+                self._inspect_screen(moment)
                 looked = moment
             match kind:
                 case "o":
@@ -139,13 +139,13 @@ class Replay:
             self._state = None
             self._before = self._reply()
         elif word == "over" and self.turns:
-            self._look(at)
+            self._inspect_screen(at)
             self.turns[-1].ended_at = at
             self._state = None
         elif word == "asks":
             self.asking.append(classify_screen(self.model.capture(), self.recorded.rules.screen))
 
-    def _look(self, now: float) -> None:
+    def _inspect_screen(self, now: float) -> None:
         reading = classify_screen(self.model.capture(), self.recorded.rules.screen)
         seen = self.turns[-1].conditions if self.turns else self.start
         if not seen or seen[-1] is not reading.condition:

@@ -45,8 +45,8 @@ class _CapturingReplay(Replay):
         if text.startswith("over"):
             self.__dict__.setdefault("over_on", []).append(self.model.capture())
 
-    def _look(self, now: float) -> None:
-        super()._look(now)
+    def _inspect_screen(self, now: float) -> None:
+        super()._inspect_screen(now)
         screen = self.model.capture()
         if classify_screen(screen, self.recorded.rules.screen).condition is ScreenState.WORKING:
             self.__dict__.setdefault("worked_on", []).append(screen)

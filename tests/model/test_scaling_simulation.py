@@ -125,7 +125,7 @@ def test_failover_and_registry_outage_interrupt_no_run(seed: int) -> None:
     for at, size, to, _ in course.actions:
         blind = any(begin <= at < end for begin, end in scene.blind)
         assert to > size or not blind
-        assert not any(begin <= at < end for begin, end in scene.away)
+        assert not any(begin <= at < end for begin, end in scene.outages)
     assert sizes_at(course, 1_320, 1_860) == {100}  # Scale-up works without the registry.
     first_down = next(at for at, size, to, _ in course.actions if to < size)
     assert first_down >= 960 + 60 * scene.tick - scene.tick  # The window restarts after an outage.
@@ -134,7 +134,7 @@ def test_failover_and_registry_outage_interrupt_no_run(seed: int) -> None:
 def test_crash_looping_controller_never_scales_down() -> None:
     """A controller that restarts every 20 s never has enough history to scale down."""
     falls = tuple((at, at + 5.0) for at in range(0, 2_280, 20))
-    _, course = simulate("step", away=falls)
+    _, course = simulate("step", outages=falls)
     assert all(to > size for _, size, to, _ in course.actions)
     assert not course.ended_with
 

@@ -51,7 +51,7 @@ class BrokerDriver:
     def request(self) -> ClaimToken:
         return ClaimToken(f"{next(self._numbers):032x}")
 
-    def hear(
+    def enqueue_run(
         self,
         session: str = S,
         run: str | None = None,
@@ -63,8 +63,8 @@ class BrokerDriver:
         priority: int = 0,
     ) -> PlacementResult:
         run = run or f"run-{next(self._numbers)}"
-        hear = EnqueueRequest(SessionId(session), RunId(run), lane, WorkspaceId(ws), cls, due, priority)
-        return self.broker.enqueue(self.epoch, [hear])[0]
+        enqueue_run = EnqueueRequest(SessionId(session), RunId(run), lane, WorkspaceId(ws), cls, due, priority)
+        return self.broker.enqueue(self.epoch, [enqueue_run])[0]
 
     def ensure(self, session: str = S, *, cls: ReadyClass = INTERACTIVE, ws: str = WS, **more: Any) -> PlacementResult:
         return self.broker.ensure(self.epoch, [EnsureRequest(SessionId(session), LANE, WorkspaceId(ws), cls, **more)])[
@@ -93,7 +93,7 @@ class BrokerDriver:
 
     def take(self, session: str = S, worker: WorkerId = W1, *, ws: str = WS, lease: timedelta = LEASE) -> ClaimToken:
         """Enqueue and claim a session. Return its claim token."""
-        self.hear(session, ws=ws)
+        self.enqueue_run(session, ws=ws)
         reply = self.claim(worker, lease=lease)
         assert [claimed.session_id for claimed in reply.sessions] == [session]
         return reply.sessions[0].token

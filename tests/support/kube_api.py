@@ -154,11 +154,11 @@ class KubeApi:
 
     def settle(self, resource: str, name: str) -> None:
         """Run the controllers and mark all of the workload's pods ready."""
-        self.tell()
+        self.publish_pods()
         self.reconcile()
         for pod in self.pods_of(name):
             self.pod_is(pod, ready=True)
-        self.tell()
+        self.publish_pods()
         self.reconcile()
 
     def put(self, resource: str, document: Document) -> Document:
@@ -227,7 +227,7 @@ class KubeApi:
 
     # --- the controllers ----------------------------------------------------------------------------------------
 
-    def tell(self) -> None:
+    def publish_pods(self) -> None:
         """Refresh the controllers' view of pods."""
         with self.lock:
             self.heard = {name: copy.deepcopy(each) for (kind, name), each in self.objects.items() if kind == "pods"}

@@ -68,14 +68,14 @@ class KubeWorld(ScaleWorld):
 
     def tick(self, seconds: float) -> None:
         self.kube.reconcile()  # Uses the stale view of pods.
-        self.kube.tell()
+        self.kube.publish_pods()
         self.kube.reconcile()
         self._follow()
         super().tick(seconds)
 
     def _pause(self, seconds: float) -> None:
         self.pauses.append(seconds)
-        self.kube.tell()
+        self.kube.publish_pods()
 
     def _follow(self) -> None:
         there = set(self.kube.pods_of("oah-worker"))

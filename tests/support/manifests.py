@@ -84,8 +84,8 @@ def _built(folder: Path, documents: list[Document]) -> list[Document]:
     for name in wishes.get("components", ()):
         documents = _built(folder / name, documents)
     for patch in wishes.get("patches", ()):
-        for wish in load((folder / patch["path"]).read_text()):
-            documents = _patched(documents, wish)
+        for overlay in load((folder / patch["path"]).read_text()):
+            documents = _patched(documents, overlay)
     for each in documents:
         if "namespace" in wishes and each["kind"] != "Namespace":
             each["metadata"]["namespace"] = wishes["namespace"]
@@ -101,27 +101,27 @@ def _built(folder: Path, documents: list[Document]) -> list[Document]:
     return documents
 
 
-def _patched(documents: list[Document], wish: Document) -> list[Document]:
+def _patched(documents: list[Document], overlay: Document) -> list[Document]:
     def same(each: Document) -> bool:
-        return each["kind"] == wish["kind"] and each["metadata"]["name"] == wish["metadata"]["name"]
+        return each["kind"] == overlay["kind"] and each["metadata"]["name"] == overlay["metadata"]["name"]
 
-    assert sum(map(same, documents)) == 1, wish["metadata"]
-    if wish.get("$patch") == "delete":
+    assert sum(map(same, documents)) == 1, overlay["metadata"]
+    if overlay.get("$patch") == "delete":
         return [each for each in documents if not same(each)]
-    return [_merged(each, wish) if same(each) else each for each in documents]
+    return [_merged(each, overlay) if same(each) else each for each in documents]
 
 
-def _merged(have: Any, wish: Any, name: str = "") -> Any:
-    if isinstance(have, dict) and isinstance(wish, dict):
-        both = {key: value for key, value in have.items() if key not in wish}
-        changed = {key: _merged(have.get(key), value, key) for key, value in wish.items() if value is not None}
+def _merged(have: Any, overlay: Any, name: str = "") -> Any:
+    if isinstance(have, dict) and isinstance(overlay, dict):
+        both = {key: value for key, value in have.items() if key not in overlay}
+        changed = {key: _merged(have.get(key), value, key) for key, value in overlay.items() if value is not None}
         return {**both, **changed}
-    if isinstance(have, list) and isinstance(wish, list) and name in _MERGED_BY:
+    if isinstance(have, list) and isinstance(overlay, list) and name in _MERGED_BY:
         key = _MERGED_BY[name]
-        told = {each[key]: each for each in wish}
-        rest = [each for each in wish if each[key] not in {one[key] for one in have}]
+        told = {each[key]: each for each in overlay}
+        rest = [each for each in overlay if each[key] not in {one[key] for one in have}]
         return [_merged(each, told[each[key]]) if each[key] in told else each for each in have] + rest
-    return wish
+    return overlay
 
 
 def pods_of(document: Document) -> Document:

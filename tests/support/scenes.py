@@ -328,7 +328,7 @@ class StallMonitor:
         self._starts: tuple[int, float] = (0, 0.0)
         self.unlisted = 0.0
         self.idle = 0.0
-        self.looks = 0
+        self.poll_count = 0
 
     def __enter__(self) -> StallMonitor:
         self._thread.start()
@@ -347,7 +347,7 @@ class StallMonitor:
                 self._now += min(looked - before, self.LONGEST_GAP)
                 self._look_at_leases(redis, database)
                 self._look_at_starts(database)
-                self.looks += 1
+                self.poll_count += 1
 
     def _look_at_leases(self, redis: Any, database: psycopg.Connection[Any]) -> None:
         leased = [member.decode() for member in redis.zrange("oah:{0}:leases", 0, -1)]

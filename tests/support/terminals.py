@@ -45,11 +45,11 @@ def watched_memory(*pids: int) -> Iterator[dict[int, int]]:
     most = dict(before)
     over = threading.Event()
 
-    def look() -> None:
+    def poll_once() -> None:
         while not over.wait(0.02):
             most.update((pid, max(most[pid], resident_kib(pid))) for pid in pids)
 
-    thread = threading.Thread(target=look, daemon=True)
+    thread = threading.Thread(target=poll_once, daemon=True)
     thread.start()
     grown: dict[int, int] = {}
     try:

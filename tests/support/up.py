@@ -46,13 +46,13 @@ class Up:
             for line in lines:
                 self.lines.append(line.rstrip("\n"))
 
-    def said(self, words: str) -> bool:
+    def has_printed(self, words: str) -> bool:
         return any(words in line for line in self.lines)
 
     def wait_for(self, words: str, within: float = 60) -> None:
         def probe() -> bool:
-            assert self.process.poll() is None or self.said(words), "\n".join(self.lines)
-            return self.said(words)
+            assert self.process.poll() is None or self.has_printed(words), "\n".join(self.lines)
+            return self.has_printed(words)
 
         try:
             eventually(probe, within=within, what=f"{words!r} in the output")

@@ -160,9 +160,9 @@ def refused(status: RunStatus | None = RunStatus.QUEUED) -> RunTransitionResult:
 
 def started(session_id: SessionId, token: ClaimToken) -> StartedRun:
     """Build a successful start reply."""
-    moment = datetime(2030, 1, 1, tzinfo=UTC)
+    timestamp = datetime(2030, 1, 1, tzinfo=UTC)
     workspace = WorkspaceId("default")
-    session = Session(session_id, workspace, Lane("default", "noop"), SessionState.OPEN, moment)
+    session = Session(session_id, workspace, Lane("default", "noop"), SessionState.OPEN, timestamp)
     run = Run(
         RunId(f"run_of_{session_id}"),
         session_id,
@@ -171,8 +171,8 @@ def started(session_id: SessionId, token: ClaimToken) -> StartedRun:
         RunClass.INTERACTIVE,
         RunStatus.RUNNING,
         "true",
-        moment,
-        moment,
+        timestamp,
+        timestamp,
         attempt=1,
         worker_id=WORKER,
         claim_token=token,

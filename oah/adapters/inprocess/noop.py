@@ -66,7 +66,7 @@ class NoopAgent:
         """See ports.agent.Agent."""
         return True
 
-    def steer(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> InputDelivery:
+    def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
         """Report steering as unsupported, since turns finish immediately."""
         return InputDelivery.UNSUPPORTED
 

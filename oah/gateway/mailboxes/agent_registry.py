@@ -130,10 +130,10 @@ def _with_report(card: Mapping[str, Any], message: Message | None) -> Mapping[st
 def _search_cards(
     cards: list[Mapping[str, Any]], words: list[str], semantic_words: list[str]
 ) -> list[Mapping[str, Any]]:
-    def said(card: Mapping[str, Any]) -> str:
+    def searchable_text(card: Mapping[str, Any]) -> str:
         return json.dumps(card, ensure_ascii=False).lower()
 
     if semantic_words:
-        scored = [(sum(word in said(card) for word in semantic_words), at) for at, card in enumerate(cards)]
+        scored = [(sum(word in searchable_text(card) for word in semantic_words), at) for at, card in enumerate(cards)]
         return [cards[at] for score, at in sorted(scored, key=lambda each: (-each[0], each[1])) if score]
-    return [card for card in cards if all(word in said(card) for word in words)]
+    return [card for card in cards if all(word in searchable_text(card) for word in words)]

@@ -140,12 +140,12 @@ class AsyncMailboxService:
         Pass a recently read mailbox as the baseline `seen` if the caller will read all of its messages next.
         """
 
-        def told(_mailbox_id: MailboxId, head: MailboxHead) -> None:
+        def on_change(_mailbox_id: MailboxId, head: MailboxHead) -> None:
             with suppress(RuntimeError):  # the loop has closed
                 self.loop.call_soon_threadsafe(call, head)
 
         head = None if seen is None else MailboxHead(seen.last_seq, gone=False, turn=seen.turn)
-        return self._watch.watch(mailbox_id, told, seen=head)
+        return self._watch.watch(mailbox_id, on_change, seen=head)
 
     def create_change_event(self, mailbox_id: MailboxId) -> MailboxChangeEvent:
         """Return an event that is set when the mailbox changes."""

@@ -78,7 +78,7 @@ class RetentionStore(Protocol):
 
     def prune(
         self,
-        what: RetentionKind,
+        kind: RetentionKind,
         age: timedelta,
         *,
         after: RetentionCursor | None,

@@ -61,7 +61,7 @@ def restore_history(rows: Sequence[ScaleDecision], *, today: float, now: float) 
     `today` is the database time, and `now` is the same instant on the policy's clock.
     """
 
-    def moment(found: Sequence[ScaleDecision]) -> float | None:
+    def latest_time(found: Sequence[ScaleDecision]) -> float | None:
         return now - max(0.0, today - found[0].at.timestamp()) if found else None
 
     own_decisions = [
@@ -71,7 +71,10 @@ def restore_history(rows: Sequence[ScaleDecision], *, today: float, now: float) 
     grown = [row for row in done if row.desired > _remaining_size(row)]
     overloaded = [row for row in grown if row.inputs.get("strained")]
     return History(
-        last_up=moment(grown), last_change=moment(done), started=bool(rows), last_overload=moment(overloaded)
+        last_up=latest_time(grown),
+        last_change=latest_time(done),
+        started=bool(rows),
+        last_overload=latest_time(overloaded),
     )
 
 

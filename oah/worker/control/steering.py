@@ -109,11 +109,11 @@ class SteeringHandler:
                 return InputDelivery.MISSED
             threading.Event().wait(0.05)
         try:
-            text, asked_for = _format_input(command), command.kind is CommandKind.INPUT
+            text, is_answer = _format_input(command), command.kind is CommandKind.INPUT
             profile = assignment.started.session.lane.profile
             if "message_id" in command.data and not self._context.takes_messages(profile):
                 return InputDelivery.UNSUPPORTED
-            return assignment.agent.steer(text, CONFIRMATION_TIMEOUT, asked_for=asked_for)
+            return assignment.agent.steer(text, CONFIRMATION_TIMEOUT, is_answer=is_answer)
         except Exception:
             log.exception("failed to send input to the agent of %s", assignment.fence.session_id)
             return InputDelivery.UNVERIFIED

@@ -138,7 +138,7 @@ class MessageDeliverer:
     def build_turn_options(self, assignment: Assignment, message: AgentMessage) -> dict[str, Any]:
         """Return the extra turn request fields for a message, including a non-blocking delivery callback."""
 
-        def tell(outcome: InjectionOutcome) -> None:
+        def record_outcome(outcome: InjectionOutcome) -> None:
             assignment.typed = True
             delivery = InjectionReport(
                 message_id=message.message_id, delivery_id=message.delivery_id, outcome=outcome.value
@@ -148,7 +148,7 @@ class MessageDeliverer:
             ).start()
 
         one_line = b"\n" not in message.payload.rstrip(b"\n")
-        return {"one_line": one_line, "goes_on": True, "delivered": tell}
+        return {"one_line": one_line, "goes_on": True, "delivered": record_outcome}
 
     def finish_turn(self, assignment: Assignment, message: AgentMessage, result: TurnResult) -> NextAction:
         """Record the result of a message's turn and decide how the attempt continues."""

@@ -36,14 +36,14 @@ def test_held_parked_session_keeps_owner_and_is_unclaimable(broker_driver: Broke
 
 def test_enqueue_during_hold_does_not_notify_owner(broker_driver: BrokerDriver) -> None:
     park_held(broker_driver)
-    placed = broker_driver.hear()
+    placed = broker_driver.enqueue_run()
     assert (placed.place, placed.owner) == (Placement.PARKED, None)
     assert broker_driver.claim(W1).sessions == ()
 
 
 def test_enqueue_before_hold_does_not_notify_owner(broker_driver: BrokerDriver) -> None:
     token = broker_driver.take()
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     assert broker_driver.free(S, token, TargetPlacement.PARKED, until_in=SECOND, reasons=BACKOFF).owner is None
     assert broker_driver.claim(W1).sessions == ()
 

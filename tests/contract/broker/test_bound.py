@@ -49,7 +49,7 @@ def test_only_workers_of_its_host_find_a_bound_session(broker_driver: BrokerDriv
     assert bind(broker_driver, token) is Placement.READY
     broker_driver.audit()
     assert claimed(broker_driver, W1) == []
-    broker_driver.hear("other")
+    broker_driver.enqueue_run("other")
     assert claimed(broker_driver, W1) == ["other"]
     assert claimed(broker_driver, W2, THERE_TOO) == [S]
     broker_driver.audit()
@@ -62,7 +62,7 @@ def test_a_bound_session_keeps_its_place_and_wakes_its_host(broker_driver: Broke
     assert bind(broker_driver, token, BACKGROUND) is Placement.READY
     assert broker_driver.client.hget("oah:{0}:session:s", "score") == score
     assert broker_driver.client.llen(keys.WAKE.build(str(THERE))) == 1
-    broker_driver.hear(cls=INTERACTIVE)
+    broker_driver.enqueue_run(cls=INTERACTIVE)
     assert broker_driver.view().ready_class is INTERACTIVE
     broker_driver.audit()
 
@@ -150,7 +150,7 @@ def service(broker_driver: BrokerDriver) -> tuple[HostAffinity, FakeHomeStore]:
 
 def test_binding_persists_while_host_is_alive(broker_driver: BrokerDriver) -> None:
     bound, homes = service(broker_driver)
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], SessionOnOtherHost(S, THERE))])
     for _ in range(3):
         broker_driver.pass_time(31)
@@ -165,7 +165,7 @@ def test_binding_persists_while_host_is_alive(broker_driver: BrokerDriver) -> No
 
 def test_binding_ends_when_host_disappears(broker_driver: BrokerDriver) -> None:
     bound, homes = service(broker_driver)
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     serve(broker_driver, ago=5)
     bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], SessionOnOtherHost(S, THERE))])
     broker_driver.pass_time(31)
@@ -176,7 +176,7 @@ def test_binding_ends_when_host_disappears(broker_driver: BrokerDriver) -> None:
 
 def test_long_absent_host_is_unbound_immediately(broker_driver: BrokerDriver) -> None:
     bound, homes = service(broker_driver)
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     serve(broker_driver, ago=31)
     bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], SessionOnOtherHost(S, THERE))])
     assert (homes.unbound, claimed(broker_driver, W1)) == ([(S, "beef")], [S])
@@ -185,7 +185,7 @@ def test_long_absent_host_is_unbound_immediately(broker_driver: BrokerDriver) ->
 def test_unknown_host_gets_one_grace_period(broker_driver: BrokerDriver) -> None:
     """A host is unknown after a Redis flush or after days of absence."""
     bound, homes = service(broker_driver)
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     bound.route_to_hosts(broker_driver.epoch, [(broker_driver.claim().sessions[0], SessionOnOtherHost(S, THERE))])
     assert claimed(broker_driver, W1) == []
     broker_driver.pass_time(31)

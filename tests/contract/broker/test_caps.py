@@ -34,10 +34,10 @@ def cap(broker_driver: BrokerDriver, **caps: int) -> None:
 
 def test_a_cap_of_a_profile_holds_in_all_pools_and_workspaces(broker_driver: BrokerDriver) -> None:
     cap(broker_driver, profile_shell=2)
-    broker_driver.hear("a")
-    broker_driver.hear("b", lane=ELSEWHERE, ws="two")
-    broker_driver.hear("c", ws="three")
-    broker_driver.hear("free", lane=OTHER)
+    broker_driver.enqueue_run("a")
+    broker_driver.enqueue_run("b", lane=ELSEWHERE, ws="two")
+    broker_driver.enqueue_run("c", ws="three")
+    broker_driver.enqueue_run("free", lane=OTHER)
     request = broker_driver.request()
     taken = names(broker_driver.claim(W1, want=9, order=BOTH, request=request))
     assert "free" in taken and len(taken) == 3
@@ -49,7 +49,7 @@ def test_a_cap_of_a_profile_holds_in_all_pools_and_workspaces(broker_driver: Bro
 def test_a_session_that_ends_wakes_lanes_that_waited_for_the_cap(broker_driver: BrokerDriver) -> None:
     cap(broker_driver, profile_shell=1)
     token = broker_driver.take("a")
-    broker_driver.hear("b", lane=ELSEWHERE)
+    broker_driver.enqueue_run("b", lane=ELSEWHERE)
     assert names(broker_driver.claim(W2, want=9, order=BOTH)) == []
     broker_driver.client.delete("oah:{0}:wake:gpu/shell")
     broker_driver.free("a", token, TargetPlacement.IDLE)
@@ -60,7 +60,7 @@ def test_a_session_that_ends_wakes_lanes_that_waited_for_the_cap(broker_driver: 
 def test_global_cap_limits_claims(broker_driver: BrokerDriver) -> None:
     cap(broker_driver, all=2)
     for n, lane in enumerate((LANE, OTHER, ELSEWHERE, LANE)):
-        broker_driver.hear(f"s{n}", lane=lane, ws=f"ws{n}")
+        broker_driver.enqueue_run(f"s{n}", lane=lane, ws=f"ws{n}")
     assert len(names(broker_driver.claim(W1, want=9, order=BOTH))) == 2
     assert names(broker_driver.claim(W2, want=9, order=BOTH)) == []
     cap(broker_driver)  # Remove all caps.
@@ -70,7 +70,7 @@ def test_global_cap_limits_claims(broker_driver: BrokerDriver) -> None:
 def test_raising_cap_wakes_workers(broker_driver: BrokerDriver) -> None:
     cap(broker_driver, all=1)
     broker_driver.take("a")
-    broker_driver.hear("b")
+    broker_driver.enqueue_run("b")
     assert names(broker_driver.claim(W2)) == []
     broker_driver.client.delete("oah:{0}:wake:pool/shell")
     cap(broker_driver, all=2)
@@ -82,7 +82,7 @@ def test_a_parked_session_frees_a_cap_and_waits_for_it_again(broker_driver: Brok
     token = broker_driver.take()
     broker_driver.free(S, token, TargetPlacement.PARKED)
     other = broker_driver.take("b", W2)
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     assert names(broker_driver.claim(W1)) == []  # The owner is notified, but the cap is reached.
     broker_driver.free("b", other, TargetPlacement.IDLE)
     assert names(broker_driver.claim(W1)) == [S]
@@ -101,16 +101,16 @@ def test_paused_pool_or_profile_is_not_claimed(broker_driver: BrokerDriver) -> N
     for group in ("pool_gpu", "profile_python"):
         cap(broker_driver, **{group: 0})
         paused = ELSEWHERE if group == "pool_gpu" else OTHER
-        broker_driver.hear(f"{group}-waits", lane=paused)
-        broker_driver.hear(f"{group}-goes", lane=LANE)
+        broker_driver.enqueue_run(f"{group}-waits", lane=paused)
+        broker_driver.enqueue_run(f"{group}-goes", lane=LANE)
         assert names(broker_driver.claim(W1, want=9, order=BOTH)) == [f"{group}-goes"]
         cap(broker_driver)
         assert names(broker_driver.claim(W1, want=9, order=BOTH)) == [f"{group}-waits"]
 
 
 def test_paused_workspace_is_skipped_until_resumed(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear("a")
-    broker_driver.hear("b", ws="other")
+    broker_driver.enqueue_run("a")
+    broker_driver.enqueue_run("b", ws="other")
     broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WS, max_active=0)])
     assert names(broker_driver.claim(W1, want=9)) == ["b"]
     broker_driver.client.delete("oah:{0}:wake:pool/shell")
@@ -142,44 +142,44 @@ def test_restore_repairs_active_sets(broker_driver: BrokerDriver) -> None:
 
 def test_claim_orders_by_priority_then_age(broker_driver: BrokerDriver) -> None:
     for name, priority in (("a", 0), ("b", -100), ("c", 100), ("d", 5), ("e", 100), ("f", 0)):
-        broker_driver.hear(name, priority=priority)
+        broker_driver.enqueue_run(name, priority=priority)
     broker_driver.audit()
     assert names(broker_driver.claim(want=9)) == ["c", "e", "d", "a", "f", "b"]
 
 
 def test_priority_applies_within_class_and_workspace(broker_driver: BrokerDriver) -> None:
     for n in range(4):
-        broker_driver.hear(f"high-{n}", ws="loud", priority=100)
-        broker_driver.hear(f"low-{n}", ws="quiet")
-    broker_driver.hear("later", ws="loud", cls=ReadyClass.BACKGROUND, priority=100)
+        broker_driver.enqueue_run(f"high-{n}", ws="loud", priority=100)
+        broker_driver.enqueue_run(f"low-{n}", ws="quiet")
+    broker_driver.enqueue_run("later", ws="loud", cls=ReadyClass.BACKGROUND, priority=100)
     taken = names(broker_driver.claim(want=4))
     assert sorted(each.split("-")[0] for each in taken) == ["high", "high", "low", "low"]
     assert names(broker_driver.claim(want=9))[-1] == "later"
 
 
 def test_a_released_session_keeps_priority_and_place(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear("a", priority=3)
-    broker_driver.hear("b", priority=3)
+    broker_driver.enqueue_run("a", priority=3)
+    broker_driver.enqueue_run("b", priority=3)
     token = broker_driver.claim().sessions[0].token
     broker_driver.release("a", token)
     assert names(broker_driver.claim(want=2)) == ["a", "b"]
 
 
 def test_requeued_session_uses_next_run_priority(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear("a", priority=100)
-    broker_driver.hear("b", priority=3)
+    broker_driver.enqueue_run("a", priority=100)
+    broker_driver.enqueue_run("b", priority=3)
     token = broker_driver.claim().sessions[0].token
     broker_driver.free("a", token, TargetPlacement.READY, ready_class=ReadyClass.INTERACTIVE, priority=1)
     assert names(broker_driver.claim(want=2)) == ["b", "a"]
     broker_driver.recover("c", "x" * 32, TargetPlacement.READY, ready_class=ReadyClass.INTERACTIVE, priority=1)
-    broker_driver.hear("d", priority=2)
+    broker_driver.enqueue_run("d", priority=2)
     assert names(broker_driver.claim(want=2)) == ["d", "c"]
 
 
 def test_ensure_corrects_priority(broker_driver: BrokerDriver) -> None:
     """After the first run is cancelled, reconciliation supplies the priority of the next."""
-    broker_driver.hear("a", priority=100)
-    broker_driver.hear("b")
+    broker_driver.enqueue_run("a", priority=100)
+    broker_driver.enqueue_run("b")
     broker_driver.ensure("a", priority=-1)
     broker_driver.audit()
     assert names(broker_driver.claim(want=2)) == ["b", "a"]

@@ -34,7 +34,7 @@ def names(reply) -> list[str]:
 
 def test_sessions_are_claimed_once_oldest_first(broker_driver: BrokerDriver) -> None:
     for name in "abcde":
-        broker_driver.hear(name)
+        broker_driver.enqueue_run(name)
     first = broker_driver.claim(W1, want=3)
     assert names(first) == ["a", "b", "c"]
     assert first.more_left
@@ -45,9 +45,9 @@ def test_sessions_are_claimed_once_oldest_first(broker_driver: BrokerDriver) -> 
 
 def test_classes_and_lanes_in_the_order_given(broker_driver: BrokerDriver) -> None:
     other = Lane("pool", "python")
-    broker_driver.hear("low", cls=BACKGROUND)
-    broker_driver.hear("high", cls=INTERACTIVE)
-    broker_driver.hear("other", lane=other)
+    broker_driver.enqueue_run("low", cls=BACKGROUND)
+    broker_driver.enqueue_run("high", cls=INTERACTIVE)
+    broker_driver.enqueue_run("other", lane=other)
     assert names(broker_driver.claim(want=9, order=((LANE, BACKGROUND), (LANE, INTERACTIVE)))) == ["low", "high"]
     assert names(broker_driver.claim(want=9)) == []
     assert names(broker_driver.claim(want=9, order=((other, INTERACTIVE),))) == ["other"]
@@ -57,30 +57,30 @@ def test_workspaces_take_turns_by_weight(broker_driver: BrokerDriver) -> None:
     broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WorkspaceId("heavy"), weight=3)])
     for n in range(40):
         for ws in ("heavy", "light"):
-            broker_driver.hear(f"{ws}-{n}", ws=ws)
+            broker_driver.enqueue_run(f"{ws}-{n}", ws=ws)
     got = collections.Counter(name.split("-")[0] for name in names(broker_driver.claim(want=40)))
     assert got["heavy"] == pytest.approx(30, abs=1)
 
 
 def test_idle_time_does_not_change_workspace_share(broker_driver: BrokerDriver) -> None:
     for n in range(60):
-        broker_driver.hear(f"busy-{n}", ws="busy")
+        broker_driver.enqueue_run(f"busy-{n}", ws="busy")
     broker_driver.claim(want=30)
     for n in range(20):
-        broker_driver.hear(f"new-{n}", ws="new")
+        broker_driver.enqueue_run(f"new-{n}", ws="new")
     got = collections.Counter(name.split("-")[0] for name in names(broker_driver.claim(want=20)))
     assert got["busy"] == pytest.approx(10, abs=1)
     # A workspace that enqueues one session at a time gets no more than its share.
     turns = collections.Counter[str]()
     for n in range(20):
-        broker_driver.hear(f"single-{n}", ws="aaa")
+        broker_driver.enqueue_run(f"single-{n}", ws="aaa")
         turns.update(name.split("-")[0] for name in names(broker_driver.claim(want=1)))
     assert turns["single"] <= 10
 
 
 def test_claim_is_idempotent(broker_driver: BrokerDriver) -> None:
     for name in "abcd":
-        broker_driver.hear(name)
+        broker_driver.enqueue_run(name)
     request = broker_driver.request()
     first = broker_driver.claim(W1, want=2, request=request)
     again = broker_driver.claim(W1, want=2, request=request)
@@ -93,7 +93,7 @@ def test_claim_is_idempotent(broker_driver: BrokerDriver) -> None:
 def test_claim_of_parked_session_is_idempotent(broker_driver: BrokerDriver) -> None:
     token = broker_driver.take()
     broker_driver.free(S, token, TargetPlacement.PARKED)
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     request = broker_driver.request()
     for _ in range(2):
         (claimed,) = broker_driver.claim(W1, request=request).sessions
@@ -103,8 +103,8 @@ def test_claim_of_parked_session_is_idempotent(broker_driver: BrokerDriver) -> N
 def test_parked_sessions_are_claimed_first_and_use_slots(broker_driver: BrokerDriver) -> None:
     token = broker_driver.take("warm")
     broker_driver.free("warm", token, TargetPlacement.PARKED)
-    broker_driver.hear("cold")
-    broker_driver.hear("warm")
+    broker_driver.enqueue_run("cold")
+    broker_driver.enqueue_run("warm")
     assert names(broker_driver.claim(W1, want=1)) == ["warm"]
     assert names(broker_driver.claim(W1, want=1)) == ["cold"]
 
@@ -114,7 +114,7 @@ def test_more_left_includes_parked_sessions(broker_driver: BrokerDriver) -> None
     for name in ("a", "b"):
         broker_driver.free(name, broker_driver.take(name), TargetPlacement.PARKED)
     for name in ("a", "b"):
-        broker_driver.hear(name)
+        broker_driver.enqueue_run(name)
     reply = broker_driver.claim(W1, want=1)
     assert names(reply) == ["a"] and reply.more_left
     reply = broker_driver.claim(W1, want=1)
@@ -124,7 +124,7 @@ def test_more_left_includes_parked_sessions(broker_driver: BrokerDriver) -> None
 def test_at_most_one_suspect(broker_driver: BrokerDriver) -> None:
     for name in "abc":
         broker_driver.ensure(name, cls=ReadyClass.SUSPECT)
-    broker_driver.hear("fine")
+    broker_driver.enqueue_run("fine")
     assert names(broker_driver.claim(W1, want=9, suspect=False)) == ["fine"]
     reply = broker_driver.claim(W1, want=9)
     assert names(reply) == ["a"]
@@ -149,15 +149,15 @@ def test_parked_suspect_counts_toward_suspect_limit(broker_driver: BrokerDriver)
 
 def test_strays_are_dropped(broker_driver: BrokerDriver) -> None:
     broker_driver.client.zadd("oah:{0}:ready:pool/shell:interactive:ws", {f"ghost-{n}": n for n in range(10)})
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     assert names(broker_driver.claim(want=2)) == [S]
 
 
 def test_cap_counts_sessions_that_hold_a_slot(broker_driver: BrokerDriver) -> None:
     broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WS, max_active=2)])
     for name in "abcd":
-        broker_driver.hear(name)
-    broker_driver.hear("other", ws="else")
+        broker_driver.enqueue_run(name)
+    broker_driver.enqueue_run("other", ws="else")
     request = broker_driver.request()
     assert sorted(names(broker_driver.claim(W1, want=9, request=request))) == ["a", "b", "other"]
     assert names(broker_driver.claim(W2, want=9)) == []
@@ -167,7 +167,7 @@ def test_cap_counts_sessions_that_hold_a_slot(broker_driver: BrokerDriver) -> No
     )  # Parked sessions use no slot.
     (claimed,) = broker_driver.claim(W2, want=9).sessions
     assert claimed.session_id == "c"
-    broker_driver.hear("a")
+    broker_driver.enqueue_run("a")
     assert names(broker_driver.claim(W1, want=9)) == []  # The owner is notified, but the cap is reached.
     broker_driver.free("c", claimed.token, TargetPlacement.IDLE)
     assert names(broker_driver.claim(W1, want=9)) == ["a"]
@@ -184,8 +184,8 @@ def test_resume_may_exceed_a_cap(broker_driver: BrokerDriver) -> None:
 
 def test_removing_workspace_cap_wakes_workers(broker_driver: BrokerDriver) -> None:
     broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WS, max_active=1)])
-    broker_driver.hear("a")
-    broker_driver.hear("b", cls=BACKGROUND)
+    broker_driver.enqueue_run("a")
+    broker_driver.enqueue_run("b", cls=BACKGROUND)
     assert names(broker_driver.claim(want=9)) == ["a"]
     broker_driver.client.delete("oah:{0}:wake:pool/shell")
     broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WS, max_active=None)])
@@ -195,8 +195,8 @@ def test_removing_workspace_cap_wakes_workers(broker_driver: BrokerDriver) -> No
 
 def test_tick_detects_externally_raised_cap(broker_driver: BrokerDriver) -> None:
     broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WS, max_active=1)])
-    broker_driver.hear("a")
-    broker_driver.hear("b")
+    broker_driver.enqueue_run("a")
+    broker_driver.enqueue_run("b")
     assert names(broker_driver.claim(want=9)) == ["a"]
     broker_driver.client.hset("oah:{0}:ws:ws", "cap", 5)
     broker_driver.broker.tick(broker_driver.epoch, limit=9)
@@ -219,7 +219,7 @@ def test_drop_active_keeps_leased_sessions(broker_driver: BrokerDriver) -> None:
 def test_claim_reports_next_due_time_and_tick_age(broker_driver: BrokerDriver) -> None:
     assert broker_driver.claim().next_due_in is None
     assert broker_driver.claim().tick_age is None
-    broker_driver.hear("later", due=60 * SECOND)
+    broker_driver.enqueue_run("later", due=60 * SECOND)
     broker_driver.hold("held", HoldReason.BACKOFF, until=30 * SECOND)
     broker_driver.hold("for-ever", HoldReason.PAUSED)
     broker_driver.broker.tick(broker_driver.epoch, limit=9)
@@ -231,9 +231,9 @@ def test_claim_reports_next_due_time_and_tick_age(broker_driver: BrokerDriver) -
 
 
 def test_due_runs_stay_listed_until_they_are_promoted(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear("a", "run-a", due=SECOND)
-    broker_driver.hear("b", "run-b", due=SECOND)
-    broker_driver.hear("b", "run-later", due=60 * SECOND)
+    broker_driver.enqueue_run("a", "run-a", due=SECOND)
+    broker_driver.enqueue_run("b", "run-b", due=SECOND)
+    broker_driver.enqueue_run("b", "run-later", due=60 * SECOND)
     assert broker_driver.place("a") is Placement.IDLE
     assert broker_driver.broker.tick(broker_driver.epoch, limit=9).due == ()
     broker_driver.pass_time(2)
@@ -251,16 +251,16 @@ def test_due_runs_stay_listed_until_they_are_promoted(broker_driver: BrokerDrive
 
 
 def test_an_earlier_due_time_wakes(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear("a", due=60 * SECOND)
+    broker_driver.enqueue_run("a", due=60 * SECOND)
     assert broker_driver.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.WORK
-    broker_driver.hear("b", due=90 * SECOND)
+    broker_driver.enqueue_run("b", due=90 * SECOND)
     assert broker_driver.broker.wait(W1, [LANE], timeout=SECOND / 20) is None
-    broker_driver.hear("c", due=30 * SECOND)
+    broker_driver.enqueue_run("c", due=30 * SECOND)
     assert broker_driver.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.WORK
 
 
 def test_tick_replaces_lost_wake_token(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     assert (
         broker_driver.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.WORK
     )  # This worker takes the token and stalls.
@@ -275,7 +275,7 @@ def test_tick_replaces_lost_wake_token(broker_driver: BrokerDriver) -> None:
 
 def test_partial_claim_wakes_another_worker(broker_driver: BrokerDriver) -> None:
     for name in "abc":
-        broker_driver.hear(name)
+        broker_driver.enqueue_run(name)
     broker_driver.client.delete("oah:{0}:wake:pool/shell")
     broker_driver.claim(W1, want=1)
     assert broker_driver.broker.wait(W2, [LANE], timeout=SECOND) is WakeKind.WORK
@@ -285,7 +285,7 @@ def test_partial_claim_wakes_another_worker(broker_driver: BrokerDriver) -> None
 
 def test_tokens_are_bounded(broker_driver: BrokerDriver) -> None:
     for n in range(100):
-        broker_driver.hear(f"s{n}")
+        broker_driver.enqueue_run(f"s{n}")
     broker_driver.broker.wake([LANE] * 10)
     assert broker_driver.client.llen("oah:{0}:wake:pool/shell") == 64
 
@@ -293,14 +293,14 @@ def test_tokens_are_bounded(broker_driver: BrokerDriver) -> None:
 def test_ensure_orders_sessions_by_score(broker_driver: BrokerDriver) -> None:
     broker_driver.ensure("old", score=1_764_500_000_000.5)
     broker_driver.ensure("older", score=1_764_400_000_000.0)
-    broker_driver.hear("new")
+    broker_driver.enqueue_run("new")
     assert names(broker_driver.claim(want=9)) == ["older", "old", "new"]
 
 
 def test_run_hint_list_tracks_queue(broker_driver: BrokerDriver) -> None:
     key = "oah:{0}:session:s:queue"
     for run in ("r1", "r2", "r3"):
-        broker_driver.hear(S, run)
+        broker_driver.enqueue_run(S, run)
     broker_driver.broker.pop_run_hints(broker_driver.epoch, [S])
     assert broker_driver.client.lrange(key, 0, -1) == [b"r2", b"r3"]
     broker_driver.ensure(runs=("r3", "r4"))
@@ -324,10 +324,15 @@ def test_large_batches_are_chunked(broker_driver: BrokerDriver) -> None:
 
 
 def test_batch_can_empty_and_refill_ring(broker_driver: BrokerDriver) -> None:
-    def hear(name: str, cls: ReadyClass) -> EnqueueRequest:
+    def enqueue_run(name: str, cls: ReadyClass) -> EnqueueRequest:
         return EnqueueRequest(SessionId(name), RunId(f"{name}-{cls}"), LANE, WS, cls)
 
-    hears = [hear("a", BACKGROUND), hear("a", INTERACTIVE), hear("b", BACKGROUND), hear("a", INTERACTIVE)]
+    hears = [
+        enqueue_run("a", BACKGROUND),
+        enqueue_run("a", INTERACTIVE),
+        enqueue_run("b", BACKGROUND),
+        enqueue_run("a", INTERACTIVE),
+    ]
     assert {placed.place for placed in broker_driver.broker.enqueue(broker_driver.epoch, hears)} == {Placement.READY}
     broker_driver.audit()
     assert names(broker_driver.claim(want=9)) == ["a", "b"]
@@ -361,8 +366,8 @@ def test_resumes_only_claim_skips_new_runs(broker_driver: BrokerDriver) -> None:
     waits, warm = broker_driver.take("waits"), broker_driver.take("warm")
     broker_driver.free("waits", waits, TargetPlacement.PARKED)
     broker_driver.free("warm", warm, TargetPlacement.PARKED)
-    broker_driver.hear("new")
-    assert broker_driver.hear("warm").owner == W1
+    broker_driver.enqueue_run("new")
+    assert broker_driver.enqueue_run("warm").owner == W1
     assert broker_driver.ensure("waits", cls=ReadyClass.RESUME).owner == W1
     reply = broker_driver.claim(want=5, order=(), resumes_only=True)
     assert [(c.session_id, c.token, c.parked, c.ready_class) for c in reply.sessions] == [
@@ -384,7 +389,7 @@ def test_resume_is_claimed_ahead_of_capped_sessions(broker_driver: BrokerDriver)
     broker_driver.take("busy")
     broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WS, max_active=1)])
     for number in range(20):
-        broker_driver.hear(f"warm{number}")
+        broker_driver.enqueue_run(f"warm{number}")
     broker_driver.ensure("waits", cls=ReadyClass.RESUME)
     assert [c.session_id for c in broker_driver.claim().sessions] == ["waits"]
 
@@ -392,7 +397,7 @@ def test_resume_is_claimed_ahead_of_capped_sessions(broker_driver: BrokerDriver)
 def test_resume_while_leased_is_not_lost(broker_driver: BrokerDriver) -> None:
     token = broker_driver.take("waits")
     broker_driver.free("waits", token, TargetPlacement.PARKED)
-    broker_driver.hear("waits")
+    broker_driver.enqueue_run("waits")
     assert [c.session_id for c in broker_driver.claim().sessions] == ["waits"]
     assert broker_driver.ensure("waits", cls=ReadyClass.RESUME).place is Placement.LEASED
     assert broker_driver.free("waits", token, TargetPlacement.PARKED).owner == W1

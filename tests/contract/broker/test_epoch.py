@@ -16,8 +16,8 @@ from oah.ports.broker.protocol import Broker, TargetPlacement, WorkspaceLimit
 from tests.support.broker_driver import W1, W2, WS, BrokerDriver
 
 CALLS = {
-    "enqueue": lambda broker_driver: broker_driver.hear(),
-    "enqueue delayed": lambda broker_driver: broker_driver.hear(due=timedelta(seconds=1)),
+    "enqueue": lambda broker_driver: broker_driver.enqueue_run(),
+    "enqueue delayed": lambda broker_driver: broker_driver.enqueue_run(due=timedelta(seconds=1)),
     "ensure": lambda broker_driver: broker_driver.ensure(),
     "hold": lambda broker_driver: broker_driver.hold("new", HoldReason.PAUSED),
     "claim": lambda broker_driver: broker_driver.claim(),
@@ -48,8 +48,8 @@ def content(client: Any) -> dict[bytes, bytes]:
 @pytest.mark.parametrize("call", CALLS)
 def test_under_another_epoch_nothing_is_written(broker_driver: BrokerDriver, call: str) -> None:
     broker_driver.token = broker_driver.take("leased")  # type: ignore[attr-defined]
-    broker_driver.hear("ready")
-    broker_driver.hear("delayed", "late", due=timedelta(seconds=60))
+    broker_driver.enqueue_run("ready")
+    broker_driver.enqueue_run("delayed", "late", due=timedelta(seconds=60))
     before = content(broker_driver.client)
     broker_driver.epoch = EpochId("another")
     with pytest.raises(EpochMismatch):
@@ -94,13 +94,13 @@ def test_view_reports_server_run_id(redis_server: Any, broker: Broker, epoch: Ep
 
 def test_rebuild_blocks_only_claims(broker_driver: BrokerDriver) -> None:
     broker_driver.take("mine")
-    broker_driver.hear("ready")
+    broker_driver.enqueue_run("ready")
     old, broker_driver.epoch = broker_driver.epoch, EpochId("new")
     assert broker_driver.broker.mint(broker_driver.epoch, seen=old)
     with pytest.raises(Rebuilding):
         broker_driver.claim()
     # Other calls still work, and the owner restored from SQL always wins.
-    assert broker_driver.hear("more").place is Placement.READY
+    assert broker_driver.enqueue_run("more").place is Placement.READY
     assert broker_driver.restore("mine", W2, "b" * 32, parked=True)
     view = broker_driver.view("mine")
     assert (view.place, view.worker_id, view.token) == (Placement.PARKED, W2, "b" * 32)
@@ -114,7 +114,7 @@ def test_rebuild_blocks_only_claims(broker_driver: BrokerDriver) -> None:
 
 def test_state_can_be_rebuilt_after_flush(broker_driver: BrokerDriver) -> None:
     token = broker_driver.take("running")
-    broker_driver.hear("queued")
+    broker_driver.enqueue_run("queued")
     broker_driver.client.flushall()
     broker_driver.epoch = EpochId("after")
     assert broker_driver.broker.mint(broker_driver.epoch, seen=None)
@@ -130,10 +130,10 @@ def test_state_can_be_rebuilt_after_flush(broker_driver: BrokerDriver) -> None:
 
 def test_an_old_snapshot_is_corrected_not_wiped(broker_driver: BrokerDriver) -> None:
     """Redis reverts to a snapshot taken before `a` was claimed and `b` was enqueued."""
-    broker_driver.hear("a")
+    broker_driver.enqueue_run("a")
     old = content(broker_driver.client)
     token = broker_driver.claim().sessions[0].token
-    broker_driver.hear("b")
+    broker_driver.enqueue_run("b")
     for key in broker_driver.client.keys("*"):
         broker_driver.client.delete(key)
     for key, value in old.items():
@@ -150,7 +150,7 @@ def test_an_old_snapshot_is_corrected_not_wiped(broker_driver: BrokerDriver) -> 
 @pytest.mark.parametrize("call", ["ensure", "hold", "renew", "restore", "free", "release", "recover", "cancel", "tick"])
 def test_a_repeated_call_changes_nothing(broker_driver: BrokerDriver, call: str) -> None:
     broker_driver.token = broker_driver.take("leased")  # type: ignore[attr-defined]
-    broker_driver.hear("ready")
+    broker_driver.enqueue_run("ready")
     CALLS[call](broker_driver)
     once = _session_states(broker_driver.client)
     CALLS[call](broker_driver)

@@ -21,7 +21,7 @@ def put(broker_driver: BrokerDriver, place: Placement) -> str:
         case Placement.IDLE:
             return ""
         case Placement.READY:
-            broker_driver.hear()
+            broker_driver.enqueue_run()
             return ""
         case Placement.LEASED:
             return broker_driver.take()
@@ -38,24 +38,24 @@ def put(broker_driver: BrokerDriver, place: Placement) -> str:
 
 
 def test_enqueue_idle(broker_driver: BrokerDriver) -> None:
-    assert broker_driver.hear().place is Placement.READY
+    assert broker_driver.enqueue_run().place is Placement.READY
 
 
 def test_enqueue_ready_raises_the_class_and_keeps_the_place(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear("a", cls=BACKGROUND)
-    broker_driver.hear("b", cls=INTERACTIVE)
+    broker_driver.enqueue_run("a", cls=BACKGROUND)
+    broker_driver.enqueue_run("b", cls=INTERACTIVE)
     score = broker_driver.client.hget("oah:{0}:session:a", "score")
-    assert broker_driver.hear("a", cls=INTERACTIVE).place is Placement.READY
+    assert broker_driver.enqueue_run("a", cls=INTERACTIVE).place is Placement.READY
     assert broker_driver.client.hget("oah:{0}:session:a", "score") == score
-    assert broker_driver.hear("a", cls=BACKGROUND).place is Placement.READY
+    assert broker_driver.enqueue_run("a", cls=BACKGROUND).place is Placement.READY
     assert [c.session_id for c in broker_driver.claim(want=2).sessions] == ["a", "b"]
 
 
 def test_enqueue_keeps_age_and_does_not_mark_suspect(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear(cls=BACKGROUND)
+    broker_driver.enqueue_run(cls=BACKGROUND)
     broker_driver.pass_time(30)
-    broker_driver.hear(cls=INTERACTIVE)
-    broker_driver.hear(cls=ReadyClass.SUSPECT)
+    broker_driver.enqueue_run(cls=INTERACTIVE)
+    broker_driver.enqueue_run(cls=ReadyClass.SUSPECT)
     assert broker_driver.view().ready_class is INTERACTIVE
     age = broker_driver.broker.tick(broker_driver.epoch, limit=1).oldest_ready
     assert age is not None
@@ -64,22 +64,22 @@ def test_enqueue_keeps_age_and_does_not_mark_suspect(broker_driver: BrokerDriver
 
 def test_enqueue_never_raises_a_suspect(broker_driver: BrokerDriver) -> None:
     broker_driver.ensure(cls=ReadyClass.SUSPECT)
-    broker_driver.hear(cls=INTERACTIVE)
+    broker_driver.enqueue_run(cls=INTERACTIVE)
     assert broker_driver.view().ready_class is ReadyClass.SUSPECT
 
 
 def test_enqueue_leased_records_highest_class(broker_driver: BrokerDriver) -> None:
     token = put(broker_driver, Placement.LEASED)
-    assert broker_driver.hear(cls=BACKGROUND).place is Placement.LEASED
-    assert broker_driver.hear(cls=ReadyClass.SUBAGENT).place is Placement.LEASED
-    assert broker_driver.hear(cls=BACKGROUND).place is Placement.LEASED
+    assert broker_driver.enqueue_run(cls=BACKGROUND).place is Placement.LEASED
+    assert broker_driver.enqueue_run(cls=ReadyClass.SUBAGENT).place is Placement.LEASED
+    assert broker_driver.enqueue_run(cls=BACKGROUND).place is Placement.LEASED
     assert broker_driver.free(S, token, TargetPlacement.IDLE).place is Placement.READY
     assert broker_driver.view().ready_class is ReadyClass.SUBAGENT
 
 
 def test_enqueue_parked_notifies_owner(broker_driver: BrokerDriver) -> None:
     token = put(broker_driver, Placement.PARKED)
-    placed = broker_driver.hear()
+    placed = broker_driver.enqueue_run()
     assert (placed.place, placed.owner) == (Placement.PARKED, W1)
     assert broker_driver.claim(W2).sessions == ()
     claimed = broker_driver.claim(W1).sessions[0]
@@ -88,7 +88,7 @@ def test_enqueue_parked_notifies_owner(broker_driver: BrokerDriver) -> None:
 
 def test_enqueue_held(broker_driver: BrokerDriver) -> None:
     put(broker_driver, Placement.HELD)
-    assert broker_driver.hear().place is Placement.HELD
+    assert broker_driver.enqueue_run().place is Placement.HELD
     assert broker_driver.claim().sessions == ()
 
 
@@ -100,13 +100,13 @@ def test_ensure_idle(broker_driver: BrokerDriver) -> None:
 
 
 def test_ensure_ready_changes_nothing(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear(cls=BACKGROUND)
+    broker_driver.enqueue_run(cls=BACKGROUND)
     assert broker_driver.ensure(cls=INTERACTIVE).place is Placement.READY
     assert broker_driver.view().ready_class is BACKGROUND
 
 
 def test_ensure_ready_repairs_missing_indexes(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     broker_driver.client.delete("oah:{0}:ready:pool/shell:interactive:ws", "oah:{0}:ring:pool/shell:interactive")
     broker_driver.client.delete("oah:{0}:ready:since:pool/shell:interactive")
     broker_driver.ensure()
@@ -198,7 +198,7 @@ def test_claim_ready(broker_driver: BrokerDriver) -> None:
 
 def test_claim_skips_expired_parked_lease(broker_driver: BrokerDriver) -> None:
     put(broker_driver, Placement.PARKED)
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     broker_driver.pass_time(7)
     assert broker_driver.claim(W1).sessions == ()
     assert broker_driver.place() is Placement.PARKED
@@ -342,7 +342,7 @@ def test_free_with_another_token_does_nothing(broker_driver: BrokerDriver, place
 
 def test_free_to_parked_notifies_owner_of_pending_work(broker_driver: BrokerDriver) -> None:
     token = put(broker_driver, Placement.LEASED)
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     freed = broker_driver.free(S, token, TargetPlacement.PARKED)
     assert (freed.place, freed.owner) == (Placement.PARKED, W1)
     assert broker_driver.claim(W1).sessions[0].token == token
@@ -353,21 +353,21 @@ def test_free_to_parked_notifies_owner_of_pending_work(broker_driver: BrokerDriv
 
 def test_free_to_ready_uses_highest_pending_class(broker_driver: BrokerDriver) -> None:
     token = put(broker_driver, Placement.LEASED)
-    broker_driver.hear(cls=INTERACTIVE)
+    broker_driver.enqueue_run(cls=INTERACTIVE)
     broker_driver.free(S, token, TargetPlacement.READY, ready_class=BACKGROUND)
     assert broker_driver.view().ready_class is INTERACTIVE
 
 
 def test_free_to_suspect_stays_suspect(broker_driver: BrokerDriver) -> None:
     token = put(broker_driver, Placement.LEASED)
-    broker_driver.hear(cls=INTERACTIVE)
+    broker_driver.enqueue_run(cls=INTERACTIVE)
     broker_driver.free(S, token, TargetPlacement.READY, ready_class=ReadyClass.SUSPECT)
     assert broker_driver.view().ready_class is ReadyClass.SUSPECT
 
 
 def test_free_to_idle_with_pending_work_becomes_ready(broker_driver: BrokerDriver) -> None:
     token = put(broker_driver, Placement.PARKED)
-    broker_driver.hear(cls=BACKGROUND)
+    broker_driver.enqueue_run(cls=BACKGROUND)
     assert broker_driver.free(S, token, TargetPlacement.IDLE).place is Placement.READY
     assert broker_driver.view().ready_class is BACKGROUND
 
@@ -377,14 +377,14 @@ def test_free_to_idle_with_pending_work_becomes_ready(broker_driver: BrokerDrive
 
 def test_release_keeps_the_old_score(broker_driver: BrokerDriver) -> None:
     token = broker_driver.take("a")
-    broker_driver.hear("b")
+    broker_driver.enqueue_run("b")
     assert broker_driver.release("a", token).place is Placement.READY
     assert [c.session_id for c in broker_driver.claim(want=2).sessions] == ["a", "b"]
 
 
 def test_release_into_a_class(broker_driver: BrokerDriver) -> None:
     token = put(broker_driver, Placement.LEASED)
-    broker_driver.hear(cls=INTERACTIVE)
+    broker_driver.enqueue_run(cls=INTERACTIVE)
     broker_driver.release(S, token, ReadyClass.SUSPECT)
     assert broker_driver.view().ready_class is ReadyClass.SUSPECT
 
@@ -469,8 +469,8 @@ def test_recover_with_another_token(broker_driver: BrokerDriver) -> None:
 
 def test_recover_keeps_score_and_pending_work(broker_driver: BrokerDriver) -> None:
     token = broker_driver.take("a")
-    broker_driver.hear("b")
-    broker_driver.hear("a", cls=BACKGROUND)
+    broker_driver.enqueue_run("b")
+    broker_driver.enqueue_run("a", cls=BACKGROUND)
     assert broker_driver.recover("a", token, TargetPlacement.IDLE).place is Placement.READY
     assert broker_driver.view("a").ready_class is BACKGROUND
     token = broker_driver.claim(want=9, order=((LANE, BACKGROUND),)).sessions[0].token
@@ -495,7 +495,7 @@ def test_cancel_ready(broker_driver: BrokerDriver) -> None:
 
 def test_cancel_parked_clears_pending_work(broker_driver: BrokerDriver) -> None:
     token = put(broker_driver, Placement.PARKED)
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     assert broker_driver.cancel() is Placement.PARKED
     assert broker_driver.claim(W1).sessions == ()
     assert broker_driver.free(S, token, TargetPlacement.IDLE).place is Placement.IDLE

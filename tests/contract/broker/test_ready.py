@@ -34,12 +34,12 @@ def remove_strays(broker_driver: BrokerDriver, where: ReadySet, *sessions: str) 
 
 def test_ready_sets_lists_nonempty_sets(broker_driver: BrokerDriver) -> None:
     assert broker_driver.broker.list_ready_sets() == []
-    broker_driver.hear("a")
-    broker_driver.hear("b", cls=BACKGROUND, ws="other")
+    broker_driver.enqueue_run("a")
+    broker_driver.enqueue_run("b", cls=BACKGROUND, ws="other")
     broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WorkspaceId("full"), 1, 0)])
-    broker_driver.hear("c", ws="full")
+    broker_driver.enqueue_run("c", ws="full")
     broker_driver.claim()
-    broker_driver.hear("d")
+    broker_driver.enqueue_run("d")
     full, other = WorkspaceId("full"), WorkspaceId("other")
     assert broker_driver.broker.list_ready_sets() == [
         ReadySet(LANE, BACKGROUND),
@@ -52,7 +52,7 @@ def test_ready_sets_lists_nonempty_sets(broker_driver: BrokerDriver) -> None:
 
 def test_ready_entries_are_paged_by_age(broker_driver: BrokerDriver) -> None:
     for n in range(5):
-        broker_driver.hear(f"s{n}")
+        broker_driver.enqueue_run(f"s{n}")
         broker_driver.pass_time(1)
     assert list(entries(broker_driver, first=1, limit=3)) == ["s1", "s2", "s3"]
     assert (
@@ -65,7 +65,7 @@ def test_ready_entries_are_paged_by_age(broker_driver: BrokerDriver) -> None:
 @pytest.mark.parametrize(("where", "key"), [(AGES, SINCE), (TAKEN_FROM, READY)])
 def test_stray_entries_are_removed(broker_driver: BrokerDriver, where: ReadySet, key: str) -> None:
     token = broker_driver.take("leased")
-    broker_driver.hear("a")
+    broker_driver.enqueue_run("a")
     broker_driver.client.zadd(key, {"stray": 1, "leased": 2})
     assert entries(broker_driver, where) == {
         "stray": EntryConsistency.STRAY,
@@ -79,7 +79,7 @@ def test_stray_entries_are_removed(broker_driver: BrokerDriver, where: ReadySet,
 
 
 def test_removing_last_stray_drops_workspace_from_ring(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear("a", ws="gone")
+    broker_driver.enqueue_run("a", ws="gone")
     broker_driver.client.delete("oah:{0}:session:a", "oah:{0}:session:a:queue")
     where = ReadySet(LANE, INTERACTIVE, WorkspaceId("gone"))
     assert entries(broker_driver, where) == {"a": EntryConsistency.STRAY}
@@ -90,7 +90,7 @@ def test_removing_last_stray_drops_workspace_from_ring(broker_driver: BrokerDriv
 
 @pytest.mark.parametrize("lost", [SINCE, READY, "oah:{0}:ring:pool/shell:interactive"])
 def test_ensure_repairs_partly_indexed_session(broker_driver: BrokerDriver, lost: str) -> None:
-    broker_driver.hear("a")
+    broker_driver.enqueue_run("a")
     broker_driver.client.delete(lost)
     broker_driver.client.sadd("oah:{0}:lanes", "pool/shell")
     found = {**entries(broker_driver), **entries(broker_driver, TAKEN_FROM)}
@@ -104,7 +104,7 @@ def test_reenqueued_stray_is_kept(broker_driver: BrokerDriver) -> None:
     broker_driver.client.zadd(SINCE, {"stray": 1})
     broker_driver.client.sadd("oah:{0}:lanes", "pool/shell")
     (seen,) = broker_driver.broker.list_ready_entries(broker_driver.epoch, AGES, first=0, limit=10)
-    broker_driver.hear("stray")
+    broker_driver.enqueue_run("stray")
     assert broker_driver.broker.remove_stray_entries(broker_driver.epoch, [seen]) == 0
     assert (
         broker_driver.broker.remove_stray_entries(
@@ -116,7 +116,7 @@ def test_reenqueued_stray_is_kept(broker_driver: BrokerDriver) -> None:
 
 
 def test_ensure_restores_dropped_lane(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear("a")
+    broker_driver.enqueue_run("a")
     broker_driver.client.delete(SINCE)
     broker_driver.broker.tick(broker_driver.epoch, limit=1)
     assert broker_driver.broker.list_ready_sets() == []

@@ -44,24 +44,24 @@ class QueueHarness:
         for _ in range(runs):
             self.store_driver.submit(name)
         if heard:
-            self.hear(name)
+            self.enqueue_run(name)
         return SessionId(name)
 
-    def hear(self, name: str) -> None:
-        self.broker_driver.hear(name, ws=DEFAULT_WORKSPACE)
+    def enqueue_run(self, name: str) -> None:
+        self.broker_driver.enqueue_run(name, ws=DEFAULT_WORKSPACE)
 
-    def looks(self, **more: int) -> list[ScanPage]:
+    def scan_pages(self, **more: int) -> list[ScanPage]:
         return list(self.queue.scan_all(**more))
 
     def faults(self, **more: int) -> dict[Fault, list[str]]:
         found: dict[Fault, list[str]] = {}
-        for look in self.looks(**more):
-            for fault, names in look.faults.items():
+        for scan_page in self.scan_pages(**more):
+            for fault, names in scan_page.faults.items():
                 found[fault] = sorted({*found.get(fault, []), *names})
         return found
 
     def mend(self) -> list[str]:
-        return sorted({name for look in self.looks() for name in self.queue.repair(look)})
+        return sorted({name for scan_page in self.scan_pages() for name in self.queue.repair(scan_page)})
 
 
 @pytest.fixture
@@ -77,10 +77,13 @@ def test_consistent_queue_has_no_faults(scene: QueueHarness) -> None:
     (parked,) = scene.broker_driver.claim().sessions
     scene.store_driver.settle(scene.store_driver.start(parked.session_id, parked.token), keep=True)
     scene.broker_driver.free(parked.session_id, parked.token, TargetPlacement.PARKED)
-    looks = scene.looks(limit=2)
+    scan_pages = scene.scan_pages(limit=2)
     assert scene.pauses == 0
-    assert [look.faults for look in looks] == [{}] * len(looks)
-    looked = {part: sum(look.looked for look in looks if look.part == part) for part in ("sessions", "owners", "ready")}
+    assert [scan_page.faults for scan_page in scan_pages] == [{}] * len(scan_pages)
+    looked = {
+        part: sum(scan_page.looked for scan_page in scan_pages if scan_page.part == part)
+        for part in ("sessions", "owners", "ready")
+    }
     assert looked == {"sessions": 7, "owners": 2, "ready": 10}
     assert scene.mend() == []
 
@@ -98,7 +101,7 @@ def test_repair_enqueues_missing_and_holds_paused_sessions(scene: QueueHarness) 
 def test_repair_removes_empty_and_unknown_sessions(scene: QueueHarness) -> None:
     scene.session("good")
     scene.session("empty", runs=0)
-    scene.hear("nobodys")
+    scene.enqueue_run("nobodys")
     assert scene.faults() == {Fault.STALE: ["empty"], Fault.FOREIGN: ["nobodys"]}
     assert scene.mend() == ["empty", "nobodys"]
     assert {name: scene.broker_driver.place(name) for name in ("good", "empty", "nobodys")} == {
@@ -124,7 +127,7 @@ def test_repair_fixes_stray_and_partial_entries(scene: QueueHarness) -> None:
 def test_transient_mismatch_is_not_a_fault(scene: QueueHarness) -> None:
     scene.session("late", heard=False)
     scene.session("empty", runs=0)
-    happens = [lambda: scene.store_driver.submit("empty"), lambda: scene.hear("late")]
+    happens = [lambda: scene.store_driver.submit("empty"), lambda: scene.enqueue_run("late")]
     scene.meanwhile = lambda: happens.pop()()
     assert scene.faults() == {}
     assert scene.pauses == 2
@@ -132,10 +135,10 @@ def test_transient_mismatch_is_not_a_fault(scene: QueueHarness) -> None:
 
 def test_submit_during_repair_is_not_lost(scene: QueueHarness) -> None:
     empty = scene.session("empty", runs=0)
-    looks = scene.looks()
+    scan_pages = scene.scan_pages()
     scene.store_driver.submit("empty")
-    for look in looks:
-        scene.queue.repair(look)
+    for scan_page in scan_pages:
+        scene.queue.repair(scan_page)
     assert scene.broker_driver.place(empty) is Placement.READY
 
 
@@ -173,7 +176,7 @@ def test_leader_repairs_ready_sets_in_pages(scene: QueueHarness) -> None:
     scene.session("good")
     scene.session("lost", heard=False)
     scene.session("empty", runs=0)
-    scene.hear("nobodys")
+    scene.enqueue_run("nobodys")
     scene.broker_driver.client.zadd(SINCE, {"stray": 1})
     mended = 0
     for _ in range(12):

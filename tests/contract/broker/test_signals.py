@@ -86,9 +86,9 @@ def test_work_wakes_one_of_two(redis_server: Any, broker_driver: BrokerDriver, p
     if not redis_server.in_process:
         client = redis_server.client()
         eventually(lambda: client.info("clients")["blocked_clients"] == 2, what="two blocked clients")
-    broker_driver.hear("a")
+    broker_driver.enqueue_run("a")
     eventually(lambda: sum(future.done() for future in waiting) == 1, what="one woke")
-    broker_driver.hear("b")
+    broker_driver.enqueue_run("b")
     assert [future.result(timeout=60) for future in waiting] == [WakeKind.WORK] * 2
 
 
@@ -97,7 +97,7 @@ def test_control_signal_needs_no_lane_and_precedes_work(
 ) -> None:
     waiting = pool.submit(broker_driver.broker.wait, W1, [], timeout=LONG)
     wait_for_blocked_client(redis_server)
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     broker_driver.broker.notify_workers([W2])
     broker_driver.broker.notify_workers([W1])
     assert waiting.result(timeout=60) is WakeKind.LOOK
@@ -194,9 +194,9 @@ def test_one_leader_among_many(redis_server: Any, broker: Broker, pool: ThreadPo
 
 def test_statistics_count_sessions_by_state(broker_driver: BrokerDriver) -> None:
     for n in range(5):
-        broker_driver.hear(f"s{n}")
-    broker_driver.hear("low", cls=BACKGROUND)
-    broker_driver.hear("late", due=LONG)
+        broker_driver.enqueue_run(f"s{n}")
+    broker_driver.enqueue_run("low", cls=BACKGROUND)
+    broker_driver.enqueue_run("late", due=LONG)
     broker_driver.hold("held", HoldReason.PAUSED)
     broker_driver.pass_time(3)
     broker_driver.claim()
@@ -248,13 +248,13 @@ def test_corrupt_key_is_quarantined(broker_driver: BrokerDriver, name: str, kind
         broker_driver.client.set(key, b"\xff\x00 not what it should be")
     else:
         broker_driver.client.xadd(key, {"a": b"\xff"})
-    broker_driver.hear()
-    broker_driver.hear("late", due=LONG)
+    broker_driver.enqueue_run()
+    broker_driver.enqueue_run("late", due=LONG)
     (claimed,) = broker_driver.claim().sessions
     assert claimed.session_id == S
     broker_driver.renew(W1, (S, claimed.token))
     broker_driver.free(S, claimed.token, TargetPlacement.PARKED)
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     assert broker_driver.claim().sessions[0].token == claimed.token
     broker_driver.free(S, claimed.token, TargetPlacement.HELD, reasons=(HoldReason.PAUSED,))
     broker_driver.broker.tick(broker_driver.epoch, limit=9)
@@ -275,7 +275,7 @@ READ_PLAINLY = ("lanes", "leases", "due", "held", "ready:since:pool/shell:intera
 def test_direct_reads_survive_corrupt_keys(broker_driver: BrokerDriver, name: str) -> None:
     """A direct read may find the corrupt key before any script does."""
     key = f"oah:{{0}}:{name}"
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     broker_driver.client.delete(key)
     broker_driver.client.set(key, "garbage")
     for _ in range(2):
@@ -292,8 +292,8 @@ def test_direct_reads_survive_corrupt_keys(broker_driver: BrokerDriver, name: st
 def test_invalid_session_hash_is_quarantined(broker_driver: BrokerDriver) -> None:
     broker_driver.client.hset("oah:{0}:session:s", mapping={"state": "leased", "lane": "pool/shell", "ws": "ws"})
     broker_driver.client.hset("oah:{0}:session:t", mapping={"state": "somewhere"})
-    assert broker_driver.hear("s").place is Placement.READY
-    assert broker_driver.hear("t").place is Placement.READY
+    assert broker_driver.enqueue_run("s").place is Placement.READY
+    assert broker_driver.enqueue_run("t").place is Placement.READY
     assert {key for key, _ in broker_driver.broker.peek_poison()} == {"oah:{0}:session:s", "oah:{0}:session:t"}
 
 
@@ -316,21 +316,21 @@ def test_undecodable_reports_lanes_and_hints(redis_server: Any, broker: Broker) 
 def test_poison_is_bounded(redis_server: Any, broker_driver: BrokerDriver) -> None:
     for n in range(130):
         broker_driver.client.set(f"oah:{{0}}:session:s{n}", "garbage")
-        broker_driver.hear(f"s{n}")
+        broker_driver.enqueue_run(f"s{n}")
     assert len(broker_driver.broker.peek_poison(limit=1000)) == 100
     assert len(broker_driver.broker.peek_poison(limit=7)) == 7
 
 
 def test_non_utf8_session_id_round_trips(broker_driver: BrokerDriver) -> None:
     name = b"\xff\xfe".decode("utf-8", "surrogateescape")
-    broker_driver.hear(name)
+    broker_driver.enqueue_run(name)
     (claimed,) = broker_driver.claim().sessions
     assert claimed.session_id == name
     assert broker_driver.free(name, claimed.token, TargetPlacement.IDLE).place is Placement.IDLE
 
 
 def test_enqueue_does_not_wake_other_lanes(redis_server: Any, broker_driver: BrokerDriver) -> None:
-    broker_driver.hear()
+    broker_driver.enqueue_run()
     assert broker_driver.broker.wait(W1, [Lane("pool", "python")], timeout=SECOND / 20) is None
 
 

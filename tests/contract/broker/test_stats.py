@@ -38,9 +38,9 @@ def cap(broker_driver: BrokerDriver, *caps: tuple[Group, int]) -> None:
 
 
 def test_oldest_age_is_per_lane_and_class(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear("a")
+    broker_driver.enqueue_run("a")
     broker_driver.pass_time(10)
-    broker_driver.hear("b", cls=BACKGROUND)
+    broker_driver.enqueue_run("b", cls=BACKGROUND)
     broker_driver.pass_time(5)
     old, young = depth(broker_driver).oldest, depth(broker_driver, BACKGROUND).oldest
     assert old is not None and 15 * SECOND <= old < 25 * SECOND
@@ -49,9 +49,9 @@ def test_oldest_age_is_per_lane_and_class(broker_driver: BrokerDriver) -> None:
 
 
 def test_bound_sessions_count_toward_lane_depth(broker_driver: BrokerDriver) -> None:
-    broker_driver.hear("a")
+    broker_driver.enqueue_run("a")
     for session, host in (("b", "h1"), ("c", "h2")):
-        broker_driver.hear(session, cls=BACKGROUND)
+        broker_driver.enqueue_run(session, cls=BACKGROUND)
         (claimed,) = broker_driver.claim(order=[(LANE, BACKGROUND)]).sessions
         broker_driver.broker.bind(
             broker_driver.epoch, [BindRequest(claimed.session_id, claimed.token, INTERACTIVE, host, SECOND * 60)]
@@ -62,17 +62,17 @@ def test_bound_sessions_count_toward_lane_depth(broker_driver: BrokerDriver) -> 
 def test_depth_reports_sessions_over_workspace_cap(broker_driver: BrokerDriver) -> None:
     broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WorkspaceId("small"), 1, 3)])
     for n in range(10):
-        broker_driver.hear(f"s{n}", ws="small")
-    broker_driver.hear("late", ws="small", cls=BACKGROUND)
+        broker_driver.enqueue_run(f"s{n}", ws="small")
+    broker_driver.enqueue_run("late", ws="small", cls=BACKGROUND)
     assert depths(broker_driver) == {(LANE, INTERACTIVE): (10, 7), (LANE, BACKGROUND): (1, 1)}
     broker_driver.pass_time(60)
     for n in range(4):
-        broker_driver.hear(f"o{n}", ws="other")
+        broker_driver.enqueue_run(f"o{n}", ws="other")
     assert len(broker_driver.claim(want=5).sessions) == 5
     assert sum(count - out for count, out in depths(broker_driver).values()) == 2
     while broker_driver.claim(want=5).sessions:
         pass
-    broker_driver.hear("new", ws="other")
+    broker_driver.enqueue_run("new", ws="other")
     assert depths(broker_driver) == {(LANE, INTERACTIVE): (8, 7), (LANE, BACKGROUND): (1, 1)}
     oldest = depth(broker_driver).oldest
     assert oldest is not None and oldest < 30 * SECOND
@@ -81,8 +81,8 @@ def test_depth_reports_sessions_over_workspace_cap(broker_driver: BrokerDriver) 
 
 def test_depth_reflects_profile_global_and_pool_caps(broker_driver: BrokerDriver) -> None:
     for n in range(5):
-        broker_driver.hear(f"a{n}")
-        broker_driver.hear(f"b{n}", lane=OTHER)
+        broker_driver.enqueue_run(f"a{n}")
+        broker_driver.enqueue_run(f"b{n}", lane=OTHER)
     cap(broker_driver, (group_for_profile("shell"), 2), (ALL, 6))
     assert sum(count - out for count, out in depths(broker_driver).values()) == 6
     assert depths(broker_driver)[LANE, INTERACTIVE][1] >= 3
@@ -122,7 +122,7 @@ def test_uncapped_depth_equals_claimable_sessions(broker_driver: BrokerDriver, c
         cap(broker_driver, *profiles, (ALL, running + chance.choice([3, 12, 500])))
         for number in range(30):
             cls = chance.choice([INTERACTIVE, ReadyClass.SUBAGENT, BACKGROUND])
-            broker_driver.hear(f"{seed}-{number}", ws=chance.choice(names), lane=chance.choice(lanes), cls=cls)
+            broker_driver.enqueue_run(f"{seed}-{number}", ws=chance.choice(names), lane=chance.choice(lanes), cls=cls)
         order = [(lane, cls) for cls in (INTERACTIVE, ReadyClass.SUBAGENT, BACKGROUND) for lane in lanes]
         broker_driver.claim(want=chance.randint(0, 5), order=order)
         found = [each for each in broker_driver.broker.queue_stats().ready if each.lane in lanes]

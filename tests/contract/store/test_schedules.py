@@ -284,12 +284,12 @@ def test_overlap(store_driver: StoreDriver, scheduler: Callable[..., ScheduleSer
     mine = scheduler()
 
     def until(outcome: FiringOutcome, count: int = 1) -> list[Firing]:
-        def look() -> list[Firing]:
+        def poll_once() -> list[Firing]:
             fire(mine)
             found = [each for each in store_driver.store.firings.firings(made.id) if each.outcome is outcome]
             return found if len(found) >= count else []
 
-        return eventually(look, within=20, every=0.05)
+        return eventually(poll_once, within=20, every=0.05)
 
     [first] = until(FiringOutcome.SUBMITTED)
     until(FiringOutcome.SKIPPED)

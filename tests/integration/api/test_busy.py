@@ -22,13 +22,13 @@ from tests.support.api import EPOCH, WORKER, Deployment
 @contextmanager
 def answering(api: Deployment, how: Callable[[], InputDelivery | None]) -> Iterator[list[str]]:
     """Simulate a worker that answers commands with `how()`, unless that is None. Yield the received texts."""
-    told: list[str] = []
+    notifications: list[str] = []
     stop = threading.Event()
 
     def serve() -> None:
         while not stop.wait(0.02):
             for command in api.store.commands.take_commands(WORKER):
-                told.append(command.data["text"])
+                notifications.append(command.data["text"])
                 delivery = how()
                 if delivery is not None:
                     number = api.store.commands.complete_command(command.id, delivery)
@@ -37,7 +37,7 @@ def answering(api: Deployment, how: Callable[[], InputDelivery | None]) -> Itera
     thread = threading.Thread(target=serve)
     thread.start()
     try:
-        yield told
+        yield notifications
     finally:
         stop.set()
         thread.join()
@@ -127,11 +127,11 @@ def test_steer_returns_delivery_status(apis: Deployment, delivery: InputDelivery
     client, of = apis.client(), session(apis)
     run = client.submit(of, "x")["id"]
     apis.start(of)
-    with answering(apis, lambda: delivery) as told:
+    with answering(apis, lambda: delivery) as notifications:
         answer = client.steer(of, "and now?", idempotency_key="k")
         again = client.steer(of, "and now?", idempotency_key="k")
     assert (answer["run_id"], answer["id"], answer["delivery"]) == (run, run, delivery.value)
-    assert (again["delivery"], again["replayed"], told) == (delivery.value, True, ["and now?"])
+    assert (again["delivery"], again["replayed"], notifications) == (delivery.value, True, ["and now?"])
     assert [run["id"] for run in client.session_queue(of)] == [run]
     with pytest.raises(Conflict) as refused:
         client.steer(of, "something else", idempotency_key="k")

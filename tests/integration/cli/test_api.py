@@ -57,24 +57,24 @@ def session() -> str:
 
 
 @pytest.mark.parametrize(
-    ("words", "wish"),
+    ("words", "expected"),
     [
         ("/r/one", {"repo": "/r/one"}),
         ("/r/one@origin/main", {"repo": "/r/one", "ref": "origin/main"}),
         ("/r/a@b@HEAD", {"repo": "/r/a@b", "ref": "HEAD"}),
     ],
 )
-def test_session_create_accepts_worktree(words: str, wish: dict[str, str]) -> None:
+def test_session_create_accepts_worktree(words: str, expected: dict[str, str]) -> None:
     made = document("session", "create", "--agent", "shell", "--worktree", words)
-    assert document("session", "show", made["id"])["worktree"] == wish
+    assert document("session", "show", made["id"])["worktree"] == expected
 
 
 def test_workspace_worktree_is_default_without_cwd() -> None:
-    wish = {"repo": "/r/one", "ref": "main"}
-    assert document("workspace", "update", "default", "--worktree", "/r/one@main")["worktree"] == wish
+    expected = {"repo": "/r/one", "ref": "main"}
+    assert document("workspace", "update", "default", "--worktree", "/r/one@main")["worktree"] == expected
     made = [document("session", "create", "--agent", "shell", *more) for more in ([], ["--cwd", "/"])]
     own = document("session", "create", "--agent", "shell", "--worktree", "/r/two")
-    assert [each["worktree"] for each in (*made, own)] == [wish, None, {"repo": "/r/two"}]
+    assert [each["worktree"] for each in (*made, own)] == [expected, None, {"repo": "/r/two"}]
     relative = document("workspace", "update", "default", "--worktree", "relative")
     assert relative["worktree"] == {"repo": str(Path.cwd() / "relative")}
     assert document("workspace", "update", "default", "--worktree", "none")["worktree"] is None

@@ -142,7 +142,7 @@ class ExternalElection:
 
     def __init__(self) -> None:
         self.holder: str | None = None
-        self.away = False
+        self.unavailable = False
 
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         self.holder = self.holder or holder
@@ -152,7 +152,7 @@ class ExternalElection:
         self.holder = None if self.holder == holder else self.holder
 
     def leader(self) -> str | None:
-        if self.away:
+        if self.unavailable:
             raise Unavailable("no answer")
         return self.holder
 
@@ -167,7 +167,7 @@ def test_external_election_determines_leader(make_world: MakeWorld, start_contro
     eventually(controller.leads, within=10, what="it leads")
     assert (election.holder, world.broker.leader()) == ("controller-a", None)
     assert controller.page("/readyz")[0] == 200
-    election.away = True
+    election.unavailable = True
     with pytest.raises(urllib.error.HTTPError) as caught:
         controller.page("/readyz")
     assert json.loads(caught.value.read())["reasons"] == ["election: no answer"]

@@ -36,8 +36,8 @@ def test_info_comes_first_and_pong_is_the_first_answer(gateway: Gateway) -> None
 def test_commands_in_pieces_of_one_byte(gateway: Gateway) -> None:
     line = gateway.dial()
     line.info()
-    said = b'coNNect {"headers":true}\r\nping\r\nSub  a.b.pieces \t 7 \r\nPUB a.b.pieces  4\r\na\r\nb\r\nPiNg\r\n'
-    line.say(*(said[at : at + 1] for at in range(len(said))))
+    sent_bytes = b'coNNect {"headers":true}\r\nping\r\nSub  a.b.pieces \t 7 \r\nPUB a.b.pieces  4\r\na\r\nb\r\nPiNg\r\n'
+    line.say(*(sent_bytes[at : at + 1] for at in range(len(sent_bytes))))
     assert line.line() == b"PONG"
     assert line.message().payload == b"a\r\nb"
     assert line.line() == b"PONG"
@@ -60,7 +60,7 @@ def test_verbose_mode_acknowledges_each_command(gateway: Gateway) -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "told"),
+    ("sent_bytes", "expected_reply"),
     [
         (b"NOPE\r\n", b"-ERR 'Unknown Protocol Operation'"),
         (b"GET / HTTP/1.1\r\n", b"-ERR 'Unknown Protocol Operation'"),
@@ -72,12 +72,12 @@ def test_verbose_mode_acknowledges_each_command(gateway: Gateway) -> None:
         (b"\xff\xfe\xfd\r\n", b"-ERR 'Unknown Protocol Operation'"),
     ],
 )
-def test_protocol_error_disconnects_only_offender(gateway: Gateway, said: bytes, told: bytes) -> None:
+def test_protocol_error_disconnects_only_offender(gateway: Gateway, sent_bytes: bytes, expected_reply: bytes) -> None:
     other = gateway.line()
     line = gateway.dial()
     line.info()
-    line.say(said)
-    assert line.line() == told
+    line.say(sent_bytes)
+    assert line.line() == expected_reply
     assert line.at_end()
     other.settle()
 

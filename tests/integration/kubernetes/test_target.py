@@ -305,7 +305,7 @@ def test_surplus_victims_are_unmarked(kube: KubeApi, cluster: KubernetesClient) 
     target = target_of(cluster)
     target.resize(target.read(), 3, victims=[a, b, c])
     assert [kube.cost(pod) for pod in (a, b, c)] == [MIN_DELETION_COST] * 3
-    kube.tell()
+    kube.publish_pods()
     kube.reconcile()
     assert target.read().size == 3
     target.resize(target.read(), 3)
@@ -323,7 +323,7 @@ def test_stale_deletion_costs_do_not_block_scale_down(kube: KubeApi, cluster: Ku
         target.resize(state, 2, victims=[a, b])
     assert kube.cost(a) == kube.cost(b) == MIN_DELETION_COST
     target.resize(target.read(), 3, victims=[c])
-    kube.tell()
+    kube.publish_pods()
     kube.reconcile()
     assert kube.deleted == [c]
 
@@ -336,7 +336,7 @@ def test_foreign_deletion_costs_are_preserved(kube: KubeApi, cluster: Kubernetes
     target = target_of(cluster)
     target.resize(target.read(), 2, victims=[b])
     assert (kube.cost(a), kube.cost(b)) == ("-7", MIN_DELETION_COST)
-    kube.tell()
+    kube.publish_pods()
     kube.reconcile()
     assert kube.deleted == [b]
     target.resize(target.read(), 3)

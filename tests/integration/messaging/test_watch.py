@@ -36,12 +36,12 @@ class RecordingReader:
     def __call__(self, mailbox_id: MailboxId, head: MailboxHead) -> None:
         self.heads.append(head)
 
-    def look(self) -> list[MailboxHead]:
+    def poll_once(self) -> list[MailboxHead]:
         """Advance two seconds to force a poll."""
         self.clock.seconds += 2
-        return self.hear()
+        return self.take_notices()
 
-    def hear(self) -> list[MailboxHead]:
+    def take_notices(self) -> list[MailboxHead]:
         """Run one step and return new notifications."""
         before = len(self.heads)
         self.watch.step(AT_ONCE)
@@ -65,12 +65,12 @@ def alone(mail: MailDriver) -> RecordingReader:
     return RecordingReader(MailboxWatcher(mail.store.mailboxes, UnavailableBroker(), clock), clock)  # type: ignore[arg-type]
 
 
-def quietly(told: RecordingReader) -> list[MailboxHead]:
-    before = len(told.heads)
-    told.clock.seconds += 2
+def quietly(reader: RecordingReader) -> list[MailboxHead]:
+    before = len(reader.heads)
+    reader.clock.seconds += 2
     with pytest.raises(Unavailable):
-        told.watch.step(AT_ONCE)
-    return told.heads[before:]
+        reader.watch.step(AT_ONCE)
+    return reader.heads[before:]
 
 
 def test_polling_detects_message_within_two_seconds(mail: MailDriver, alone: RecordingReader) -> None:
@@ -106,10 +106,10 @@ def test_mailbox_is_polled_at_expiry(mail: MailDriver, alone: RecordingReader) -
 
 def test_hints_of_another_process_come_at_once(mail: MailDriver, broker_driver: BrokerDriver) -> None:
     clock = ManualClock()
-    told = RecordingReader(MailboxWatcher(mail.store.mailboxes, broker_driver.broker, clock), clock)
+    reader = RecordingReader(MailboxWatcher(mail.store.mailboxes, broker_driver.broker, clock), clock)
     box, other = mail.box(), mail.box("other")
-    told.watch.watch(box, told)
-    told.look()  # Subscribe and poll once.
+    reader.watch.watch(box, reader)
+    reader.poll_once()  # Subscribe and poll once.
     post = MailboxService(
         mail.store, broker_driver.broker, SystemIds(), MailRules(), NullTelemetry(), batch_commits=GroupCommit
     )
@@ -117,15 +117,15 @@ def test_hints_of_another_process_come_at_once(mail: MailDriver, broker_driver: 
         OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address=to, payload=b"x") for to in ("team.reviews", "other")
     ]
     assert all(isinstance(each, SendReceipt) for each in post.send(letters))
-    eventually(lambda: told.hear())
-    assert [head.last_seq for head in told.heads[1:]] == [1]
+    eventually(lambda: reader.take_notices())
+    assert [head.last_seq for head in reader.heads[1:]] == [1]
     [leased] = post.receive(box, "g", "h", limit=1)
     assert post.settle(box, leased.lease_id, ack=False)
-    eventually(lambda: told.hear())
-    assert len(told.heads) == 3
+    eventually(lambda: reader.take_notices())
+    assert len(reader.heads) == 3
     assert post.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")
-    eventually(lambda: told.hear())
-    assert told.heads[-1].gone
+    eventually(lambda: reader.take_notices())
+    assert reader.heads[-1].gone
     assert other
 
 

@@ -68,13 +68,13 @@ def test_work_can_finish_over_maxmemory(real_driver: BrokerDriver) -> None:
     broker_driver = real_driver
     tokens = {name: broker_driver.take(name) for name in ("a", "b", "c", "d", "e", "f", "parked")}
     broker_driver.free("parked", tokens["parked"], TargetPlacement.PARKED)
-    broker_driver.hear("waiting")
-    broker_driver.hear("late", "run-late", due=timedelta(seconds=1))
+    broker_driver.enqueue_run("waiting")
+    broker_driver.enqueue_run("late", "run-late", due=timedelta(seconds=1))
     broker_driver.client.config_set("maxmemory", 1)
     with pytest.raises(Backpressure):
-        broker_driver.hear("new")
+        broker_driver.enqueue_run("new")
     with pytest.raises(Backpressure):
-        broker_driver.broker.enqueue(broker_driver.epoch, [], fail_fast=True) or broker_driver.hear("new")
+        broker_driver.broker.enqueue(broker_driver.epoch, [], fail_fast=True) or broker_driver.enqueue_run("new")
     with pytest.raises(Backpressure):
         broker_driver.claim()
     assert broker_driver.place("new") is Placement.IDLE
@@ -118,7 +118,7 @@ def test_work_can_finish_over_maxmemory(real_driver: BrokerDriver) -> None:
 def test_script_reload_retries_only_failed_calls(real_driver: BrokerDriver) -> None:
     broker_driver = real_driver
     for n in range(6):
-        broker_driver.hear(f"s{n}")
+        broker_driver.enqueue_run(f"s{n}")
     first = broker_driver.claim(want=3)
     broker_driver.broker.renew(
         broker_driver.epoch, W1, [HeldLease(c.session_id, c.token) for c in first.sessions], lease=LEASE, counter=1
@@ -258,7 +258,7 @@ def test_an_old_snapshot_under_the_same_epoch_id_is_noticed(own_server: RealServ
     broker, other = own_server.broker(SHORT), own_server.broker(SHORT)
     epoch = open_epoch(broker)
     broker_driver = BrokerDriver(broker, epoch, own_server.client())
-    broker_driver.hear("a")
+    broker_driver.enqueue_run("a")
     own_server.client().save()
     token = broker_driver.claim().sessions[0].token
     own_server.stop()
@@ -302,7 +302,7 @@ def test_stopped_server_times_out(own_server: RealServer) -> None:
     asking = own_server.broker(BrokerOptions(answer_timeout=timedelta(minutes=1), submit_timeout=SHORT.submit_timeout))
     broker_driver = BrokerDriver(broker, open_epoch(broker), own_server.client())
     token = broker_driver.take()
-    broker_driver.hear("x")
+    broker_driver.enqueue_run("x")
     asking.enqueue(broker_driver.epoch, [], fail_fast=True)
     own_server.signal(signal.SIGSTOP)
     began = time.monotonic()

@@ -114,7 +114,7 @@ def walked(plan: dict[str, Any]) -> int:
 
 
 @pytest.fixture(scope="module")
-def figures(postgres_server: Any) -> Iterator[dict[str, tuple[dict[str, Any], dict[str, Any]]]]:
+def plan_costs(postgres_server: Any) -> Iterator[dict[str, tuple[dict[str, Any], dict[str, Any]]]]:
     """Return each statement's executed plan before and after the burst."""
     name = postgres_server.create()
     url = postgres_server.url(name)
@@ -140,18 +140,18 @@ def figures(postgres_server: Any) -> Iterator[dict[str, tuple[dict[str, Any], di
 
 @pytest.mark.parametrize("name", [name for name in hot([], []) if name != "obvious"])
 def test_stale_plans_touch_bounded_pages_after_burst(
-    figures: dict[str, tuple[dict[str, Any], dict[str, Any]]], name: str
+    plan_costs: dict[str, tuple[dict[str, Any], dict[str, Any]]], name: str
 ) -> None:
-    few, many = figures[name]
+    few, many = plan_costs[name]
     assert not [node for node in nodes(many) if node["Node Type"] == "Seq Scan"]
     assert walked(many) <= 8
     # An index of 10,000 runs is one or two levels deeper than an index of 40.
     assert pages(many) <= 2 * pages(few) + 60, (pages(few), pages(many))
 
 
-def test_naive_start_query_exceeds_page_limit(figures: dict[str, tuple[dict[str, Any], dict[str, Any]]]) -> None:
+def test_naive_start_query_exceeds_page_limit(plan_costs: dict[str, tuple[dict[str, Any], dict[str, Any]]]) -> None:
     """Negative control: this plan scans all queued runs."""
-    few, many = figures["obvious"]
+    few, many = plan_costs["obvious"]
     assert pages(many) > 3 * pages(few) + 60, (pages(few), pages(many))
 
 
@@ -262,13 +262,15 @@ def test_sessions_are_updated_in_place(postgres_fresh_url: str) -> None:
         store_driver.settle(store_driver.start(token="f" * 32), keep=True)
     store_driver.store.close()
 
-    def figures() -> dict[str, tuple[int, int]]:
+    def plan_costs() -> dict[str, tuple[int, int]]:
         rows = store_driver.behind.query(
             "SELECT relname, n_tup_upd, n_tup_hot_upd FROM pg_stat_user_tables"
             " WHERE relname IN ('sessions', 'session_owners')"
         )
         return {row[0]: (row[1], row[2]) for row in rows}
 
-    found = eventually(lambda: figures() if figures()["sessions"][0] >= 60 else None, what="the statistics arrive")
+    found = eventually(
+        lambda: plan_costs() if plan_costs()["sessions"][0] >= 60 else None, what="the statistics arrive"
+    )
     for table, (updates, in_place) in found.items():
         assert in_place >= 0.9 * updates, (table, updates, in_place)

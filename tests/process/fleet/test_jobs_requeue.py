@@ -91,8 +91,8 @@ def test_inline_requeue_survives_process_kill(start_fleet: Callable[..., Fleet])
 
 def wait(client: Client, job_id: str) -> dict:
     """Wait for the job to complete, asserting that progress never decreases."""
-    looks: list[int] = []
-    ended = client.wait_job(job_id, timeout=60, on_progress=lambda job: looks.append(job["done"]))
+    samples: list[int] = []
+    ended = client.wait_job(job_id, timeout=60, on_progress=lambda job: samples.append(job["done"]))
     assert ended["state"] == "completed", ended
-    assert looks == sorted(looks) and len(set(looks)) > 1
+    assert samples == sorted(samples) and len(set(samples)) > 1
     return ended

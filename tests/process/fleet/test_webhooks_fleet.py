@@ -31,21 +31,21 @@ SETTINGS = {
 def performer(fleet: Fleet) -> int:
     """Find the child process that runs maintenance jobs."""
 
-    def look() -> list[int]:
+    def poll_once() -> list[int]:
         found = processes.children(fleet.pids.get(CONTROLLER, 0))
         return [pid for pid in found if "job run" in processes.command(pid)]
 
-    return eventually(look, within=30)[0]
+    return eventually(poll_once, within=30)[0]
 
 
 def delivered(fleet: Fleet, webhook: str, count: int, *, within: float = 60) -> list[dict[str, Any]]:
     """Wait for the given number of successful deliveries and return them."""
 
-    def look() -> list[dict[str, Any]] | None:
+    def poll_once() -> list[dict[str, Any]] | None:
         found = fleet.client.webhook_deliveries(webhook, state="delivered")
         return found if len(found) >= count else None
 
-    return eventually(look, within=within)
+    return eventually(poll_once, within=within)
 
 
 def test_webhook_delivery_survives_process_kills(start_fleet: Callable[..., Fleet], receiver: Receiver) -> None:

@@ -87,8 +87,8 @@ def test_up_serves_runs_and_cleans_up_on_ctrl_c(start: Start, short_tmp: Path) -
     assert up.process.wait(30) == 0, "\n".join(up.lines[-40:])
     eventually(lambda: _gone(before), within=15, what="all processes gone")
     eventually(lambda: not _mentioning(up.data_dir), within=15, what="the private server and its keeper are gone")
-    assert up.said("stopped")
-    assert not up.said("killed after the grace period")
+    assert up.has_printed("stopped")
+    assert not up.has_printed("killed after the grace period")
 
 
 SCALES = {
@@ -144,12 +144,12 @@ def test_one_server_serves_every_port_restarts_and_starts_jobs_on_demand(start: 
         eventually(lambda url=url: responds_ok(f"{url}/readyz", timeout=5), within=90)
         assert f'process="{service}"' in httpx.get(f"{url}/metrics", headers=key, trust_env=False, timeout=60).text
 
-    assert not up.said("child=jobs-1")
+    assert not up.has_printed("child=jobs-1")
     with up.client as client:
         client.requeue_many(filter={"recovery_state": "quarantined"})
         [job] = client.jobs()
         assert client.wait_job(job, timeout=90)["state"] == "completed"
-    assert up.said("child=jobs-1")
+    assert up.has_printed("child=jobs-1")
     up.ctrl_c()
     assert up.process.wait(60) == 0
 
@@ -210,8 +210,10 @@ def test_gateway_port_conflict_fails_immediately(short_tmp: Path) -> None:
 def test_invalid_settings_fail_without_restart(start: Start, short_tmp: Path) -> None:
     up = start("--workers", "0", env={"OAH_DATABASE_URL": "mysql://nonsense"})
     assert up.process.wait(60) == 2
-    assert up.said("cannot run with these settings") and up.said("unsupported database URL 'mysql://nonsense'")
-    assert not up.said("restarting in")
+    assert up.has_printed("cannot run with these settings") and up.has_printed(
+        "unsupported database URL 'mysql://nonsense'"
+    )
+    assert not up.has_printed("restarting in")
 
 
 def run_in_shell(up, command):
@@ -246,4 +248,4 @@ def test_up_is_not_ready_while_workers_crash(start, tmp_path):
     up = start("--workers", "1", env={"PYTHONPATH": str(tmp_path)})
     assert up.process.wait(180) != 0
     up.wait_for("worker-1 failed to start")
-    assert not up.said("ready: http")
+    assert not up.has_printed("ready: http")

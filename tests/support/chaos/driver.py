@@ -82,7 +82,7 @@ def _run_and_check(stage: ChaosEnvironment, plan: Plan, story: ChaosResult) -> N
     healed = time.monotonic()
     users.finish(within=ANSWERED_WITHIN)
     _retry_unavailable(lambda: stage.fleet.wait_workers(within=60) or True)
-    for session in users.told.sessions:
+    for session in users.client_results.sessions:
         _retry_unavailable(lambda session=session: stage.fleet.client.resume_session(session))
     _end_skewed(stage, plan, witness)
     quiet = _becomes_quiet(witness, story)
@@ -94,17 +94,17 @@ def _run_and_check(stage: ChaosEnvironment, plan: Plan, story: ChaosResult) -> N
     )
     if quiet:
         _becomes_quiet(witness, story)
-    users.told.cancels += [(run, {"result": "removed"}) for run in stage.skewed]
-    facts = witness.facts(plan, users.told, figures, witness.residue() if quiet else [])
-    mine = {row["id"] for row in facts.sessions} & set(users.told.sessions)
+    users.client_results.cancels += [(run, {"result": "removed"}) for run in stage.skewed]
+    facts = witness.facts(plan, users.client_results, figures, witness.residue() if quiet else [])
+    mine = {row["id"] for row in facts.sessions} & set(users.client_results.sessions)
     story.violations += [v for v in find_violations(facts) if v.kind != "doubled" or v.session in mine]
-    story.violations += _client_and_process_violations(stage, users.told, silent)
-    story.violations += _check_streams(witness, users.told)
+    story.violations += _client_and_process_violations(stage, users.client_results, silent)
+    story.violations += _check_streams(witness, users.client_results)
     statuses = Counter(row["status"] for row in facts.runs if row["session_id"] in mine)
     starts = Counter(row["reason"] for row in facts.attempts)
     story.summary = (
-        f"seed {plan.seed}: {len(stage.actions) // 2} harms, {len(users.told.runs)} runs {dict(statuses)},"
-        f" starts {dict(starts)}, refused {dict(Counter(users.told.refused.values()))},"
+        f"seed {plan.seed}: {len(stage.actions) // 2} harms, {len(users.client_results.runs)} runs {dict(statuses)},"
+        f" starts {dict(starts)}, refused {dict(Counter(users.client_results.refused.values()))},"
         f" quiet {took:.0f} s after healing"
     )
     for session in sorted({violation.session for violation in story.violations if violation.session})[:4]:
@@ -173,10 +173,10 @@ def _retry_unavailable(call: Callable[[], T]) -> T:
     return answers[0]
 
 
-def _check_streams(witness: StateInspector, told: ClientResults) -> list[Violation]:
+def _check_streams(witness: StateInspector, client_results: ClientResults) -> list[Violation]:
     """Check that each stream delivered every event once and in order."""
     found = []
-    for session, heard in told.heard.items():
+    for session, heard in client_results.heard.items():
         [row] = witness.sql("SELECT event_seq FROM sessions WHERE id = %s", session)
         wanted = list(range(1, row["event_seq"] + 1))
         with suppress(AssertionError):
@@ -201,13 +201,15 @@ def _becomes_quiet(witness: StateInspector, story: ChaosResult) -> bool:
     return True
 
 
-def _client_and_process_violations(stage: ChaosEnvironment, told: ClientResults, silent: list[str]) -> list[Violation]:
+def _client_and_process_violations(
+    stage: ChaosEnvironment, client_results: ClientResults, silent: list[str]
+) -> list[Violation]:
     """Collect violations from process exits and API responses."""
     found = [Violation("process", "", fault) for fault in stage.faults]
-    found += [Violation("answer", "", error) for error in told.errors]
+    found += [Violation("answer", "", error) for error in client_results.errors]
     found += [Violation("silent", "", f"{run} waits and does not say why") for run in silent]
-    found += [Violation("unanswered", "", f"wish {number} was never answered") for number in told.unanswered]
-    refused = {number: code for number, code in told.refused.items() if code not in NOT_REFUSED}
+    found += [Violation("unanswered", "", f"wish {number} was never answered") for number in client_results.unanswered]
+    refused = {number: code for number, code in client_results.refused.items() if code not in NOT_REFUSED}
     return found + [Violation("refused", "", f"wish {number} was refused: {code}") for number, code in refused.items()]
 
 

@@ -171,19 +171,19 @@ class StateInspector:
 
     # --- the story ---
 
-    def facts(self, plan: Plan, told: ClientResults, figures: Figures, residue: list[str]) -> Facts:
+    def facts(self, plan: Plan, client_results: ClientResults, figures: Figures, residue: list[str]) -> Facts:
         """Collect the input for the invariant checks."""
-        wishes = {wish.number: wish for wish in plan.wishes}
+        submits = {planned.number: planned for planned in plan.submits}
         rows = {table: self.sql(f"SELECT * FROM {table}") for table in TABLES}
         promises = [
             Promise(
                 run=run,
-                session=told.sessions[wishes[number].session],
-                may=wishes[number].may - {"cancelled"},
-                ordered=wishes[number].ordered,
-                grandchild="grandchild" in wishes[number].text,
+                session=client_results.sessions[submits[number].session],
+                may=submits[number].may - {"cancelled"},
+                ordered=submits[number].ordered,
+                grandchild="grandchild" in submits[number].text,
             )
-            for number, run in told.runs.items()
+            for number, run in client_results.runs.items()
         ]
         return Facts(
             promises=promises,
@@ -193,7 +193,7 @@ class StateInspector:
             sessions=rows["sessions"],
             owners=rows["session_owners"],
             lines=read_ledger(self.stage.ledger),
-            cancels=[(run, str(answer.get("result"))) for run, answer in told.cancels],
+            cancels=[(run, str(answer.get("result"))) for run, answer in client_results.cancels],
             residue=residue,
             figures=figures,
         )

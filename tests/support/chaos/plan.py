@@ -126,11 +126,11 @@ class Plan:
     seconds: float
     actions: tuple[Action, ...]
     conversations: tuple[PlannedSession, ...]
-    wishes: tuple[PlannedSubmit, ...]
+    submits: tuple[PlannedSubmit, ...]
     replicated: bool = False
 
     def __str__(self) -> str:
-        head = f"seed {self.seed}, {self.seconds:g} s, {len(self.conversations)} sessions, {len(self.wishes)} runs"
+        head = f"seed {self.seed}, {self.seconds:g} s, {len(self.conversations)} sessions, {len(self.submits)} runs"
         return "\n".join([head, *map(str, self.actions)])
 
 

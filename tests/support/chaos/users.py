@@ -41,7 +41,7 @@ class Users:
     """Client threads, each driving its share of the plan's sessions."""
 
     def __init__(self, plan: Plan, url: str, key: str, ledger: str, log: Callable[[str], None]) -> None:
-        self.told = ClientResults()
+        self.client_results = ClientResults()
         self._plan = plan
         self._reach = (url, key)
         self._log = log
@@ -50,17 +50,17 @@ class Users:
         with Client(url, key) as client:
             for each in plan.conversations:
                 made = client.create_session(each.agent, pool=each.pool, env={"OAH_LEDGER": ledger})
-                self.told.sessions.append(str(made["id"]))
+                self.client_results.sessions.append(str(made["id"]))
         self._threads = [threading.Thread(target=self._live, args=(n,), daemon=True) for n in range(USERS)]
-        for session in self.told.sessions[:: max(1, len(self.told.sessions) // LISTENED)]:
-            self.told.heard[session] = []
+        for session in self.client_results.sessions[:: max(1, len(self.client_results.sessions) // LISTENED)]:
+            self.client_results.heard[session] = []
 
     def start(self) -> None:
         """Start the plan's clock and the client threads."""
         self._began = time.monotonic()
         for thread in self._threads:
             thread.start()
-        for session in self.told.heard:
+        for session in self.client_results.heard:
             threading.Thread(target=self._listen, args=(session,), daemon=True).start()
 
     def finish(self, *, within: float) -> None:
@@ -74,7 +74,7 @@ class Users:
 
     def _listen(self, session: str) -> None:
         """Stream a session's events indefinitely, resuming after disconnects."""
-        heard = self.told.heard[session]
+        heard = self.client_results.heard[session]
         while True:
             try:
                 with Client(*self._reach, retries=1) as client:
@@ -83,26 +83,30 @@ class Users:
             except Unavailable:
                 self._give_up.wait(0.2)
             except Exception as error:
-                self.told.errors.append(f"stream of {session}: {type(error).__name__} {error}")
+                self.client_results.errors.append(f"stream of {session}: {type(error).__name__} {error}")
                 return
 
     def _live(self, number: int) -> None:
         agenda: list[tuple[float, int, Callable[[], None]]] = []
         user = _User(self, Transport(*self._reach, timeout=10, retries=1), agenda)
-        for wish in self._plan.wishes:
-            if wish.session % USERS == number:
-                user.at(wish.at, lambda wish=wish: user.submit(wish))  # type: ignore[misc]
+        for planned in self._plan.submits:
+            if planned.session % USERS == number:
+                user.at(planned.at, lambda planned=planned: user.submit(planned))  # type: ignore[misc]
         for index, each in enumerate(self._plan.conversations):
             for begin, end in each.pauses if index % USERS == number else ():
-                user.at(begin, lambda index=index: user.post(f"/v1/sessions/{self.told.sessions[index]}/pause"))  # type: ignore[misc]
-                user.at(end, lambda index=index: user.post(f"/v1/sessions/{self.told.sessions[index]}/resume"))  # type: ignore[misc]
+                user.at(
+                    begin, lambda index=index: user.post(f"/v1/sessions/{self.client_results.sessions[index]}/pause")
+                )  # type: ignore[misc]
+                user.at(
+                    end, lambda index=index: user.post(f"/v1/sessions/{self.client_results.sessions[index]}/resume")
+                )  # type: ignore[misc]
         while agenda and not self._give_up.is_set():
             due, _, act = heapq.heappop(agenda)
             self._give_up.wait(max(0.0, self._began + due - time.monotonic()))
             try:
                 act()
             except RequestError as error:
-                self.told.errors.append(f"{error.code} {error.message}")
+                self.client_results.errors.append(f"{error.code} {error.message}")
 
 
 class _User:
@@ -116,35 +120,35 @@ class _User:
         self._count += 1
         heapq.heappush(self._agenda, (due, self._count, act))
 
-    def submit(self, wish: PlannedSubmit) -> None:
-        told, users = self._users.told, self._users
-        body = {"input": self._text(wish), **wish.fields}
-        if wish.parent is not None and wish.parent in told.runs:
-            body["parent_run_id"] = told.runs[wish.parent]
-        headers = {"idempotency-key": f"{users._plan.seed}-{wish.number}"}
+    def submit(self, planned: PlannedSubmit) -> None:
+        client_results, users = self._users.client_results, self._users
+        body = {"input": self._text(planned), **planned.fields}
+        if planned.parent is not None and planned.parent in client_results.runs:
+            body["parent_run_id"] = client_results.runs[planned.parent]
+        headers = {"idempotency-key": f"{users._plan.seed}-{planned.number}"}
         try:
-            answer = self.post(f"/v1/sessions/{told.sessions[wish.session]}/runs", body, headers)
+            answer = self.post(f"/v1/sessions/{client_results.sessions[planned.session]}/runs", body, headers)
         except RequestError as error:
-            told.refused[wish.number] = str(error.code)
+            client_results.refused[planned.number] = str(error.code)
             return
         if answer is None:
-            told.unanswered.append(wish.number)
+            client_results.unanswered.append(planned.number)
             return
-        told.runs[wish.number] = str(answer["id"])
-        if wish.cancel_after is not None:
-            self.at(time.monotonic() - users._began + wish.cancel_after, lambda: self.cancel(str(answer["id"])))
+        client_results.runs[planned.number] = str(answer["id"])
+        if planned.cancel_after is not None:
+            self.at(time.monotonic() - users._began + planned.cancel_after, lambda: self.cancel(str(answer["id"])))
 
-    def _text(self, wish: PlannedSubmit) -> str:
+    def _text(self, planned: PlannedSubmit) -> str:
         """Return the run input, as a command line for shell sessions."""
-        if self._users._plan.conversations[wish.session].agent != "shell":
-            return wish.text
-        seconds, *more = wish.text.split()
+        if self._users._plan.conversations[planned.session].agent != "shell":
+            return planned.text
+        seconds, *more = planned.text.split()
         return ledger_line(float(seconds), *more)
 
     def cancel(self, run: str) -> None:
         answer = self.post(f"/v1/runs/{run}/cancel")
         if answer is not None:
-            self._users.told.cancels.append((run, answer))
+            self._users.client_results.cancels.append((run, answer))
 
     def post(self, path: str, body: Any = None, headers: dict[str, str] | None = None) -> dict[str, Any] | None:
         """POST until a response arrives, or return None once the test gives up. `RequestError` propagates."""
@@ -156,7 +160,7 @@ class _User:
             except Unavailable:
                 self._users._give_up.wait(0.2)
             except Exception as error:
-                self._users.told.errors.append(f"{path}: {type(error).__name__} {error}")
+                self._users.client_results.errors.append(f"{path}: {type(error).__name__} {error}")
                 self._users._give_up.wait(0.2)
             else:
                 return answer

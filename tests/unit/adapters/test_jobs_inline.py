@@ -160,16 +160,16 @@ def test_metrics_count_jobs_ended_during_leadership() -> None:
 
     class Told:
         def __init__(self) -> None:
-            self.told: list[tuple] = []
+            self.notifications: list[tuple] = []
 
         def gauge(self, name: str, value: float) -> None:
-            self.told.append((name, value))
+            self.notifications.append((name, value))
 
         def count(self, name: str, value: float, **labels: str) -> None:
-            self.told.append((name, value, labels))
+            self.notifications.append((name, value, labels))
 
         def remove_gauge(self, name: str) -> None:
-            self.told.append((name,))
+            self.notifications.append((name,))
 
     store, telemetry = Figures(), Told()
     measure = JobMetrics(store, telemetry)  # type: ignore[arg-type]
@@ -177,7 +177,7 @@ def test_metrics_count_jobs_ended_during_leadership() -> None:
     measure()
     assert store.since == [None, datetime(2026, 1, 1, tzinfo=UTC)]
     counted = ("oah_jobs_total", 2, {"kind": "requeue", "outcome": "completed"})
-    assert telemetry.told == [("oah_jobs_queued", 1), ("oah_jobs_running", 3)] * 2 + [counted]
+    assert telemetry.notifications == [("oah_jobs_queued", 1), ("oah_jobs_running", 3)] * 2 + [counted]
     measure.clear()
     measure()
     assert store.since[-1] is None

@@ -46,9 +46,9 @@ def test_unstorable_input_error_names_field() -> None:
 
 
 @given(st.datetimes(datetime(1900, 1, 1), datetime(9000, 1, 1), timezones=st.just(UTC)))
-def test_timestamps_round_trip_with_microseconds(moment: datetime) -> None:
-    assert from_us(to_us(moment)) == moment
-    assert to_us(moment.astimezone(timezone(timedelta(hours=5)))) == to_us(moment)
+def test_timestamps_round_trip_with_microseconds(timestamp: datetime) -> None:
+    assert from_us(to_us(timestamp)) == timestamp
+    assert to_us(timestamp.astimezone(timezone(timedelta(hours=5)))) == to_us(timestamp)
 
 
 def test_remaining_hold_time_uses_latest_expiry() -> None:
@@ -59,7 +59,7 @@ def test_remaining_hold_time_uses_latest_expiry() -> None:
 
 
 @pytest.mark.parametrize(
-    ("foreign", "ours"),
+    ("foreign", "translated"),
     [
         (psycopg.errors.UndefinedTable("relation does not exist"), Unavailable),
         (psycopg.errors.UniqueViolation("x"), Conflict),
@@ -83,12 +83,12 @@ def test_remaining_hold_time_uses_latest_expiry() -> None:
         (exc.OperationalError("x", None, sqlite3.OperationalError("database is locked")), Unavailable),
     ],
 )
-def test_driver_errors_are_translated(foreign: Exception, ours: type[Exception]) -> None:
-    assert type(translate_sql_error(foreign)) is ours
+def test_driver_errors_are_translated(foreign: Exception, translated: type[Exception]) -> None:
+    assert type(translate_sql_error(foreign)) is translated
 
 
 def test_non_database_errors_pass_through() -> None:
     error = ValueError("x")
     assert translate_sql_error(error) is error
-    ours = Conflict("x")
-    assert translate_sql_error(ours) is ours
+    translated = Conflict("x")
+    assert translate_sql_error(translated) is translated

@@ -116,11 +116,11 @@ def test_invalid_run_does_not_fail_its_batch():
 def test_store_outage_fails_batch_and_next_submit_retries():
     calls = []
 
-    def away(runs):
+    def raise_unavailable(runs):
         calls.append(len(runs))
         raise Unavailable("no database")
 
-    these = batches(away)
+    these = batches(raise_unavailable)
     for _ in range(2):
         with pytest.raises(Unavailable):
             these.submit([new("a")])

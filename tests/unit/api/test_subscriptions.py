@@ -43,7 +43,7 @@ class MailboxHarness:
     def __init__(self) -> None:
         self.rows: list[Message] = []
         self.time = 100.0
-        self.looks = 0
+        self.poll_count = 0
         self.gone = False
         self.watched: list[MailboxId] = []
         self.on_look: Callable[[], None] = lambda: None
@@ -61,7 +61,7 @@ class MailboxHarness:
     def read_messages(
         self, mailbox_id: MailboxId, watermarks: Watermarks, *, limit: int, priorities: Any, **_: Any
     ) -> list[Message]:
-        self.looks += 1
+        self.poll_count += 1
         if self.gone:
             raise NotFound("gone", code="mailbox_gone")
         found = [
@@ -126,11 +126,11 @@ def test_readers_at_same_position_share_one_query() -> None:
         await until(
             lambda: not world.all._reads and all(not bell.is_set for bell in world.bells._mailboxes[BOX].signals)
         )
-        await until(lambda: world.looks >= 2)
-        world.looks = 0
+        await until(lambda: world.poll_count >= 2)
+        world.poll_count = 0
         world.put(2)
         assert await asyncio.gather(*following) == [[2]] * 20
-        assert world.looks <= 3
+        assert world.poll_count <= 3
         assert world.watched == [BOX]
         for reader in readers:
             await reader.frames.aclose()  # type: ignore[attr-defined]
@@ -190,7 +190,7 @@ def test_constant_notifications_do_not_starve_reader() -> None:
         for seq in range(1, 10):
             world.bells._notify(BOX)
             assert await reader.seqs(1) == [seq]
-        assert world.looks == 1
+        assert world.poll_count == 1
 
     run_scenario(scenario)
 
@@ -215,14 +215,14 @@ def test_stream_ends_on_deletion_revocation_or_outage(how: str) -> None:
         reader = Subscriber(world, allowed=allowed)
         assert b"connected" in await anext(reader.frames)
         waiting = asyncio.ensure_future(anext(reader.frames, None))
-        await until(lambda: world.looks == 1 and not world.all._reads)
+        await until(lambda: world.poll_count == 1 and not world.all._reads)
         world.time += subscriptions.ACCESS_CHECK_SECONDS * 2
         if how == "away":
 
-            def away() -> None:
+            def raise_unavailable() -> None:
                 raise Unavailable("away")
 
-            world.on_look = away
+            world.on_look = raise_unavailable
         world.gone = how == "gone"
         world.bells._notify(BOX)
         last = await asyncio.wait_for(waiting, 10)

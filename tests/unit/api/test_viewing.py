@@ -28,7 +28,7 @@ class Socket:
 
     def __init__(self) -> None:
         self.typed: asyncio.Queue[bytes] = asyncio.Queue()
-        self.said: list[Note] = []
+        self.sent_notes: list[Note] = []
         self.reads = asyncio.Event()
         self.reads.set()
         self.pieces = 0
@@ -44,13 +44,13 @@ class Socket:
     async def send_text(self, text: str) -> None:
         note = decoded(text)
         assert isinstance(note, Note)
-        self.said.append(note)
+        self.sent_notes.append(note)
 
     async def close(self, code: int, reason: str) -> None:
         self.code = code
 
     def refused(self) -> list[str]:
-        return [note.data["code"] for note in self.said if note.type == "refused"]
+        return [note.data["code"] for note in self.sent_notes if note.type == "refused"]
 
 
 class FakeWorkerConnection:
@@ -119,7 +119,7 @@ def test_reconnecting_writer_does_not_repeat_takeover(monkeypatch: pytest.Monkey
     async def play() -> None:
         harness = ViewHarness(monkeypatch, takeover=True)
         task = asyncio.create_task(harness.view.run())
-        await harness.until(lambda: any(note.type == "granted" for note in harness.socket.said))
+        await harness.until(lambda: any(note.type == "granted" for note in harness.socket.sent_notes))
         harness.taken = True
         harness.line.frames.put_nowait(None)  # disconnect; another writer now has the keyboard
         async with asyncio.timeout(20):

@@ -67,15 +67,15 @@ def test_unbounded_drain_produces_warning() -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "fine"),
+    ("overrides", "fine"),
     [
         ({"valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}, True),
         ({"valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}, False),
         ({"value": "worker"}, False),
     ],
 )
-def test_worker_name_must_match_pod_name(told: dict[str, Any], fine: bool) -> None:
-    assert ("worker_name" not in pod_findings(template(env=({"name": "OAH_WORKER__NAME", **told},)))) == fine
+def test_worker_name_must_match_pod_name(overrides: dict[str, Any], fine: bool) -> None:
+    assert ("worker_name" not in pod_findings(template(env=({"name": "OAH_WORKER__NAME", **overrides},)))) == fine
 
 
 def test_mounted_service_account_token_produces_warning() -> None:

@@ -51,19 +51,19 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalStack:
 
 
 @pytest.mark.parametrize(
-    ("said", "found"),
+    ("raw_text", "found"),
     [("3", WorkerRange(3, 3)), ("0..4", WorkerRange(0, 4)), ("2..2", WorkerRange(2, 2)), ("0", WorkerRange(0, 0))],
 )
-def test_worker_count_accepts_number_or_range(said: str, found: WorkerRange) -> None:
-    assert WorkerRangeParam(maximum=64).convert(said, None, None) == found
-    assert found.elastic is (said == "0..4")
+def test_worker_count_accepts_number_or_range(raw_text: str, found: WorkerRange) -> None:
+    assert WorkerRangeParam(maximum=64).convert(raw_text, None, None) == found
+    assert found.elastic is (raw_text == "0..4")
 
 
-@pytest.mark.parametrize("said", ["", "x", "4..1", "-1", "1..", "..3", "1..65", "1...3", "65"])
-def test_invalid_worker_count_is_usage_error(said: str) -> None:
+@pytest.mark.parametrize("raw_text", ["", "x", "4..1", "-1", "1..", "..3", "1..65", "1...3", "65"])
+def test_invalid_worker_count_is_usage_error(raw_text: str) -> None:
     with pytest.raises(click.BadParameter):
-        WorkerRangeParam(maximum=64).convert(said, None, None)
-    result = CliRunner().invoke(oah, ["up", "--workers", said])
+        WorkerRangeParam(maximum=64).convert(raw_text, None, None)
+    result = CliRunner().invoke(oah, ["up", "--workers", raw_text])
     assert result.exit_code == 2
 
 
@@ -78,8 +78,8 @@ def test_worker_range_sets_controller_scaling_environment(tmp_path: Path) -> Non
 
 
 def test_fleet_follows_roster_and_reports_members(fleet: LocalStack, tmp_path: Path) -> None:
-    said: list[str] = []
-    crew = LocalWorkerPool(fleet, PoolStateFile(tmp_path, "default"), said.append, count=2, prefix="worker")
+    raw_text: list[str] = []
+    crew = LocalWorkerPool(fleet, PoolStateFile(tmp_path, "default"), raw_text.append, count=2, prefix="worker")
     target = ProcessTarget(PoolStateFile(tmp_path, "default"))
     crew()
     state = target.read()
@@ -98,7 +98,7 @@ def test_fleet_follows_roster_and_reports_members(fleet: LocalStack, tmp_path: P
     assert fleet.worker_names == ("worker-2",)
     assert target.read().settled
     assert fleet.restart_dead() == []
-    assert said == [
+    assert raw_text == [
         "1 more, 3 workers now: worker-3",
         "2 fewer, 1 workers now: worker-1, worker-3",
     ]

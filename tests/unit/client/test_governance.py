@@ -14,8 +14,8 @@ from oah.client.workers import MISSING_WORKER_SECONDS, WorkerCalls
 class ScriptedRegistryClient(WorkerCalls):
     """Client that returns one registry snapshot per poll and repeats the last. Polls are a second apart."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, *looks: list[dict[str, Any]]) -> None:
-        self.now, self._looks = 0.0, list(looks)
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *responses: list[dict[str, Any]]) -> None:
+        self.now, self._responses = 0.0, list(responses)
         monkeypatch.setattr(governance, "time", SimpleNamespace(monotonic=lambda: self.now))
         self._api = SimpleNamespace(sleep=self._sleep)
 
@@ -23,7 +23,7 @@ class ScriptedRegistryClient(WorkerCalls):
         self.now += 1
 
     def workers(self) -> list[dict[str, Any]]:
-        return self._looks.pop(0) if len(self._looks) > 1 else self._looks[0]
+        return self._responses.pop(0) if len(self._responses) > 1 else self._responses[0]
 
 
 def worker(busy: int = 0, parked: int = 0) -> dict[str, Any]:

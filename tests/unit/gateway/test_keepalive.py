@@ -138,12 +138,12 @@ def test_lease_renewal_interval_tolerates_poll_duration(monkeypatch: pytest.Monk
     async def extend() -> None:
         extended.append(hub.now())
 
-    def look() -> None:
+    def poll_once() -> None:
         looked()
         hub.clock.seconds += next(takes)
 
     looked, takes = it.check_connections, cycle((0.02, 0.01))
-    monkeypatch.setattr(it, "check_connections", look)
+    monkeypatch.setattr(it, "check_connections", poll_once)
     monkeypatch.setattr(it, "extend_leases", extend)
     for _ in range(9):
         hub.clock.seconds += it.next_delay()

@@ -17,17 +17,17 @@ class FakeElection:
     """In-memory leader lease driven by the test clock."""
 
     def __init__(self, clock: ManualClock) -> None:
-        self.clock, self.holder, self.until, self.away = clock, "", 0.0, False
+        self.clock, self.holder, self.until, self.unavailable = clock, "", 0.0, False
 
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
-        if self.away:
+        if self.unavailable:
             raise Unavailable("away")
         if self.clock.seconds >= self.until or self.holder == holder:
             self.holder, self.until = holder, self.clock.seconds + lease.total_seconds()
         return self.holder == holder
 
     def resign(self, holder: str) -> None:
-        if self.away:
+        if self.unavailable:
             raise Unavailable("away")
         if self.holder == holder:
             self.holder, self.until = "", 0.0
@@ -93,7 +93,7 @@ def test_validity_counts_from_before_the_call(keeper: FakeElection) -> None:
 def test_leadership_survives_outage_until_lease_expires(keeper: FakeElection) -> None:
     first = Candidate(keeper, "a")
     first.campaign()
-    keeper.away = True
+    keeper.unavailable = True
     keeper.clock.seconds += 10
     with pytest.raises(Unavailable):
         first.campaign()
@@ -103,7 +103,7 @@ def test_leadership_survives_outage_until_lease_expires(keeper: FakeElection) ->
         with pytest.raises(Unavailable):
             first.campaign()
     assert first.journal == ["gain", "loss"]
-    keeper.away = False
+    keeper.unavailable = False
     first.campaign()
     assert first.journal == ["gain", "loss", "gain"]
 
@@ -156,17 +156,17 @@ def test_failed_pass_keeps_leadership(keeper: FakeElection) -> None:
     assert first.is_leader()
 
 
-@pytest.mark.parametrize("away", [False, True])
-def test_leader_resigns_on_stop(keeper: FakeElection, away: bool) -> None:
+@pytest.mark.parametrize("unavailable", [False, True])
+def test_leader_resigns_on_stop(keeper: FakeElection, unavailable: bool) -> None:
     telemetry = PrometheusTelemetry(process="test", version="0")
     first = Candidate(keeper, "a", telemetry)
     first.start()
     eventually(first.is_leader)
     eventually(lambda: telemetry.value("oah_leader") == 1)
-    keeper.away = away
+    keeper.unavailable = unavailable
     first.stop(timedelta(0))
     assert first.join(timedelta(seconds=10))
     assert first.failure is None
-    assert keeper.holder == ("a" if away else "")
+    assert keeper.holder == ("a" if unavailable else "")
     assert first.journal == ["gain", "loss"]
     assert telemetry.value("oah_leader") == 0

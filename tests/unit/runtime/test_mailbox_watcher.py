@@ -22,7 +22,7 @@ class FakeMailboxBackend:
         default_factory=lambda: {A: MailboxHead(3, gone=False), B: MailboxHead(0, gone=False)}
     )
     asked: list[dict[MailboxId, MailboxHead | None]] = field(default_factory=list)
-    told: list[tuple[str, MailboxHead]] = field(default_factory=list)
+    notifications: list[tuple[str, MailboxHead]] = field(default_factory=list)
 
     def get_changed_heads(self, known: Mapping[MailboxId, MailboxHead | None]) -> dict[MailboxId, MailboxHead]:
         self.asked.append(dict(known))
@@ -34,7 +34,7 @@ class FakeMailboxBackend:
         return []
 
     def reader(self, name: str):  # type: ignore[no-untyped-def]
-        return lambda _box, head: self.told.append((name, head))
+        return lambda _box, head: self.notifications.append((name, head))
 
 
 class WatchHarness:
@@ -42,62 +42,62 @@ class WatchHarness:
         self.boxes, self.clock = FakeMailboxBackend(), ManualClock()
         self.watch = MailboxWatcher(self.boxes, self.boxes, self.clock)  # type: ignore[arg-type]
 
-    def look(self) -> list[tuple[str, MailboxHead]]:
+    def poll_once(self) -> list[tuple[str, MailboxHead]]:
         """Advance two seconds, poll and return the new notifications."""
-        before = len(self.boxes.told)
+        before = len(self.boxes.notifications)
         self.clock.seconds += 2
         self.watch.step(timedelta(seconds=10))
-        return self.boxes.told[before:]
+        return self.boxes.notifications[before:]
 
 
 def test_up_to_date_reader_is_notified_only_of_changes() -> None:
     it = WatchHarness()
     it.watch.watch(A, it.boxes.reader("saw"), seen=MailboxHead(3, gone=False))
     it.watch.watch(B, it.boxes.reader("blind"))
-    assert it.look() == [("blind", MailboxHead(0, gone=False))]
+    assert it.poll_once() == [("blind", MailboxHead(0, gone=False))]
     assert it.boxes.asked == [{A: None, B: None}]
-    assert it.look() == []
+    assert it.poll_once() == []
     it.boxes.heads_[A] = MailboxHead(4, gone=False)
-    assert it.look() == [("saw", MailboxHead(4, gone=False))]
+    assert it.poll_once() == [("saw", MailboxHead(4, gone=False))]
     it.boxes.heads_[A] = MailboxHead(4, gone=False, turn=1)
-    assert it.look() == [("saw", MailboxHead(4, gone=False, turn=1))]
+    assert it.poll_once() == [("saw", MailboxHead(4, gone=False, turn=1))]
     assert it.boxes.asked[-1] == {A: MailboxHead(4, gone=False), B: MailboxHead(0, gone=False)}
 
 
 def test_change_before_watch_starts_is_reported() -> None:
     it = WatchHarness()
     it.watch.watch(A, it.boxes.reader("saw"), seen=MailboxHead(2, gone=False))
-    assert it.look() == [("saw", MailboxHead(3, gone=False))]
+    assert it.poll_once() == [("saw", MailboxHead(3, gone=False))]
     it.watch.watch(B, it.boxes.reader("late"), seen=MailboxHead(0, gone=False))
     del it.boxes.heads_[B]
-    assert it.look() == [("late", MailboxHead(0, gone=True))]
+    assert it.poll_once() == [("late", MailboxHead(0, gone=True))]
 
 
 def test_new_reader_does_not_notify_existing_readers() -> None:
     it = WatchHarness()
     it.watch.watch(A, it.boxes.reader("first"))
-    it.look()
+    it.poll_once()
     it.watch.watch(A, it.boxes.reader("second"))
     it.watch.watch(A, it.boxes.reader("third"), seen=MailboxHead(3, gone=False))
-    assert it.look() == [("second", MailboxHead(3, gone=False))]
-    assert it.look() == []
+    assert it.poll_once() == [("second", MailboxHead(3, gone=False))]
+    assert it.poll_once() == []
 
 
 def test_poll_does_not_repeat_hint_notification() -> None:
     it = WatchHarness()
     it.watch.watch(A, it.boxes.reader("r"), seen=MailboxHead(3, gone=False))
-    it.look()
+    it.poll_once()
     it.watch.apply_hints([(A, 5), (A, 4), (A, HINT_REDELIVERABLE)])
-    assert [head.last_seq for _, head in it.boxes.told] == [5, 5]
+    assert [head.last_seq for _, head in it.boxes.notifications] == [5, 5]
     it.boxes.heads_[A] = MailboxHead(4, gone=False)
-    assert it.look() == []
+    assert it.poll_once() == []
     it.watch.apply_hints([(A, HINT_GONE), (A, HINT_GONE), (A, 6)])
-    assert [head.gone for _, head in it.boxes.told] == [False, False, True]
-    assert it.look() == []
+    assert [head.gone for _, head in it.boxes.notifications] == [False, False, True]
+    assert it.poll_once() == []
     del it.boxes.heads_[A]
-    assert it.look() == it.look() == []
+    assert it.poll_once() == it.poll_once() == []
     asked = len(it.boxes.asked)
-    assert it.look() == []
+    assert it.poll_once() == []
     assert len(it.boxes.asked) == asked
 
 
@@ -105,9 +105,9 @@ def test_new_reader_of_deleted_mailbox_is_notified() -> None:
     it = WatchHarness()
     it.watch.watch(A, it.boxes.reader("first"), seen=MailboxHead(3, gone=False))
     del it.boxes.heads_[A]
-    it.look()
+    it.poll_once()
     it.watch.watch(A, it.boxes.reader("second"), seen=MailboxHead(3, gone=False))
-    assert it.look() == [("second", MailboxHead(0, gone=True))]
+    assert it.poll_once() == [("second", MailboxHead(0, gone=True))]
 
 
 def test_delayed_expiry_is_rechecked_without_notification() -> None:
@@ -115,14 +115,14 @@ def test_delayed_expiry_is_rechecked_without_notification() -> None:
     it = WatchHarness()
     it.boxes.heads_[A] = MailboxHead(3, gone=False, expires_in=timedelta(seconds=30))
     it.watch.watch(A, it.boxes.reader("r"), seen=MailboxHead(3, gone=False))
-    it.look()
+    it.poll_once()
     it.clock.seconds += 30
     it.boxes.heads_[A] = MailboxHead(3, gone=False, expires_in=timedelta(seconds=1))
-    assert it.look() == []
+    assert it.poll_once() == []
     assert it.boxes.asked[-1] == {A: None}
     it.watch.step(timedelta(seconds=10))
     assert it.boxes.waited == timedelta(seconds=1)
     it.clock.seconds += 1
     it.boxes.heads_[A] = MailboxHead(3, gone=True)
     it.watch.step(timedelta(seconds=10))
-    assert it.boxes.told == [("r", MailboxHead(3, gone=True))]
+    assert it.boxes.notifications == [("r", MailboxHead(3, gone=True))]

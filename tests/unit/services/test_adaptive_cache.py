@@ -11,12 +11,12 @@ from tests.support.clock import ManualClock
 
 class Counter:
     def __init__(self, clock: ManualClock, takes: float) -> None:
-        self.clock, self.takes, self.asked, self.away = clock, takes, 0, False
+        self.clock, self.takes, self.asked, self.unavailable = clock, takes, 0, False
 
     def __call__(self) -> int:
         self.clock.seconds += self.takes
         self.asked += 1
-        if self.away:
+        if self.unavailable:
             raise Unavailable("away")
         return self.asked
 
@@ -42,8 +42,8 @@ def test_failure_propagates_and_is_not_cached() -> None:
     clock = ManualClock()
     counter = Counter(clock, 0.5)
     sparing = AdaptiveCache(clock, counter)
-    counter.away = True
+    counter.unavailable = True
     with pytest.raises(Unavailable):
         sparing()
-    counter.away = False
+    counter.unavailable = False
     assert (sparing(), sparing()) == (2, 2)

@@ -20,10 +20,10 @@ class Server:
     def __init__(self, clock: ManualClock) -> None:
         self._clock = clock
         self.step = 0.0
-        self.away = False
+        self.unavailable = False
 
     def now(self) -> float:
-        if self.away:
+        if self.unavailable:
             raise Unavailable("away")
         return self._clock.boottime() + self.step
 
@@ -63,12 +63,12 @@ def test_clock_jump_is_undetected_without_baseline() -> None:
 def test_database_outage_suspends_recovery_for_one_lease() -> None:
     """An outage leaves liveness marks stale, and restarted workers need time to deliver saved outcomes."""
     watch, clock, database, _ = watching()
-    database.away = True
+    database.unavailable = True
     for _ in range(4):
         clock.seconds += 1
         with pytest.raises(Unavailable):
             watch.poll()
-    database.away = False
+    database.unavailable = False
     clock.seconds += 1
     assert watch.poll()
     clock.seconds += 5.9
@@ -79,16 +79,16 @@ def test_database_outage_suspends_recovery_for_one_lease() -> None:
 
 def test_redis_or_brief_database_outage_does_not_suspend_recovery() -> None:
     watch, clock, database, redis = watching()
-    redis.away = True
+    redis.unavailable = True
     for _ in range(20):
         clock.seconds += 1
         with pytest.raises(Unavailable):
             watch.poll()
-    redis.away = False
-    database.away = True
+    redis.unavailable = False
+    database.unavailable = True
     clock.seconds += 1
     with pytest.raises(Unavailable):
         watch.poll()
-    database.away = False
+    database.unavailable = False
     clock.seconds += 1
     assert not watch.poll()

@@ -77,11 +77,11 @@ def test_run_changing_state_during_sampling_is_counted() -> None:
     scene = SignalsHarness()
     lane = Lane("p", "shell")
 
-    def figures(ready: int) -> BrokerQueueStats:
+    def queue_stats(ready: int) -> BrokerQueueStats:
         return BrokerQueueStats((LaneDepth(lane, INTERACTIVE, ready),), None, 0, 0, 0)
 
     for looks, running in (((1, 0), 1), ((0, 1), 0), ((0, 1), 1)):
-        scene.broker.answers["queue_stats"] = [figures(ready) for ready in looks]
+        scene.broker.answers["queue_stats"] = [queue_stats(ready) for ready in looks]
         scene.runs = {lane: LaneRunCounts(running)}
         assert scene.signals.view("p").load >= 1, (looks, running)
 

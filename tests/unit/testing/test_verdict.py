@@ -156,16 +156,16 @@ def changed_promise(**change: Any) -> list[Promise]:
 
 
 @pytest.mark.parametrize(
-    ("reason", "outcome", "told"),
+    ("reason", "outcome", "event_type"),
     [
         ("released", "released", "run.released"),
         ("retried", "failed", "run.retrying"),
         ("requeued", "cancelled", "run.queued"),
     ],
 )
-def test_each_restart_reason_requires_its_event(reason: str, outcome: str, told: str) -> None:
+def test_each_restart_reason_requires_its_event(reason: str, outcome: str, event_type: str) -> None:
     attempts = [attempt("a", 1, outcome=outcome), attempt("a", 2, reason)]
-    assert list(unexplained(attempts, [event(1, "a", told)])) == []
+    assert list(unexplained(attempts, [event(1, "a", event_type)])) == []
     assert list(unexplained(attempts, [])) == [attempts[1]]
 
 

@@ -265,13 +265,13 @@ def test_freed_slot_triggers_claim_with_mixed_weights() -> None:
 
 def test_backlog_beyond_capacity_is_reported() -> None:
     claimer, redis, pool = weighted_claimer(ClaimReply((), True, None, timedelta(0)))
-    told: list[int] = []
-    claimer.on_full = lambda: (told.append(1), pool.resize(0))  # type: ignore[assignment,func-returns-value]
+    notifications: list[int] = []
+    claimer.on_full = lambda: (notifications.append(1), pool.resize(0))  # type: ignore[assignment,func-returns-value]
     pool.resize(1)
     claimer.unsettled = lambda: 9 if redis.called("claim") else 0
     claimer.notify_work()
     claimer.step()
-    assert told == [1]
+    assert notifications == [1]
 
 
 def test_only_resumes_are_claimed_under_pressure() -> None:
@@ -290,25 +290,25 @@ def test_only_resumes_are_claimed_under_pressure() -> None:
 
 def test_full_elastic_worker_requests_slots_on_hint() -> None:
     claimer, _, pool = weighted_claimer()
-    told: list[int] = []
-    claimer.on_full = lambda: told.append(1)
+    notifications: list[int] = []
+    claimer.on_full = lambda: notifications.append(1)
     pool.resize(0)
     claimer.notify_work()
-    assert (claimer.lanes(), told) == ((), [])
+    assert (claimer.lanes(), notifications) == ((), [])
     claimer.may_open = lambda: True
     claimer.notify_work()
-    assert (claimer.lanes(), told, claimer.pending()) == ((LIGHT, HEAVY), [1], None)
+    assert (claimer.lanes(), notifications, claimer.pending()) == ((LIGHT, HEAVY), [1], None)
     claimer._waiting._waiting = {SessionId(f"w{n}"): None for n in range(65)}  # type: ignore[misc]
     claimer.notify_work()
-    assert (claimer.lanes(), told) == ((), [1])
+    assert (claimer.lanes(), notifications) == ((), [1])
     claimer._waiting._waiting = {}
     claimer.under_pressure = True
     claimer.notify_work()
-    assert (claimer.lanes(), told) == ((), [1])
+    assert (claimer.lanes(), notifications) == ((), [1])
     claimer.under_pressure = False
     pool.resize(1)
     claimer.notify_work()
-    assert told == [1]
+    assert notifications == [1]
 
 
 def test_memory_pressure_evicts_warm_agents_one_at_a_time() -> None:

@@ -56,9 +56,9 @@ def worker(store: ScriptedStore, *, on_drain: Any = None, **broker: Any) -> tupl
     return Worker(context(store, redis, clock=WallClock(), agent_host=host, **rest)), redis
 
 
-def command_batches(*kinds: CommandKind, wish: DrainOptions = DEFAULT_DRAIN) -> list[list[SimpleNamespace]]:
+def command_batches(*kinds: CommandKind, options: DrainOptions = DEFAULT_DRAIN) -> list[list[SimpleNamespace]]:
     """Build store responses that return one command per poll."""
-    return [[SimpleNamespace(kind=kind, by="op", data=wish.to_payload())] for kind in kinds]
+    return [[SimpleNamespace(kind=kind, by="op", data=options.to_payload())] for kind in kinds]
 
 
 def own(of: Worker, session_id: SessionId, token: ClaimToken) -> None:
@@ -150,11 +150,12 @@ def test_uncordon_also_ends_a_drain() -> None:
     assert not of._draining and of._claimer.new_run_capacity() == 2
 
 
-@pytest.mark.parametrize(("wish", "ends"), [(DrainOptions(), 1), (DrainOptions(stay=True), 0)])
-def test_drained_worker_exits_once_unless_stay_is_set(wish: DrainOptions, *, ends: int) -> None:
+@pytest.mark.parametrize(("options", "ends"), [(DrainOptions(), 1), (DrainOptions(stay=True), 0)])
+def test_drained_worker_exits_once_unless_stay_is_set(options: DrainOptions, *, ends: int) -> None:
     ended: list[None] = []
     of, _ = worker(
-        ScriptedStore(take_commands=command_batches(CommandKind.DRAIN, wish=wish)), on_drain=lambda: ended.append(None)
+        ScriptedStore(take_commands=command_batches(CommandKind.DRAIN, options=options)),
+        on_drain=lambda: ended.append(None),
     )
     for _ in range(3):
         of._shutdown.drains()
@@ -221,10 +222,10 @@ def test_failed_command_does_not_drop_rest_of_batch() -> None:
     ]
     of, _ = worker(ScriptedStore(take_commands=[commands, []]))
 
-    def away(command: Any) -> None:
+    def raise_unavailable(command: Any) -> None:
         raise Unavailable("away")
 
-    of._run_commands.lend = away
+    of._run_commands.lend = raise_unavailable
     with pytest.raises(Unavailable):
         of._commands()
     assert of._draining and of._claim_gate.cordoned
@@ -232,10 +233,13 @@ def test_failed_command_does_not_drop_rest_of_batch() -> None:
 
 def test_drain_cancelled_while_agents_close_resumes_claims() -> None:
     """Otherwise the worker would stay up but never claim again."""
-    wish = DrainOptions(timedelta(0))
+    options = DrainOptions(timedelta(0))
     of, _ = worker(
         ScriptedStore(
-            take_commands=[*command_batches(CommandKind.DRAIN, wish=wish), *command_batches(CommandKind.UNCORDON)],
+            take_commands=[
+                *command_batches(CommandKind.DRAIN, options=options),
+                *command_batches(CommandKind.UNCORDON),
+            ],
             drop_owner=[[RunTransitionResult(True, None)]],
         )
     )
@@ -249,7 +253,7 @@ def test_drain_cancelled_while_agents_close_resumes_claims() -> None:
 
 def test_drain_deadline_applies_after_signal() -> None:
     """The configured grace may be unlimited. An explicit deadline applies whether set before or after the signal."""
-    of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.DRAIN, wish=DrainOptions(timedelta(0)))))
+    of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.DRAIN, options=DrainOptions(timedelta(0)))))
     of.grace = timedelta(seconds=1)
     of._waiting.put(SimpleNamespace(fence=F))  # type: ignore[arg-type]
     threading.Timer(0.1, of._commands).start()
@@ -271,7 +275,7 @@ def test_uncordon_after_signal_does_not_block_resumes() -> None:
 def test_agent_kept_warm_after_drain_is_closed() -> None:
     """An outcome can settle late after a SQL outage. The session's next run must move to another worker."""
     store = ScriptedStore(
-        take_commands=command_batches(CommandKind.DRAIN, wish=DrainOptions(stay=True)),
+        take_commands=command_batches(CommandKind.DRAIN, options=DrainOptions(stay=True)),
         drop_owner=[[RunTransitionResult(True, None)]],
     )
     of, _ = worker(store)

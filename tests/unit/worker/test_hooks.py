@@ -95,11 +95,11 @@ def test_status_hooks_fire_only_on_final_outcome(status: RunStatus, now: RunStat
 
 def test_failure_notice_is_retried_during_store_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     store = ScriptedStore(record_hook_notice=[Unavailable("away"), 7])
-    told: list[Any] = []
+    notifications: list[Any] = []
     hooks, assignment = worker(Caller(HUNG), hook("h", HookTrigger.BEFORE_RUN), store=store)
-    hooks.on_events = told.extend
+    hooks.on_events = notifications.extend
     hooks.before_run(assignment, stop=lambda: False)
-    eventually(lambda: told == [(assignment.fence.session_id, 7)])
+    eventually(lambda: notifications == [(assignment.fence.session_id, 7)])
     _, (session, run, attempt, data), _ = store.calls[-1]
     assert (session, run, attempt) == (assignment.fence.session_id, assignment.fence.run_id, assignment.fence.attempt)
     assert (data["hook"], data["when"], data["reason"], data["seconds"]) == ("h", "before_run", "timeout", 2.0)

@@ -60,19 +60,19 @@ def test_renewal_after_drop_is_retried_until_success() -> None:
 
 def test_locked_owner_row_is_not_treated_as_lost() -> None:
     """A locked row proves nothing about ownership, so the lease deadline decides."""
-    told: list[Any] = []
+    notifications: list[Any] = []
     store = ScriptedStore(mark=[MarkReply(frozenset(), (), frozenset({S})), MarkReply(frozenset())])
     of = context(store, None, clock=ManualClock())
     table = LeaseTable(lease=of.rules.lease, margin=of.rules.margin)
     table.apply_claim(T, [ClaimedSession(S, T, False, ReadyClass.INTERACTIVE)], sent_at=1.0)
     table.record_start(started(S, T), T, begun_at=1.0)
     watch = HealthMonitor(of)
-    losses = SimpleNamespace(lost=told.append, cancel=told.append)
+    losses = SimpleNamespace(lost=notifications.append, cancel=notifications.append)
     loop = LivenessMarker(of, table, watch, LeaseRenewer(of, table, watch, refresh_deadlines=lambda: None), losses)
     loop()
-    assert told == []
+    assert notifications == []
     loop()
-    assert len(told) == 1
+    assert len(notifications) == 1
 
 
 def test_witness_age_grows_while_renewals_fail() -> None:

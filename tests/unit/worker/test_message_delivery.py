@@ -122,14 +122,14 @@ def test_turn_result_determines_outcome_and_next_action(
     post, store = make_delivery()
     given = assignment(kind)
     given.current_message, given.typed = LETTER, typed
-    told: list[Any] = []
-    post.on_events = told.extend
+    notifications: list[Any] = []
+    post.on_events = notifications.extend
     assert post.finish_turn(given, LETTER, result) is after
     done = recorded_injection(store)
     assert (done.outcome, done.turn_over, done.refused) == (outcome, over, None)
     assert not (done.untried and typed)
     assert given.current_message is None
-    assert told == [(F.session_id, 7)]
+    assert notifications == [(F.session_id, 7)]
 
 
 def test_rejected_message_does_not_block_next() -> None:

@@ -58,7 +58,7 @@ def fake_steerable_agent(delivery: InputDelivery | Callable[[], InputDelivery]) 
     """Build a fake agent that records the text it receives."""
     told: list[str] = []
 
-    def say(text: str, timeout: timedelta, *, asked_for: bool = False) -> InputDelivery:
+    def say(text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
         told.append(text)
         return delivery() if callable(delivery) else delivery
 

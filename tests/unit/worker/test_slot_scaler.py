@@ -34,20 +34,20 @@ class ElasticHarness:
         self.clock = ManualClock()
         self.ready: dict[Lane, int] = {}
         self.usage = CALM
-        self.broker = Scripted(queue_stats=[self._figures])
+        self.broker = Scripted(queue_stats=[self._queue_stats])
         of = context(None, self.broker, clock=self.clock, machine=lambda: self.usage, slot_weight=lambda name: weight)
         rules = replace(of.rules, slots=most, slots_min=least, slot_idle=timedelta(seconds=60))
         thresholds = pressure.Rules(memory=0.9, hold=timedelta(seconds=10))
         order = claim_order.Rules(subagent_reserve=reserve)
         self.of = replace(of, rules=rules, pressure=thresholds, claim_rules=order)
         self.elastic = build(SlotScaler, self.of, execute=self._nothing, freed=lambda: None, crashed=self._nothing)
-        self.told: list[Any] = []
-        self.elastic.on_pressure = lambda *, under: self.told.append(under)
-        self.elastic.on_slots_opened = lambda: self.told.append("opened")
+        self.notifications: list[Any] = []
+        self.elastic.on_pressure = lambda *, under: self.notifications.append(under)
+        self.elastic.on_slots_opened = lambda: self.notifications.append("opened")
         self.slots = self.elastic.slots
         self._works: list[Any] = []
 
-    def _figures(self) -> BrokerQueueStats:
+    def _queue_stats(self) -> BrokerQueueStats:
         depths = tuple(LaneDepth(lane, ReadyClass.INTERACTIVE, count) for lane, count in self.ready.items())
         return BrokerQueueStats(depths, None, 0, 0, 0)
 
@@ -80,7 +80,7 @@ def test_starts_at_minimum_and_grows_immediately() -> None:
     assert harness.broker.called("queue_stats") == 0
     harness.use(2)
     harness.ready = {OWN: 3, OTHER: 50}
-    assert (harness.sizes(1), harness.told) == ([5], ["opened"])
+    assert (harness.sizes(1), harness.notifications) == ([5], ["opened"])
     harness.use(5)
     harness.ready = {OWN: 50}
     assert harness.sizes(2) == [8, 8]
@@ -131,12 +131,12 @@ def test_pressure_blocks_growth_until_it_clears() -> None:
     harness.use(2)
     harness.ready = {OWN: 6}
     harness.usage = SHORT
-    assert (set(harness.sizes(30)), harness.told) == ({2}, [True])
+    assert (set(harness.sizes(30)), harness.notifications) == ({2}, [True])
     assert (harness.elastic.pressure.names, harness.elastic.short_of_memory) == (("memory",), True)
     harness.usage = replace(SHORT, memory=0.88)
     assert set(harness.sizes(30)) == {2}
     harness.usage = CALM
-    assert (harness.sizes(1), harness.told) == ([8], [True, False, "opened"])
+    assert (harness.sizes(1), harness.notifications) == ([8], [True, False, "opened"])
     assert not harness.elastic.short_of_memory
 
 
@@ -188,10 +188,10 @@ def test_failed_warm_session_query_adds_no_slots() -> None:
     harness = ElasticHarness()
     harness.use(2)
 
-    def away() -> list[str]:
+    def raise_unavailable() -> list[str]:
         raise Unavailable("away")
 
-    harness.elastic.ready_warm_profiles, harness.elastic.resumable_profiles = away, (lambda: ["noop"])
+    harness.elastic.ready_warm_profiles, harness.elastic.resumable_profiles = raise_unavailable, (lambda: ["noop"])
     assert harness.sizes(1) == [3]
 
 
@@ -287,17 +287,17 @@ moments = st.tuples(st.integers(0, 10), st.integers(0, 30), st.booleans(), st.bo
 def test_size_stays_in_bounds_and_converges(least: int, life: list[Any], constant: int) -> None:
     """Each step gives slots used (possibly over capacity), ready sessions, memory pressure and broker outage."""
     harness = ElasticHarness(least=least)
-    for used, ready, short, away in life:
+    for used, ready, short, raise_unavailable in life:
         before = harness.slots.size
         harness.use(used)
         harness.ready = {OWN: ready}
         harness.usage = SHORT if short else CALM
-        harness.broker.answers["queue_stats"] = [Unavailable("away")] if away else [harness._figures]
+        harness.broker.answers["queue_stats"] = [Unavailable("away")] if raise_unavailable else [harness._queue_stats]
         (size,) = harness.sizes(1)
         assert least <= size <= 8
         assert size <= before or not harness.elastic.pressure
         assert size >= min(used, before)
-    harness.broker.answers["queue_stats"] = [harness._figures]
+    harness.broker.answers["queue_stats"] = [harness._queue_stats]
     harness.usage = CALM
     sizes = []
     for _ in range(200):

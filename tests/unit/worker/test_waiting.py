@@ -277,13 +277,13 @@ def test_recorded_question_parks_session() -> None:
 
 def test_rule_answers_mid_turn_and_is_recorded() -> None:
     harness = WaitingHarness()
-    told: list[Any] = []
-    settler: Any = SimpleNamespace(queue_answer=told.append)
+    notifications: list[Any] = []
+    settler: Any = SimpleNamespace(queue_answer=notifications.append)
     rule = auto_answer.Rule(auto_answer.Action.ALLOW, "yes", kinds=(DialogKind.PERMISSION,))
 
     def control(policy: auto_answer.Rules) -> WorkerTurnControl:
         return WorkerTurnControl(harness.entry, harness.assignment, settler, 100, lambda: 0.0, lambda: None, policy)
 
-    assert control(auto_answer.ASK_ALWAYS).answer(QUESTION) is None and told == []
+    assert control(auto_answer.ASK_ALWAYS).answer(QUESTION) is None and notifications == []
     assert control(auto_answer.Rules(profile=(rule,))).answer(QUESTION) == "1"
-    assert (told[0].fence, told[0].rule, told[0].how) == (harness.fence, "yes", "allowed")
+    assert (notifications[0].fence, notifications[0].rule, notifications[0].how) == (harness.fence, "yes", "allowed")

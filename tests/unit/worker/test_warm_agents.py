@@ -58,9 +58,9 @@ class CloseRecorder:
         self.ended.append((warm.session_id, empty))
 
 
-def parked(told: CloseRecorder, clock: ManualClock, *, capacity: int = 2) -> WarmAgents:
+def parked(recorder: CloseRecorder, clock: ManualClock, *, capacity: int = 2) -> WarmAgents:
     """Build a small warm agent cache."""
-    return WarmAgents(capacity=capacity, idle=timedelta(seconds=60), clock=clock, ended=told)
+    return WarmAgents(capacity=capacity, idle=timedelta(seconds=60), clock=clock, ended=recorder)
 
 
 def test_agent_can_be_taken_once() -> None:
@@ -111,9 +111,9 @@ def test_taking_unkillable_dead_agent_raises() -> None:
 
 
 def test_take_blocks_until_closing_agent_exits() -> None:
-    clock, agent, told = ManualClock(), WarmAgent(), CloseRecorder()
+    clock, agent, recorder = ManualClock(), WarmAgent(), CloseRecorder()
     agent.may_close.clear()
-    store = parked(told, clock)
+    store = parked(recorder, clock)
     store.put(SessionId("s"), T, agent)
     keeper = threading.Thread(target=store.evict, args=([SessionId("s")],))
     keeper.start()
@@ -126,4 +126,4 @@ def test_take_blocks_until_closing_agent_exits() -> None:
     keeper.join(60)
     slot.join(60)
     eventually(lambda: taken == [None])
-    assert told.ended == [(SessionId("s"), True)]
+    assert recorder.ended == [(SessionId("s"), True)]

@@ -374,9 +374,9 @@ class PtyAgent:
         """See ports.agent.Agent."""
         return True
 
-    def steer(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> InputDelivery:
+    def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
         """See ports.agent.Agent."""
-        return self.steering.send(text, timeout) if self.profile.steer or asked_for else InputDelivery.UNSUPPORTED
+        return self.steering.send(text, timeout) if self.profile.steer or is_answer else InputDelivery.UNSUPPORTED
 
     # Lifecycle
 

@@ -173,7 +173,7 @@ class DeadLetterRepository(Repository):
         ids: Sequence[str],
         workspace_id: WorkspaceId | None,
         work: Callable[[str], DeadLetterAction],
-        what: str,
+        default_code: str,
         *,
         by: str,
         fence: JobFence | None,
@@ -190,7 +190,7 @@ class DeadLetterRepository(Repository):
                 lock_redrive_mailboxes(transaction, wanted)
             done = [_process_one(transaction, each, workspace_id, work(by)) for each in wanted]
             if fence is not None:
-                _record_progress(transaction.connection, fence, done, what)
+                _record_progress(transaction.connection, fence, done, default_code)
         return done
 
     def evict_dead_letters(self, *, keep: int, since: timedelta | None, limit: int = 500) -> list[EvictedDeadLetter]:
@@ -378,12 +378,14 @@ def _append_event(
     return transaction.append_event(session_id, event, data=data)
 
 
-def _record_progress(connection: Connection, fence: JobFence, done: Sequence[DeadLetterResult], what: str) -> None:
+def _record_progress(
+    connection: Connection, fence: JobFence, done: Sequence[DeadLetterResult], default_code: str
+) -> None:
     """Record the job's progress and per-item results."""
     processed = connection.execute(select(jobs.c.done + jobs.c.failed).where(jobs.c.id == fence.job_id)).scalar() or 0
     failed = sum(each.code is not None for each in done)
     items = [
-        JobItem(processed + number, each.id, each.code or what, each.message)
+        JobItem(processed + number, each.id, each.code or default_code, each.message)
         for number, each in enumerate(done, start=1)
     ]
     record_job_progress(connection, fence, done=len(done) - failed, failed=failed, cursor=done[-1].id, items=items)

@@ -126,7 +126,7 @@ class RetentionRepository(Repository):
 
     def prune(
         self,
-        what: RetentionKind,
+        kind: RetentionKind,
         age: timedelta,
         *,
         after: RetentionCursor | None,
@@ -135,17 +135,17 @@ class RetentionRepository(Repository):
         dry_run: bool = False,
     ) -> PruneResult:
         """Prune one window of rows in one transaction."""
-        if what in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES):
-            raise Broken(f"{what} have blobs and cannot be pruned as plain rows")
-        if what is RetentionKind.BUS_MESSAGES:
+        if kind in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES):
+            raise Broken(f"{kind} have blobs and cannot be pruned as plain rows")
+        if kind is RetentionKind.BUS_MESSAGES:
             count = BusRepository(self._database, self._telemetry).prune(age, limit=limit, dry_run=dry_run)
             return PruneResult(count, RetentionCursor(()) if count >= limit and not dry_run else None)
         with self._database.read() if dry_run else self._database.write() as connection:
             self._database.prefer_index_scans(connection)
             cutoff = _read_cutoff(connection, age)
-            if what is RetentionKind.EVENTS:
+            if kind is RetentionKind.EVENTS:
                 return _prune_events(connection, cutoff, after, limit=limit, dry_run=dry_run)
-            return _prune_table(connection, TABLES[what], cutoff, after, limit=limit, keep=keep, dry_run=dry_run)
+            return _prune_table(connection, TABLES[kind], cutoff, after, limit=limit, keep=keep, dry_run=dry_run)
 
     def find_expired_recordings(
         self, age: timedelta, *, after: RetentionCursor | None, limit: int

@@ -189,7 +189,7 @@ def schedule_from_row(row: RowMapping) -> Schedule:
     )
 
 
-def audit_schedule(connection: Connection, schedule: Schedule, by: str, what: str, **data: Any) -> None:
+def audit_schedule(connection: Connection, schedule: Schedule, by: str, action: str, **data: Any) -> None:
     """Write an audit entry for a schedule."""
     audit_data = {"workspace_id": schedule.workspace_id, "name": schedule.name, "cron": schedule.cron, **data}
-    write_audit_entries(connection, [build_audit_entry(by, f"schedule.{what}", schedule.id, audit_data)])
+    write_audit_entries(connection, [build_audit_entry(by, f"schedule.{action}", schedule.id, audit_data)])

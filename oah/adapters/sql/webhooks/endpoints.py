@@ -173,9 +173,9 @@ def _fetch_webhook(
     return webhook_from_row(row)
 
 
-def audit_webhook(connection: Connection, webhook: Webhook, by: str, what: str, **data: Any) -> None:
+def audit_webhook(connection: Connection, webhook: Webhook, by: str, action: str, **data: Any) -> None:
     """Write an audit entry for a webhook."""
     write_audit_entries(
         connection,
-        [build_audit_entry(by, f"webhook.{what}", webhook.id, {"workspace_id": webhook.workspace_id, **data})],
+        [build_audit_entry(by, f"webhook.{action}", webhook.id, {"workspace_id": webhook.workspace_id, **data})],
     )

@@ -52,11 +52,13 @@ class RunFollower:
             self.shown += data["text"]
             self._mid_line = not self.shown.endswith("\n")
         elif event.type == "run.step_started" and data["kind"] == "tool":
-            self._say(format_cell(f"> {data['name']} {_summarize_input(data['data'].get('input'))}", width=120))
+            self._print_line(format_cell(f"> {data['name']} {_summarize_input(data['data'].get('input'))}", width=120))
         elif event.type == "run.step_finished" and data["kind"] == "tool" and data["outcome"] != "completed":
-            self._say(format_cell(f"> {data['name']}: {data['outcome']}"))
+            self._print_line(format_cell(f"> {data['name']}: {data['outcome']}"))
         elif event.type == "run.retrying":
-            self._say(format_cell(f"attempt {event.attempt} failed, retrying: {data.get('error', {}).get('message')}"))
+            self._print_line(
+                format_cell(f"attempt {event.attempt} failed, retrying: {data.get('error', {}).get('message')}")
+            )
 
     def _answer(self) -> None:
         question = self._open_question()
@@ -66,7 +68,7 @@ class RunFollower:
         decision = auto_answer.decide(parsed, _ALLOW)
         if self._approve and isinstance(decision, auto_answer.Approve) and self._send(decision.choice, question):
             return
-        self._say("\n".join(format_question(question)) if question["number"] else format_cell(question["text"]))
+        self._print_line("\n".join(format_question(question)) if question["number"] else format_cell(question["text"]))
         try:
             while True:
                 answer = self._answers.read_answer(
@@ -76,7 +78,7 @@ class RunFollower:
                     return
         except (EOFError, OSError):
             if self._shared:
-                self._say(f"no answer on standard input; waiting for: oah run input {self._run_id} ANSWER")
+                self._print_line(f"no answer on standard input; waiting for: oah run input {self._run_id} ANSWER")
             elif question["number"]:
                 print_error("nobody can answer this question", hint="use a terminal, --yes or --permissions")
                 self._client.cancel(self._run_id)
@@ -99,7 +101,7 @@ class RunFollower:
             return False
         return True
 
-    def _say(self, text: str) -> None:
+    def _print_line(self, text: str) -> None:
         self._end_line()
         click.echo(text, err=True)
 

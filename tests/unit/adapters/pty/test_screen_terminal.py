@@ -19,18 +19,18 @@ class Program:
 
     dropped = position = 0
 
-    def __init__(self, monkeypatch: Any, *said: bytes | None) -> None:
-        self.said = list(said)
+    def __init__(self, monkeypatch: Any, *chunks: bytes | None) -> None:
+        self.chunks = list(chunks)
         self.now = time.monotonic()
         self.late = 0.0
         monkeypatch.setattr(screen_terminal.time, "monotonic", lambda: self.now)
 
     def read(self, size: int, timeout: timedelta) -> bytes | None:
-        said = self.said.pop(0) if self.said else None
-        if said is None:
+        chunks = self.chunks.pop(0) if self.chunks else None
+        if chunks is None:
             self.now += timeout.total_seconds() + self.late
         self.late = 0.0
-        return said
+        return chunks
 
     def screen(self, idle_spinner: str = "") -> ScreenTerminal:
         return ScreenTerminal(cast(Any, self), ScreenEmulator(rows=4, columns=20), Mock(idle_spinner=idle_spinner))
@@ -64,6 +64,6 @@ def test_idle_spinner_counts_as_quiet(monkeypatch: Any) -> None:
     screen = program.screen("⠋⠙")
     for output, is_quiet in (("\x1b[2;1H⠙\x1b[0m", True), ("⠋ text", False)):
         program.now += 30
-        program.said.append(output.encode())
+        program.chunks.append(output.encode())
         screen.catch_up()
         assert (screen.quiet_seconds >= 30) is is_quiet

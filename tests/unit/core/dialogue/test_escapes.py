@@ -62,8 +62,8 @@ def test_output_is_allowlisted_and_safe_for_emulator(data: bytes) -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.text(alphabet=st.characters(blacklist_categories=["Cc", "Cs"]), max_size=40), cuts)
-def test_multibyte_characters_survive_chunking(said: str, at: list[int]) -> None:
-    assert "".join(str(piece) for piece in parse_chunks(said.encode(), *at)) == said
+def test_multibyte_characters_survive_chunking(raw_text: str, at: list[int]) -> None:
+    assert "".join(str(piece) for piece in parse_chunks(raw_text.encode(), *at)) == raw_text
 
 
 @pytest.mark.parametrize(
@@ -105,10 +105,10 @@ def test_query_replies_never_echo_program_input() -> None:
     """Echoed arguments would let a program inject keystrokes through its terminal."""
     for ask in QueryKind:
         argument = "5" if ask in (QueryKind.MODE, QueryKind.MODE_ANSI) else "rm -rf x\r"
-        said = reply_to_query(Query(ask, argument), TerminalState(40, 100, 1, 1))
-        assert b"rm" not in said
-        assert b"\r" not in said
-        assert b"\n" not in said
+        raw_text = reply_to_query(Query(ask, argument), TerminalState(40, 100, 1, 1))
+        assert b"rm" not in raw_text
+        assert b"\r" not in raw_text
+        assert b"\n" not in raw_text
 
 
 def test_modes_and_titles_are_not_drawn() -> None:

@@ -76,7 +76,7 @@ def test_invalid_selector_is_rejected(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "version"),
+    ("raw_text", "version"),
     [
         ("2.1.197 (Claude Code)", "2.1.197"),
         ("codex-cli 0.171.0", "0.171.0"),
@@ -86,8 +86,8 @@ def test_invalid_selector_is_rejected(text: str) -> None:
         ("no version here", None),
     ],
 )
-def test_version_is_extracted_from_text(said: str, version: str | None) -> None:
-    assert extract_version(said) == version
+def test_version_is_extracted_from_text(raw_text: str, version: str | None) -> None:
+    assert extract_version(raw_text) == version
 
 
 def test_known_versions_match_by_prefix() -> None:

@@ -26,7 +26,7 @@ REF = "11111111-2222-4333-8444-555555555555"
 
 
 def record(*turns: tuple[str, str]) -> bytes:
-    return b"".join(json.dumps({"who": who, "said": said}).encode() + b"\n" for who, said in turns)
+    return b"".join(json.dumps({"who": who, "said": full_reply}).encode() + b"\n" for who, full_reply in turns)
 
 
 LONG = "\n".join(f"row {row} of a **long** answer" for row in range(200))
@@ -66,11 +66,11 @@ def test_repeated_prompt_uses_latest_reply() -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(st.text(min_size=1, max_size=300), st.text(max_size=300))
-def test_recovered_reply_always_matches_screen_tail(said: str, shown: str) -> None:
-    found = extract_transcript_reply(record(("you", "go"), ("me", said)), "go", shown, RULES)
+def test_recovered_reply_always_matches_screen_tail(full_reply: str, shown: str) -> None:
+    found = extract_transcript_reply(record(("you", "go"), ("me", full_reply)), "go", shown, RULES)
     if found is not None:
-        alike = min(len(fold_text(said)), len(fold_text(shown)), SUFFIX_MATCH_LENGTH)
-        assert alike and fold_text(said)[-alike:] == fold_text(shown)[-alike:]
+        alike = min(len(fold_text(full_reply)), len(fold_text(shown)), SUFFIX_MATCH_LENGTH)
+        assert alike and fold_text(full_reply)[-alike:] == fold_text(shown)[-alike:]
 
 
 # --- profiles ---

@@ -50,9 +50,9 @@ def test_zero_threshold_disables_check() -> None:
 
 
 @given(st.lists(figures, max_size=60), st.floats(0.1, 5))
-def test_pressure_never_flaps(looks: list[float | None], every: float) -> None:
+def test_pressure_never_flaps(samples: list[float | None], every: float) -> None:
     pressure, changes = Pressure(), [-1e9]
-    for number, figure in enumerate(looks):
+    for number, figure in enumerate(samples):
         now = number * every
         new = evaluate_pressure(Usage(disk=figure), RULES, pressure, now=now)
         if bool(new) and not pressure:

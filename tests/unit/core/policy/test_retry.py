@@ -189,7 +189,7 @@ def test_option_precedence_is_run_profile_deployment() -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected_message"),
     [
         ({"max_retries": -1}, "max_retries"),
         ({"max_retries": MAX_RETRIES + 1}, "max_retries"),
@@ -209,10 +209,10 @@ def test_option_precedence_is_run_profile_deployment() -> None:
         ({"wait": 3}, "wait"),
     ],
 )
-def test_invalid_retry_option_is_named_in_error(words: dict[str, object], said: str) -> None:
+def test_invalid_retry_option_is_named_in_error(words: dict[str, object], expected_message: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         parse_retry_options(words)
-    assert said in refused.value.message
+    assert expected_message in refused.value.message
 
 
 def test_retry_options_are_parsed() -> None:

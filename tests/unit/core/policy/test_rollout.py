@@ -52,7 +52,7 @@ class RolloutSimulation:
     rules: RolloutRules = RULES
     now: datetime = BEGIN
     rollout: Rollout = field(init=False)
-    told: list[tuple[str, str]] = field(default_factory=list)
+    notifications: list[tuple[str, str]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         members = policy.build_members(self.alive.values())
@@ -68,7 +68,7 @@ class RolloutSimulation:
     def _note(self, step: policy.RolloutStep) -> None:
         self.rollout = step.rollout
         for verb, ids in (("uncordon", step.uncordon), ("cordon", step.cordon), ("drain", step.drain)):
-            self.told += [(verb, each) for each in ids]
+            self.notifications += [(verb, each) for each in ids]
         for each in step.drain:
             if each in self.alive:
                 self.alive[each] = replace(self.alive[each], draining=True, cordoned=True)
@@ -111,7 +111,7 @@ def test_next_worker_drains_after_successor_settles() -> None:
         ("1.0", "a.2", "2.0"),
         ("1.0", "b.2", "2.0"),
     ]
-    assert w.told == [("drain", "a.1"), ("drain", "b.1")]
+    assert w.notifications == [("drain", "a.1"), ("drain", "b.1")]
 
 
 def test_next_batch_waits_for_slowest_member() -> None:
@@ -165,7 +165,7 @@ def test_unhealthy_successor_fails_rollout_and_releases_batch(more: dict[str, ob
     assert w.after() == [Stage.FAILED, Stage.RELEASED, Stage.PENDING]
     assert w.rollout.state is RolloutState.FAILED
     assert w.rollout.error == f"a on h: no replacement became healthy in time: {why}"
-    assert w.told[-1] == ("uncordon", "b.1")
+    assert w.notifications[-1] == ("uncordon", "b.1")
 
 
 def test_crash_looping_successor_fails_rollout() -> None:
@@ -253,7 +253,7 @@ def test_lost_drain_command_is_resent() -> None:
     for _ in range(12):
         w.alive["a.1"] = report("a")
         w.after()
-    assert w.told == [("drain", "a.1")] * 3
+    assert w.notifications == [("drain", "a.1")] * 3
 
 
 KEPT = Cordon(host="h", name="a", pool="default", worker_id=WorkerId("a.1"), by="op", at=BEGIN)
@@ -270,7 +270,7 @@ def test_operator_cordoned_successor_counts_as_healthy(before: Cordon | None) ->
     w.born("a", cordoned=True, cordon=KEPT)
     assert w.after() == [Stage.SETTLING]
     assert w.after(5) == [Stage.DONE]
-    assert w.told == [("drain", "a.1")]
+    assert w.notifications == [("drain", "a.1")]
 
 
 @pytest.mark.parametrize(("kept", "again"), [(None, ("a.1",)), (KEPT, ())])
@@ -285,7 +285,7 @@ def test_transient_cordon_survives_abort_but_not_restart(kept: Cordon | None, ag
     w.born("a")
     w.after()
     assert w.after(5) == [Stage.DONE]
-    assert w.told == [("drain", "a.1")]
+    assert w.notifications == [("drain", "a.1")]
 
 
 def test_embedded_draining_and_missing_workers_are_skipped() -> None:
@@ -301,7 +301,7 @@ def test_embedded_draining_and_missing_workers_are_skipped() -> None:
     assert w.after(5) == [Stage.SKIPPED, Stage.SKIPPED, Stage.PENDING, Stage.DONE]
     assert w.after(59)[2] is Stage.SKIPPED
     assert w.rollout.state is RolloutState.COMPLETED
-    assert w.told == [("drain", "d.1")]
+    assert w.notifications == [("drain", "d.1")]
     assert {m.name: m.reason for m in w.rollout.members if m.reason} == {
         "a": "the worker is embedded in an API process, which a drain does not restart",
         "b": "the worker is already being drained",
@@ -327,7 +327,7 @@ def test_already_restarted_worker_is_not_drained() -> None:
     w.born("a")
     w.after()
     assert w.after(5) == [Stage.DONE, Stage.SETTLING]
-    assert w.told == [("drain", "a.1")]
+    assert w.notifications == [("drain", "a.1")]
 
 
 def test_abort_uncordons_workers_still_serving() -> None:
@@ -362,7 +362,7 @@ def test_concurrent_drains_never_exceed_batch_size(events: Sequence[tuple[str, s
         w.alive = kept
         under_way = [stage for stage in w.stages if stage.in_progress]
         assert len(under_way) <= batch
-        drained = [each for verb, each in w.told if verb == "drain"]
+        drained = [each for verb, each in w.notifications if verb == "drain"]
         assert all(each.endswith(".1") for each in drained), "a successor is never drained"
         if not w.rollout.state.is_active:
             return

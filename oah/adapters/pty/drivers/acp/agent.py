@@ -266,7 +266,7 @@ class AcpAgent(CodingAgent):
             f"the program exited with status {facts.exit_code} during the turn: {self._read_stderr()}",
         )
 
-    def steer(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> InputDelivery:
+    def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
         """Send text if the profile enables steering. There is no other way to reach a running turn."""
         return super().steer(text, timeout)
 
