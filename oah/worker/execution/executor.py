@@ -314,7 +314,8 @@ class AttemptExecutor:
             assert result.question is not None  # always set when waiting
             return self._suspend_for_question(assignment, agent, kind, result.question)
         keep = result.keep_warm and not self._draining() and not assignment.is_lost() and self._context.rules.parked > 0
-        keep = keep and not must_free_directories(self._context, fence.session_id)
+        if keep and assignment.place is not None:
+            keep = not must_free_directories(self._context, fence.session_id)
         if not keep and not (result.tree_empty or agent.close(CLOSE_GRACE)):
             return self._failures.handle_unkillable(assignment, started_at, kind)
         return self._build_result(assignment, result, agent if keep else None, kind, started_at)
