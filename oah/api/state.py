@@ -21,7 +21,7 @@ from oah.api.streaming.mailbox_subscriptions import MailboxSubscriptions
 from oah.api.submit.batcher import SubmitBatcher
 from oah.api.submit.enqueuer import Enqueuer
 from oah.core.model.event import Event
-from oah.core.model.ids import EpochId, SessionId, WorkspaceId
+from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.errors import RequestError, Unavailable
 from oah.ports.store.protocol import AcceptedRun, NewRun
 from oah.ports.store.short_ids import IdKind
@@ -33,6 +33,7 @@ from oah.services.runs.submit import commit
 from oah.services.runs.submitter import RunSubmitter
 
 MAX_CACHED_SESSIONS = 50_000
+_MAX_ABBREVIATIONS = 100
 MAILBOX_POLL_TIMEOUT = timedelta(seconds=1)
 """Maximum duration of one wait for mailbox changes. Shutdown can be delayed by this long."""
 MAX_CONCURRENT_TRANSFERS = 16
@@ -112,6 +113,12 @@ class ApiState:
     def expand_id(self, caller: Principal, kind: IdKind, text: str) -> str:
         """Expand an abbreviated ID from a query or body. Middleware expands those in the path."""
         return expand_id(self.context.store.short_ids, kind, text, caller.workspace_id)
+
+    def expand_run_ids(self, caller: Principal, given: Sequence[str]) -> list[RunId]:
+        """Expand the abbreviations in a short list. Each one costs a query."""
+        if len(given) <= _MAX_ABBREVIATIONS:
+            given = [self.expand_id(caller, IdKind.RUN, text) for text in given]
+        return [RunId(text) for text in given]
 
     def _build_mailbox_loop(self) -> Loop:
         context = self.context

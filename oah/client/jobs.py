@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -50,19 +50,19 @@ class JobCalls(ClientBase):
         return self._fetch(documents.Run, "POST", f"/v1/runs/{quote_id(run_id)}/dismiss")
 
     def cancel_many(
-        self, run_ids: Sequence[str], *, grace: timedelta | float | None = None, force: bool = False
+        self, run_ids: Iterable[Ref], *, grace: timedelta | float | None = None, force: bool = False
     ) -> list[documents.Cancellation]:
         """Cancel runs and their children in one transaction, so that none starts in between.
 
         Args:
-            run_ids: Up to 10,000 full run IDs.
+            run_ids: Up to 10,000 runs. Short IDs work in lists of up to 100.
             grace: Time until the agents are killed. Defaults to the workers' signal escalation.
             force: Kill the agents immediately.
 
         Returns:
             The result of `cancel` for each run that was found.
         """
-        body = omit_none(run_ids=list(run_ids), grace_seconds=to_seconds(grace), force=force or None)
+        body = omit_none(run_ids=list(map(id_of, run_ids)), grace_seconds=to_seconds(grace), force=force or None)
         return list(self._request("POST", "/v1/runs/cancel", body=body)["items"])
 
     def requeue_many(

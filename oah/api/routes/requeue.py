@@ -106,7 +106,7 @@ def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Respo
         reason=_validate_reason(state, body.reason),
     )
     result = (
-        service.by_ids(_expand_run_ids(state, caller, body.run_ids or []), dry_run=body.dry_run)
+        service.by_ids(state.expand_run_ids(caller, body.run_ids or []), dry_run=body.dry_run)
         if body.filter is None
         else service.by_filter(_build_filter(state, caller, body.filter), dry_run=body.dry_run)
     )
@@ -118,12 +118,6 @@ def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Respo
         return json_response({"dry_run": body.dry_run, "total": total, "items": items, "job": None})
     sample = [run_document(run, excerpt=True) for run in result.sample]
     return json_response({"dry_run": True, "total": result.total, "items": [], "sample": sample, "job": None})
-
-
-def _expand_run_ids(state: ApiState, caller: Principal, given: list[str]) -> list[RunId]:
-    if len(given) <= requeue.REQUEUE_BATCH_SIZE:  # Each abbreviation costs a query.
-        given = [state.expand_id(caller, IdKind.RUN, text) for text in given]
-    return [RunId(text) for text in given]
 
 
 def _build_filter(state: ApiState, caller: Principal, selection: RequeueFilterBody) -> RequeueFilter:

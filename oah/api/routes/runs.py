@@ -240,10 +240,11 @@ class BulkCancelBody(CancelBody):
 def cancel_runs(body: BulkCancelBody, state: ApiStateDep, caller: Caller) -> Response:
     """Cancel several runs and their children in one transaction, so that none starts in between.
 
-    The response lists the runs that were found. IDs must not be abbreviated.
+    The response lists the runs that were found. Up to 100 IDs may be abbreviated.
     """
     context = state.context
-    run_ids = [RunId(admission.validate_text(each, field_name="run_ids", limit=255)) for each in body.run_ids]
+    given = [admission.validate_text(each, field_name="run_ids", limit=255) for each in body.run_ids]
+    run_ids = state.expand_run_ids(caller, given) if caller.has_scope(Scope.READ) else list(map(RunId, given))
     found = cancel.cancel_many(
         context.store,
         context.broker,

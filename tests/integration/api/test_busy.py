@@ -219,3 +219,5 @@ def test_bulk_cancel_reports_the_runs_of_the_callers_workspace(api):
     assert api.client("foreigner").cancel_many([active, queued]) == []
     results = client.cancel_many([active, "run_missing", queued])
     assert [(each["id"], each["result"]) for each in results] == [(active, "signalled"), (queued, "removed")]
+    first, second = (client.submit(session_id, text) for text in "cd")
+    assert [each["id"] for each in client.cancel_many([first, second["id"][-8:]])] == [first["id"], second["id"]]
