@@ -205,6 +205,15 @@ def test_clone_in_a_subdirectory_of_the_sessions_own_directory_gets_a_diff(tmp_p
     assert baseline.diff().files == 1
 
 
+def test_empty_git_directory_does_not_hide_the_enclosing_repository(tmp_path):
+    repo = create_repository(tmp_path / "repo", FILES)
+    (repo / "src/.git").mkdir(parents=True)
+    baseline = begin(tracker(tmp_path / "data"), repo / "src")
+    (repo / "a.txt").write_text("two\n")
+    git(repo, "switch", "-qc", "topic")
+    assert (baseline.diff().files, baseline.branch()) == (1, "topic")
+
+
 @pytest.mark.system
 def test_lfs_patches_carry_content_and_apply_in_order(tmp_path):
     repo, changes = create_repository(tmp_path / "repo", FILES), tracker(tmp_path / "data")

@@ -70,7 +70,7 @@ class GitChanges:
         """Record a baseline, and give the agent the user's git configuration."""
         cwd = Path(place.cwd if session.cwd is None else os.path.realpath(place.cwd))
         candidates = (cwd, *_only_subdirectory(cwd)) if session.cwd is None else (cwd, *cwd.parents)
-        top = next((each for each in candidates if os.path.exists(each / ".git")), None)
+        top = next((each for each in candidates if _is_repository(each)), None)
         if top is None:
             return None
         user_config = read_user_config(self.search_path, top)
@@ -266,6 +266,14 @@ class GitBaseline:
         return self._config.user.run(
             argv, cwd=self._top, env=env, timeout=self._config.timeout, own=self._own, stdout=stdout
         )
+
+
+def _is_repository(directory: Path) -> bool:
+    """Like git, skip an empty `.git`, which a program's sandbox may have left as a mount point."""
+    try:
+        return bool(os.listdir(directory / ".git"))
+    except OSError:
+        return os.path.exists(directory / ".git")
 
 
 def _only_subdirectory(cwd: Path) -> list[Path]:
