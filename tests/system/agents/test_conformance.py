@@ -160,7 +160,8 @@ def verify_cancel(stack: Stack, agent: str) -> None:
 def verify_steering(stack: Stack, agent: str) -> None:
     session, word = stack.session(agent), unique()
     run_id = session.start_blocked(unique())
-    session.client.steer(session.id, f"also consider {word}")
+    receipt = session.client.steer(session.id, f"also consider {word}")
+    assert agent != "claude-code" or receipt["delivery"] == "delivered"
     stack.model.let_go()
     assert word in session.wait(run_id)["output"]
 
