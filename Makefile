@@ -51,8 +51,9 @@ $(DEV_OK): pyproject.toml constraints.txt | $(VENV)/bin/python
 	@$(PIP) --editable '.[dev]'
 	@touch $(RUN_OK) $@
 
-$(VENV)/bin/mkdocs: | $(VENV)/bin/python
+$(VENV)/.installed-docs: constraints.txt | $(VENV)/bin/python
 	@$(PIP) mkdocs-material
+	@touch $@
 
 setup: $(DEV_OK) ## Create the environment with everything that tests and lint need
 	@:
@@ -104,8 +105,8 @@ reference: $(DEV_OK) ## Regenerate the reference pages from the code
 	@cp -r deploy/prometheus/rules.yml grafana/dashboards deploy/helm/oah/files/
 	@$(VENV)/bin/python -m tests.support.conformance
 
-docs: $(VENV)/bin/mkdocs ## Build the searchable manual in build/site; a broken link is an error
-	@$(VENV)/bin/mkdocs build --config-file docs/site/mkdocs.yml
+docs: $(VENV)/.installed-docs ## Build the searchable manual in build/site; a broken link is an error
+	@$(VENV)/bin/python -m mkdocs build --config-file docs/site/mkdocs.yml
 
 coverage: $(DEV_OK) ## Run `make test` and write its coverage to htmlcov (child processes are not measured)
 	@$(PIP) pytest-cov
