@@ -37,8 +37,9 @@ class Recovered:
 
 
 class Recovery:
-    """Uses this host's copy, the snapshot that SQL names, or the newest complete one, in that order.
+    """Restores a session's directories before a run.
 
+    It prefers this host's copy, then the snapshot recorded in SQL, then the newest complete snapshot.
     With `strict`, it raises AgentError `files_missing` instead of continuing with older files or none.
     """
 

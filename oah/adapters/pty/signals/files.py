@@ -21,7 +21,10 @@ _MAX_FILES = 50_000
 
 
 class LogFiles:
-    """Resolves a profile's globs for one agent. `root` has the form `VARIABLE=DIRECTORY`."""
+    """Finds the log files of one agent from its profile's glob patterns.
+
+    `root` names the variable that moves the logs, and their default directory, as in `AGENT_HOME=.agent`.
+    """
 
     def __init__(self, spec: AgentSpec, scratch: Path, root: str) -> None:
         self._spec = spec
