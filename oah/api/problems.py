@@ -15,6 +15,7 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from oah.core import documents
+from oah.core.specs.base import describe_fault
 from oah.errors import (
     Conflict,
     Forbidden,
@@ -109,13 +110,12 @@ def _headers(error: OahError) -> dict[str, str]:
             return {}
 
 
-def _validation_response(error: RequestValidationError) -> Response:
+def _validation_response(request: Request, error: RequestValidationError) -> Response:
     """Build a 422 response that lists invalid fields without echoing their values."""
+    body = getattr(request.scope.get("route"), "body_field", None)
+    body_type = body and body.field_info.annotation
     faults = [
-        {
-            "field": ".".join(str(part) for part in fault["loc"]),
-            "message": str(fault["msg"]).removeprefix("Value error, "),
-        }
+        {"field": ".".join(str(part) for part in fault["loc"]), "message": describe_fault(body_type, fault)}
         for fault in error.errors()[:20]
     ]
     if isinstance(error.body, bytes):  # FastAPI leaves a body unparsed unless it is declared as JSON.
@@ -133,8 +133,8 @@ def install(app: FastAPI) -> None:
         return error_response(error)
 
     @app.exception_handler(RequestValidationError)
-    async def _invalid(_: Request, error: RequestValidationError) -> Response:
-        return _validation_response(error)
+    async def _invalid(request: Request, error: RequestValidationError) -> Response:
+        return _validation_response(request, error)
 
     @app.exception_handler(HTTPException)
     async def _http(_: Request, error: HTTPException) -> Response:

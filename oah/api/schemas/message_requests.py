@@ -20,7 +20,7 @@ from pydantic import Field, ValidationError
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.mailbox import SESSION_PREFIX
 from oah.core.model.message import MessageMode, Sender, parse_priority
-from oah.core.specs.base import Body, Number
+from oah.core.specs.base import Body, Number, describe_fault
 from oah.errors import InvalidRequest
 from oah.ports.store.mailboxes import AgentDeliveryOptions, OutgoingMessage
 
@@ -122,7 +122,10 @@ def _parse_json_body(raw: bytes) -> MessageBody:
     try:
         return MessageBody.model_validate_json(raw)
     except ValidationError as error:
-        faults = [{**fault, "loc": ("body", *fault["loc"])} for fault in error.errors(include_url=False)]
+        faults = [
+            {**fault, "loc": ("body", *fault["loc"]), "msg": describe_fault(MessageBody, fault)}
+            for fault in error.errors(include_url=False)
+        ]
         raise RequestValidationError(faults) from error
 
 

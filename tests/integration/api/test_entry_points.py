@@ -232,6 +232,23 @@ def test_bus_rejects_fields_that_it_cannot_apply(entry):
         bus(entry, AGENT, {"on_busy": RUN_SAMPLES["on_busy"]})
 
 
+@pytest.mark.parametrize("shared_api", ["sqlite"], indirect=True)
+def test_unknown_field_gets_the_nearest_name(entry):
+    session = entry.client.create_session("shell")["id"]
+    requests = [
+        ("/v1/sessions", {"agent": "shell", "lables": {}}, "labels"),
+        (f"/v1/sessions/{session}/runs", {"input": "x", "timeout": 5}, "timeout_seconds"),
+        (f"/v1/sessions/{session}/runs", {"input": "x", "retry": {"facter": 2}}, "factor"),
+        ("/v1/schedules", {"name": "n", "cron": "@daily", "run": {"input": "x", "priorty": "high"}}, "priority"),
+        ("/v1/mailboxes/box/messages", {"payload": "x", "tag": ["a"]}, "tags"),
+    ]
+    with entry.api.http() as api:
+        for path, body, nearest in requests:
+            assert api.post(path, json=body).json()["detail"].endswith(f"; did you mean '{nearest}'?")
+    with pytest.raises(InvalidRequest, match=r"run\.timeout: .*; did you mean 'timeout_seconds'"):
+        bus(entry, AGENT, {"timeout": Sample(5, "")})
+
+
 def test_idempotency_digests_match_release_0_2_0():
     fields = {"delay_seconds": 5, "retry": {"factor": 3}, "recovery": {"strategy": "fail"}, "parent_run_id": "run_1"}
     assert [fingerprint(RunSpec(input="x", **each), "ses_1")[:16] for each in ({}, fields)] == [
