@@ -42,6 +42,7 @@ from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.access import api_keys, workspaces
 from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.messaging.mailboxes import MailboxService, MailRules
+from tests.support import eventually
 from tests.support.response_checker import ResponseChecker
 from tests.support.servers_redis import FakeServer
 from tests.support.store_doubles import intercept
@@ -235,10 +236,21 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
             client.close()
         store.on()
         switched.on()
-        server.stop(timedelta(seconds=2))
-        assert server.join(timedelta(seconds=10)), "the API server did not stop"
+        _stop(server, broker)
         store.close()
     assert not mismatches, "responses differ from oah.core.documents:\n" + "\n".join(sorted(mismatches))
+
+
+def _stop(server: Server, broker: Any) -> None:
+    """Stop the server, and wake its subscribers so that they do not wait a second for a notification."""
+
+    def has_stopped() -> bool:
+        broker.publish_mailbox_hints([("unknown", 1)])
+        broker.publish_event_hints([("unknown", 1)])
+        return server.join(timedelta(milliseconds=20))
+
+    server.stop(timedelta(seconds=2))
+    eventually(has_stopped, what="the API server to stop")
 
 
 @pytest.fixture
