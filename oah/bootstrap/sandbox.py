@@ -47,6 +47,7 @@ def build_sandbox(settings: Settings) -> KernelSandbox | None:
         project=_find_project(settings) if mechanism == "Landlock" else None,
         uid=section.agent_uid,
         gid=section.agent_gid,
+        cross_mount=section.cross_mount_links,
     )
 
 

@@ -12,10 +12,16 @@ Mechanism: TypeAlias = Literal["root namespaces", "user namespaces", "Landlock"]
 
 @dataclass(frozen=True, slots=True)
 class Confinement:
-    """How to confine one program. `rules` is the result of `PathPolicy.rules`."""
+    """How to confine one program.
+
+    Attributes:
+        rules: The result of `PathPolicy.rules`.
+        cross_mount: Carry out the program's links and renames between the sandbox's mounts.
+    """
 
     mechanism: Mechanism
     rules: Mapping[str, str]
+    cross_mount: bool = False
 
 
 class Sandbox(Protocol):

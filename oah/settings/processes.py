@@ -125,6 +125,11 @@ class WorkerSettings(Section):
     """Additional existing files and directories to hide from agents."""
     shared_paths: tuple[AbsolutePath, ...] = ()
     """Paths inside hidden directories that the agents of all workspaces can read and write."""
+    cross_mount_links: bool = True
+    """Let agents link and rename files between the sandbox's mounts, such as their home and working directory.
+
+    This adds a delay to every link and rename. SECURITY.md describes the side effects.
+    """
 
     @property
     def repository_directories(self) -> tuple[Path, ...]:

@@ -1,9 +1,11 @@
 """A real worker isolates agents under each set of privileges that deployments give it."""
 
+import json
 import shlex
 import subprocess
 from pathlib import Path
 
+import psutil
 import pytest
 
 from oah.adapters.pty.hostside import landlock
@@ -19,6 +21,11 @@ WORKERS = {
     "landlock": (NO_NAMESPACES, {"TMPDIR": "/var/tmp"}),
 }
 CONNECT = "perl -MIO::Socket::UNIX -e 'IO::Socket::UNIX->new(shift) or exit 1'"
+WITHOUT_CAPABILITIES = "$(test $UID = 0 && echo setpriv --bounding-set=-all)"
+# Runs its arguments under a Landlock ruleset that handles the removal of files and grants it nowhere.
+FORBID_REMOVING_FILES = (
+    "setpriv --no-new-privs perl -e '$r = pack q(Q), 32; syscall(446, syscall(444, $r, 8, 0), 0) and die; exec @ARGV'"
+)
 
 
 def finish(client, session, script):
@@ -116,3 +123,82 @@ def test_landlock_exposes_a_projects_data_directory_only_to_sessions_in_that_pro
     inside = client.create_session("shell", cwd=str(project))["id"]
     assert succeeding(client, inside, commands) == {"create", "project", "key"}
     assert f"not isolated if they work in {project}" in fleet.report(last=1000)
+
+
+@pytest.fixture(params=[worker for worker in WORKERS if worker != "landlock"])
+def mounted(request, short_tmp, start_fleet):
+    """Start a worker that isolates with mounts. Its project holds the data directory and more hidden paths."""
+    prefix, env = WORKERS[request.param]
+    short_tmp.chmod(0o755)
+    project = create_repository(short_tmp / "p", {"a.txt": b"one\n"})
+    (project / "a b/vault").mkdir(parents=True)
+    for name in ("a b/vault/key", "token"):
+        (project / name).write_text("secret")
+    if env == AGENT_USER:
+        subprocess.run(["chown", "-R", "10002:10002", project], check=True)
+    hidden = {"OAH_WORKER__HIDDEN_PATHS": json.dumps([f"{project}/a b/vault", f"{project}/token"])}
+    fleet = start_fleet(
+        name="p/.oah",
+        api_with_workers=True,
+        lease_seconds=30,
+        ready_within=120,
+        env={**env, **hidden},
+        starter=starter(prefix),
+    )
+    return fleet, project
+
+
+def rename(old, new):
+    """Return a command that calls rename(2) and, unlike mv, does not fall back to copying."""
+    return f"perl -e 'rename shift, shift or die $!' {old} {new}"
+
+
+def test_links_and_renames_cross_mounts_without_exposing_hidden_paths(mounted):
+    fleet, project = mounted
+    client, data = fleet.client, fleet.data_dir
+    session = client.create_session("shell")["id"]
+    output(client, session, "echo x > ~/a; mkdir -p ~/locked/sub; echo x > ~/locked/f; chmod 555 ~/locked")
+    allowed = {
+        "link": "ln ~/a b && test b -ef ~/a",
+        "link-to-symlink": "ln -s a ~/s && ln -P ~/s s && test -L s",
+        "link-through-symlink": "ln -L ~/s followed && test followed -ef ~/a && ! test -L followed",
+        "rename": f"echo y > c && {rename('c', '~/c')} && grep y ~/c && ! test -e c",
+        "replace": f'echo z > "$TMPDIR/t" && {rename("$TMPDIR/t", "~/c")} && grep z ~/c',
+        "directory": f"mkdir -p d/e && {rename('d/', '~/d/')} && test -d ~/d/e",
+        "relative": f"ln -s ~ home && mkdir sub && cd sub && {rename('../home/c', 'c')} && test -f c",
+        "no-replace": "echo old > n && echo new > ~/n && { mv -n ~/n n; grep old n && grep new ~/n; }",
+        "existing-name": "ln ~/a b 2>&1 | grep 'File exists'",
+        "missing-source": f"{rename('~/missing', 'm')} 2>&1 | grep 'No such file'",
+        "project": f"ln {project}/a.txt ~/p && {rename('~/p', project / 'b.txt')}",
+        "git-clone": f"git clone --local {project} clone && find clone/.git/objects -type f -links +1 | grep .",
+    }
+    refused = {
+        "key": f"ln {data}/admin.key key",
+        "key-through-symlink": f"ln -s {data}/admin.key k && ln -L k ~/key",
+        "key-through-proc": f"ln /proc/self/root{data}/admin.key key",
+        "hidden-file": f"ln {project}/token token",
+        "read-only-file": f"ln {data}/.gitignore ignore",
+        "move-hidden-file": rename(project / "token", "token"),
+        "replace-hidden-file": f"touch t && {rename('t', project / 'token')}",
+        "move-hidden-directory": rename(f"'{project}/a b/vault'", "vault"),
+        "move-its-parent": rename(f"'{project}/a b'", "parent"),
+        "move-home": rename("~", project / "home"),
+        "into-data": f"touch t && {rename('t', data / 't')}",
+        "permissions": f"{WITHOUT_CAPABILITIES} {rename('~/locked/f', 'f')}",
+        "own-landlock-rules": f"{FORBID_REMOVING_FILES} {rename('~/a', 'taken')}",
+    }
+    assert succeeding(client, session, allowed | refused) == set(allowed)
+    assert (project / "a b/vault/key").read_text() == (project / "token").read_text() == "secret"
+    assert succeeding(client, session, {"landlock": f"{FORBID_REMOVING_FILES} true"}) == {"landlock"}
+
+    # A forwarder that has exited is started again.
+    host, shell = map(int, output(client, session, "echo $PPID $$"))
+    [forwarder] = (each for each in psutil.Process(host).children() if each.pid != shell)
+    forwarder.kill()
+    assert output(client, session, "ln ~/a again; cat again") == ["x"]
+
+
+def test_links_across_mounts_can_be_turned_off(start_fleet):
+    client = start_fleet(workers=1, env={"OAH_WORKER__CROSS_MOUNT_LINKS": "false"}).client
+    commands = {"within": "touch a && ln a b", "across": "ln a ~/a"}
+    assert succeeding(client, client.create_session("shell")["id"], commands) == {"within"}

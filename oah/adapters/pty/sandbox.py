@@ -37,6 +37,7 @@ class KernelSandbox:
     project: Path | None = None
     uid: int | None = None
     gid: int | None = None
+    cross_mount: bool = True
 
     def authorize_cwd(self, cwd: str, workspace_id: str, session_id: str) -> Path:
         """See ports.sandbox.Sandbox."""
@@ -61,7 +62,10 @@ class KernelSandbox:
     def confinement(self, own: Sequence[Path]) -> Confinement | None:
         """See ports.sandbox.Sandbox."""
         policy = self.policy.exposing(str(self.project)) if self.project in own else self.policy
-        return None if self.mechanism is None else Confinement(self.mechanism, policy.rules(map(str, own)))
+        if self.mechanism is None:
+            return None
+        has_mounts = self.mechanism != "Landlock"
+        return Confinement(self.mechanism, policy.rules(map(str, own)), cross_mount=self.cross_mount and has_mounts)
 
     def wrap(self, argv: Sequence[str], cwd: Path, own: Sequence[Path]) -> Sequence[str] | None:
         """See ports.sandbox.Sandbox."""

@@ -25,7 +25,7 @@ def confine(
         landlock.restrict_signals()
     elif mechanism == "Landlock":
         landlock.restrict_paths(rules)
-    _change_user(uid, gid)
+    change_user(uid, gid)
     if mechanism == "user namespaces":
         namespaces.enter_as_user(rules)
         landlock.restrict_signals()
@@ -63,7 +63,8 @@ def main(encoded: str, cwd: str, *argv: str) -> None:
         sys.exit(126)
 
 
-def _change_user(uid: int | None, gid: int | None) -> None:
+def change_user(uid: int | None, gid: int | None) -> None:
+    """Become the agents' user and group for good, if either is set. Raises OSError."""
     if uid is None and gid is None:
         return
     if os.getuid() == 0:

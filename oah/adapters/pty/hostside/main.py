@@ -38,6 +38,7 @@ import time
 
 from oah.adapters.pty.hostside import forking, libc, namespaces, tree
 from oah.adapters.pty.hostside.deadman import Deadman
+from oah.adapters.pty.hostside.forwarders import Forwarders
 from oah.adapters.pty.hostside.lean import signal, socket
 from oah.adapters.pty.hostside.pidfd import open_pidfd_if_supported
 
@@ -60,9 +61,11 @@ def boottime() -> float:
 class Agent:
     """An agent's process tree and state: starting (error socket open), running, or being killed (`cause` set)."""
 
-    def __init__(self, agent_id: str, number: int, forked: forking.ForkedChild, tag: int) -> None:
-        self.agent_id, self.number, self.forked = agent_id, number, forked
-        self.tree = tree.Tree(forked.pid, tree.start_time(forked.pid), tag)
+    def __init__(self, number: int, forked: forking.ForkedChild, spec: dict[str, Any]) -> None:
+        self.agent_id: str = spec["agent_id"]
+        self.number, self.forked = number, forked
+        self.tree = tree.Tree(forked.pid, tree.start_time(forked.pid), spec["tag"])
+        self.mechanism, self.uid, self.gid = spec.get("sandbox", ""), spec["uid"], spec["gid"]
         self.starting = True
         self.cause: str | None = None
         self.dying_since = 0.0
@@ -94,6 +97,7 @@ class Host:
         self.orphaned = False  # the worker is gone
         self.stopping = False  # orphaned or asked to stop: kill all agents, then exit
         self.poller = select.epoll()
+        self.forwarders = Forwarders(self.poller)
         self.poller.register(sock.fileno(), select.EPOLLIN)
         if self.worker_fd >= 0:
             self.poller.register(self.worker_fd, select.EPOLLIN)
@@ -150,6 +154,8 @@ class Host:
             self.reap()
         elif fd in self.by_error_fd:
             self.finish_spawn(self.by_error_fd[fd])
+        elif fd in self.forwarders:
+            self.forwarders.handle_event(fd)
 
     def handle_worker_exit(self) -> None:
         """Begin killing all agents because the worker has exited or disconnected."""
@@ -212,7 +218,7 @@ class Host:
         except OSError as error:
             self.send(("refused", number, "fork", error.errno or 0))
             return
-        agent = Agent(spec["agent_id"], number, forked, spec["tag"])
+        agent = Agent(number, forked, spec)
         self.agents[agent.agent_id] = agent
         self.deadman.add(agent.agent_id, spec["deadline"])
         self.by_error_fd[forked.errors] = agent
@@ -221,16 +227,17 @@ class Host:
     def finish_spawn(self, agent: Agent) -> None:
         """Read the child's error socket and report the result of the spawn.
 
-        EOF means that exec succeeded or the child was killed first. Other than a request to map IDs, any data describes
-        a failure.
+        EOF means that exec succeeded or the child was killed first. Other than a request to map IDs or a listener,
+        any data describes a failure.
         """
         errors = agent.forked.errors
         try:
-            error = os.read(errors, 4096)
+            error = agent.forked.receive()
         except BlockingIOError:
             return
-        except ConnectionResetError:  # killed before it read the reply below
-            error = b""
+        if isinstance(error, int):
+            self.forwarders.add(error, agent.mechanism, agent.uid, agent.gid)
+            return
         if error == namespaces.MAP_REQUEST:
             if agent.status is None:
                 namespaces.answer_map_request(agent.forked.pid, errors)
@@ -295,6 +302,7 @@ class Host:
                 return
             if pid == 0:
                 return
+            self.forwarders.handle_exit(pid)
             agent = roots.pop(pid, None)
             if agent is not None:
                 agent.status = status
