@@ -206,9 +206,9 @@ def _measured(sessions: int) -> dict[str, Any]:
 
 def main(words: Sequence[str]) -> None:
     """Run the benchmark and print JSON."""
-    asked = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    asked.add_argument("--sessions", type=int, default=100_000, help="of the workspace that floods")
-    given = asked.parse_args(words)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--sessions", type=int, default=100_000, help="of the workspace that floods")
+    given = parser.parse_args(words)
     print(json.dumps(_measured(given.sessions), indent=2))
 
 

@@ -31,7 +31,7 @@ _SENT_AT = re.compile(r"^\d+\.\d+", re.MULTILINE)
 _SQL_BYTES = "SELECT pg_database_size(current_database()), pg_current_wal_lsn() - '0/0'"
 _CONNECTIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'"
 
-Figures = dict[str, float]
+Measurements = dict[str, float]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -57,7 +57,7 @@ def measure(*, quick: bool) -> Report:
     return Report(f"{table(header, rows)}\n\n{describe_machine()}")
 
 
-def measure_size(size: Size) -> Figures:
+def measure_size(size: Size) -> Measurements:
     """Start two APIs and the workers. Half of the workers have enough slots for all runs."""
     progress(f"{size.runs} runs on {size.workers} workers")
     with deploy() as deployment:
@@ -83,7 +83,7 @@ def measure_size(size: Size) -> Figures:
 
 def _measure_load(
     deployment: Deployment, sessions: Sequence[str], duration: int, components: dict[str, list[int]], apis: list[str]
-) -> Figures:
+) -> Measurements:
     env, count = deployment.env, len(sessions)
     deployment.client.pause("all")
     cpu_before, bytes_before = _cpu_seconds(components), env.query(_SQL_BYTES)[0]
@@ -139,7 +139,9 @@ def _peak_concurrency(runs: Sequence[ListedRun]) -> int:
     return max(accumulate(change for _, change in sorted(changes)))
 
 
-def _measure_recovery(deployment: Deployment, sessions: Sequence[str], workers: dict[str, Popen[bytes]]) -> Figures:
+def _measure_recovery(
+    deployment: Deployment, sessions: Sequence[str], workers: dict[str, Popen[bytes]]
+) -> Measurements:
     """Kill half of the workers while every session has an active run.
 
     A worker executes one recovered run at a time, so the agent ends a recovered run at once.

@@ -35,15 +35,15 @@ def mail(*, quick: bool) -> dict[str, Any]:
     rows = []
     for database in ("postgresql", "sqlite"):
         with benchmark_env(database) as w:
-            post = _post(w)
-            boxes = [post.create(DEFAULT_WORKSPACE, address=f"box.{n}", public=True).mailbox for n in range(BOXES)]
+            service = _mailbox_service(w)
+            boxes = [service.create(DEFAULT_WORKSPACE, address=f"box.{n}", public=True).mailbox for n in range(BOXES)]
             for threads in (1, 16):
-                rows.append({"database": database, **_sends(post, threads, 400 if quick else 3_000)})
-            rows.append({"database": database, **_notification_latency(w, post, boxes[0].id, 50 if quick else 300)})
+                rows.append({"database": database, **_sends(service, threads, 400 if quick else 3_000)})
+            rows.append({"database": database, **_notification_latency(w, service, boxes[0].id, 50 if quick else 300)})
     return {"what": "sends/s; send returned and send → reader called, idle, through Valkey", "rows": rows}
 
 
-def _post(w: BenchmarkEnv) -> MailboxService:
+def _mailbox_service(w: BenchmarkEnv) -> MailboxService:
     rules = MailRules(max_messages=1_000_000)
     return MailboxService(w.store, w.broker, w.ids, rules, NullTelemetry(), batch_commits=GroupCommit)
 
@@ -52,9 +52,9 @@ def _make_message(number: int) -> OutgoingMessage:
     return OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address=f"box.{number % BOXES}", payload=PAYLOAD)
 
 
-def _sends(post: MailboxService, threads: int, count: int) -> dict[str, Any]:
+def _sends(service: MailboxService, threads: int, count: int) -> dict[str, Any]:
     def send(number: int) -> bool:
-        return isinstance(post.send([_make_message(number)])[0], SendReceipt)
+        return isinstance(service.send([_make_message(number)])[0], SendReceipt)
 
     began = time.perf_counter()
     with ThreadPoolExecutor(threads) as pool:
@@ -64,17 +64,17 @@ def _sends(post: MailboxService, threads: int, count: int) -> dict[str, Any]:
     return {"threads": threads, "sends": count, "sends_per_second": round(count / seconds, 1)}
 
 
-def _notification_latency(w: BenchmarkEnv, post: MailboxService, box: MailboxId, count: int) -> dict[str, Any]:
+def _notification_latency(w: BenchmarkEnv, service: MailboxService, box: MailboxId, count: int) -> dict[str, Any]:
     broker = open_broker(w.redis_url)
     watch = MailboxWatcher(w.store.mailboxes, broker, SystemClock())
-    heard, done = threading.Event(), threading.Event()
+    notified, done = threading.Event(), threading.Event()
     at: list[float] = []
     wanted = [0]
 
     def call(_: MailboxId, head: MailboxHead) -> None:
         if head.last_seq >= wanted[0] > 0:
             at.append(time.perf_counter())
-            heard.set()
+            notified.set()
 
     def listen() -> None:
         while not done.is_set():
@@ -87,12 +87,12 @@ def _notification_latency(w: BenchmarkEnv, post: MailboxService, box: MailboxId,
     answers, calls = [], []
     for _ in range(count):
         head = w.store.mailboxes.get_changed_heads({box: None})[box]
-        heard.clear()
+        notified.clear()
         wanted[0] = head.last_seq + 1
         began = time.perf_counter()
-        post.send([_make_message(0)])
+        service.send([_make_message(0)])
         answers.append(time.perf_counter() - began)
-        assert heard.wait(5)
+        assert notified.wait(5)
         calls.append(at[-1] - began)
         wanted[0] = 0
         time.sleep(0.01)

@@ -121,12 +121,12 @@ def _items(body: Json) -> list[Json]:
 
 
 def _texts(items: list[Json]) -> tuple[str, ...]:
-    said = (
+    user_texts = (
         _CONTEXT.sub("", _text_of(item.get("content", item.get("parts")))).strip()
         for item in items
         if item.get("role") == "user"
     )
-    return tuple(text for text in said if text)
+    return tuple(text for text in user_texts if text)
 
 
 def _answer(items: list[Json], texts: tuple[str, ...], scripts: list[str]) -> Response:
@@ -135,8 +135,8 @@ def _answer(items: list[Json], texts: tuple[str, ...], scripts: list[str]) -> Re
     last = texts[-1] if texts else ""
     # Programs merge an unanswered prompt into the next message, so only the last line with directives counts.
     directives = dict(_DIRECTIVE.findall(last[last.rfind("\n", 0, max(last.rfind("[["), 0)) + 1 :]))
-    heard = " ".join(_DIRECTIVE.sub("", last).split())[-80:]
-    text = directives.get("say") or f"ANSWER turns={len(texts)} heard={heard}"
+    excerpt = " ".join(_DIRECTIVE.sub("", last).split())[-80:]
+    text = directives.get("say") or f"ANSWER turns={len(texts)} heard={excerpt}"
     if "script" in directives:
         text = scripts[int(directives["script"])]
     if "long" in directives:
@@ -319,11 +319,11 @@ class _Handler(BaseHTTPRequestHandler):
         if render is None:
             return self._send_json(404, {"error": {"type": "not_found_error", "message": f"no {path}"}})
         items = _items(body)
-        asked = ModelRequest(path, _texts(items), body, self.headers.get("Authorization", "").removeprefix("Bearer "))
-        answer = self.server.model.next_planned(asked) or _answer(items, asked.texts, self.server.model.scripts)
-        self.server.model.asked.append(asked)
+        request = ModelRequest(path, _texts(items), body, self.headers.get("Authorization", "").removeprefix("Bearer "))
+        answer = self.server.model.next_planned(request) or _answer(items, request.texts, self.server.model.scripts)
+        self.server.model.requests.append(request)
         self.server.model.closing.wait(answer.wait)
-        self.server.model.pass_gates(asked)
+        self.server.model.pass_gates(request)
         status = 401 if any(WRONG_KEY in value for value in self.headers.values()) else answer.status
         if status != 200:
             return self._send_json(status, _error(status, answer.error, google=render is _google))
@@ -381,7 +381,7 @@ class MockModel:
     """A running mock server. `url` is its base URL, and `asked` records all requests."""
 
     def __init__(self) -> None:
-        self.asked: list[ModelRequest] = []
+        self.requests: list[ModelRequest] = []
         self.scripts: list[str] = []
         self._plans: list[deque[Response]] = []
         self.closing = threading.Event()
@@ -419,7 +419,7 @@ class MockModel:
 
     def forget(self) -> None:
         """Drop the recorded requests and the unused responses of all plans."""
-        self.asked.clear()
+        self.requests.clear()
         for responses in self._plans:
             responses.clear()
 
@@ -433,15 +433,15 @@ class MockModel:
         for gate in gates.values():
             gate.set()
 
-    def pass_gates(self, asked: ModelRequest) -> None:
+    def pass_gates(self, request: ModelRequest) -> None:
         """Block while the request is held."""
         for word, gate in self._gates.items():
-            if any(word in text for text in asked.texts):
+            if any(word in text for text in request.texts):
                 gate.wait()
 
-    def heard(self, text: str) -> list[ModelRequest]:
+    def requests_containing(self, text: str) -> list[ModelRequest]:
         """Return the requests whose last user message contains `text`."""
-        return [each for each in list(self.asked) if text in each.last]
+        return [each for each in list(self.requests) if text in each.last]
 
 
 @contextlib.contextmanager

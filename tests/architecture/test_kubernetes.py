@@ -336,24 +336,24 @@ class TestTogether:
         assert trigger["targetValue"] == "8"
         metric = by_name(documents, "HorizontalPodAutoscaler")["oah-worker-hpa"]["spec"]["metrics"][0]["external"]
         assert metric["target"] == {"type": "AverageValue", "averageValue": "6"}
-        said = notes(EVERYTHING)
-        assert "Pool keda: scaled by keda." in said
-        assert "Pool fixed: of a fixed size." in said
+        actual = notes(EVERYTHING)
+        assert "Pool keda: scaled by keda." in actual
+        assert "Pool fixed: of a fixed size." in actual
         assert "replicas" not in by_name(rendered["overlays/production"], "StatefulSet")["oah-worker"]["spec"]
 
     def test_chart_matches_plain_manifests(self, rendered: dict[str, list[Document]]) -> None:
-        ours, plain = ({**_processes(rendered[name])} for name in ("chart", "base"))
+        chart, plain = ({**_processes(rendered[name])} for name in ("chart", "base"))
         for process, (pods, container) in plain.items():
-            pods_here, here = ours[process]
+            pods_here, here = chart[process]
             for key in ("args", "ports", "securityContext", "resources", "volumeMounts"):
                 assert here[key] == container[key], (process, key)
             for key in ("startupProbe", "readinessProbe", "livenessProbe", "lifecycle"):
                 assert here.get(key) == container.get(key), (process, key)
             assert pods_here["terminationGracePeriodSeconds"] == pods["terminationGracePeriodSeconds"]
-            told = {each["name"]: each.get("value") for each in container.get("env", ())}
-            said = {each["name"]: each.get("value") for each in here.get("env") or ()}
+            values_by_name = {each["name"]: each.get("value") for each in container.get("env", ())}
+            actual = {each["name"]: each.get("value") for each in here.get("env") or ()}
             extra = {"OAH_CONTROLLER__ELECTION", "OAH_WORKER__DRAIN_THEN"}  # the chart sets these defaults explicitly
-            assert {name: value for name, value in said.items() if name not in extra} == told, process
+            assert {name: value for name, value in actual.items() if name not in extra} == values_by_name, process
 
     def test_migration_takes_pod_options_and_follows_its_settings_under_argo_cd(self) -> None:
         volume, mount = {"name": "ca", "secret": {"secretName": "ca"}}, {"name": "ca", "mountPath": "/certs"}

@@ -70,8 +70,8 @@ def _check(where: str, expression: str) -> None:
     assert used <= exposed_names(), f"{where}: {used - exposed_names()}"
     labels = {label for series in used for label in _labels(series)} | SCRAPE_LABELS
     for group in FUNCTIONS_LABELS.findall(bare):
-        asked = {one.strip() for one in group.split(",") if one.strip()}
-        assert asked <= labels, f"{where}: {asked - labels} in {expression!r}"
+        requested = {one.strip() for one in group.split(",") if one.strip()}
+        assert requested <= labels, f"{where}: {requested - labels} in {expression!r}"
     for series, matchers in MATCHERS.findall(expression):
         for label, value in re.findall(r'(\w+)\s*(?:=~|!~|!=|=)\s*"([^"]*)"', matchers):
             assert label in set(_labels(series)) | SCRAPE_LABELS, f"{where}: {series} has no label {label}"

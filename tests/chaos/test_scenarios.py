@@ -37,14 +37,14 @@ def test_sigterm_between_claim_and_start_releases_session(scene: OutageHarness) 
         with scene.only("worker-1"):
             scene.near.sql.delay(1.0)
             run = act.submit(session, "0.2")
-            eventually(lambda: place(scene, session).get("state") == "leased", within=10, what="it is claimed")
+            eventually(lambda: place(scene, session).get("state") == "leased", within=10, description="it is claimed")
             assert act.rows([run])[run]["attempt"] == 0, "the run started before the fault was armed"
             scene.fleet.signal("worker-1", signal.SIGTERM)
-        told = time.monotonic()
+        notified_at = time.monotonic()
         assert scene.fleet.wait_exit("worker-1", within=20) == 0
         scene.near.sql.heal()
         act.wait_terminal(within=20)
-        took = time.monotonic() - told
+        took = time.monotonic() - notified_at
         act.untouched([run])
         print(f"done {took:.2f} s after the signal")
         assert took < LEASE + 2
@@ -81,7 +81,7 @@ def test_loss_of_any_redis_key_is_repaired(scene: OutageHarness) -> None:
             begun = time.monotonic()
             act.wait_terminal([act.submit(act.session(), "0.02")], within=20)
             slowest = max(slowest, time.monotonic() - begun)
-        eventually(lambda: not faults(scene), within=30, every=0.5, what="the audit finds nothing")
+        eventually(lambda: not faults(scene), within=30, every=0.5, description="the audit finds nothing")
         print(f"{len(names)} keys deleted, one after the other; a run took at most {slowest:.2f} s")
         assert len(names) >= 8
         act.client.resume_session(paused)
@@ -94,24 +94,24 @@ def test_processes_reconnect_after_redis_faults(scene: OutageHarness) -> None:
     processes = dict(scene.fleet.pids)
     took: dict[str, float] = {}
 
-    def heard(act: RunTracker, what: str) -> None:
+    def measure_delay(act: RunTracker, description: str) -> None:
         begun = time.monotonic()
         act.wait_terminal(act.submit_all(act.sessions(2), "0.05"), within=30)
-        took[what] = time.monotonic() - begun
+        took[description] = time.monotonic() - begun
 
     with scene.act() as act:
-        heard(act, "at peace")
+        measure_delay(act, "at peace")
         for _ in range(4):
             scene.server.client().execute_command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
-            heard(act, "clients killed")
+            measure_delay(act, "clients killed")
         scene.server.client().execute_command("DEBUG", "SLEEP", "2")
-        heard(act, "asleep")
+        measure_delay(act, "asleep")
         scene.server.stop()
         scene.server.start()
-        heard(act, "restarted")
+        measure_delay(act, "restarted")
         scene.server.client().flushall()
-        heard(act, "emptied")
-        print({what: round(seconds, 2) for what, seconds in took.items()})
+        measure_delay(act, "emptied")
+        print({description: round(seconds, 2) for description, seconds in took.items()})
         act.untouched(act.runs)
     assert scene.fleet.pids == processes
     assert max(took.values()) < 25
@@ -126,7 +126,7 @@ def test_long_runs_and_worker_churn_cause_no_recovery(scene: OutageHarness) -> N
         waiting = [run for _ in range(2) for run in act.submit_all(act.sessions(10), "0.3")]
         for _ in range(4):
             scene.fleet.restart("worker-2")
-            eventually(lambda: act.on("worker-2") or not scene.query(WAITING), within=20, what="it takes some")
+            eventually(lambda: act.on("worker-2") or not scene.query(WAITING), within=20, description="it takes some")
             scene.fleet.kill("worker-2", signal.SIGTERM, reap=20)
         scene.fleet.restart("worker-2")
         act.wait_terminal()
@@ -149,7 +149,9 @@ def test_frozen_worker_is_fenced_after_resuming(scene: OutageHarness) -> None:
         pid = scene.fleet.pids["worker-1"]
         os.kill(pid, signal.SIGSTOP)
         try:
-            eventually(lambda: [x for x in act.lines() if x.attempt == 2], within=40, every=0.2, what="a successor")
+            eventually(
+                lambda: [x for x in act.lines() if x.attempt == 2], within=40, every=0.2, description="a successor"
+            )
         finally:
             os.kill(pid, signal.SIGCONT)
         act.wait_terminal(within=40)

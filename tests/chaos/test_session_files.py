@@ -64,7 +64,7 @@ class Scenario:
 
     def wait_for_eviction(self):
         work = disk(self.arena, self.worker) / "work" / self.session
-        self.arena.wait(lambda: not work.exists(), self.runs[-1]["id"], within=30, what="an eviction")
+        self.arena.wait(lambda: not work.exists(), self.runs[-1]["id"], within=30, description="an eviction")
 
     def fork(self):
         complete(self.arena, self.session, "rm -rf .git *")

@@ -26,7 +26,7 @@ def test_a_worker_without_its_stores_is_alive(postgres_server: PostgresServer) -
         client = scene.fleet.client
         sessions = [client.create_session("shell")["id"] for _ in range(12)]
         runs = [client.submit(session, "sleep 0.3")["id"] for session in sessions for _ in range(4)]
-        eventually(lambda: client.run(runs[0])["status"] != "queued", within=20, what="work is under way")
+        eventually(lambda: client.run(runs[0])["status"] != "queued", within=20, description="work is under way")
         scene.near.redis.stall()
         scene.near.sql.stall()
         begun, answers = time.monotonic(), []
@@ -35,7 +35,7 @@ def test_a_worker_without_its_stores_is_alive(postgres_server: PostgresServer) -
             answers.append(page(port, "/healthz"))
             return time.monotonic() - begun > 1.5 * LIMIT
 
-        eventually(over, within=2 * LIMIT, every=1.0, what="they were away for long enough")
+        eventually(over, within=2 * LIMIT, every=1.0, description="they were away for long enough")
         assert page(port, "/readyz")[0] == 503
         assert {status for status, _ in answers} == {200}, answers[-1]
         scene.near.heal()

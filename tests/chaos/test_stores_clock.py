@@ -38,12 +38,16 @@ def test_redis_clock_jump_does_not_reassign_live_sessions(scene: OutageHarness, 
             act.wait_running(blind)
         scene.near.sql.stall()
         cut = boottime()
-        eventually(lambda: boottime() > cut + LEASE + 1, within=LEASE + 5, what="its marks are older than a lease")
+        eventually(
+            lambda: boottime() > cut + LEASE + 1, within=LEASE + 5, description="its marks are older than a lease"
+        )
         assert {row["attempt"] for row in act.rows().values()} == {1}
         server.shift(60)
         jumped = boottime()
         assert 59 < server.off_by() < 61
-        eventually(lambda: [x for x in act.lines() if x.attempt == 2], within=40, every=0.2, what="a successor writes")
+        eventually(
+            lambda: [x for x in act.lines() if x.attempt == 2], within=40, every=0.2, description="a successor writes"
+        )
         died = max(line.at for line in act.lines() if line.run in blind and line.attempt == 1) / 1e9
         first = min(line.at for line in act.lines() if line.attempt == 2) / 1e9
         print(f"last line {died - jumped:.2f} s after the jump, first of a successor {first - jumped:.2f} s after it")

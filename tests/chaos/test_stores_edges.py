@@ -68,12 +68,14 @@ def test_processes_wait_for_stores_that_are_not_there(scene: OutageHarness) -> N
     urls = {name: f"http://127.0.0.1:{port}" for name, port in PORTS.items()} | {"api": scene.fleet.url}
     waiting = ("worker-1", "controller", "api", "worker-2")
     for name, url in urls.items():
-        eventually(lambda url=url: ask(f"{url}/healthz"), within=30, every=0.1, what=f"{name} is alive")  # type: ignore[misc]
-    eventually(lambda: all(refused(scene, name) >= 3 for name in waiting), within=20, every=0.1, what="they try again")
+        eventually(lambda url=url: ask(f"{url}/healthz"), within=30, every=0.1, description=f"{name} is alive")  # type: ignore[misc]
+    eventually(
+        lambda: all(refused(scene, name) >= 3 for name in waiting), within=20, every=0.1, description="they try again"
+    )
     for name in waiting:
-        told = [line for line in scene.fleet.lines(name) if "not ready" in line]
-        assert "connection to server on socket" in told[0]
-        assert [line.split("retrying in ")[1][:3] for line in told[:3]] == ["0.2", "0.4", "0.8"]
+        log_lines = [line for line in scene.fleet.lines(name) if "not ready" in line]
+        assert "connection to server on socket" in log_lines[0]
+        assert [line.split("retrying in ")[1][:3] for line in log_lines[:3]] == ["0.2", "0.4", "0.8"]
     answers = {name: ask(f"{url}/readyz") for name, url in urls.items()}
     assert {name: answer and answer.status_code for name, answer in answers.items()} == dict.fromkeys(urls, 503)
     for name in ("controller", "api"):
@@ -82,7 +84,7 @@ def test_processes_wait_for_stores_that_are_not_there(scene: OutageHarness) -> N
 
     scene.near.sql.heal()
     scene.far.sql.heal()
-    eventually(lambda: (scene.fleet.data_dir / "admin.key").exists(), within=20, what="the API has its key")
+    eventually(lambda: (scene.fleet.data_dir / "admin.key").exists(), within=20, description="the API has its key")
     ready = ask(f"{scene.fleet.url}/readyz")
     assert ready is not None and ready.status_code == 503
     assert "Redis" in ready.text and "PostgreSQL" not in ready.text
@@ -95,7 +97,7 @@ def test_processes_wait_for_stores_that_are_not_there(scene: OutageHarness) -> N
     scene.fleet.wait_ready(within=30)
     assert scene.client.wait(run, timeout=30)["status"] == "completed"
     for name, url in urls.items():
-        eventually(lambda url=url: ask(f"{url}/readyz").status_code == 200, within=20, what=f"{name} is ready")  # type: ignore[misc,union-attr]
+        eventually(lambda url=url: ask(f"{url}/readyz").status_code == 200, within=20, description=f"{name} is ready")  # type: ignore[misc,union-attr]
 
 
 def places(scene: OutageHarness, session: str, lane: Lane) -> list[tuple[Key, str]]:
@@ -205,9 +207,9 @@ def test_bad_requests_and_programs_give_typed_errors(scene: OutageHarness) -> No
         for worker in scene.worker_ids():
             with scene.only(worker):
                 act.wait_terminal([act.submit(act.session(), "0.05")])
-        asked = act.submit(session, "echo fine")
-        act.wait_terminal([asked])
-        assert act.client.result(asked)["output"].strip() == "fine"
+        submitted = act.submit(session, "echo fine")
+        act.wait_terminal([submitted])
+        assert act.client.result(submitted)["output"].strip() == "fine"
     assert scene.fleet.pids == processes, "a process has ended"
 
 

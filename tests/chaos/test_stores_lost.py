@@ -35,7 +35,7 @@ def test_a_flush_under_load_interrupts_nothing_and_loses_nothing(scene: OutageHa
                 lambda before=before: scene.epoch() not in (None, before),  # type: ignore[misc]
                 within=15,
                 every=0.02,
-                what="another epoch",
+                description="another epoch",
             )
             took.append(round(time.monotonic() - begun, 2))
         print(f"{len(act.runs)} runs; another epoch after {took} s")
@@ -56,7 +56,7 @@ def test_an_old_snapshot_under_load_interrupts_nothing_and_loses_nothing(scene: 
         scene.server.start()
         assert scene.server.client().hget("oah:{0}:epoch", "id").decode() == before
         begun = time.monotonic()
-        eventually(lambda: scene.epoch() not in (None, before), within=20, every=0.05, what="another epoch")
+        eventually(lambda: scene.epoch() not in (None, before), within=20, every=0.05, description="another epoch")
         print(f"{len(act.runs)} runs; another epoch {time.monotonic() - begun:.2f} s after the snapshot was loaded")
         load.end(act)
         act.wait_terminal(newer)

@@ -46,10 +46,10 @@ def test_long_redis_outage_kills_no_agent(scene: OutageHarness, emptied: bool) -
         short = act.submit_all(act.sessions(4), "12")
         long = act.submit_all(act.sessions(4), "31")
         conversation = act.session("shell")
-        asked = act.submit(conversation, "sleep 13; echo said")
+        submitted = act.submit(conversation, "sleep 13; echo said")
         behind = act.submit(conversation, "echo again")
         waiting = act.sessions(30)
-        act.wait_running([*short, *long, asked])
+        act.wait_running([*short, *long, submitted])
         begun = time.monotonic()
         if emptied:
             scene.server.stop()
@@ -57,7 +57,7 @@ def test_long_redis_outage_kills_no_agent(scene: OutageHarness, emptied: bool) -
             scene.server.signal(signal.SIGSTOP)
         scene.fleet.signal("worker-3", signal.SIGTERM)
         meanwhile, usual = submit_meanwhile(act, waiting, begun + 3 * LEASE)
-        act.untouched([*short, asked])
+        act.untouched([*short, submitted])
         assert {row["status"] for row in act.rows(long).values()} == {"running"}
         assert scene.fleet.wait_exit("worker-3", within=10) == 0
         back = {(row["status"], row["attempt"], row["queued_reason"]) for row in act.rows(released).values()}
@@ -73,11 +73,11 @@ def test_long_redis_outage_kills_no_agent(scene: OutageHarness, emptied: bool) -
             lambda: any(row["attempt"] for row in act.rows(meanwhile).values()),
             within=20,
             every=0.05,
-            what="dispatch goes on",
+            description="dispatch goes on",
         )
         resumed = time.monotonic() - returned
         act.wait_terminal()
-        act.untouched([*short, *long, asked, behind, *meanwhile])
+        act.untouched([*short, *long, submitted, behind, *meanwhile])
         print(f"emptied={emptied}: a submit took {usual:.3f} s, dispatch resumed after {resumed:.2f} s")
         assert usual < 1
         assert resumed < 15
@@ -105,7 +105,7 @@ def test_a_worker_cut_from_both_stores_loses_its_agents_in_time(scene: OutageHar
         def successor() -> bool:
             return any(line.attempt == 2 for line in act.lines())
 
-        eventually(successor, within=40, every=0.2, what="a successor writes")
+        eventually(successor, within=40, every=0.2, description="a successor writes")
         died = {
             run: max(line.at for line in act.lines() if line.run == run and line.attempt == 1) / 1e9 for run in lost
         }
@@ -152,7 +152,7 @@ def test_outcomes_are_settled_after_postgres_outage(scene: OutageHarness) -> Non
                 lambda worker=worker, runs=runs: set(runs) <= set(scene.kept(worker)),  # type: ignore[misc]
                 within=20,
                 every=0.2,
-                what=f"{worker} keeps its outcomes",
+                description=f"{worker} keeps its outcomes",
             )
         scene.fleet.signal("worker-3", signal.SIGTERM)
         scene.fleet.kill("worker-1")
@@ -201,24 +201,24 @@ def test_streams_resume_after_api_restart(scene: OutageHarness) -> None:
         session = act.session("shell")
         run = act.submit(session, "for i in $(seq 45); do echo line $i; sleep 0.2; done")
         quiet = act.submit_all(act.sessions(4), "7")
-        heard: dict[str, list[int]] = {run: [], session: []}
+        received: dict[str, list[int]] = {run: [], session: []}
 
         def listen(subject: str) -> None:
             with Client(scene.fleet.url, scene.fleet.key) as client:
                 for event in client.stream(subject, timeout=60):
-                    heard[subject].append(event.number)
+                    received[subject].append(event.number)
                     if subject == session and event.type == "run.completed":
                         return
 
-        listeners = [threading.Thread(target=listen, args=(each,), daemon=True) for each in heard]
+        listeners = [threading.Thread(target=listen, args=(each,), daemon=True) for each in received]
         for listener in listeners:
             listener.start()
         for number in (signal.SIGKILL, signal.SIGTERM):
-            before = {each: len(numbers) for each, numbers in heard.items()}
+            before = {each: len(numbers) for each, numbers in received.items()}
             eventually(
-                lambda before=before: all(len(heard[each]) > before[each] + 3 for each in heard),  # type: ignore[misc]
+                lambda before=before: all(len(received[each]) > before[each] + 3 for each in received),  # type: ignore[misc]
                 within=30,
-                what="both streams bring events",
+                description="both streams bring events",
             )
             scene.fleet.kill("api", number)
             scene.fleet.restart("api")
@@ -226,8 +226,8 @@ def test_streams_resume_after_api_restart(scene: OutageHarness) -> None:
         for listener in listeners:
             listener.join(60)
         events = scene.query("SELECT number, run_id FROM run_events WHERE session_id = %s ORDER BY number", session)
-        assert heard[session] == [number for number, _ in events]
-        assert heard[run] == [number for number, run_id in events if run_id == run]
-        assert len(heard[run]) > 30
+        assert received[session] == [number for number, _ in events]
+        assert received[run] == [number for number, run_id in events if run_id == run]
+        assert len(received[run]) > 30
         act.wait_terminal()
         act.untouched([run, *quiet])

@@ -45,9 +45,9 @@ def _work(arena: FleetHarness, chance: random.Random) -> list[str]:
     return arena.submit_all(items)
 
 
-def _report(arena: FleetHarness, what: str, began: float, *more: str) -> None:
+def _report(arena: FleetHarness, description: str, began: float, *more: str) -> None:
     starts = arena.sql("SELECT count(*) AS runs, sum(attempt) AS starts, max(attempt) AS most FROM runs")[0]
-    print(f"{what}: {time.monotonic() - began:.1f} s, {starts}", *more)
+    print(f"{description}: {time.monotonic() - began:.1f} s, {starts}", *more)
 
 
 def test_without_faults_every_run_completes_once(arena: FleetHarness) -> None:

@@ -64,7 +64,9 @@ class Api(httpx.Client):
     def finish(self, run: str, status: str = "completed") -> str:
         """Wait for a run to finish with the given status and return its id."""
         path = f"/v1/runs/{run}"
-        eventually(lambda: self.call("GET", path)["status"] in FINISHED, within=15, every=0.05, what=f"{run} finishes")
+        eventually(
+            lambda: self.call("GET", path)["status"] in FINISHED, within=15, every=0.05, description=f"{run} finishes"
+        )
         document = self.call("GET", path)
         assert document["status"] == status, document
         return run

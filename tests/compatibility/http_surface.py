@@ -81,7 +81,9 @@ class Responses:
             self.call(f"GET {path}", typed=typed)
 
     def first(self, path: str, save: str) -> None:
-        items = eventually(lambda: self.api.call("GET", "/v1" + path.format(**self.ids))["items"], every=0.1, what=path)
+        items = eventually(
+            lambda: self.api.call("GET", "/v1" + path.format(**self.ids))["items"], every=0.1, description=path
+        )
         self.ids[save] = items[0]["id"]
 
     def collect(self) -> set[str]:
@@ -113,7 +115,9 @@ class Responses:
         self.call("POST /runs/requeue", {"filter": {"session": self.ids["session"], "status": ["failed"]}})
         self.first("/jobs", save="job")
         job = f"/v1/jobs/{self.ids['job']}"
-        eventually(lambda: self.api.call("GET", job)["state"] == "completed", every=0.1, what="the job completes")
+        eventually(
+            lambda: self.api.call("GET", job)["state"] == "completed", every=0.1, description="the job completes"
+        )
         self.get("/jobs", "/jobs/{job}", "/jobs/{job}/items")
 
     def mail(self) -> None:
@@ -175,7 +179,7 @@ class Responses:
             self.facts.update(_shape(f"{case} {response.status_code} {problem.get('code')} body", problem, typed=False))
 
     def operations(self) -> None:
-        eventually(lambda: self.api.call("GET", "/v1/pools/default/metric"), every=0.2, what="the load is known")
+        eventually(lambda: self.api.call("GET", "/v1/pools/default/metric"), every=0.2, description="the load is known")
         self.get("/agents", "/workers", "/workers/worker-1", "/controller", "/recovery", "/pools/default/metric")
         self.get("/queue", "/pools", "/pools/default", "/diagnosis")
         self.call("POST /pauses", {"kind": "profile", "name": "shell"})

@@ -31,7 +31,7 @@ from tests.support.terminals import QUICK_LADDER, Bench, bench
 
 RECORDINGS = Path(__file__).parent / "recordings"
 SIZES = ((80, 24), (100, 40), (132, 50))
-TALK = ("hello there", "[[wait:2]]first line\nsecond line\nthird line", "[[long:1200]]say more")
+PROMPTS = ("hello there", "[[wait:2]]first line\nsecond line\nthird line", "[[long:1200]]say more")
 TALK_LINE = ("hello there", "[[wait:2]]one line", "[[long:1200]]say more")
 
 
@@ -73,7 +73,7 @@ def _run_turns(
 
     agent.screen.write = written
     tape.note("m", "ready")
-    said = []
+    replies = []
     for number, text in enumerate(texts, 1):
         agent.bind(run_id=f"run_{number}", attempt=1)
         request = TurnRequest(
@@ -92,36 +92,36 @@ def _run_turns(
         print(f"  {result.status} {result.error_code} {result.error_message} {result.output[:70]!r}")
         if result.status is not TurnStatus.COMPLETED:
             print(agent.model.capture().text)
-        said.append(result.output)
+        replies.append(result.output)
         if not result.keep_warm:
             break
     tape.note("m", "quit")
     agent.close(timedelta(seconds=5))
     print(agent.model.capture().text[-300:])
-    return said
+    return replies
 
 
 def record(name: str, columns: int, rows: int, *, permission: bool = False) -> Path:
     """Record the program at the given size and return the file's path."""
     program, tape = PROGRAMS[name], _EventRecorder()
-    texts = (f"{program.tool}make a file",) if permission else TALK_LINE if name == "llm" else TALK
+    texts = (f"{program.tool}make a file",) if permission else TALK_LINE if name == "llm" else PROMPTS
     directory = Path(tempfile.mkdtemp(prefix="oah-g-", dir="/tmp"))
     screen_agent.ScreenEmulator = tape.model()  # type: ignore[misc]
     with mock_model() as model, bench(directory) as harness:
         profile = harness.agents._profiles[name]
         harness.agents._profiles[name] = replace(profile, rows=rows, cols=columns)
         env = environment(name, model.url, directory / "settings")
-        said = _run_turns(harness, tape, name, texts, env, directory)
+        replies = _run_turns(harness, tape, name, texts, env, directory)
         version = VersionProbe(env["PATH"]).probe(profile).version
-    what = "permission" if permission else "talk"
+    kind = "permission" if permission else "talk"
     header = {
         "version": 2,
         "width": columns,
         "height": rows,
-        "title": f"{name} {version}: {what}",
-        "oah": {"profile": name, "version": version, "texts": texts, "said": said},
+        "title": f"{name} {version}: {kind}",
+        "oah": {"profile": name, "version": version, "texts": texts, "said": replies},
     }
-    path = RECORDINGS / f"{name}-{what}-{columns}x{rows}.cast"
+    path = RECORDINGS / f"{name}-{kind}-{columns}x{rows}.cast"
     lines = [header, *tape.events]
     text = "".join(json.dumps(line, ensure_ascii=False).replace("\x7f", "\\u007f") + "\n" for line in lines)
     path.write_text(text.replace(str(directory), "/tmp/oah-g"), encoding="utf-8")

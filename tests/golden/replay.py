@@ -67,9 +67,9 @@ def recording(name: str) -> Recording:
     )
 
 
-def names(what: str) -> list[str]:
+def names(kind: str) -> list[str]:
     """List the recordings of one kind: `talk` or `permission`."""
-    return sorted(path.name for path in RECORDINGS.glob(f"*-{what}-*.cast"))
+    return sorted(path.name for path in RECORDINGS.glob(f"*-{kind}-*.cast"))
 
 
 @dataclass
@@ -107,11 +107,11 @@ class Replay:
         self._play()
 
     def _play(self) -> None:
-        looked = 0.0
+        last_tick = 0.0
         for at, kind, text in self.recorded.events:
-            for moment in _ticks(looked, at):
-                self._inspect_screen(moment)
-                looked = moment
+            for tick in _ticks(last_tick, at):
+                self._inspect_screen(tick)
+                last_tick = tick
             match kind:
                 case "o":
                     self.model.feed(self._mutate(text).encode())
@@ -171,10 +171,10 @@ class Replay:
 
 
 def _ticks(begin: float, end: float) -> Iterator[float]:
-    moment = begin + TICK
-    while moment < end:
-        yield moment
-        moment += TICK
+    tick = begin + TICK
+    while tick < end:
+        yield tick
+        tick += TICK
 
 
 def sizes(recordings: list[str]) -> dict[str, set[tuple[int, int]]]:

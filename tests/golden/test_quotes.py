@@ -176,9 +176,9 @@ def test_quoted_status_line_does_not_mean_working(profile: str) -> None:
     assert composer is not None
     spoken = [row for row in range(composer.first) if "of a long answer" in over.lines[row]]
     assert len(spoken) > 3
-    said = status(profile)[:6]
-    assert said
-    for line in said:
+    status_lines = status(profile)[:6]
+    assert status_lines
+    for line in status_lines:
         for quoted in (line, "  " + line.strip(), "● " + line.strip(), line.strip()):
             for row in spoken:
                 lines = (*over.lines[:row], quoted, *over.lines[row + 1 :])

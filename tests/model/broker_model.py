@@ -22,7 +22,7 @@ class ModelSessionState:
 
     place: str = "idle"
     cls: str | None = None
-    heard: str | None = None
+    enqueued_class: str | None = None
     worker: str | None = None
     token: str | None = None
     request: str | None = None
@@ -70,7 +70,7 @@ class Model:
         elif s.place == "ready" and s.cls != "suspect":
             self[name] = replace(s, cls=highest(s.cls, cls))
         elif s.owned and not s.reasons:
-            self[name] = replace(s, heard=highest(s.heard, cls))
+            self[name] = replace(s, enqueued_class=highest(s.enqueued_class, cls))
         return self[name].place
 
     def ensure(self, name: str, cls: str) -> str:
@@ -78,13 +78,13 @@ class Model:
         if s.place in ("idle", "held"):
             self[name] = ready(cls)
         elif s.owned:
-            self[name] = replace(s, heard=highest(s.heard, cls), reasons=frozenset())
+            self[name] = replace(s, enqueued_class=highest(s.enqueued_class, cls), reasons=frozenset())
         return self[name].place
 
     def hold(self, name: str, reason: str) -> str:
         s = self[name]
         if s.place == "parked":
-            self[name] = replace(s, heard=None, reasons=s.reasons | {reason})
+            self[name] = replace(s, enqueued_class=None, reasons=s.reasons | {reason})
         elif not s.owned:
             self[name] = ModelSessionState("held", s.cls, reasons=s.reasons | {reason})
         return self[name].place
@@ -96,8 +96,10 @@ class Model:
             self[name] = ModelSessionState("leased", s.cls, None, worker, request, request, counter)
         else:
             assert (s.place, s.worker, s.expired) == ("parked", worker, False), f"{name} was {s}"
-            assert s.heard, f"{name} was not called"
-            self[name] = replace(s, place="leased", cls=s.heard, heard=None, request=request, counter=counter)
+            assert s.enqueued_class, f"{name} was not called"
+            self[name] = replace(
+                s, place="leased", cls=s.enqueued_class, enqueued_class=None, request=request, counter=counter
+            )
         return self[name]
 
     def renew(
@@ -115,7 +117,7 @@ class Model:
             if not s.owned or s.worker != worker or name in table or s.request in pending or s.counter >= counter:
                 continue
             if s.place == "leased" or name in agentless:
-                self[name] = ready(highest(s.cls, s.heard))
+                self[name] = ready(highest(s.cls, s.enqueued_class))
                 returned.add(name)
             else:
                 strangers.add(name)
@@ -129,7 +131,7 @@ class Model:
             return True
         if s.owned and s.token not in (token, over) and not rebuilding:
             return False
-        waited = s.cls if s.place == "ready" else s.heard
+        waited = s.cls if s.place == "ready" else s.enqueued_class
         reasons = s.reasons if parked else frozenset()
         self[name] = ModelSessionState(
             place, "interactive", None if reasons else waited, worker, token, reasons=reasons
@@ -144,12 +146,14 @@ class Model:
             return "other"
         if target == "parked":
             request = None if s.place == "leased" else s.request
-            heard, reasons = (None, frozenset({"backoff"})) if held else (highest(s.heard, cls), frozenset())
-            self[name] = replace(s, place="parked", heard=heard, request=request, reasons=reasons)
+            enqueued_class, reasons = (
+                (None, frozenset({"backoff"})) if held else (highest(s.enqueued_class, cls), frozenset())
+            )
+            self[name] = replace(s, place="parked", enqueued_class=enqueued_class, request=request, reasons=reasons)
         elif target == "held":
             self[name] = ModelSessionState("held", s.cls, reasons=frozenset({"backoff"}))
-        elif target == "ready" or s.heard:
-            self[name] = ready(highest(cls, s.heard) or s.cls)
+        elif target == "ready" or s.enqueued_class:
+            self[name] = ready(highest(cls, s.enqueued_class) or s.cls)
         else:
             self[name] = IDLE
         return self[name].place
@@ -161,7 +165,7 @@ class Model:
         if s.token != token:
             return "other"
         if s.place == "leased":
-            self[name] = ready(highest(cls, s.heard))
+            self[name] = ready(highest(cls, s.enqueued_class))
         return self[name].place
 
     def recover(self, name: str, token: str, target: str, cls: str | None) -> str:
@@ -171,8 +175,8 @@ class Model:
         if s.place in ("idle", "leased", "parked"):
             if target == "held":
                 self[name] = ModelSessionState("held", s.cls, reasons=frozenset({"backoff"}))
-            elif target == "ready" or s.heard:
-                self[name] = ready(highest(cls, s.heard) or s.cls)
+            elif target == "ready" or s.enqueued_class:
+                self[name] = ready(highest(cls, s.enqueued_class) or s.cls)
             else:
                 self[name] = IDLE
         return self[name].place
@@ -182,5 +186,5 @@ class Model:
         if s.place == "ready":
             self[name] = IDLE
         elif s.place == "parked":
-            self[name] = replace(s, heard=None)
+            self[name] = replace(s, enqueued_class=None)
         return self[name].place

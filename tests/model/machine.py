@@ -38,13 +38,13 @@ class Protocol(RuleBasedStateMachine):
 
     # --- users ---
 
-    @rule(index=indexes, heard=few.map(lambda each: not each), order=st.sampled_from(OrderMode))
-    def submit(self, index: int, heard: bool, order: OrderMode) -> None:
-        self.world.submit(self.world.sessions[index], heard=heard, order=order)
+    @rule(index=indexes, enqueued=few.map(lambda each: not each), order=st.sampled_from(OrderMode))
+    def submit(self, index: int, enqueued: bool, order: OrderMode) -> None:
+        self.world.submit(self.world.sessions[index], enqueued=enqueued, order=order)
 
-    @rule(index=indexes, delay=st.sampled_from([1.0, 4.0]), heard=st.booleans())
-    def submit_later(self, index: int, delay: float, heard: bool) -> None:
-        self.world.submit(self.world.sessions[index], delay=delay, heard=heard)
+    @rule(index=indexes, delay=st.sampled_from([1.0, 4.0]), enqueued=st.booleans())
+    def submit_later(self, index: int, delay: float, enqueued: bool) -> None:
+        self.world.submit(self.world.sessions[index], delay=delay, enqueued=enqueued)
 
     @rule(pick=st.integers(0, 30))
     def cancel(self, pick: int) -> None:
@@ -170,14 +170,14 @@ class Protocol(RuleBasedStateMachine):
         number=leaders,
         duty=st.sampled_from(DUTIES),
         call=st.sampled_from(BETWEEN),
-        what=st.sampled_from(INTERLUDES),
+        action=st.sampled_from(INTERLUDES),
         name=workers,
         pick=indexes,
         before=st.sampled_from([0.0, 2.0, 6.5]),
         after=st.sampled_from([0.0, 2.1, 4.0]),
     )
     def duty_with_interlude(
-        self, number: int, duty: str, call: str, what: str, name: str, pick: int, before: float, after: float
+        self, number: int, duty: str, call: str, action: str, name: str, pick: int, before: float, after: float
     ) -> None:
         """Stall a leader between two calls while other actors continue."""
         leader = self.world.leaders[number]
@@ -186,16 +186,16 @@ class Protocol(RuleBasedStateMachine):
             leader.store.before.clear()
             leader.broker.before.clear()
             self.world.advance(before)
-            self._interlude(what, name, pick, 1 - number)
+            self._interlude(action, name, pick, 1 - number)
             self.world.advance(after)
 
         leader.store.before[call] = interlude
         leader.broker.before[call] = interlude
         self.world.lead(number, duty)
 
-    def _interlude(self, what: str, name: str, pick: int, other: int) -> None:
+    def _interlude(self, action: str, name: str, pick: int, other: int) -> None:
         worker = self.world.workers[name]
-        match what:
+        match action:
             case "mark":
                 worker.mark()
             case "renew":

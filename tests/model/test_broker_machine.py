@@ -102,11 +102,13 @@ class BrokerMachine(RuleBasedStateMachine):
     @rule(name=names, cls=run_classes, priority=priorities)
     def enqueue(self, name: str, cls: str, priority: int) -> None:
         run = RunId(f"r{next(self.numbers)}")
-        hear = EnqueueRequest(SessionId(name), run, lane(name), workspace(name), ReadyClass(cls), priority=priority)
-        (placed,) = self.broker.enqueue(self.epoch, [hear])
+        enqueue_request = EnqueueRequest(
+            SessionId(name), run, lane(name), workspace(name), ReadyClass(cls), priority=priority
+        )
+        (placed,) = self.broker.enqueue(self.epoch, [enqueue_request])
         assert placed.place == self.model.enqueue(name, cls)
         s = self.model[name]
-        assert placed.owner == (s.worker if s.place == "parked" and s.heard else None)
+        assert placed.owner == (s.worker if s.place == "parked" and s.enqueued_class else None)
 
     @rule(name=names, cls=classes, priority=priorities)
     def ensure(self, name: str, cls: str, priority: int) -> None:
@@ -168,7 +170,7 @@ class BrokerMachine(RuleBasedStateMachine):
         request = self.lost.get(worker)
         if request is None:
             return
-        mine = {
+        own_entries = {
             name: s.token
             for name, s in self.model.sessions.items()
             if s.place == "leased" and s.worker == worker and s.request == request.request
@@ -177,9 +179,9 @@ class BrokerMachine(RuleBasedStateMachine):
         if not known:
             return  # The claim was empty or Redis was flushed, so there is nothing to replay.
         reply = self.broker.claim(self.epoch, request)
-        assert {claimed.session_id: claimed.token for claimed in reply.sessions} == mine
+        assert {claimed.session_id: claimed.token for claimed in reply.sessions} == own_entries
         del self.lost[worker]
-        self.tokens += list(mine.items())
+        self.tokens += list(own_entries.items())
 
     @rule(worker=workers, data=st.data())
     def renew(self, worker: WorkerId, data: st.DataObject) -> None:
@@ -216,7 +218,7 @@ class BrokerMachine(RuleBasedStateMachine):
         for _ in range(1 + (stale == 0)):  # Sometimes repeat, as after a lost reply.
             (freed,) = self.broker.free(self.epoch, [free])
             assert (freed.place or "other") == expected
-            assert (freed.owner is not None) is (expected == "parked" and self.model[name].heard is not None)
+            assert (freed.owner is not None) is (expected == "parked" and self.model[name].enqueued_class is not None)
             expected = self.model.free(name, token, goal, cls, held=held)
 
     @rule(name=names, cls=classes, stale=st.integers(0, 3), data=st.data())
@@ -286,8 +288,8 @@ class BrokerMachine(RuleBasedStateMachine):
     @rule(caps=st.dictionaries(st.sampled_from(GROUPS), st.sampled_from([0, 1, 3]), max_size=2))
     def change_caps(self, caps: dict[Group, int]) -> None:
         """Set caps. Zero means paused and is the only value for a pool."""
-        given = {group: 0 if group.kind is GroupKind.POOL else most for group, most in caps.items()}
-        self.broker.set_group_caps(self.epoch, [GroupCap(group, most) for group, most in given.items()])
+        given = {group: 0 if group.kind is GroupKind.POOL else limit for group, limit in caps.items()}
+        self.broker.set_group_caps(self.epoch, [GroupCap(group, limit) for group, limit in given.items()])
 
     # Fault injection
 
@@ -353,7 +355,7 @@ class BrokerMachine(RuleBasedStateMachine):
         for name in NAMES:
             s, fields = self.model[name], found.get(name, {})
             assert fields.get("state", "idle") == s.place, name
-            assert fields.get("heard") == s.heard, name
+            assert fields.get("heard") == s.enqueued_class, name
             assert (fields.get("worker"), fields.get("token")) == (s.worker, s.token), name
             if s.place in ("ready", "leased"):
                 assert fields.get("class") == s.cls, name
@@ -401,10 +403,10 @@ class BrokerMachine(RuleBasedStateMachine):
     def within_caps(self, taken: list[str], open_to: dict[str, str | None], before: dict[str, dict[str, str]]) -> None:
         """Assert that only resumes exceed a cap."""
         active = [name for name, fields in before.items() if fields["state"] == "leased"]
-        for group, most in self.caps().items():
+        for group, limit in self.caps().items():
             there = sum(group.contains(lane(name), workspace(name)) for name in active)
             new = [name for name in taken if group.contains(lane(name), workspace(name)) and open_to[name] != "resume"]
-            assert len(new) <= max(0, most - there), f"{new} beyond the cap of {group}"
+            assert len(new) <= max(0, limit - there), f"{new} beyond the cap of {group}"
 
     def token(self, name: str, stale: int, data: st.DataObject) -> str:
         """Return the current token or a previously issued one."""
@@ -416,8 +418,8 @@ class BrokerMachine(RuleBasedStateMachine):
         """Sessions that a claim of this worker may take, with their class."""
         found = {}
         for name, s in self.model.sessions.items():
-            called = s.place == "parked" and s.worker == worker and s.heard and not s.expired
-            cls = s.heard if called else s.cls
+            called = s.place == "parked" and s.worker == worker and s.enqueued_class and not s.expired
+            cls = s.enqueued_class if called else s.cls
             if (s.place == "ready" or called) and (suspect or cls != "suspect"):
                 found[name] = cls
         return found
@@ -428,8 +430,8 @@ class BrokerMachine(RuleBasedStateMachine):
         active = Counter(workspace(name) for name in leased)
         closed = [
             group
-            for group, most in self.caps().items()
-            if sum(group.contains(lane(name), workspace(name)) for name in [*leased, *taken]) >= most
+            for group, limit in self.caps().items()
+            if sum(group.contains(lane(name), workspace(name)) for name in [*leased, *taken]) >= limit
         ]
         for name, cls in open_to.items():
             if name in taken or (cls == "suspect" and suspects):

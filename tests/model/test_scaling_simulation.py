@@ -61,8 +61,8 @@ def test_ramp_causes_no_oscillation() -> None:
     _, course = simulate("ramp")
     assert course.turns == 1
     assert course.wait_p95() < 15
-    most = max(sample.desired - sample.load for sample in course.samples if sample.at < 900)
-    assert most <= 8  # two pods beyond what is wanted on the way up
+    largest_surplus = max(sample.desired - sample.load for sample in course.samples if sample.at < 900)
+    assert largest_surplus <= 8  # two pods beyond what is wanted on the way up
 
 
 def test_bursts_cause_no_extra_reversals() -> None:

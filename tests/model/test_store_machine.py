@@ -47,7 +47,19 @@ HOUR = timedelta(hours=1)
 MAX_RETRIES = 2
 NAMES = st.sampled_from(["s1", "s1", "s1", "s2"])
 STEPS = [
-    *("submit", "start", "start", "start", "settle", "settle", "release", "look", "look", "recover", "recover"),
+    *(
+        "submit",
+        "start",
+        "start",
+        "start",
+        "settle",
+        "settle",
+        "release",
+        "inspect_session",
+        "inspect_session",
+        "recover",
+        "recover",
+    ),
     *("cancel", "promote", "requeue", "mark", "drop_owner", "hold_or_unhold", "retry", "retry", "backoff_ends"),
     "interrupt",
 ]
@@ -145,7 +157,7 @@ class StoreMachine(RuleBasedStateMachine):
             shutil.rmtree(self.directory)
 
     @rule(
-        what=st.sampled_from(STEPS),
+        method=st.sampled_from(STEPS),
         name=NAMES,
         which=st.integers(0, 2),
         yes=st.booleans(),
@@ -154,13 +166,13 @@ class StoreMachine(RuleBasedStateMachine):
         action=st.sampled_from(RecoveryAction),
     )
     def step(
-        self, what: str, name: str, which: int, yes: bool, seldom: bool, run_class: RunClass, action: RecoveryAction
+        self, method: str, name: str, which: int, yes: bool, seldom: bool, run_class: RunClass, action: RecoveryAction
     ) -> None:
         """Run one operation. A single rule keeps operations mixed in every example. `which` favours recent items."""
         run_id = self.runs[-1 - which * which] if which * which < len(self.runs) else self.runs[0]
         fence = self.fences[-1 - which] if which < len(self.fences) else None
         owner = self.owners[-1 - which] if which < len(self.owners) else None
-        match what:
+        match method:
             case "submit":
                 self.submit(name, run_class, deferred=seldom, order=OrderMode.STRICT if yes else OrderMode.SKIP_FAILED)
             case "interrupt":
@@ -181,8 +193,8 @@ class StoreMachine(RuleBasedStateMachine):
                 self.promote(run_id)
             case "requeue":
                 self.requeue(run_id)
-            case "look" | "mark" | "drop_owner" | "backoff_ends":
-                getattr(self, what)(name)
+            case "inspect_session" | "mark" | "drop_owner" | "backoff_ends":
+                getattr(self, method)(name)
             case "hold_or_unhold":
                 self.hold_or_unhold(name, held=seldom)
 
@@ -322,7 +334,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.model[run.session].backoff = None
         run.place = self.model[run.session].next_place()
 
-    def look(self, name: str) -> None:
+    def inspect_session(self, name: str) -> None:
         found = self.store_driver.store.owners.get_owners([SessionId(name)])
         session = self.model[name]
         assert [(owner.token, owner.parked) for owner in found] == (

@@ -481,7 +481,7 @@ class World:
         session: SessionId,
         *,
         delay: float | None = None,
-        heard: bool = True,
+        enqueued: bool = True,
         order: OrderMode = OrderMode.STRICT,
         deadline_at: datetime | None = None,
     ) -> AcceptedRun:
@@ -498,7 +498,7 @@ class World:
         accepted = submit.commit(self.store.submissions, [run], SubmitLimits())[0]
         assert isinstance(accepted, AcceptedRun)
         self.accepted[run.id] = session
-        if heard:
+        if enqueued:
             with contextlib.suppress(*GONE):
                 submit.enqueue_accepted(self.broker, self.store, self.store.recovery.current_epoch(), [accepted])
         return accepted

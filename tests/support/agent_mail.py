@@ -54,12 +54,12 @@ class AgentMail:
         mode: MessageMode = MessageMode.WAIT,
         sender: Sender | None = None,
         callback: str | None = None,
-        most: int = 256,
+        limit: int = 256,
         **more: Any,
     ) -> list[SendReceipt | RequestError]:
         """Send in one batch."""
         more.setdefault("ttl", HOUR)
-        asked = AgentDeliveryOptions(mode=mode, sender=sender or Sender(by="key:k1"), callback=callback)
+        options = AgentDeliveryOptions(mode=mode, sender=sender or Sender(by="key:k1"), callback=callback)
         return self.store.message_sends.send_messages(
             [
                 NewMessage(
@@ -67,13 +67,13 @@ class AgentMail:
                     workspace_id=DEFAULT_WORKSPACE,
                     address=self.session,
                     payload=text.encode(),
-                    for_agent=asked,
+                    for_agent=options,
                     wake_pause=timedelta(0),
                     **more,
                 )
                 for text in texts
             ],
-            session_messages=most,
+            session_messages=limit,
         )
 
     def start(self) -> tuple[Run, RunFence]:
@@ -91,14 +91,14 @@ class AgentMail:
         """Try to start a run and return whether none was eligible."""
         return type(self.store_driver.try_start(self.store_driver.claim(self.session))[0]).__name__ == "NothingEligible"
 
-    def take(self, fence: RunFence, *, most: int = 5) -> AgentMessage | None:
+    def take(self, fence: RunFence, *, limit: int = 5) -> AgentMessage | None:
         """Take the next message, if any."""
-        taken = self.store.agent_messages.take_messages(fence, limit=1, most_attempts=most).messages
+        taken = self.store.agent_messages.take_messages(fence, limit=1, most_attempts=limit).messages
         return taken[0] if taken else None
 
-    def taken(self, fence: RunFence, *, most: int = 5) -> AgentMessage:
+    def taken(self, fence: RunFence, *, limit: int = 5) -> AgentMessage:
         """Take the next message, which must exist."""
-        message = self.take(fence, most=most)
+        message = self.take(fence, limit=limit)
         assert message is not None
         return message
 
@@ -156,16 +156,16 @@ class AgentMail:
 
     def expire(self, message_id: str) -> None:
         """Move the message's expiry into the past."""
-        moment = "1" if self.store_driver.url.startswith("sqlite") else "now() - interval '1 second'"
+        timestamp = "1" if self.store_driver.url.startswith("sqlite") else "now() - interval '1 second'"
         for table, key in (("agent_messages", "message_id"), ("messages", "id")):
-            self.store_driver.behind.query(f"UPDATE {table} SET expires_at = {moment} WHERE {key} = ?", message_id)
+            self.store_driver.behind.query(f"UPDATE {table} SET expires_at = {timestamp} WHERE {key} = ?", message_id)
 
     def older(self, message_id: str) -> None:
         """Backdate the message by two hours."""
         sqlite = self.store_driver.url.startswith("sqlite")
-        moment = "created_at - 7200000000" if sqlite else "created_at - interval '2 hours'"
+        timestamp = "created_at - 7200000000" if sqlite else "created_at - interval '2 hours'"
         self.store_driver.behind.query(
-            f"UPDATE agent_messages SET created_at = {moment} WHERE message_id = ?", message_id
+            f"UPDATE agent_messages SET created_at = {timestamp} WHERE message_id = ?", message_id
         )
 
     def audit(self) -> None:

@@ -100,13 +100,13 @@ class Deployment:
     def state(self) -> Any:
         return self.server._state
 
-    def client(self, who: str = "admin", **more: Any) -> Client:
-        client = Client(self.url, self.secrets[who], **more)
+    def client(self, key_name: str = "admin", **more: Any) -> Client:
+        client = Client(self.url, self.secrets[key_name], **more)
         self.clients.append(client)
         return client
 
-    def http(self, who: str | None = "admin", **more: Any) -> httpx.Client:
-        headers = {"authorization": f"Bearer {self.secrets[who]}"} if who else {}
+    def http(self, key_name: str | None = "admin", **more: Any) -> httpx.Client:
+        headers = {"authorization": f"Bearer {self.secrets[key_name]}"} if key_name else {}
         return httpx.Client(base_url=self.url, headers=headers, timeout=20, verify=False, **more)
 
     # Simulated worker
@@ -250,7 +250,7 @@ def _stop(server: Server, broker: Any) -> None:
         return server.join(timedelta(milliseconds=20))
 
     server.stop(timedelta(seconds=2))
-    eventually(has_stopped, what="the API server to stop")
+    eventually(has_stopped, description="the API server to stop")
 
 
 @pytest.fixture

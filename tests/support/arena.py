@@ -89,7 +89,9 @@ class FleetHarness:
             (client.uncordon if each["cordoned"] else client.cordon)(each["id"])
         for each in wrong:
             eventually(
-                lambda each=each: client.worker(each["id"])["cordoned"] != each["cordoned"], within=15, what="told"
+                lambda each=each: client.worker(each["id"])["cordoned"] != each["cordoned"],
+                within=15,
+                description="the cordon changes",
             )
 
     # State queries
@@ -130,17 +132,17 @@ class FleetHarness:
 
     # --- waiting ---
 
-    def wait(self, check: Callable[[], Any], *runs: str, within: float, what: str) -> Any:
+    def wait(self, check: Callable[[], Any], *runs: str, within: float, description: str) -> Any:
         """Call `eventually`, adding diagnostics for `runs` on failure."""
         try:
-            return eventually(check, within=within, every=0.05, what=what)
+            return eventually(check, within=within, every=0.05, description=description)
         except AssertionError as error:
             error.add_note(self.story(*runs))
             raise
 
     def wait_lives(self, run_id: str, attempt: int = 1, *, within: float = 30) -> str:
         """Wait until the attempt writes to the ledger. Return its worker's name."""
-        self.wait(lambda: self.lines(run_id, attempt), run_id, within=within, what=f"attempt {attempt} writes")
+        self.wait(lambda: self.lines(run_id, attempt), run_id, within=within, description=f"attempt {attempt} writes")
         return str(self.worker_of(run_id))
 
     def wait_done(self, *runs: str, within: float = 60) -> list[Row]:
@@ -153,7 +155,7 @@ class FleetHarness:
             return all(row["status"] in TERMINAL for row in found)
 
         try:
-            eventually(done, within=within, every=0.1, what=f"{len(runs)} runs are terminal")
+            eventually(done, within=within, every=0.1, description=f"{len(runs)} runs are terminal")
         except AssertionError as error:
             left = [run for run in runs if rows[run]["status"] not in TERMINAL]
             error.add_note(f"{len(left)} of {len(runs)} are not terminal\n{self.story(*left[:5])}")
@@ -315,7 +317,11 @@ def writers(ledger: Path) -> list[int]:
         if entry.name.isdigit():
             with contextlib.suppress(OSError):
                 environ = (entry / "environ").read_bytes().split(b"\0")
-                mine = f"OAH_LEDGER={ledger}".encode() in environ
-                if mine and b"ledger_agent" in (entry / "cmdline").read_bytes() and processes.alive(int(entry.name)):
+                has_ledger = f"OAH_LEDGER={ledger}".encode() in environ
+                if (
+                    has_ledger
+                    and b"ledger_agent" in (entry / "cmdline").read_bytes()
+                    and processes.alive(int(entry.name))
+                ):
                     found.append(int(entry.name))
     return found

@@ -88,8 +88,8 @@ class BrokerDriver:
         resumes_only: bool = False,
     ) -> ClaimReply:
         request = request or self.request()
-        asked = ClaimRequest(worker, request, lease, counter, want, order, suspect, resumes_only)
-        return self.broker.claim(self.epoch, asked)
+        claim_request = ClaimRequest(worker, request, lease, counter, want, order, suspect, resumes_only)
+        return self.broker.claim(self.epoch, claim_request)
 
     def take(self, session: str = S, worker: WorkerId = W1, *, ws: str = WS, lease: timedelta = LEASE) -> ClaimToken:
         """Enqueue and claim a session. Return its claim token."""

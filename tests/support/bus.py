@@ -38,7 +38,7 @@ class NatsBus:
     def start(self) -> None:
         binary = shutil.which("nats-server") or "/usr/sbin/nats-server"
         self._process = subprocess.Popen([binary, "-c", self._config], stderr=subprocess.DEVNULL)
-        eventually(self._is_listening, within=60, what="nats-server listens")
+        eventually(self._is_listening, within=60, description="nats-server listens")
 
     def stop(self) -> None:
         self._process.kill()

@@ -293,7 +293,7 @@ class AgentSession:
                 raise RuntimeError(f"the run ended without a question: {self.client.result(run_id)}")
             return run["question"] if run["question"] and not run["question"]["answered"] else None
 
-        return eventually(find, within=SECONDS, every=0.3, what="a question")
+        return eventually(find, within=SECONDS, every=0.3, description="a question")
 
     def submit(self, prompt: str, **options: Any) -> str:
         return self.client.submit(self.id, prompt, **options)["id"]
@@ -312,7 +312,7 @@ class AgentSession:
         return {**run, "output": self.client.result(run_id)["output"]}
 
     def wait(self, run_id: str, *, allow: bool = True) -> dict[str, Any]:
-        return eventually(lambda: self.poll(run_id, allow=allow), within=SECONDS, every=0.3, what="the run ends")
+        return eventually(lambda: self.poll(run_id, allow=allow), within=SECONDS, every=0.3, description="the run ends")
 
     def complete(self, prompt: str, **options: Any) -> dict[str, Any]:
         run = self.wait(self.submit(prompt, **options))
@@ -323,13 +323,18 @@ class AgentSession:
         """Submit a run whose model call hangs until `model.let_go`, and wait for that call."""
         self.model.hold(word)
         run_id = self.submit(f"think about {word}", **options)
-        eventually(lambda: self.model.heard(word) or self.poll(run_id), within=SECONDS, every=0.3, what="a model call")
-        assert self.model.heard(word), self.client.run(run_id)["error"]
+        eventually(
+            lambda: self.model.requests_containing(word) or self.poll(run_id),
+            within=SECONDS,
+            every=0.3,
+            description="a model call",
+        )
+        assert self.model.requests_containing(word), self.client.run(run_id)["error"]
         return run_id
 
     def history(self, word: str) -> str:
         """Return the user messages that were sent with a prompt, ignoring side requests such as for a title."""
-        requests: list[ModelRequest] = self.model.heard(word)
+        requests: list[ModelRequest] = self.model.requests_containing(word)
         return "\n".join(
             max(reversed(requests), key=lambda each: (bool(each.body.get("tools")), len(each.texts))).texts
         )

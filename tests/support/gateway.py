@@ -181,7 +181,7 @@ class Gateway:
         self.clock, self.ids = SystemClock(), SystemIds()
         self.telemetry = PrometheusTelemetry(process="test", version="0")
         self.watch = MailboxWatcher(store.mailboxes, broker, self.clock)
-        self.post = MailboxService(store, broker, self.ids, mail, self.telemetry, watch=self.watch)
+        self.mailboxes = MailboxService(store, broker, self.ids, mail, self.telemetry, watch=self.watch)
         self.listener = bind(rules)
         self.hub: ServerState | None = None
         self.server = GatewayServer(rules, self.listener, tls_context(rules), self._make)
@@ -199,7 +199,9 @@ class Gateway:
         return f"nats://{self.address[0]}:{self.address[1]}"
 
     def _make(self) -> ServerState:
-        mail = AsyncMailboxService(self.post, self.store.mailboxes, self.watch, self.clock, self.ids, self.telemetry)
+        mail = AsyncMailboxService(
+            self.mailboxes, self.store.mailboxes, self.watch, self.clock, self.ids, self.telemetry
+        )
         access = GatewayAuthenticator(self.store, self.clock, self.rules)
         self.hub = ServerState(mail=mail, access=access, rules=self.rules, ids=self.ids)
         return self.hub
@@ -224,7 +226,7 @@ class Gateway:
 
     def box(self, **body: Any) -> str:
         """Create a mailbox and return its address."""
-        created = self.post.create(self.rules.workspace, **body)
+        created = self.mailboxes.create(self.rules.workspace, **body)
         return created.mailbox.address
 
     def __enter__(self) -> Gateway:

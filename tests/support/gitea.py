@@ -131,7 +131,7 @@ def gitea_server():
 
         with subprocess.Popen([*gitea, "web"], stdout=subprocess.DEVNULL, **options) as process:
             try:
-                eventually(is_ready, within=120, every=0.2, what="Gitea answers")
+                eventually(is_ready, within=120, every=0.2, description="Gitea answers")
                 yield server
             finally:
                 server.http.close()

@@ -116,7 +116,7 @@ class KubeApi:
         self.tricks: list[RequestOverride] = []
         self.versions = itertools.count(1000)
         self.seconds = itertools.count()
-        self.heard: dict[str, Document] = {}
+        self.observed: dict[str, Document] = {}
         self.over = threading.Event()
         handler = type("Handler", (_Handler,), {"api": self})
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
@@ -230,7 +230,7 @@ class KubeApi:
     def publish_pods(self) -> None:
         """Refresh the controllers' view of pods."""
         with self.lock:
-            self.heard = {name: copy.deepcopy(each) for (kind, name), each in self.objects.items() if kind == "pods"}
+            self.observed = {name: copy.deepcopy(each) for (kind, name), each in self.objects.items() if kind == "pods"}
 
     def reconcile(self) -> None:
         """Create or delete pods to match replica counts, using the cached view."""
@@ -241,21 +241,21 @@ class KubeApi:
 
     def _reconcile(self, resource: str, name: str, document: Document) -> None:
         wanted = document["spec"]["replicas"]
-        heard = [each for each in self.heard.values() if _label(each, "owner") == name]
+        observed = [each for each in self.observed.values() if _label(each, "owner") == name]
         if resource == "statefulsets":
             start = (document["spec"].get("ordinals") or {}).get("start", 0)
             names = {f"{name}-{number}" for number in range(start, start + wanted)}
-            for pod in heard:
+            for pod in observed:
                 if pod["metadata"]["name"] not in names:
                     self._delete(pod["metadata"]["name"])
-            for missing in sorted(names - {pod["metadata"]["name"] for pod in heard}):
+            for missing in sorted(names - {pod["metadata"]["name"] for pod in observed}):
                 self._create(missing, name, {"kind": "StatefulSet", "name": name, "controller": True}, {})
         else:
-            heard.sort(key=self._removal)
-            for pod in heard[: max(len(heard) - wanted, 0)]:
+            observed.sort(key=self._removal)
+            for pod in observed[: max(len(observed) - wanted, 0)]:
                 self._delete(pod["metadata"]["name"])
             owner = {"kind": "ReplicaSet", "name": f"{name}-7c9f", "controller": True}
-            for _ in range(wanted - len(heard)):
+            for _ in range(wanted - len(observed)):
                 pod = f"{name}-7c9f-{next(self.seconds):05d}"
                 self._create(pod, name, owner, {"pod-template-hash": "7c9f"})
         self._status(resource, name, document, wanted)
@@ -279,13 +279,13 @@ class KubeApi:
         return bool(pod["spec"].get("nodeName")), phase, _ready(pod), cost, not self.grudge(pod["metadata"]["name"])
 
     def _create(self, name: str, owner: str, reference: Document, labels: Mapping[str, str]) -> None:
-        moment = next(self.seconds)
+        second = next(self.seconds)
         body = {
             "metadata": {
                 "name": name,
                 "labels": {"owner": owner, **labels},
                 "ownerReferences": [reference],
-                "creationTimestamp": f"2026-01-01T{moment // 3600:02d}:{moment // 60 % 60:02d}:{moment % 60:02d}Z",
+                "creationTimestamp": f"2026-01-01T{second // 3600:02d}:{second // 60 % 60:02d}:{second % 60:02d}Z",
             },
             "spec": {},
             "status": {"phase": "Pending"},
@@ -301,37 +301,37 @@ class KubeApi:
     def answer(self, method: str, target: str, headers: Mapping[str, str], body: bytes) -> Document:
         """Handle a request, or raise `Refusal`."""
         url = urlsplit(target)
-        who = self._who(headers)
+        account = self._authenticate(headers)
         data = _body(method, headers, body)
         if url.path == REVIEWS:
-            return self._review(who, data)
+            return self._review(account, data)
         found = PATH.fullmatch(url.path)
         key = (found["group"] or "", found["resource"]) if found else ("", "")
         if found is None or key not in KINDS or found["namespace"] != NAMESPACE or found["sub"] not in (None, "scale"):
             raise Refusal(404, "NotFound", "the server could not find the requested resource")
         verb = {"POST": "create", "PUT": "update", "PATCH": "patch", "GET": "get" if found["name"] else "list"}[method]
         whole = found["resource"] + (f"/{found['sub']}" if found["sub"] else "")
-        self._allow(who, f"{verb} {whole}{'.' + key[0] if key[0] else ''}")
+        self._allow(account, f"{verb} {whole}{'.' + key[0] if key[0] else ''}")
         with self.lock:
             return copy.deepcopy(self._do(verb, found, KINDS[key], url.query, data, headers))
 
-    def _who(self, headers: Mapping[str, str]) -> str:
+    def _authenticate(self, headers: Mapping[str, str]) -> str:
         token = headers.get("Authorization", "").removeprefix("Bearer ")
         self.callers.append(token)
         if self.rights and token not in self.rights:
             raise Refusal(401, "Unauthorized", "Unauthorized")
         return token
 
-    def _allow(self, who: str, wanted: str) -> None:
-        if self.rights and not {wanted, "*"} & self.rights[who]:
-            raise Refusal(403, "Forbidden", f'User "{who}" cannot {wanted} in the namespace "{NAMESPACE}"')
+    def _allow(self, account: str, wanted: str) -> None:
+        if self.rights and not {wanted, "*"} & self.rights[account]:
+            raise Refusal(403, "Forbidden", f'User "{account}" cannot {wanted} in the namespace "{NAMESPACE}"')
 
-    def _review(self, who: str, data: Document) -> Document:
-        asked = data["spec"]["resourceAttributes"]
-        whole = asked["resource"] + (f"/{asked['subresource']}" if asked.get("subresource") else "")
-        right = f"{asked['verb']} {whole}{'.' + asked['group'] if asked.get('group') else ''}"
-        allowed = not self.rights or bool({right, "*"} & self.rights[who])
-        return {**data, "status": {"allowed": allowed and asked.get("namespace") == NAMESPACE}}
+    def _review(self, account: str, data: Document) -> Document:
+        attributes = data["spec"]["resourceAttributes"]
+        whole = attributes["resource"] + (f"/{attributes['subresource']}" if attributes.get("subresource") else "")
+        right = f"{attributes['verb']} {whole}{'.' + attributes['group'] if attributes.get('group') else ''}"
+        allowed = not self.rights or bool({right, "*"} & self.rights[account])
+        return {**data, "status": {"allowed": allowed and attributes.get("namespace") == NAMESPACE}}
 
     def _do(
         self, verb: str, found: re.Match[str], kind: str, query: str, data: Document, headers: Mapping[str, str]

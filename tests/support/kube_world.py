@@ -33,14 +33,14 @@ def cluster_of(
 class KubeWorld(ScaleWorld):
     """Scaling simulation for the `oah-worker` workload. Cluster controllers run between passes."""
 
-    def __init__(self, books: Path, kube: KubeApi, kind: str, *, heard: bool = True) -> None:
+    def __init__(self, books: Path, kube: KubeApi, kind: str, *, observed: bool = True) -> None:
         super().__init__(books)
         self.kube = kube
         self.kind = kind
         self.cluster = cluster_of(kube)
         self.pauses: list[float] = []
         wanted = WorkloadSelector(kind=None, name="oah-worker", labels={})
-        self.target: Any = KubernetesTarget(self.cluster, wanted, pause=self._pause if heard else lambda _: None)
+        self.target: Any = KubernetesTarget(self.cluster, wanted, pause=self._pause if observed else lambda _: None)
         kube.grudge = lambda name: bool(self.units[name].busy) if name in self.units else False
 
     def close(self) -> None:

@@ -115,9 +115,11 @@ class MailDriver:
             " WHERE m.mailbox_id = l.mailbox_id AND m.priority = l.priority AND m.seq = l.seq)"
         )
         assert not strays, f"leases of nothing: {strays}"
-        theirs = self.behind.query("SELECT workspace_id, count(*) FROM mailboxes WHERE counted GROUP BY workspace_id")
+        per_workspace = self.behind.query(
+            "SELECT workspace_id, count(*) FROM mailboxes WHERE counted GROUP BY workspace_id"
+        )
         kept = self.behind.query("SELECT workspace_id, mailboxes FROM mailbox_counters WHERE mailboxes <> 0")
-        assert dict(kept) == dict(theirs), "a workspace's mailbox count is wrong"
+        assert dict(kept) == dict(per_workspace), "a workspace's mailbox count is wrong"
         wrong = self.behind.query(
             "SELECT address FROM mailboxes WHERE counted AND (session_id IS NOT NULL OR address LIKE '%#%')"
             " OR NOT counted AND expires_at IS NULL AND session_id IS NULL"

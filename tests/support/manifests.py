@@ -118,9 +118,9 @@ def _merged(have: Any, overlay: Any, name: str = "") -> Any:
         return {**both, **changed}
     if isinstance(have, list) and isinstance(overlay, list) and name in _MERGED_BY:
         key = _MERGED_BY[name]
-        told = {each[key]: each for each in overlay}
+        overrides = {each[key]: each for each in overlay}
         rest = [each for each in overlay if each[key] not in {one[key] for one in have}]
-        return [_merged(each, told[each[key]]) if each[key] in told else each for each in have] + rest
+        return [_merged(each, overrides[each[key]]) if each[key] in overrides else each for each in have] + rest
     return overlay
 
 

@@ -159,10 +159,10 @@ def _order(files: list[Path]) -> dict[Path, float]:
     """Map each file to its start time as a fraction of its group's total."""
     found: dict[Path, float] = {}
     for waiting in (True, False):
-        mine = [path for path in files if (path.parts[1] in WAITING) is waiting] if files else []
-        mine.sort(key=lambda path: -_seconds(path))
-        total, over = sum(_seconds(path) for path in mine) or 1, 0
-        for path in mine:
+        group = [path for path in files if (path.parts[1] in WAITING) is waiting] if files else []
+        group.sort(key=lambda path: -_seconds(path))
+        total, over = sum(_seconds(path) for path in group) or 1, 0
+        for path in group:
             found[path] = over / total
             over += _seconds(path)
     return found

@@ -164,12 +164,12 @@ class Proxy:
             await self._gate.wait()
             from_server, to_server = await asyncio.open_unix_connection(self._target)
             ends.append(to_server)
-            asked = asyncio.create_task(self._pump(from_client, to_server))
+            requests = asyncio.create_task(self._pump(from_client, to_server))
             answered = asyncio.create_task(self._answer(from_server, to_client))
             try:
-                await asyncio.wait({asked, answered}, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait({requests, answered}, return_when=asyncio.FIRST_COMPLETED)
             finally:
-                asked.cancel()
+                requests.cancel()
                 answered.cancel()
         except (OSError, asyncio.CancelledError):
             pass

@@ -72,11 +72,11 @@ class CommitProxy:
         _end(server)
 
     def _meddle(self, data: bytes, client: socket.socket, server: socket.socket) -> None:
-        what, self.at_commit = self.at_commit, AtCommit.PASS
+        action, self.at_commit = self.at_commit, AtCommit.PASS
         _end(client)
-        if what is AtCommit.STALL:
+        if action is AtCommit.STALL:
             self._released.wait(30)
-        if what is not AtCommit.CUT_BEFORE:
+        if action is not AtCommit.CUT_BEFORE:
             server.sendall(data)
             return  # The other thread discards the reply. The socket is closed later.
         _end(server)

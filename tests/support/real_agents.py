@@ -98,13 +98,13 @@ PACKAGES = {**PROGRAMS, **ACP_ADAPTERS}
 QUICK = ("claude-code", "codex", "gemini")
 """Programs tested by default."""
 
-_WISH = "OAH_TEST_AGENTS"
+_SELECTION = "OAH_TEST_AGENTS"
 
 
 def chosen() -> tuple[str, ...]:
     """Return the programs named by `OAH_TEST_AGENTS` (`all` or a list), or the default set."""
-    wish = os.environ.get(_WISH, "")
-    return tuple(PROGRAMS) if wish == "all" else tuple(filter(None, wish.replace(",", " ").split())) or QUICK
+    selection = os.environ.get(_SELECTION, "")
+    return tuple(PROGRAMS) if selection == "all" else tuple(filter(None, selection.replace(",", " ").split())) or QUICK
 
 
 def chosen_adapters() -> list[str]:

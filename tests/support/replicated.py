@@ -23,7 +23,7 @@ from tests.support.waiting import eventually
 SLOT = redis.cluster.key_slot(b"{0}")
 
 
-def _until(probe: Callable[[], Any], what: str) -> Any:
+def _until(probe: Callable[[], Any], description: str) -> Any:
     """Poll a server that may still refuse the call."""
 
     def attempt() -> Any:
@@ -32,7 +32,7 @@ def _until(probe: Callable[[], Any], what: str) -> Any:
         except (redis.RedisError, psycopg.OperationalError) as error:
             raise AssertionError(error) from error
 
-    return eventually(attempt, within=30, every=0.1, what=what)
+    return eventually(attempt, within=30, every=0.1, description=description)
 
 
 class PostgresPair:

@@ -50,4 +50,4 @@ def prune(
     keeper = RetentionPruner(
         store_driver.store.retention, blobs, more.pop("registry", None), NullTelemetry(), rules, windows=None, **more
     )
-    return {what: number for what, number in keeper().items() if number}
+    return {kind: number for kind, number in keeper().items() if number}

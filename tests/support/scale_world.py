@@ -50,8 +50,8 @@ class Unit:
     """Takes no commands."""
     shown: int | None = None
     """Busy count in its report, or None for the true count. The store always sees the true count."""
-    heard: list[str] = field(default_factory=list)
-    told: dict[str, Any] = field(default_factory=dict)
+    commands: list[str] = field(default_factory=list)
+    drain_options: dict[str, Any] = field(default_factory=dict)
 
     @property
     def id(self) -> WorkerId:
@@ -173,8 +173,8 @@ class ScaleWorld:
         self.target.size = self.target._numbers = busy + idle
 
     def start(self, name: str, after: timedelta) -> Unit:
-        moment = self.clock.seconds + after.total_seconds()
-        self.units[name] = Unit(name, begins=moment, born=moment)
+        timestamp = self.clock.seconds + after.total_seconds()
+        self.units[name] = Unit(name, begins=timestamp, born=timestamp)
         return self.units[name]
 
     def end(self, name: str) -> None:
@@ -212,8 +212,8 @@ class ScaleWorld:
         self.clock.seconds += seconds
         for unit in self.units.values():
             for command in [] if unit.deaf else self.store.commands.take_commands(unit.id):
-                unit.heard.append(command.kind.value)
-                unit.told = dict(command.data)
+                unit.commands.append(command.kind.value)
+                unit.drain_options = dict(command.data)
                 unit.cordoned = unit.draining = command.kind is not CommandKind.UNCORDON
 
     def decisions(self) -> list[ScaleDecision]:
@@ -245,6 +245,6 @@ class ScaleWorld:
         return PoolView(pool=POOL, signals=signals, workers=reports, bound=self.bound)
 
 
-def bounds(least: int, most: int) -> scaling.Rules:
+def bounds(minimum: int, maximum: int) -> scaling.Rules:
     """Return the default test rules with the given size limits."""
-    return replace(QUICK, minimum=least, maximum=most)
+    return replace(QUICK, minimum=minimum, maximum=maximum)

@@ -149,14 +149,14 @@ class OutageHarness:
             seen = {worker["id"]: worker["cordoned"] for worker in self.client.workers()}
             return all(seen.get(worker_id) is cordoned for worker_id in ids)
 
-        eventually(done, within=20, every=0.1, what=f"workers are cordoned: {cordoned}")
+        eventually(done, within=20, every=0.1, description=f"workers are cordoned: {cordoned}")
 
     def stop_postgres(self) -> None:
         """SIGQUIT to the postmaster: every backend ends at once, as in a crash."""
         self.close()
         pid = self.postgres.handle.get_pid()
         os.kill(pid, signal.SIGQUIT)
-        eventually(lambda: not processes.alive(pid), within=15, what="PostgreSQL is gone")
+        eventually(lambda: not processes.alive(pid), within=15, description="PostgreSQL is gone")
 
     def start_postgres(self) -> None:
         self.postgres.handle.ensure_postgres_running()
@@ -178,7 +178,7 @@ class OutageHarness:
         act = RunTracker(self, self.fleet.data_dir.parent / f"ledger-{self.acts}")
         try:
             yield act
-            act.judge()
+            act.check_invariants()
         except BaseException as error:
             self.heal()
             error.add_note(act.explain())
@@ -248,9 +248,11 @@ class RunTracker:
         def all_run() -> bool:
             return all(row["status"] == "running" for row in self.rows(runs).values())
 
-        eventually(all_run, within=within, every=0.1, what="all runs run")
+        eventually(all_run, within=within, every=0.1, description="all runs run")
         writers = {run for run, row in self.rows(runs).items() if self._writes(row)}
-        eventually(lambda: writers <= {line.run for line in self.lines()}, within=20, every=0.2, what="they write")
+        eventually(
+            lambda: writers <= {line.run for line in self.lines()}, within=20, every=0.2, description="they write"
+        )
 
     def wait_terminal(self, runs: Sequence[str] | None = None, *, within: float = 60) -> None:
         """Wait until all runs are terminal in SQL."""
@@ -258,7 +260,7 @@ class RunTracker:
         def open_runs() -> list[str]:
             return [run for run, row in self.rows(runs).items() if row["status"] not in TERMINAL]
 
-        eventually(lambda: not open_runs(), within=within, every=0.1, what="all runs end")
+        eventually(lambda: not open_runs(), within=within, every=0.1, description="all runs end")
 
     def on(self, worker: str, runs: Sequence[str] | None = None) -> list[str]:
         """Return the runs currently on this worker."""
@@ -277,7 +279,7 @@ class RunTracker:
         }
         assert not wrong, f"{len(wrong)} of {len(runs)} were interrupted: {list(wrong.values())[:5]}"
 
-    def judge(self) -> None:
+    def check_invariants(self) -> None:
         """Assert that all runs ended in order, with no overlapping agents in a session."""
         rows = list(self.rows().values())
         assert len(rows) == len(self.runs)
@@ -291,14 +293,14 @@ class RunTracker:
 
     def explain(self) -> str:
         """Describe unfinished runs and their Redis state."""
-        said = []
+        problems = []
         client = self.scene.server.client()
         open_rows = [row for row in self.rows().values() if row["status"] not in TERMINAL]
         for row in open_rows[:10]:
             place = client.hgetall(f"oah:{{0}}:session:{row['session_id']}")
-            said.append(f"{row}\n    redis: { {k.decode(): v.decode() for k, v in place.items()} }")
+            problems.append(f"{row}\n    redis: { {k.decode(): v.decode() for k, v in place.items()} }")
         epoch = client.hgetall("oah:{0}:epoch")
-        return f"--- {len(open_rows)} of {len(self.runs)} runs open; epoch {epoch}\n" + "\n".join(said)
+        return f"--- {len(open_rows)} of {len(self.runs)} runs open; epoch {epoch}\n" + "\n".join(problems)
 
 
 COULD_START = """
@@ -341,10 +343,10 @@ class StallMonitor:
     def _watch(self) -> None:
         redis = self._scene.server.client()
         with self._scene.postgres.connect(self._scene.database) as database:
-            looked = time.monotonic()
+            polled_at = time.monotonic()
             while not self._stop.wait(0.1):
-                before, looked = looked, time.monotonic()
-                self._now += min(looked - before, self.LONGEST_GAP)
+                before, polled_at = polled_at, time.monotonic()
+                self._now += min(polled_at - before, self.LONGEST_GAP)
                 self._look_at_leases(redis, database)
                 self._look_at_starts(database)
                 self.poll_count += 1

@@ -49,7 +49,7 @@ class RealServer:
         words = ["--port", "0", "--unixsocket", str(self.socket), "--dir", str(self.directory), "--save", ""]
         words += ["--logfile", str(self.directory / "log"), "--enable-debug-command", "yes", *self.settings]
         self.process = subprocess.Popen([self.binary, *words], stdin=subprocess.DEVNULL, env={**os.environ, **self.env})
-        eventually(self._answers, within=15, what=f"{self.name} answers")
+        eventually(self._answers, within=15, description=f"{self.name} answers")
 
     def stop(self) -> None:
         """Kill the server without saving."""

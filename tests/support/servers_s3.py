@@ -82,7 +82,7 @@ def seaweedfs():
         ) as server:
             try:
                 client = s3_client(endpoint)
-                eventually(lambda: _accepts_writes(client), within=40, every=0.5, what="SeaweedFS starts")
+                eventually(lambda: _accepts_writes(client), within=40, every=0.5, description="SeaweedFS starts")
                 yield endpoint
             finally:
                 server.kill()

@@ -90,7 +90,7 @@ class ShiftedPostgres(PostgresServer):
         """Signal the server and wait for it to exit. SIGINT is a fast shutdown, and SIGQUIT simulates a crash."""
         pid = self.handle.get_pid()
         os.kill(pid, number)
-        eventually(lambda: not processes.alive(pid), within=20, what="PostgreSQL is gone")
+        eventually(lambda: not processes.alive(pid), within=20, description="PostgreSQL is gone")
 
     def shift(self, seconds: float) -> None:
         """Set the clock offset in seconds."""

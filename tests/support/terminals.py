@@ -42,12 +42,12 @@ def resident_kib(pid: int) -> int:
 def watched_memory(*pids: int) -> Iterator[dict[int, int]]:
     """Track peak memory growth in KiB by PID. The dict is filled when the block exits."""
     before = {pid: resident_kib(pid) for pid in pids}
-    most = dict(before)
+    peak = dict(before)
     over = threading.Event()
 
     def poll_once() -> None:
         while not over.wait(0.02):
-            most.update((pid, max(most[pid], resident_kib(pid))) for pid in pids)
+            peak.update((pid, max(peak[pid], resident_kib(pid))) for pid in pids)
 
     thread = threading.Thread(target=poll_once, daemon=True)
     thread.start()
@@ -57,7 +57,7 @@ def watched_memory(*pids: int) -> Iterator[dict[int, int]]:
     finally:
         over.set()
         thread.join()
-        grown.update((pid, most[pid] - before[pid]) for pid in pids)
+        grown.update((pid, peak[pid] - before[pid]) for pid in pids)
 
 
 def sleep_argument(number: int) -> str:
@@ -73,7 +73,7 @@ def sleeping_pids(number: int) -> list[int]:
 def pass_time(seconds: float) -> None:
     """Wait `seconds` of CLOCK_BOOTTIME. Use this only to test time-based rules, never to wait for an event."""
     end = boottime() + seconds
-    eventually(lambda: boottime() >= end, within=seconds + 10, what=f"{seconds} s")
+    eventually(lambda: boottime() >= end, within=seconds + 10, description=f"{seconds} s")
 
 
 def spec(*argv: str, life: float = 60.0, agent_id: str | None = None, **more: object) -> SpawnSpec:
@@ -114,7 +114,7 @@ def read_all(process: PtyProcess, *, within: float = 20.0) -> bytes:
         chunks.append(data or b"")
         return data == b""
 
-    eventually(ended, within=within, what="the terminal's end")
+    eventually(ended, within=within, description="the terminal's end")
     return b"".join(chunks)
 
 
@@ -126,7 +126,7 @@ def read_until(process: PtyProcess, text: bytes, *, within: float = 20.0) -> byt
         seen.extend(process.terminal.read(65536, timedelta(seconds=0.05)) or b"")
         return text in seen
 
-    eventually(found, within=within, what=f"{text!r} in the output")
+    eventually(found, within=within, description=f"{text!r} in the output")
     return bytes(seen)
 
 

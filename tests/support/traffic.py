@@ -28,7 +28,7 @@ def _retry(call: Callable[[], Any]) -> Any:
         except Unavailable as error:
             raise AssertionError(error) from error
 
-    return eventually(attempt, within=40, every=0.2, what="the API answers")
+    return eventually(attempt, within=40, every=0.2, description="the API answers")
 
 
 class Traffic:
@@ -55,7 +55,7 @@ class Traffic:
             lambda: all(len(self._executed(session)) > count for session, count in before.items()),
             within=40,
             every=0.1,
-            what="every session makes progress",
+            description="every session makes progress",
         )
 
     def verify(self) -> None:

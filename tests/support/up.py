@@ -55,7 +55,7 @@ class Up:
             return self.has_printed(words)
 
         try:
-            eventually(probe, within=within, what=f"{words!r} in the output")
+            eventually(probe, within=within, description=f"{words!r} in the output")
         except AssertionError as error:
             raise AssertionError("\n".join(["output:", *self.lines[-60:]])) from error
 
@@ -72,7 +72,9 @@ class Up:
     def wait_workers(self, *names: str) -> None:
         with self.client as client:
             eventually(
-                lambda: {worker["name"] for worker in client.workers()} >= set(names), within=30, what="workers report"
+                lambda: {worker["name"] for worker in client.workers()} >= set(names),
+                within=30,
+                description="workers report",
             )
 
     def descendants(self) -> list[psutil.Process]:

@@ -9,7 +9,7 @@ PATIENCE = 3
 """Timeout multiplier for loaded machines. It does not slow passing tests. Speed is measured in `benchmarks/`."""
 
 
-def eventually(probe: Callable[[], T], *, within: float = 10.0, every: float = 0.01, what: str = "") -> T:
+def eventually(probe: Callable[[], T], *, within: float = 10.0, every: float = 0.01, description: str = "") -> T:
     """Poll `probe` and return its first truthy result.
 
     Raise AssertionError after `PATIENCE * within` seconds. An AssertionError from the probe is retried and reported on
@@ -26,6 +26,6 @@ def eventually(probe: Callable[[], T], *, within: float = 10.0, every: float = 0
         if failure is None and answer:
             return answer
         if time.monotonic() >= deadline:
-            name = what or getattr(probe, "__name__", repr(probe))
+            name = description or getattr(probe, "__name__", repr(probe))
             raise AssertionError(f"not within {patient:g} s: {name} (last answer: {answer!r})") from failure
         time.sleep(every)

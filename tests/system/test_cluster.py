@@ -43,8 +43,8 @@ spec:
 """
 
 
-def until(probe, what):
-    return eventually(probe, within=80, every=0.5, what=what)
+def until(probe, description):
+    return eventually(probe, within=80, every=0.5, description=description)
 
 
 class Installation:
@@ -188,7 +188,7 @@ def test_guide_keeps_an_agents_conversation_files_and_recording_across_an_upgrad
         oah.kubectl("wait pdb/oah-worker-default --for=jsonpath={.status.disruptionsAllowed}=0 --timeout=120s")
         second = oah.complete(session, "marigold")
         assert oah.client.attempts(second)[-1]["agent"] == "resumed"
-        assert any("marigold" in each.last and "periwinkle" in str(each.texts) for each in model.asked)
+        assert any("marigold" in each.last and "periwinkle" in str(each.texts) for each in model.requests)
     assert list((oah.kubelet.disks / "data-oah-worker-default-1").rglob("hello.txt"))
     assert b"periwinkle" in recording and oah.client.recording(first) == recording
 

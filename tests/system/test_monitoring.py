@@ -70,7 +70,7 @@ def request_over_the_bus(fleet: Fleet, directory: Path, prometheus: Prometheus) 
             send(caller, engine, "sleep 600", capability="shell")
             for metric in ("oah_bus_open_requests", "oah_bus_received_total", "oah_bus_sent_total"):
                 [query] = (each for each in dashboard_queries("local") if metric in each)
-                eventually(lambda query=query: any(prometheus.values(query)), within=30, every=0.5, what=query)
+                eventually(lambda query=query: any(prometheus.values(query)), within=30, every=0.5, description=query)
 
 
 def generate_series():
@@ -155,7 +155,9 @@ def test_alerts_and_dashboards_follow_a_real_deployment(start_fleet, short_tmp: 
                 "sum(oah_cost_usd_total)": count * 0.25,
                 "oah_deferred_runs": count,
             }.items():
-                eventually(lambda q=query, n=expected: prometheus.values(q) == [n], within=30, every=0.5, what=query)
+                eventually(
+                    lambda q=query, n=expected: prometheus.values(q) == [n], within=30, every=0.5, description=query
+                )
         wait_for_no_alerts(prometheus)
 
         wait_for(lambda: prometheus.values("oah_pool_wait_seconds"))

@@ -74,7 +74,7 @@ def test_rolling_upgrade_and_rollback_lose_and_double_no_run(release, postgres_s
     def both_workers_complete_runs():
         [(now,)] = query("SELECT now()")
         recent = "SELECT DISTINCT worker_id FROM run_attempts WHERE outcome = 'completed' AND started_at > %s"
-        eventually(lambda: len(query(recent, now)) == 2, within=40, every=0.5, what="both workers complete runs")
+        eventually(lambda: len(query(recent, now)) == 2, within=40, every=0.5, description="both workers complete runs")
 
     with fleet, under_load(fleet) as traffic:
         assert query("SELECT to_regclass('oah_schema_revision')") == [(None,)], "the release created the schema"

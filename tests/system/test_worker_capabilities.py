@@ -60,7 +60,7 @@ def test_worker_runs_an_agent_and_removes_its_home(deployment, short_tmp, start_
     assert fleet.client.output(run).strip() == "10002"
     (marker,) = fleet.data_dir.rglob("marker")
     fleet.client.close_session(session)
-    eventually(lambda: not marker.exists(), within=30, what="the closed session's home is removed")
+    eventually(lambda: not marker.exists(), within=30, description="the closed session's home is removed")
 
 
 def test_worker_restores_a_worktree_for_the_agents_user(short_tmp, start_fleet):

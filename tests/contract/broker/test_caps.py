@@ -28,7 +28,7 @@ def cap(broker_driver: BrokerDriver, **caps: int) -> None:
         kind, _, name = word.partition("_")
         groups.setdefault(word, group_for_pool(name) if kind == "pool" else group_for_profile(name))
     broker_driver.broker.set_group_caps(
-        broker_driver.epoch, [GroupCap(groups[word], most) for word, most in caps.items()]
+        broker_driver.epoch, [GroupCap(groups[word], limit) for word, limit in caps.items()]
     )
 
 
@@ -125,8 +125,8 @@ def test_members_of_every_group_are_repaired(broker_driver: BrokerDriver) -> Non
     for key in ("all", "profile:shell"):
         broker_driver.client.sadd(f"oah:{{0}}:active:{key}", "ghost")
     assert [sorted(each) for each in broker_driver.broker.list_active_sessions(groups)] == [["a", "ghost"]] * 2
-    asked = [SessionId("a"), SessionId("ghost")]
-    assert [broker_driver.broker.drop_active(broker_driver.epoch, group, asked) for group in groups] == [1, 1]
+    session_ids = [SessionId("a"), SessionId("ghost")]
+    assert [broker_driver.broker.drop_active(broker_driver.epoch, group, session_ids) for group in groups] == [1, 1]
     assert broker_driver.broker.list_active_sessions(groups) == [["a"], ["a"]]
 
 

@@ -39,11 +39,11 @@ class QueueHarness:
         self.pauses += 1
         self.meanwhile()
 
-    def session(self, name: str, *, runs: int = 1, heard: bool = True) -> SessionId:
+    def session(self, name: str, *, runs: int = 1, enqueued: bool = True) -> SessionId:
         self.store_driver.session(name, lane=LANE)
         for _ in range(runs):
             self.store_driver.submit(name)
-        if heard:
+        if enqueued:
             self.enqueue_run(name)
         return SessionId(name)
 
@@ -80,16 +80,16 @@ def test_consistent_queue_has_no_faults(scene: QueueHarness) -> None:
     scan_pages = scene.scan_pages(limit=2)
     assert scene.pauses == 0
     assert [scan_page.faults for scan_page in scan_pages] == [{}] * len(scan_pages)
-    looked = {
+    inspected = {
         part: sum(scan_page.looked for scan_page in scan_pages if scan_page.part == part)
         for part in ("sessions", "owners", "ready")
     }
-    assert looked == {"sessions": 7, "owners": 2, "ready": 10}
+    assert inspected == {"sessions": 7, "owners": 2, "ready": 10}
     assert scene.mend() == []
 
 
 def test_repair_enqueues_missing_and_holds_paused_sessions(scene: QueueHarness) -> None:
-    scene.session("lost", heard=False)
+    scene.session("lost", enqueued=False)
     held = scene.session("held")
     scene.store_driver.store.sessions.hold_session(held, None, HoldReason.PAUSED, until_in=None)
     assert scene.faults() == {Fault.NO_PLACE: ["lost"], Fault.READY_WHILE_HELD: ["held"]}
@@ -125,7 +125,7 @@ def test_repair_fixes_stray_and_partial_entries(scene: QueueHarness) -> None:
 
 
 def test_transient_mismatch_is_not_a_fault(scene: QueueHarness) -> None:
-    scene.session("late", heard=False)
+    scene.session("late", enqueued=False)
     scene.session("empty", runs=0)
     happens = [lambda: scene.store_driver.submit("empty"), lambda: scene.enqueue_run("late")]
     scene.meanwhile = lambda: happens.pop()()
@@ -157,14 +157,14 @@ def test_owner_faults_are_reported_but_not_repaired(scene: QueueHarness) -> None
 
 def test_reconcile_enqueues_all_queued_sessions(scene: QueueHarness) -> None:
     for n in range(5):
-        scene.session(f"n{n}", heard=False)
-    cursor, told = None, 0
+        scene.session(f"n{n}", enqueued=False)
+    cursor, reconciled = None, 0
     while True:
-        told += scene.queue.reconcile(cursor, limit=2)
+        reconciled += scene.queue.reconcile(cursor, limit=2)
         cursor = scene.queue.check_page(cursor, limit=2).next_cursor
         if cursor is None:
             break
-    assert told == 5
+    assert reconciled == 5
     assert scene.faults() == {}
 
 
@@ -174,7 +174,7 @@ def test_leader_repairs_ready_sets_in_pages(scene: QueueHarness) -> None:
         scene.store_driver.store, scene.broker_driver.broker, clock, telemetry, DecisionLog(clock), LEASE, page=2
     )
     scene.session("good")
-    scene.session("lost", heard=False)
+    scene.session("lost", enqueued=False)
     scene.session("empty", runs=0)
     scene.enqueue_run("nobodys")
     scene.broker_driver.client.zadd(SINCE, {"stray": 1})

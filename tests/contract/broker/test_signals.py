@@ -72,7 +72,7 @@ def wait_for_blocked_client(server: Any) -> None:
     """Wait until a client blocks in BLPOP."""
     if not server.in_process:
         client = server.client()
-        eventually(lambda: client.info("clients")["blocked_clients"] > 0, what="a blocked client")
+        eventually(lambda: client.info("clients")["blocked_clients"] > 0, description="a blocked client")
 
 
 def test_wait_times_out(broker: Broker, epoch: EpochId) -> None:
@@ -85,9 +85,9 @@ def test_work_wakes_one_of_two(redis_server: Any, broker_driver: BrokerDriver, p
     waiting = [pool.submit(broker_driver.broker.wait, worker, [LANE], timeout=LONG) for worker in (W1, W2)]
     if not redis_server.in_process:
         client = redis_server.client()
-        eventually(lambda: client.info("clients")["blocked_clients"] == 2, what="two blocked clients")
+        eventually(lambda: client.info("clients")["blocked_clients"] == 2, description="two blocked clients")
     broker_driver.enqueue_run("a")
-    eventually(lambda: sum(future.done() for future in waiting) == 1, what="one woke")
+    eventually(lambda: sum(future.done() for future in waiting) == 1, description="one woke")
     broker_driver.enqueue_run("b")
     assert [future.result(timeout=60) for future in waiting] == [WakeKind.WORK] * 2
 
@@ -163,7 +163,7 @@ def test_deregistering_worker_keeps_its_leases(broker_driver: BrokerDriver) -> N
     broker_driver.audit()  # The session still has pending work for its owner.
     eventually(
         lambda: broker_driver.broker.list_expired_workers() == [W1],
-        what="it stays listed, so that somebody comes back for the rest",
+        description="the expired worker stays listed",
     )
     broker_driver.free(S, token, TargetPlacement.IDLE)
     broker_driver.broker.deregister_worker(W1)
@@ -200,12 +200,12 @@ def test_statistics_count_sessions_by_state(broker_driver: BrokerDriver) -> None
     broker_driver.hold("held", HoldReason.PAUSED)
     broker_driver.pass_time(3)
     broker_driver.claim()
-    figures = broker_driver.broker.queue_stats()
-    depths = {(depth.lane, depth.ready_class): depth.sessions for depth in figures.ready if depth.sessions}
+    stats = broker_driver.broker.queue_stats()
+    depths = {(depth.lane, depth.ready_class): depth.sessions for depth in stats.ready if depth.sessions}
     assert depths == {(LANE, INTERACTIVE): 4, (LANE, BACKGROUND): 1}
-    assert (figures.leased, figures.due, figures.held) == (1, 1, 1)
-    assert figures.oldest_ready is not None
-    assert 3 * SECOND <= figures.oldest_ready < 10 * SECOND
+    assert (stats.leased, stats.due, stats.held) == (1, 1, 1)
+    assert stats.oldest_ready is not None
+    assert 3 * SECOND <= stats.oldest_ready < 10 * SECOND
 
 
 def test_reports_server_info_and_time(redis_server: Any, broker: Broker) -> None:

@@ -34,7 +34,7 @@ def depth(broker_driver: BrokerDriver, ready_class: ReadyClass = INTERACTIVE) ->
 
 
 def cap(broker_driver: BrokerDriver, *caps: tuple[Group, int]) -> None:
-    broker_driver.broker.set_group_caps(broker_driver.epoch, [GroupCap(group, most) for group, most in caps])
+    broker_driver.broker.set_group_caps(broker_driver.epoch, [GroupCap(group, limit) for group, limit in caps])
 
 
 def test_oldest_age_is_per_lane_and_class(broker_driver: BrokerDriver) -> None:

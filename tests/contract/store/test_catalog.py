@@ -304,8 +304,8 @@ def test_events_are_read_after_a_number(store_driver: StoreDriver) -> None:
         (3, "run.started", "a"),
     ]
     assert events[1].attempt == 1 and events[1].data == {"worker_id": "w.1", "reason": "first"}
-    ours = store_driver.store.events.list_events(S1, after=0, limit=10, run_id=RunId("a"))
-    assert [event.number for event in ours] == [1, 3, 4]
+    run_events = store_driver.store.events.list_events(S1, after=0, limit=10, run_id=RunId("a"))
+    assert [event.number for event in run_events] == [1, 3, 4]
 
 
 def test_a_tailer_reads_many_sessions_and_starves_none(store_driver: StoreDriver) -> None:
@@ -339,9 +339,9 @@ def test_commands_are_delivered_once_and_audited(store_driver: StoreDriver) -> N
     worker = WorkerId("w.1")
     store_driver.store.commands.send_worker_command(worker, CommandKind.CORDON, by="operator")
     store_driver.store.commands.send_worker_command(worker, CommandKind.DRAIN, by="operator")
-    wish = DrainOptions(timedelta(seconds=1.5), AtDeadline.FAIL, stay=True)
+    options = DrainOptions(timedelta(seconds=1.5), AtDeadline.FAIL, stay=True)
     store_driver.store.commands.send_worker_command(
-        WorkerId("w.2"), CommandKind.DRAIN, by="operator", data=wish.to_payload()
+        WorkerId("w.2"), CommandKind.DRAIN, by="operator", data=options.to_payload()
     )
     assert [(c.kind, c.by) for c in store_driver.store.commands.take_commands(worker)] == [
         (CommandKind.CORDON, "operator"),
@@ -349,7 +349,7 @@ def test_commands_are_delivered_once_and_audited(store_driver: StoreDriver) -> N
     ]
     assert store_driver.store.commands.take_commands(worker) == []
     [given] = store_driver.store.commands.take_commands(WorkerId("w.2"))
-    assert parse_drain_options(given.data) == wish
+    assert parse_drain_options(given.data) == options
     assert store_driver.behind.query("SELECT actor, action, subject FROM audit ORDER BY id") == [
         ("operator", "worker.cordon", "w.1"),
         ("operator", "worker.drain", "w.1"),

@@ -149,18 +149,22 @@ def test_crossing_batches_do_not_deadlock(store_driver: StoreDriver) -> None:
     other = open_store(store_driver.url)
     barrier = threading.Barrier(2)
 
-    def rounds(store: object, who: str, order: int) -> int:
-        sessions, mine = SESSIONS[::order], 0
+    def rounds(store: object, worker_name: str, order: int) -> int:
+        sessions, settled = SESSIONS[::order], 0
         for n in range(15):
             barrier.wait(30)
-            StoreDriver(store, store_driver.url).send(*(store_driver.new(s, f"{who}-{s}-{n}") for s in sessions))  # type: ignore[arg-type]
-            claims = [StartClaim(s, ClaimToken(f"{who}-{s}-{n}")) for s in sessions]
-            replies = store.attempts.start(WorkerId(who), EPOCH, claims)  # type: ignore[attr-defined]
+            StoreDriver(store, store_driver.url).send(
+                *(store_driver.new(s, f"{worker_name}-{s}-{n}") for s in sessions)
+            )  # type: ignore[arg-type]
+            claims = [StartClaim(s, ClaimToken(f"{worker_name}-{s}-{n}")) for s in sessions]
+            replies = store.attempts.start(WorkerId(worker_name), EPOCH, claims)  # type: ignore[attr-defined]
             fences = [fence_of(reply) for reply in replies if isinstance(reply, StartedRun)]
-            mine += len(fences)
-            store.attempts.mark(WorkerId(who), [(f.session_id, f.token) for f in fences], timeout=timedelta(seconds=30))  # type: ignore[attr-defined]
+            settled += len(fences)
+            store.attempts.mark(
+                WorkerId(worker_name), [(f.session_id, f.token) for f in fences], timeout=timedelta(seconds=30)
+            )  # type: ignore[attr-defined]
             store.attempts.settle([Settlement(fence, Outcome(RunStatus.COMPLETED)) for fence in fences])  # type: ignore[attr-defined]
-        return mine
+        return settled
 
     with ThreadPoolExecutor(2) as pool:
         one = pool.submit(rounds, store_driver.store, "w1.1", 1)

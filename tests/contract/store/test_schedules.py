@@ -182,19 +182,19 @@ def test_crashed_firing_rolls_back_and_fires_once_later(
     *,
     done: bool,
 ) -> None:
-    mine = scheduler()
+    own_scheduler = scheduler()
     of = {} if session is None else {"session_id": None, "session": session}
-    made = mine.create(schedule_request(**of), by="someone")
+    made = own_scheduler.create(schedule_request(**of), by="someone")
     due = overdue(store_driver, made)
     mend = inject_crash(monkeypatch, where, done=done)
     with pytest.raises(Unavailable):
-        fire(mine)
+        fire(own_scheduler)
     with pytest.raises(Unavailable):
-        mine.trigger("nightly", None, by="someone") if where != "_trim_history" else fire(mine)
+        own_scheduler.trigger("nightly", None, by="someone") if where != "_trim_history" else fire(own_scheduler)
     assert is_unfired(store_driver, made, due)
     mend()
-    fire(mine)
-    fire(mine)
+    fire(own_scheduler)
+    fire(own_scheduler)
     [run] = store_driver.store.runs.list_runs(RunFilter()).items
     [firing] = store_driver.store.firings.firings(made.id)
     assert (firing.fire_at, firing.outcome, firing.run_id) == (due, FiringOutcome.SUBMITTED, run.id)
@@ -213,8 +213,8 @@ def test_update_after_crash_keeps_runs_and_firings_paired(
     store_driver: StoreDriver, scheduler: Callable[..., ScheduleService], change: dict[str, Any], *, done: bool
 ) -> None:
     """The fire time is not retried, whether the leader crashed before or after the commit."""
-    mine = scheduler()
-    made = mine.create(schedule_request(), by="someone")
+    own_scheduler = scheduler()
+    made = own_scheduler.create(schedule_request(), by="someone")
     due = overdue(store_driver, made)
 
     class Dying(StoreOverrides):
@@ -224,9 +224,9 @@ def test_update_after_crash_keeps_runs_and_firings_paired(
             raise Unavailable("killed")
 
     with pytest.raises(Unavailable):
-        fire(replace(mine, store=Dying(store_driver.store)))  # type: ignore[arg-type]
-    mine.update(made.id, None, change, by="somebody else")
-    fire(mine)
+        fire(replace(own_scheduler, store=Dying(store_driver.store)))  # type: ignore[arg-type]
+    own_scheduler.update(made.id, None, change, by="somebody else")
+    fire(own_scheduler)
     runs = [run.id for run in store_driver.store.runs.list_runs(RunFilter()).items]
     rows = [(each.fire_at, each.run_id) for each in store_driver.store.firings.firings(made.id)]
     assert rows == [(due, each) for each in runs]
@@ -281,11 +281,11 @@ def test_second_leader_does_not_fire_again(
 
 def test_overlap(store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     made = scheduler().create(schedule_request(cron="* * * * * *"), by="someone")
-    mine = scheduler()
+    own_scheduler = scheduler()
 
     def until(outcome: FiringOutcome, count: int = 1) -> list[Firing]:
         def poll_once() -> list[Firing]:
-            fire(mine)
+            fire(own_scheduler)
             found = [each for each in store_driver.store.firings.firings(made.id) if each.outcome is outcome]
             return found if len(found) >= count else []
 
@@ -295,11 +295,11 @@ def test_overlap(store_driver: StoreDriver, scheduler: Callable[..., ScheduleSer
     until(FiringOutcome.SKIPPED)
     assert first.run_id is not None
     assert [run.id for run in store_driver.store.runs.list_runs(RunFilter()).items] == [first.run_id]
-    mine.update(made.id, None, {"overlap": Overlap.CANCEL_PREVIOUS}, by="test")
+    own_scheduler.update(made.id, None, {"overlap": Overlap.CANCEL_PREVIOUS}, by="test")
     second = until(FiringOutcome.SUBMITTED, 2)[0]
     assert second.run_id not in (None, first.run_id)
     assert store_driver.store.runs.get_run(first.run_id, None).status is RunStatus.CANCELLED
-    triggered = mine.trigger("nightly", None, by="someone")
+    triggered = own_scheduler.trigger("nightly", None, by="someone")
     assert triggered.run_id is not None and triggered in [
         replace(each, at=triggered.at) for each in store_driver.store.firings.firings(made.id)
     ]
@@ -340,12 +340,12 @@ def test_firing_handles_pause_new_session_and_closed_session(
 
 def test_fire_time_is_never_fired_twice(store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
     """The schedule's next fire time is reset to one that has already fired."""
-    mine = scheduler()
-    made = mine.create(schedule_request(cron="0 0 1 1 *", overlap=Overlap.QUEUE), by="someone")
+    own_scheduler = scheduler()
+    made = own_scheduler.create(schedule_request(cron="0 0 1 1 *", overlap=Overlap.QUEUE), by="someone")
     due = overdue(store_driver, made)
-    fire(mine)
+    fire(own_scheduler)
     store_driver.store.schedules.update_schedule(made.id, None, {"next_at": due}, by="test")
-    fire(mine)
+    fire(own_scheduler)
     [run] = store_driver.store.runs.list_runs(RunFilter()).items
     assert [(each.fire_at, each.run_id) for each in store_driver.store.firings.firings(made.id)] == [(due, run.id)]
     assert store_driver.store.schedules.get_schedule(made.id, None).next_at != due
@@ -389,12 +389,12 @@ def test_a_run_that_is_refused_leaves_no_session(
 ) -> None:
     store_driver.submit(S1)
     store_driver.submit(S1)
-    mine = replace(scheduler(), limits=SubmitLimits(queued_per_session=100, queued_per_workspace=2))
-    made = mine.create(schedule_request(session_id=None, session={"agent": "shell"}), by="someone")
+    own_scheduler = replace(scheduler(), limits=SubmitLimits(queued_per_session=100, queued_per_workspace=2))
+    made = own_scheduler.create(schedule_request(session_id=None, session={"agent": "shell"}), by="someone")
     overdue(store_driver, made)
-    fire(mine)
+    fire(own_scheduler)
     with pytest.raises(LimitReached):
-        mine.trigger("nightly", None, by="someone")
+        own_scheduler.trigger("nightly", None, by="someone")
     assert outcomes(store_driver, made) == [FiringOutcome.REFUSED]
     assert [each.id for each in store_driver.store.sessions.list_sessions(DEFAULT_WORKSPACE).items] == [S1]
     assert len(store_driver.store.runs.list_runs(RunFilter()).items) == 2
@@ -405,21 +405,21 @@ def test_update_during_firing_uses_new_definition(
     store_driver: StoreDriver, scheduler: Callable[..., ScheduleService], change: dict[str, Any]
 ) -> None:
     """The schedule changes between the leader's read and its firing. If still due, it fires as updated."""
-    mine = scheduler()
-    made = mine.create(schedule_request(overlap=Overlap.CANCEL_PREVIOUS), by="someone")
+    own_scheduler = scheduler()
+    made = own_scheduler.create(schedule_request(overlap=Overlap.CANCEL_PREVIOUS), by="someone")
     due = overdue(store_driver, made)
     changes = {**change, "session": {"agent": "shell"}} if "session_id" in change else change
 
     class Slow(StoreOverrides):
         def fire(self, *arguments: Any, **named: Any) -> Any:
-            mine.update(made.id, None, changes, by="somebody else")
+            own_scheduler.update(made.id, None, changes, by="somebody else")
             return store_driver.store.firings.fire(*arguments, **named)
 
-    fire(replace(mine, store=Slow(store_driver.store)))  # type: ignore[arg-type]
+    fire(replace(own_scheduler, store=Slow(store_driver.store)))  # type: ignore[arg-type]
     if change.get("paused"):
-        mine.update(made.id, None, {"paused": False}, by="somebody else")
-    fire(mine)
-    fire(mine)
+        own_scheduler.update(made.id, None, {"paused": False}, by="somebody else")
+    fire(own_scheduler)
+    fire(own_scheduler)
     runs = store_driver.store.runs.list_runs(RunFilter()).items
     rows = [(each.fire_at, each.run_id) for each in store_driver.store.firings.firings(made.id)]
     assert rows == [(due, run.id) for run in runs]
@@ -429,17 +429,17 @@ def test_update_during_firing_uses_new_definition(
 
 
 def test_concurrent_updates_are_not_lost(store_driver: StoreDriver, scheduler: Callable[..., ScheduleService]) -> None:
-    mine = scheduler()
-    made = mine.create(schedule_request(cron="0 12 * * *"), by="someone")
+    own_scheduler = scheduler()
+    made = own_scheduler.create(schedule_request(cron="0 12 * * *"), by="someone")
     meanwhile = iter([{"timezone": "Asia/Tokyo"}, {"run": {"input": "tock"}}, *[{"name": f"n{i}"} for i in range(5)]])
 
     class Slow(StoreOverrides):
         def update_schedule(self, *arguments: Any, **named: Any) -> Schedule:
             if (change := next(meanwhile, None)) is not None:
-                mine.update(made.id, None, change, by="somebody else")
+                own_scheduler.update(made.id, None, change, by="somebody else")
             return store_driver.store.schedules.update_schedule(*arguments, **named)
 
-    slow = replace(mine, store=Slow(store_driver.store))  # type: ignore[arg-type]
+    slow = replace(own_scheduler, store=Slow(store_driver.store))  # type: ignore[arg-type]
     with pytest.raises(Conflict, match="modified concurrently"):
         slow.update(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
     changed = slow.update(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
@@ -452,8 +452,10 @@ def test_backlogged_schedules_are_not_marked_missed(
 ) -> None:
     """More schedules are due at once than the leader can fire within the catch-up window."""
     monkeypatch.setattr(fire_service, "BATCH_SIZE", 2)
-    mine = scheduler()
-    made = [mine.create(schedule_request(name=f"n{number}", cron="0 0 1 1 *"), by="someone") for number in range(6)]
+    own_scheduler = scheduler()
+    made = [
+        own_scheduler.create(schedule_request(name=f"n{number}", cron="0 0 1 1 *"), by="someone") for number in range(6)
+    ]
     for each in made[:5]:
         overdue(store_driver, each)
     passed = count(0, 70)
@@ -463,7 +465,9 @@ def test_backlogged_schedules_are_not_marked_missed(
             now, due = store_driver.store.firings.list_due_schedules(limit=limit)
             return now + timedelta(seconds=next(passed)), due
 
-    leader = CronScheduler(replace(mine, store=Slow(store_driver.store)), NullTelemetry(), Rules(timedelta(seconds=90)))  # type: ignore[arg-type]
+    leader = CronScheduler(
+        replace(own_scheduler, store=Slow(store_driver.store)), NullTelemetry(), Rules(timedelta(seconds=90))
+    )  # type: ignore[arg-type]
     assert [leader(), leader(), leader()] == [True, True, False]
     assert [outcomes(store_driver, each) for each in made] == [[FiringOutcome.SUBMITTED]] * 5 + [[]]
     overdue(store_driver, made[5])
@@ -488,10 +492,10 @@ def test_concurrent_skewed_leaders_fire_once(
     failures: list[BaseException] = []
 
     def lead(skew: float) -> None:
-        mine = scheduler(skew)
+        own_scheduler = scheduler(skew)
         try:
             while not stop.wait(0.02):
-                fire(mine)
+                fire(own_scheduler)
         except BaseException as error:
             failures.append(error)
 

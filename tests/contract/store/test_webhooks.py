@@ -385,9 +385,9 @@ def test_webhooks_are_kept_listed_changed_and_deleted(store_driver: StoreDriver)
     store_driver.store.webhooks.delete_webhook("wh_a", None, by="x")
     assert take(store_driver) == DeliveryBatch(webhook_id="wh_a")
     assert not end(store_driver, taken, Delivered())
-    for look in (store_driver.store.webhooks.get_webhook, store_driver.store.deliveries.list_deliveries):
+    for query in (store_driver.store.webhooks.get_webhook, store_driver.store.deliveries.list_deliveries):
         with pytest.raises(NotFound):
-            look("wh_a", None)
+            query("wh_a", None)
     assert store_driver.behind.query("SELECT count(*) FROM webhook_deliveries WHERE webhook_id = 'wh_a'") == [(0,)]
     actions = [
         row[0] for row in store_driver.behind.query("SELECT action FROM audit WHERE subject = 'wh_a' ORDER BY id")

@@ -52,9 +52,9 @@ class Agent:
         return made.json()
 
 
-def start_agent(api: Deployment, who: str = "admin", **session: Any) -> Agent:
+def start_agent(api: Deployment, key_name: str = "admin", **session: Any) -> Agent:
     """Start a run in a new session and return its agent."""
-    with api.http(who) as http:
+    with api.http(key_name) as http:
         opened = http.post("/v1/sessions", json={"agent": "shell", **session}).json()["id"]
         http.post(f"/v1/sessions/{opened}/runs", json={"input": "x"})
     return Agent(api, api.start(opened))
@@ -98,8 +98,8 @@ def test_run_key_can_submit_read_and_await_child(api: Deployment, agent: Agent) 
     assert waiting["status"] == "waiting_tool"
     with agent.http.stream("GET", f"/runs/{child}/events") as streamed:
         assert api.work(session["id"], output="reviewed") == child
-        told = "".join(streamed.iter_text())
-    assert "run.completed" in told
+        event_text = "".join(streamed.iter_text())
+    assert "run.completed" in event_text
     assert agent.http.get(f"/runs/{child}/result").json()["output"] == "reviewed"
     assert agent.http.get(f"/runs/{child}/output").text == "reviewed"
     assert [each["attempt"] for each in agent.http.get(f"/runs/{child}/attempts").json()["items"]] == [1]
@@ -112,7 +112,7 @@ def test_run_key_can_submit_read_and_await_child(api: Deployment, agent: Agent) 
 def test_run_key_lists_and_cancels_only_own_children(api: Deployment, agent: Agent) -> None:
     first, second = agent.child(), agent.child()
     other = start_agent(api)
-    theirs = other.child()
+    others = other.child()
     listed = agent.http.get("/runs", params={"status": "queued"}).json()["items"]
     assert [each["id"] for each in listed] == [second["id"], first["id"]]
     assert agent.http.get("/runs", params={"parent": agent.run.id}).json()["items"]
@@ -120,8 +120,8 @@ def test_run_key_lists_and_cancels_only_own_children(api: Deployment, agent: Age
     assert code(agent.http.get("/runs", params={"workspace": "foreign"})) == (404, "not_found")
     cancelled = agent.http.post(f"/runs/{first['id']}/cancel")
     assert (cancelled.status_code, cancelled.json()["result"]) == (202, "removed")
-    assert code(agent.http.post(f"/runs/{theirs['id']}/cancel")) == (404, "not_found")
-    assert api.store.runs.get_run(RunId(theirs["id"]), None).status is RunStatus.QUEUED
+    assert code(agent.http.post(f"/runs/{others['id']}/cancel")) == (404, "not_found")
+    assert api.store.runs.get_run(RunId(others["id"]), None).status is RunStatus.QUEUED
     with api.http("reader") as http:
         found = http.get("/v1/runs", params={"parent": agent.run.id}).json()["items"]
         assert {each["id"] for each in found} == {first["id"], second["id"]}
@@ -134,13 +134,13 @@ def test_run_key_gets_404_except_for_direct_children(api: Deployment, one: Agent
     grandchild = below.child()
     foreign = start_agent(api, "foreigner").child()
     with api.http() as http:
-        mine = http.post("/v1/sessions", json={"agent": "shell"}).json()["id"]
-        stranger = http.post(f"/v1/sessions/{mine}/runs", json={"input": "secret"}).json()
+        own_session = http.post("/v1/sessions", json={"agent": "shell"}).json()["id"]
+        stranger = http.post(f"/v1/sessions/{own_session}/runs", json={"input": "secret"}).json()
     for run in (one.run.id, grandchild["id"], foreign["id"], stranger["id"], "run_nothing"):
         for path in ("", "/result", "/output", "/attempts", "/steps", "/transcript", "/events"):
             assert code(one.http.get(f"/runs/{run}{path}")) == (404, "not_found"), (run, path)
         assert code(one.http.post(f"/runs/{run}/cancel")) == (404, "not_found")
-    for session in (mine, foreign["session_id"], grandchild["session_id"], "ses_nothing"):
+    for session in (own_session, foreign["session_id"], grandchild["session_id"], "ses_nothing"):
         assert code(one.submit(session)) == (404, "not_found")
         assert code(one.http.get(f"/sessions/{session}")) == (404, "not_found")
         assert code(one.http.delete(f"/sessions/{session}")) == (404, "not_found")
@@ -158,15 +158,15 @@ def test_run_key_gets_404_except_for_direct_children(api: Deployment, one: Agent
 def test_run_key_cannot_stop_other_runs_in_child_session(api: Deployment, one: Agent, how: str) -> None:
     session = one.session().json()["id"]
     with api.http() as http:
-        theirs = [http.post(f"/v1/sessions/{session}/runs", json={"input": "x"}).json()["id"] for _ in range(2)]
+        others = [http.post(f"/v1/sessions/{session}/runs", json={"input": "x"}).json()["id"] for _ in range(2)]
     running = api.start(session)
-    assert running.run.id == theirs[0]
+    assert running.run.id == others[0]
     assert code(one.submit(session, on_busy=how)) == (403, "not_its_child")
     queued = one.submit(session).json()["id"]
     assert one.http.delete(f"/sessions/{session}", params={"cancel": True}).json()["state"] == "closing"
     assert api.store.runs.get_run(RunId(queued), None).status is RunStatus.CANCELLED
-    assert api.store.runs.get_run(RunId(theirs[1]), None).status is RunStatus.QUEUED
-    assert api.store.runs.get_run(RunId(theirs[0]), None).cancel_requested_at is None
+    assert api.store.runs.get_run(RunId(others[1]), None).status is RunStatus.QUEUED
+    assert api.store.runs.get_run(RunId(others[0]), None).cancel_requested_at is None
     api.settle(running)
     api.work(session)
     assert api.store.sessions.get_session(running.run.session_id, None).state == "closed"
@@ -181,14 +181,14 @@ def test_run_key_can_interrupt_own_child(api: Deployment, one: Agent) -> None:
 
 def test_invalid_child_submit_is_rejected(one: Agent) -> None:
     session = one.session().json()["id"]
-    for body, status, said in (
+    for body, status, message in (
         ({"parent_run_id": "run_other"}, 403, "not_its_child"),
         ({"class": "interactive"}, 403, "child_class"),
         ({"class": "background"}, 403, "child_class"),
         ({"on_busy": "steer"}, 403, "child_steer"),
         ({"input": " "}, 400, "empty_input"),
     ):
-        assert code(one.submit(session, **body)) == (status, said)
+        assert code(one.submit(session, **body)) == (status, message)
     items = [
         {"session_id": session, "input": text, "parent_run_id": run} for text, run in (("bad", "x"), ("good", None))
     ]
@@ -209,8 +209,8 @@ def test_invalid_child_session_is_rejected(one: Agent) -> None:
         ({"agent": "nonesuch"}, 400, "unknown_agent"),
         ({"cwd": "relative"}, 400, "invalid_request"),
     )
-    for body, status, said in refused:
-        assert code(one.session(**body)) == (status, said), body
+    for body, status, message in refused:
+        assert code(one.session(**body)) == (status, message), body
 
 
 def test_child_gets_workspace_worktree_only_if_parent_has_it(api: Deployment) -> None:
@@ -307,7 +307,7 @@ def test_streams_per_run_key_are_limited(one: Agent, monkeypatch: pytest.MonkeyP
         with one.http.stream("GET", path, params={"keep_alive": 1}) as answer:
             return answer.status_code == 200
 
-    eventually(another, what="they are counted while they last")
+    eventually(another, description="they are counted while they last")
 
 
 def test_stream_limit_holds_under_concurrent_opens(one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:

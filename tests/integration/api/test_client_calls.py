@@ -74,8 +74,8 @@ def test_management_methods_work_against_api(api):
     for method, kind in ((client.cordon, "cordon"), (client.uncordon, "uncordon"), (client.drain, "drain")):
         assert method("w1")["command"] == kind
     for pool, kind in ((client.cordon_pool, "cordon"), (client.uncordon_pool, "uncordon")):
-        told = {"pool": "default", "workers": [client.worker("w1")["id"]], "gone": [], "command": kind}
-        assert pool("default") == told
+        expected = {"pool": "default", "workers": [client.worker("w1")["id"]], "gone": [], "command": kind}
+        assert pool("default") == expected
         assert [each["name"] for each in client.cordons()] == (["w1"] if kind == "cordon" else [])
     client.cordon("w1", for_seconds=7200)
     [kept] = client.cordons()
@@ -199,8 +199,8 @@ def test_errors_are_typed(api):
         api.client("reader").submit(session, "x")
     with Client(api.url, "wrong") as stranger, pytest.raises(Unauthorized):
         stranger.runs()
-    with Client(api.url) as nobody, pytest.raises(Unauthorized):
-        nobody.runs()
+    with Client(api.url) as anonymous, pytest.raises(Unauthorized):
+        anonymous.runs()
     api.store.off()
     with pytest.raises(Unavailable) as caught:
         client.run(run)

@@ -14,8 +14,8 @@ def redeem(api, code):
         return http.post("/console/login", json={"code": code})
 
 
-def sign_in(api, who="reader"):
-    return redeem(api, api.client(who).create_login_code()["code"]).json()["token"]
+def sign_in(api, key_name="reader"):
+    return redeem(api, api.client(key_name).create_login_code()["code"]).json()["token"]
 
 
 def identify(api, secret):
@@ -65,9 +65,9 @@ def test_signing_out_ends_one_token_and_revoking_the_key_ends_all(api):
         identify(api, second)
 
 
-def add_runs(api, who):
+def add_runs(api, key_name):
     """Create a completed, a failed, a running and a queued run, and return their IDs."""
-    client = api.client(who)
+    client = api.client(key_name)
     session = client.create_session(agent="shell")["id"]
     ids = [client.submit(session, "true")["id"] for _ in range(4)]
     api.work(session)
@@ -78,8 +78,8 @@ def add_runs(api, who):
 
 def test_activity_counts_only_accessible_workspaces(apis):
     add_runs(apis, "runner")
-    for who, expected in (("admin", 1), ("reader", 1), ("foreigner", 0)):
-        with apis.http(who) as http:
+    for key_name, expected in (("admin", 1), ("reader", 1), ("foreigner", 0)):
+        with apis.http(key_name) as http:
             activity = http.get("/v1/activity").json()
         buckets = activity.pop("buckets")
         assert activity == {"queued": expected, "running": expected, "waiting": 0}
@@ -88,7 +88,7 @@ def test_activity_counts_only_accessible_workspaces(apis):
 
 
 def test_pages_merge_workspaces_and_statuses_newest_first(apis):
-    ids = [run for who in ("runner", "foreigner", "runner", "runner") for run in add_runs(apis, who)]
+    ids = [run for key_name in ("runner", "foreigner", "runner", "runner") for run in add_runs(apis, key_name)]
     for filters, expected in (
         ({}, ids),
         ({"agent": "shell", "status": "completed,running"}, ids[::2]),

@@ -83,7 +83,7 @@ def test_run_stream_filters_by_run_and_ends(apis):
     assert {event.run_id for event in got} == {second}
     numbers = [event.number for event in got]
     assert numbers == sorted(set(numbers))
-    eventually(lambda: not apis.state.streams._buffers, what="the stream has left nothing behind")
+    eventually(lambda: not apis.state.streams._buffers, description="the stream has left nothing behind")
     assert [event.type for event in client.stream(first, timeout=20)][-1] == "run.completed"
 
 
@@ -300,7 +300,9 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
         await asyncio.wait_for(asyncio.gather(*(until(reader, b"run.started") for reader, _ in watching)), 30)
         wanted = {session, *others}
         await asyncio.to_thread(eventually, lambda: api.state.streams.tailer._cursors.keys() == wanted)
-        await asyncio.to_thread(eventually, lambda: "mark_enqueued" in api.store.calls, what="the submit is all over")
+        await asyncio.to_thread(
+            eventually, lambda: "mark_enqueued" in api.store.calls, description="the run is marked as enqueued"
+        )
         seen = len(api.store.calls)
         begun = time.monotonic()
         await asyncio.to_thread(eventually, lambda: time.monotonic() - begun > 2.5)
@@ -315,7 +317,7 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
     idle = asyncio.run(scenario())
     assert set(idle) == {"list_events_since"}
     assert len(idle) <= 4
-    eventually(lambda: not api.state.streams._buffers, what="closed connections leave no feed behind")
+    eventually(lambda: not api.state.streams._buffers, description="closed connections leave no feed behind")
     assert not api.state.streams.tailer._cursors
 
 

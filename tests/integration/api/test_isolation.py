@@ -369,10 +369,10 @@ def test_lists_and_bodies_do_not_reach_into_another_workspace(shared_api, ids, r
                 continue
             answer = http.get(path)
             assert answer.status_code == 200, (path, answer.text)
-            for ours in (ids["session_id"], ids["run_id"], "secret words", '"ours"', DEFAULT_WORKSPACE + '"'):
+            for private_text in (ids["session_id"], ids["run_id"], "secret words", '"ours"', DEFAULT_WORKSPACE + '"'):
                 if path in ("/v1/workers", "/v1/queue", "/v1/pools"):
                     continue  # These span workspaces; see below.
-                assert ours not in answer.text, (path, ours)
+                assert private_text not in answer.text, (path, private_text)
         for path in ("/v1/workers", "/v1/queue", f"/v1/workers/{ids['worker_id']}", f"/v1/pools/{ids['pool']}"):
             text = http.get(path).text
             assert ids["session_id"] not in text
@@ -389,17 +389,19 @@ def test_lists_and_bodies_do_not_reach_into_another_workspace(shared_api, ids, r
             "items"
         ]
         assert item["error"]["code"] == "not_found"
-        mine = http.post("/v1/sessions", json={"agent": "shell"}).json()
-        assert mine["workspace_id"] not in ("default", None)
-        stolen = http.post(f"/v1/sessions/{mine['id']}/runs", json={"input": "x", "parent_run_id": ids["run_id"]})
+        own_session = http.post("/v1/sessions", json={"agent": "shell"}).json()
+        assert own_session["workspace_id"] not in ("default", None)
+        stolen = http.post(
+            f"/v1/sessions/{own_session['id']}/runs", json={"input": "x", "parent_run_id": ids["run_id"]}
+        )
         assert stolen.status_code == 404
     assert snapshot(shared_api, ids) == before
 
 
 def test_run_key_cannot_access_unrelated_runs(shared_api, call, ids, routes):
     """This holds within and across workspaces. Mailboxes have separate rules."""
-    for who in ("runner", "foreigner"):
-        with shared_api.http(who) as http:
+    for key_name in ("runner", "foreigner"):
+        with shared_api.http(key_name) as http:
             session = http.post("/v1/sessions", json={"agent": "shell"}).json()["id"]
             http.post(f"/v1/sessions/{session}/runs", json={"input": "x"})
         secret = run_key(shared_api.fence(shared_api.start(session)))

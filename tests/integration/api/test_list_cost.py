@@ -31,10 +31,10 @@ def test_list_cost_is_independent_of_history_size(api, sqlite_url):
         with closing(sqlite3.connect(database)) as connection:
             connection.executescript("DELETE FROM runs; DELETE FROM sessions")
         fill(f"sqlite:///{database}", size)
-        for who in ("admin", "reader"):
-            with api.http(who) as http:
+        for key_name in ("admin", "reader"):
+            with api.http(key_name) as http:
                 for name, path in PAGES.items():
-                    costs.setdefault((who, name), []).append(count_instructions(http, path))
+                    costs.setdefault((key_name, name), []).append(count_instructions(http, path))
     assert costs["admin", "runs"][0] > 10
     grown = {page: (few, many) for page, (few, many) in costs.items() if many > MAX_RATIO * few + 5}
     assert not grown, str(grown)

@@ -57,14 +57,14 @@ class Reader:
         return [message["payload"].decode() for message in self.got]
 
     def wait(self, count: int) -> list[str]:
-        eventually(lambda: len(self.got) >= count or self.ended, what=f"{count} messages, got {self.payloads}")
+        eventually(lambda: len(self.got) >= count or self.ended, description=f"{count} messages, got {self.payloads}")
         return self.payloads
 
 
 @contextmanager
-def stream(api: Deployment, address: str, who: str = "runner", **more: Any) -> Iterator[Iterator[str]]:
+def stream(api: Deployment, address: str, key_name: str = "runner", **more: Any) -> Iterator[Iterator[str]]:
     """Yield the raw lines of a subscription."""
-    with api.http(who) as http, http.stream("GET", f"/v1/mailboxes/{address}/subscribe", **more) as response:
+    with api.http(key_name) as http, http.stream("GET", f"/v1/mailboxes/{address}/subscribe", **more) as response:
         assert response.status_code == 200, response.read()
         assert response.headers["content-type"].startswith("text/event-stream")
         yield response.iter_lines()
@@ -302,7 +302,7 @@ def test_lease_expires_unless_extended(apis: Deployment) -> None:
     assert (again[0]["payload"], again[0]["attempt"]) == (b"lost", 2)
     with pytest.raises((Conflict, NotFound)):
         client.ack_message(lost["lease_id"])
-    eventually(lambda: time.monotonic() - begun > 3.5, what="the first lease would have ended")
+    eventually(lambda: time.monotonic() - begun > 3.5, description="the first lease would have ended")
     apis.store.message_expiry.sweep_mailboxes()
     client.ack_message(leased["lease_id"])
 
@@ -354,7 +354,7 @@ def test_disconnected_receiver_gets_no_lease(shared_api: Deployment, client: Cli
             headers=headers,
             timeout=httpx.Timeout(10, read=0.5),
         )
-    eventually(lambda: readers(shared_api) == 0, what="the hung-up receive ends")
+    eventually(lambda: readers(shared_api) == 0, description="the hung-up receive ends")
     client.send_message(box, "x")
     [leased] = client.receive_messages(box)
     assert leased["attempt"] == 1

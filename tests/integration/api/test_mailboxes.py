@@ -299,8 +299,8 @@ def test_malformed_json_is_rejected(http: httpx.Client, client: Client, box: str
 
 
 def test_exceeded_limits_raise_typed_errors(apis: Deployment) -> None:
-    post: MailboxService = apis.context.mailboxes
-    post.rules = MailRules(max_payload_bytes=1_000, max_messages=3, max_mailboxes=2)
+    service: MailboxService = apis.context.mailboxes
+    service.rules = MailRules(max_payload_bytes=1_000, max_messages=3, max_mailboxes=2)
     client = apis.client("runner")
     box = client.create_mailbox("small")["address"]
     client.send_message(box, b"x" * 1_000)
@@ -369,8 +369,8 @@ def test_mailboxes_are_isolated_by_workspace(shared_api: Deployment, client: Cli
         with pytest.raises(NotFound):
             call()
     public = client.create_mailbox(unique_name("shared"))["address"]
-    theirs = foreigner.create_mailbox(public)
-    assert theirs["new"], "a name is taken in its own workspace only"
+    foreign_box = foreigner.create_mailbox(public)
+    assert foreign_box["new"], "a name is taken in its own workspace only"
     foreigner.send_message(public, "theirs")
     assert client.messages(public) == []
     assert client.message(box, 1)["payload"] == b"secret words"
@@ -430,17 +430,17 @@ def agent(shared_api: Deployment) -> Iterator[Client]:
 
 
 def test_run_key_can_create_send_and_receive(agent: Client, client: Client) -> None:
-    mine = agent.create_mailbox()["address"]
+    own_address = agent.create_mailbox()["address"]
     public = client.create_mailbox(unique_name("agents"))["address"]
     assert public in [one["address"] for one in agent.mailboxes()]
     agent.send_message(public, EVERY_BYTE)
     found = client.message(public, 1)
     assert found["payload"] == EVERY_BYTE and found["sender"] == f"run:{agent.run_id}"  # type: ignore[attr-defined]
-    client.send_message(mine, "an answer")
-    assert next(agent.subscribe(mine, timeout=10))["payload"] == b"an answer"
-    [leased] = agent.receive_messages(mine, wait=5)
+    client.send_message(own_address, "an answer")
+    assert next(agent.subscribe(own_address, timeout=10))["payload"] == b"an answer"
+    [leased] = agent.receive_messages(own_address, wait=5)
     agent.ack_message(leased["lease_id"])
-    assert agent.messages(mine) == []
+    assert agent.messages(own_address) == []
     assert agent.delete_message(public, 1) is True
 
 

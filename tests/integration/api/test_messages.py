@@ -93,9 +93,9 @@ def test_the_agent_reads_and_acknowledges_with_the_key_of_its_run(api: Deploymen
         for path in (f"/v1/sessions/{other}/messages", f"/v1/sessions/{other}/messages/{sent['id']}"):
             assert agent.get(path).status_code == 404
         assert agent.post(f"/v1/sessions/{other}/messages/ack", json={"up_to": 1}).status_code == 404
-        told = agent.post(f"/v1/sessions/{other}/messages", json={"text": "from inside"})
-        assert told.status_code == 202
-        assert told.json()["sender"]["session_id"] == session
+        from_agent = agent.post(f"/v1/sessions/{other}/messages", json={"text": "from inside"})
+        assert from_agent.status_code == 202
+        assert from_agent.json()["sender"]["session_id"] == session
         as_run = agent.post(f"/v1/sessions/{other}/messages", json={"text": "x", "mode": "run"})
         assert (as_run.status_code, as_run.json()["code"]) == (403, "forbidden")
         assert agent.post(f"/v1/sessions/{other}/wake").status_code == 403

@@ -109,12 +109,12 @@ def test_another_workspaces_runs_are_not_touched(system: Deployment) -> None:
     with pytest.raises(NotFound):
         foreign.requeue_many(filter={"workspace": "default", "status": "failed"})
     assert client.run(run)["status"] == "failed"
-    ours = client.requeue_many(filter={"status": "failed"})["job"]
+    own_job = client.requeue_many(filter={"status": "failed"})["job"]
     for see in (foreign.job, foreign.job_items, foreign.cancel_job):
         with pytest.raises(NotFound):
-            see(ours["id"])
+            see(own_job["id"])
     assert [each["id"] for each in foreign.jobs()] == [job["id"]]
-    client.wait_job(ours["id"], timeout=20)
+    client.wait_job(own_job["id"], timeout=20)
     assert foreign.audit(subject=run) == []
 
 
@@ -128,10 +128,10 @@ def test_requeue_by_filter_creates_job_with_outcomes(system: Deployment) -> None
     with system.http() as http:
         raw = http.post("/v1/runs/requeue", json={"filter": {"error_code": "it_broke"}, "reason": "host was down"})
         assert raw.status_code == 202 and raw.headers["location"] == f"/v1/jobs/{raw.json()['job']['id']}"
-    looks = []
-    job = client.wait_job(raw.json()["job"]["id"], timeout=20, on_progress=looks.append)
+    polls = []
+    job = client.wait_job(raw.json()["job"]["id"], timeout=20, on_progress=polls.append)
     assert (job["state"], job["total"], job["done"], job["failed"]) == ("completed", 12, 12, 0)
-    assert job["outcomes"] == {"requeued": 12} and looks[-1] == job
+    assert job["outcomes"] == {"requeued": 12} and polls[-1] == job
     assert [item["subject"] for item in client.job_items(job["id"])] == runs
     session = client.run(runs[0])["session_id"]
     assert [run["id"] for run in client.session_queue(session)] == runs
@@ -193,8 +193,8 @@ def test_the_recovery_overview_counts_all(system: Deployment) -> None:
     assert found["quarantined"][0]["note"] == "the disk was full" and len(found["quarantined"]) == 5
     assert found["oldest_quarantined_at"] < found["newest_quarantined_at"]
     assert system.client("foreigner").recovery()["counts"]["quarantined"] == 0
-    figures = system.store.stats.recovery_stats(None)
-    assert figures.counts[RecoveryState.QUARANTINED] == 5
+    stats = system.store.stats.recovery_stats(None)
+    assert stats.counts[RecoveryState.QUARANTINED] == 5
     assert client.audit(subject=first["id"], action="run.noted")[0]["data"]["note"] == "the disk was full"
 
 
@@ -203,13 +203,15 @@ def test_lost_job_is_reenqueued(api: Deployment) -> None:
     runs = create_failed_runs(api, 2)
     job = client.requeue_many(filter={"status": "failed"})["job"]  # This API does not enqueue jobs.
     queue = InlineJobQueue(SystemClock())
-    tell = ReenqueueStalled(queue, {TASK: lambda: api.store.jobs.list_stale_jobs(stale_for=timedelta(0), limit=10)})
-    assert tell() == 1
+    reenqueue = ReenqueueStalled(
+        queue, {TASK: lambda: api.store.jobs.list_stale_jobs(stale_for=timedelta(0), limit=10)}
+    )
+    assert reenqueue() == 1
     loop = job_loop(api, queue)
     loop.start()
     try:
         assert client.wait_job(job["id"], timeout=20)["done"] == len(runs)
-        assert tell() == 0
+        assert reenqueue() == 0
     finally:
         loop.stop(timedelta(0))
         loop.join(timedelta(seconds=10))
@@ -246,8 +248,8 @@ def test_requeue_by_filter_from_the_command_line(system: Deployment, call) -> No
     runs = create_failed_runs(system, 3)
     dry = call("requeue", "--status", "failed", "--since", "1h", "--dry-run")
     assert dry.exit_code == 0 and "3 would be requeued" in dry.stdout
-    asked = call("requeue", "--status", "failed", stdin="n\n")
-    assert asked.exit_code == 1 and "Requeue 3 runs?" in asked.stderr
+    declined = call("requeue", "--status", "failed", stdin="n\n")
+    assert declined.exit_code == 1 and "Requeue 3 runs?" in declined.stderr
     assert system.client().run(runs[0])["status"] == "failed"
     done = call("requeue", "--error-code", "it_broke", "--yes", "--wait", "--reason", "fixed")
     assert done.exit_code == 0, done.stderr

@@ -24,12 +24,12 @@ def fail(api, session, *, delay=timedelta(minutes=5)):
 
 @pytest.mark.parametrize("order", ["strict", "skip_failed"])
 def test_run_shows_pending_retry(apis, order):
-    wish = {"initial_seconds": 300, "on": ["exit_nonzero"]}
+    options = {"initial_seconds": 300, "on": ["exit_nonzero"]}
     with apis.http() as http:
         session = new_session(http)
-        run_id = submit(http, session, max_retries=3, retry=wish, order=order).json()["id"]
+        run_id = submit(http, session, max_retries=3, retry=options, order=order).json()["id"]
         before = http.get(f"/v1/runs/{run_id}").json()
-        assert (before["max_retries"], before["retry"], before["order"]) == (3, wish, order)
+        assert (before["max_retries"], before["retry"], before["order"]) == (3, options, order)
         assert before["next_attempt_at"] is None
         fail(apis, session)
         run = http.get(f"/v1/runs/{run_id}").json()
@@ -55,7 +55,7 @@ def test_omitted_retry_options_stay_unset(api):
 
 
 @pytest.mark.parametrize(
-    ("fields", "status", "said"),
+    ("fields", "status", "message"),
     [
         ({"max_retries": 101}, 400, "max_retries"),
         ({"retry": {"factor": 0.5}}, 422, "factor"),
@@ -67,11 +67,11 @@ def test_omitted_retry_options_stay_unset(api):
         ({"order": "any"}, 422, "order"),
     ],
 )
-def test_invalid_retry_options_are_rejected(shared_api, fields, status, said):
+def test_invalid_retry_options_are_rejected(shared_api, fields, status, message):
     with shared_api.http() as http:
         answer = submit(http, new_session(http), **fields)
         assert (answer.status_code, answer.json()["code"]) == (status, "invalid_request"), answer.text
-        assert said in answer.text
+        assert message in answer.text
 
 
 def test_client_sends_retry_options(api):

@@ -24,7 +24,7 @@ class FakeWorkers:
 
     def __init__(self, api: Deployment, *names: str) -> None:
         self.api = api
-        self.heard: list[tuple[str, CommandKind, DrainOptions]] = []
+        self.received: list[tuple[str, CommandKind, DrainOptions]] = []
         self.lives = dict.fromkeys(names, 0)
         self.alive = {name: self.born(name) for name in names}
 
@@ -39,14 +39,14 @@ class FakeWorkers:
         """Process each worker's pending commands."""
         for name, report in list(self.alive.items()):
             for command in self.api.store.commands.take_commands(report.id):
-                self.heard.append((report.id.partition(".")[0], command.kind, parse_drain_options(command.data)))
+                self.received.append((report.id.partition(".")[0], command.kind, parse_drain_options(command.data)))
                 drains = command.kind is CommandKind.DRAIN
                 if drains and ends:
                     self.api.broker.deregister_worker(report.id)
                     self.alive[name] = self.born(name)
                 else:
-                    said = replace(report, draining=drains, cordoned=command.kind is not CommandKind.UNCORDON)
-                    self.api.broker.heartbeat(said, ttl=timedelta(seconds=60))
+                    updated = replace(report, draining=drains, cordoned=command.kind is not CommandKind.UNCORDON)
+                    self.api.broker.heartbeat(updated, ttl=timedelta(seconds=60))
 
 
 def leader(api: Deployment) -> RolloutRunner:
@@ -71,8 +71,8 @@ def test_each_worker_drains_once_across_leader_changes(api: Deployment) -> None:
     assert [(m["name"], m["stage"], m["version"], m["successor_version"]) for m in ended["members"]] == [
         (name, "done", "1.0", "2.0") for name in "abc"
     ]
-    wish = DrainOptions(timedelta(seconds=9.5), AtDeadline.WAIT)
-    assert crew.heard == [(name, CommandKind.DRAIN, wish) for name in "abc"]
+    options = DrainOptions(timedelta(seconds=9.5), AtDeadline.WAIT)
+    assert crew.received == [(name, CommandKind.DRAIN, options) for name in "abc"]
     assert client.rollouts(pool="default")[0]["id"] == made["id"] and client.rollouts(pool="gpu") == []
     actions = {row["action"]: row["actor"] for row in client.audit(action="rollout.")}
     assert actions["rollout.completed"] == f"rollout:{made['id']}" and actions["rollout.started"].startswith("key:")
@@ -88,7 +88,7 @@ def test_abort_uncordons_draining_workers(api: Deployment) -> None:
     assert (ended["state"], [m["stage"] for m in ended["members"]]) == ("aborted", ["released", "pending"])
     drive()
     crew.obeys(ends=False)
-    assert [(name, kind) for name, kind, _ in crew.heard] == [("a", CommandKind.DRAIN), ("a", CommandKind.UNCORDON)]
+    assert [(name, kind) for name, kind, _ in crew.received] == [("a", CommandKind.DRAIN), ("a", CommandKind.UNCORDON)]
     with pytest.raises(Conflict) as caught:
         client.abort_rollout(made["id"])
     assert caught.value.code == "rollout_ended"

@@ -39,7 +39,7 @@ def test_schedule_lifecycle(api: Deployment) -> None:
         assert http.get("/v1/schedules/nightly").status_code == 404
     with api.http("operator") as http:
         actions = [row["action"] for row in http.get("/v1/audit").json()["items"]]
-        assert {f"schedule.{what}" for what in ("created", "changed", "triggered", "deleted")} <= set(actions)
+        assert {f"schedule.{action}" for action in ("created", "changed", "triggered", "deleted")} <= set(actions)
 
 
 @pytest.mark.parametrize(

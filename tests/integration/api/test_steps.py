@@ -102,8 +102,8 @@ def test_invalid_agent_report_is_rejected(agent: Agent, word: str, body: dict[st
 
 
 def test_progress_and_waiting(api: Deployment, agent: Agent) -> None:
-    said = agent.say("progress", text="half way", percent=50)
-    assert said.status_code == 202 and said.json()["event"] > 0
+    reported = agent.say("progress", text="half way", percent=50)
+    assert reported.status_code == 202 and reported.json()["event"] > 0
     assert agent.say("progress").json()["event"] is None
     waiting = agent.say("wait", reason="may I?")
     assert (waiting.status_code, waiting.json()["status"]) == (202, "waiting_tool")
@@ -298,7 +298,7 @@ QUESTION = Question(
 
 
 @pytest.fixture
-def asked(api: Deployment, agent: Agent) -> Agent:
+def waiting_agent(api: Deployment, agent: Agent) -> Agent:
     """Provide an agent that waits on a question without using a slot."""
     [reply] = api.store.questions.record_questions(
         [NewQuestion(agent.fence, "k", "permission: rm", QUESTION.to_dict(), timedelta(hours=1))]
@@ -307,46 +307,46 @@ def asked(api: Deployment, agent: Agent) -> Agent:
     return agent
 
 
-def test_run_shows_pending_question(api: Deployment, asked: Agent) -> None:
+def test_run_shows_pending_question(api: Deployment, waiting_agent: Agent) -> None:
     with api.http("runner") as http:
-        run = http.get(f"/v1/runs/{asked.run.id}").json()
+        run = http.get(f"/v1/runs/{waiting_agent.run.id}").json()
         question = run["question"]
         assert (question["number"], question["kind"], question["answered"]) == (1, "permission", False)
         assert question["choices"] == [{"key": "1", "words": "Yes"}, {"key": "2", "words": "No"}]
         assert question["text"] == QUESTION.text and question["deadline"] is not None
         assert run["wait_reason"]["asked"] == "permission: rm"
-        send_input(api, asked, "Yes")
-        run = http.get(f"/v1/runs/{asked.run.id}").json()
+        send_input(api, waiting_agent, "Yes")
+        run = http.get(f"/v1/runs/{waiting_agent.run.id}").json()
         assert run["question"]["answered"] and run["question"]["deadline"] is None
         assert "answered" in run["wait_reason"]["message"]
-        api.store.questions.resume_answered(WorkerId(WORKER), [(asked.fence, 1)])
-        assert http.get(f"/v1/runs/{asked.run.id}").json()["question"] is None
+        api.store.questions.resume_answered(WorkerId(WORKER), [(waiting_agent.fence, 1)])
+        assert http.get(f"/v1/runs/{waiting_agent.run.id}").json()["question"] is None
 
 
-def test_answer_is_accepted_only_once(api: Deployment, asked: Agent) -> None:
-    answer = send_input(api, asked, "no")
+def test_answer_is_accepted_only_once(api: Deployment, waiting_agent: Agent) -> None:
+    answer = send_input(api, waiting_agent, "no")
     assert answer.status_code == 202, answer.text
     assert (answer.json()["delivery"], answer.json()["question"], answer.json()["status"]) == (
         "accepted",
         1,
         "waiting_tool",
     )
-    assert api.store.steps.get_open_waits([asked.run.id])[asked.run.id].data["answer"]["text"] == "2"
-    again = send_input(api, asked, "yes")
+    assert api.store.steps.get_open_waits([waiting_agent.run.id])[waiting_agent.run.id].data["answer"]["text"] == "2"
+    again = send_input(api, waiting_agent, "yes")
     assert (again.status_code, again.json()["code"]) == (409, "already_answered")
     assert api.store.commands.take_commands(WorkerId(WORKER)) == []
 
 
-def test_invalid_answer_is_rejected_with_choices(api: Deployment, asked: Agent) -> None:
-    answer = send_input(api, asked, "perhaps")
+def test_invalid_answer_is_rejected_with_choices(api: Deployment, waiting_agent: Agent) -> None:
+    answer = send_input(api, waiting_agent, "perhaps")
     assert (answer.status_code, answer.json()["code"]) == (400, "answer_unfit")
     assert answer.json()["hint"] == "1 (Yes); 2 (No)"
-    assert api.store.runs.get_run(asked.run.id, None).status is RunStatus.WAITING_TOOL
+    assert api.store.runs.get_run(waiting_agent.run.id, None).status is RunStatus.WAITING_TOOL
     with api.http("runner") as http:
-        other = http.post(f"/v1/runs/{asked.run.id}/input", json={"input": "yes", "question": 7})
+        other = http.post(f"/v1/runs/{waiting_agent.run.id}/input", json={"input": "yes", "question": 7})
         assert (other.status_code, other.json()["code"]) == (409, "question_over")
     for word in ("resume",):
-        refused = asked.http.post(f"/v1/runs/{asked.run.id}/{word}", json={})
+        refused = waiting_agent.http.post(f"/v1/runs/{waiting_agent.run.id}/{word}", json={})
         assert (refused.status_code, refused.json()["code"]) == (409, "question_open")
 
 
@@ -357,8 +357,8 @@ def test_answer_without_open_question_is_a_conflict(api: Deployment, agent: Agen
     assert (answer.status_code, answer.json()["code"]) == (409, "question_over")
 
 
-def test_the_agent_cannot_answer_its_own_question(api: Deployment, asked: Agent) -> None:
-    answer = asked.http.post(f"/v1/runs/{asked.run.id}/input", json={"input": "yes"})
+def test_the_agent_cannot_answer_its_own_question(api: Deployment, waiting_agent: Agent) -> None:
+    answer = waiting_agent.http.post(f"/v1/runs/{waiting_agent.run.id}/input", json={"input": "yes"})
     assert answer.status_code == 403
 
 

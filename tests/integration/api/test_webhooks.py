@@ -78,7 +78,7 @@ def test_deliveries_of_a_workspace_through_the_client(api: Deployment) -> None:
     client = api.client("operator")
     webhook = client.create_webhook(URL, timeout=3, description="ours")["id"]
     foreign = api.client("foreigner")
-    theirs = foreign.create_webhook(URL)["id"]
+    foreign_id = foreign.create_webhook(URL)["id"]
     session = client.create_session("shell")["id"]
     runs = []
     for _ in range(3):
@@ -91,7 +91,7 @@ def test_deliveries_of_a_workspace_through_the_client(api: Deployment) -> None:
     assert client.webhook_deliveries(webhook, state="failed") == []
     assert len(client.webhook_deliveries(webhook, limit=2)) == 2
     assert client.webhook_delivery(webhook, found[0]["id"]) == found[0]
-    assert foreign.webhook_deliveries(theirs) == []
+    assert foreign.webhook_deliveries(foreign_id) == []
     for call in (foreign.webhook, foreign.webhook_deliveries, foreign.test_webhook, foreign.delete_webhook):
         with pytest.raises(NotFound):
             call(webhook)
@@ -106,8 +106,8 @@ def test_deliveries_of_a_workspace_through_the_client(api: Deployment) -> None:
         client.update_webhook(webhook, active=None)
     assert [row["action"] for row in client.audit(subject=webhook)] == ["webhook.changed", "webhook.created"]
     admin = api.client()
-    assert {each["id"] for each in admin.webhooks()} == {webhook, theirs}
-    assert [each["id"] for each in admin.webhooks(workspace="foreign")] == [theirs]
+    assert {each["id"] for each in admin.webhooks()} == {webhook, foreign_id}
+    assert [each["id"] for each in admin.webhooks(workspace="foreign")] == [foreign_id]
 
 
 def test_secret_overlap_is_bounded_and_needs_a_secret(api: Deployment) -> None:

@@ -25,8 +25,8 @@ def shown(api: Deployment, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> D
 
 def test_fleet_capacity_uses_maximum_slots(shown: Deployment) -> None:
     by_name = {worker["name"]: worker for worker in shown.client().workers()}
-    told = {name: [w[key] for key in ("slots", "slots_max", "busy", "weight")] for name, w in by_name.items()}
-    assert told == {"elastic": [3, 8, 2, 2], "heavy": [8, 8, 2, 7], "pressed": [8, 8, 2, 2]}
+    capacity = {name: [w[key] for key in ("slots", "slots_max", "busy", "weight")] for name, w in by_name.items()}
+    assert capacity == {"elastic": [3, 8, 2, 2], "heavy": [8, 8, 2, 7], "pressed": [8, 8, 2, 2]}
     assert (by_name["pressed"]["pressure"], by_name["pressed"]["disk_ratio"]) == (["memory", "disk"], 0.97)
     queue = shown.client().queue()
     assert (queue["globalSlotCapacity"], queue["globalBusySlots"]) == (24, 11)

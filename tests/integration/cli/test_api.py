@@ -209,10 +209,10 @@ def test_fleet_and_operations() -> None:
     [worker] = document("worker", "list")["items"]
     assert document("worker", "show", worker["id"])["pid"] == worker["pid"]
     assert call("worker", "cordon", worker["id"]).exit_code == 0
-    eventually(lambda: document("worker", "show", worker["id"])["cordoned"], within=20, what="cordoned")
+    eventually(lambda: document("worker", "show", worker["id"])["cordoned"], within=20, description="cordoned")
     assert call("doctor").exit_code == 1
     assert call("worker", "uncordon", worker["id"]).exit_code == 0
-    eventually(lambda: not document("worker", "show", worker["id"])["cordoned"], within=20, what="uncordoned")
+    eventually(lambda: not document("worker", "show", worker["id"])["cordoned"], within=20, description="uncordoned")
     assert document("queue", "stats")["globalActiveWorkers"] == 1
     assert document("controller", "show")["leader"]
     assert {"shell", "python", "exec", "noop"} <= {agent["name"] for agent in document("agent", "list")["items"]}
@@ -228,7 +228,7 @@ def test_statistics_include_worker_reported_waits(session: str) -> None:
     eventually(
         lambda: document("queue", "stats")["queueWait"]["interactive"]["startedCount"] > 0,
         within=20,
-        what="the worker has reported how long the run had waited",
+        description="the worker has reported how long the run had waited",
     )
     waits = document("queue", "stats")["queueWait"]["interactive"]
     assert 0 < waits["p50Ms"] <= waits["p95Ms"] < 60_000

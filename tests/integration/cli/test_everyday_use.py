@@ -84,7 +84,7 @@ def test_windows_script_runs_in_a_relative_directory(tmp_path: Path) -> None:
 
 
 def test_worker_reports_invalid_and_unknown_profiles() -> None:
-    [worker] = eventually(lambda: listed("worker", "list"), within=60, what="the worker registers")
+    [worker] = eventually(lambda: listed("worker", "list"), within=60, description="the worker registers")
     shown = output("worker", "show", worker)
     assert "broken.toml: Invalid value" in shown
     assert "did you mean 'python'?" in shown

@@ -39,7 +39,7 @@ def test_prune_deletes_rows_counted_by_dry_run(
     assert "runs: 0 would be deleted" in run("--dry-run").splitlines()
     monkeypatch.setenv("OAH_RETENTION__RUNS_DAYS", "15")
     assert json.loads(run("--dry-run", "--json"))["pruned"]["runs"] == 3
-    told = json.loads(run("--json"))
-    assert (told["dry_run"], told["pruned"]["events"], told["pruned"]["runs"]) == (False, 9, 3)
+    report = json.loads(run("--json"))
+    assert (report["dry_run"], report["pruned"]["events"], report["pruned"]["runs"]) == (False, 9, 3)
     assert set(json.loads(run("--json"))["pruned"].values()) == {0}
     assert store_driver.run("young").result == "done"

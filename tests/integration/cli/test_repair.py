@@ -37,7 +37,9 @@ def fleet(start_fleet: Callable[..., Fleet], monkeypatch: pytest.MonkeyPatch, tm
     monkeypatch.setenv("OAH_LEASE_SECONDS", "6")
     for name in ("OAH_API_KEY", "OAH_DATABASE_URL"):
         monkeypatch.delenv(name, raising=False)
-    eventually(lambda: running.client.controller()["epoch"]["state"] == "open", within=30, what="the epoch is open")
+    eventually(
+        lambda: running.client.controller()["epoch"]["state"] == "open", within=30, description="the epoch is open"
+    )
     return running
 
 

@@ -118,12 +118,14 @@ def test_controller_rebuilds_dispatches_and_serves_status(
 ) -> None:
     world = make_world(second=SECOND)
     world.flush()
-    world.submit(world.sessions[0], heard=False)
-    world.submit(world.sessions[1], delay=0.5, heard=False)
+    world.submit(world.sessions[0], enqueued=False)
+    world.submit(world.sessions[1], delay=0.5, enqueued=False)
     controller = start_controller(world, "controller-a")
-    eventually(lambda: world.broker.read_epoch().state is EpochState.OPEN, within=10, what="the shard is open")
-    eventually(lambda: _place(world, 0) is Placement.READY, within=10, what="what was never heard is ready")
-    eventually(lambda: _place(world, 1) is Placement.READY, within=10, what="what is due is ready")
+    eventually(lambda: world.broker.read_epoch().state is EpochState.OPEN, within=10, description="the shard is open")
+    eventually(
+        lambda: _place(world, 0) is Placement.READY, within=10, description="the run that was never enqueued is ready"
+    )
+    eventually(lambda: _place(world, 1) is Placement.READY, within=10, description="the delayed run is ready")
     assert controller.page("/healthz")[0] == 200
     assert controller.page("/readyz")[0] == 200
     assert controller.page("/metrics")[1] == b"oah_leader 1\n"
@@ -164,7 +166,7 @@ def test_external_election_determines_leader(make_world: MakeWorld, start_contro
     controller = start_controller(world, "controller-a", election)
     assert json.loads(controller.page("/controller")[1])["leader"] == "another"
     election.resign("another")
-    eventually(controller.leads, within=10, what="it leads")
+    eventually(controller.leads, within=10, description="it leads")
     assert (election.holder, world.broker.leader()) == ("controller-a", None)
     assert controller.page("/readyz")[0] == 200
     election.unavailable = True
@@ -182,12 +184,12 @@ def test_standby_takes_over_and_recovers_runs(make_world: MakeWorld, start_contr
     run = world.submit(world.sessions[0]).run
     worker = world.workers["w1"]
     first = start_controller(world, "controller-a")
-    eventually(first.leads, within=5, what="the first leads")
+    eventually(first.leads, within=5, description="the first leads")
     second = start_controller(world, "controller-b")
     worker.claim()
     worker.start()
     first.stop()
-    eventually(second.leads, within=6, what="the second leads")
+    eventually(second.leads, within=6, description="the second leads")
 
     clock = SystemClock()
     began = clock.monotonic()
@@ -197,7 +199,7 @@ def test_standby_takes_over_and_recovers_runs(make_world: MakeWorld, start_contr
         worker.mark()
         return clock.monotonic() - began > LEASE.total_seconds()
 
-    eventually(confirmed, within=20, every=0.5, what="the new leader's first lease passes")
+    eventually(confirmed, within=20, every=0.5, description="the new leader's first lease passes")
     assert world.store.runs.get_run(run.id, None).status is RunStatus.RUNNING
     gone = clock.monotonic()
     worker.entries.clear()
@@ -205,11 +207,11 @@ def test_standby_takes_over_and_recovers_runs(make_world: MakeWorld, start_contr
     def queued() -> bool:
         return world.store.runs.get_run(run.id, None).status is RunStatus.QUEUED
 
-    eventually(queued, within=25, every=0.05, what="the run is queued again")
+    eventually(queued, within=25, every=0.05, description="the run is queued again")
     took = clock.monotonic() - gone
     # A machine stall looks like a clock jump, which delays recovery by another lease period.
     assert LEASE.total_seconds() - 0.2 < took < 2 * LEASE.total_seconds() + 4
-    eventually(lambda: _place(world) is Placement.READY, within=5, what="and its session ready")
+    eventually(lambda: _place(world) is Placement.READY, within=5, description="and its session ready")
     assert any(each.kind == "recovery" and each.outcome == "requeued" for each in second.decisions.recent())
 
 

@@ -151,7 +151,7 @@ def test_reconcile_restores_lost_lease(make_world: MakeWorld) -> None:
 
 def test_reconcile_restores_lost_delayed_run(make_world: MakeWorld) -> None:
     world = make_world()
-    run = world.submit(world.sessions[0], delay=4, heard=False).run
+    run = world.submit(world.sessions[0], delay=4, enqueued=False).run
     world.lead(0, "reconcile")
     world.lead(0, "promote")
     assert world.store.runs.get_run(run.id, None).deferred
@@ -201,7 +201,7 @@ def test_a_cancelled_delayed_run_leaves_no_entry(make_world: MakeWorld) -> None:
 
 def test_relay_enqueues_run_missed_by_submit(make_world: MakeWorld) -> None:
     world = make_world()
-    run = world.submit(world.sessions[0], heard=False).run
+    run = world.submit(world.sessions[0], enqueued=False).run
     world.lead(0, "relay")
     assert _place(world) is Placement.IDLE, "the relay leaves entries younger than two seconds to the submitter"
     world.advance(2.1)
@@ -214,7 +214,7 @@ def test_relay_enqueues_run_missed_by_submit(make_world: MakeWorld) -> None:
 
 def test_relay_retries_after_backpressure(make_world: MakeWorld) -> None:
     world = make_world()
-    world.submit(world.sessions[0], heard=False)
+    world.submit(world.sessions[0], enqueued=False)
     world.advance(2.1)
     leader = world.leaders[0]
 

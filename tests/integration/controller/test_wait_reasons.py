@@ -58,7 +58,7 @@ def test_long_waiting_runs_have_reasons(world: World) -> None:
 
 
 def test_sessions_missing_from_broker_are_reported(world: World) -> None:
-    run = world.submit(world.sessions[0], heard=False).run
+    run = world.submit(world.sessions[0], enqueued=False).run
     world.advance(100)
     assert _diagnosis(world)["unplaced"] == [run.session_id]
     world.lead(0, "relay")

@@ -54,7 +54,7 @@ def test_a_large_box_is_read_whole_and_in_order(gateway: Gateway) -> None:
     letter = [
         OutgoingMessage(workspace_id=gateway.rules.workspace, address=box, payload=b"%d" % n) for n in range(5_000)
     ]
-    gateway.post.send(letter)
+    gateway.mailboxes.send(letter)
 
     async def work() -> None:
         client = await nats.connect(gateway.url)

@@ -104,7 +104,7 @@ def test_a_critical_message_overtakes_what_has_not_been_sent(make_gateway: MakeG
 def test_list_returns_paginated_metadata(gateways: MakeGateway) -> None:
     gateway = gateways()
     line, box = gateway.line(), gateway.box()
-    gateway.post.send([OutgoingMessage(workspace_id=gateway.rules.workspace, address=box, payload=b"x")] * 2_500)
+    gateway.mailboxes.send([OutgoingMessage(workspace_id=gateway.rules.workspace, address=box, payload=b"x")] * 2_500)
     whole = line.ask(LIST + box)
     assert len(whole["messages"]) == 2_500
     assert set(whole) == {"mail_id", "messages"}
@@ -423,15 +423,15 @@ def test_query_applies_every_tag_before_the_limit(gateway: Gateway) -> None:
 def test_fetch_from_time_skips_older_messages_before_the_limit(gateway: Gateway) -> None:
     line, box = gateway.line(), gateway.box()
     message = OutgoingMessage(workspace_id=gateway.rules.workspace, address=box, payload=b"x")
-    mailbox = gateway.post.mailbox(gateway.rules.workspace, box)
-    gateway.post.send([message] * 3)
+    mailbox = gateway.mailboxes.mailbox(gateway.rules.workspace, box)
+    gateway.mailboxes.send([message] * 3)
 
     def send_later_message() -> Message | None:
-        gateway.post.send([message])
-        *_, previous, last = gateway.post.list_messages(mailbox.id).items
+        gateway.mailboxes.send([message])
+        *_, previous, last = gateway.mailboxes.list_messages(mailbox.id).items
         return last if last.sent_at > previous.sent_at else None
 
-    later = eventually(send_later_message, what="a message has a later timestamp")
+    later = eventually(send_later_message, description="a message has a later timestamp")
     body = {"deliver": "from_time", "from_time": later.sent_at.timestamp(), "config": {"num_msgs": 2}}
     assert [each["msg_id"] for each in line.ask(f"$mq9.AI.MSG.FETCH.{box}", body)["messages"]] == [later.seq]
 
@@ -439,7 +439,7 @@ def test_fetch_from_time_skips_older_messages_before_the_limit(gateway: Gateway)
 def test_list_advances_when_a_page_exceeds_the_response_size(make_gateway: MakeGateway) -> None:
     gateway = make_gateway(max_payload=2_048)
     line, box = gateway.line(), gateway.box()
-    gateway.post.send([OutgoingMessage(workspace_id=gateway.rules.workspace, address=box, payload=b"x")] * 400)
+    gateway.mailboxes.send([OutgoingMessage(workspace_id=gateway.rules.workspace, address=box, payload=b"x")] * 400)
     pages = [line.ask(LIST + box)]
     while cursor := pages[-1].get("next_cursor"):
         pages.append(line.ask(LIST + box, {"cursor": cursor}))
@@ -451,6 +451,8 @@ def test_unregister_by_mailbox_keeps_messages_without_a_key(make_gateway: MakeGa
     gateway = make_gateway()
     line = gateway.line()
     line.ask("$mq9.AI.AGENT.REGISTER", {"name": "reviewer", "mailbox": "box.reviewer"})
-    gateway.post.send([OutgoingMessage(workspace_id=gateway.rules.workspace, address="mq9.agents", payload=b"note")])
+    gateway.mailboxes.send(
+        [OutgoingMessage(workspace_id=gateway.rules.workspace, address="mq9.agents", payload=b"note")]
+    )
     assert line.ask("$mq9.AI.AGENT.UNREGISTER", {"mailbox": "box.reviewer"}) == {"error": ""}
     assert numbers(gateway, line, "mq9.agents") == [2]

@@ -69,8 +69,8 @@ def test_run_key_can_send_to_but_not_read_other_session(gateway: Gateway, store_
     assert agent.ask(subject("ses_2"), b"hello") == {"msg_id": "1"}
     [sent] = gateway.store.agent_messages.list_agent_messages(MessageFilter(session_id=SessionId("ses_2"))).items
     assert (sent.sender.by, sent.sender.session_id, sent.sender.run_id) == ("run:run_1", "ses_1", "run_1")
-    for asked in ("MAILBOX.LIST.ses_2", "MSG.QUERY.ses_2", "MSG.FETCH.ses_2", "MAILBOX.DELETE.ses_2.1"):
-        assert agent.ask(f"$mq9.AI.{asked}")["code"] == 404, asked
+    for requested in ("MAILBOX.LIST.ses_2", "MSG.QUERY.ses_2", "MSG.FETCH.ses_2", "MAILBOX.DELETE.ses_2.1"):
+        assert agent.ask(f"$mq9.AI.{requested}")["code"] == 404, requested
     for wanted in (subject("ses_2"), subject("ses_2", ".*")):
         agent.say(b"SUB %b 7\r\n" % wanted.encode())
         assert agent.line() == refused_sub(wanted)
@@ -94,19 +94,19 @@ def test_client_dropped_during_auth_is_not_retained(gateway: Gateway, store_driv
     """State recorded while the connection is slowly closing would leak."""
     hub = gateway.hub
     assert hub is not None
-    asked, goes_on = threading.Event(), threading.Event()
+    requested, resumed = threading.Event(), threading.Event()
     known = hub.auth.authenticate_key
 
     def slowly(options: Any) -> Any:
-        asked.set()
-        assert goes_on.wait(20)
+        requested.set()
+        assert resumed.wait(20)
         return known(options)
 
     hub.auth.authenticate_key = slowly  # type: ignore[method-assign]
     line = gateway.dial()
     line.info()
     line.say(b'CONNECT {"auth_token": "%b"}\r\nPING\r\n' % start_attempt(store_driver).encode())
-    assert asked.wait(20)
+    assert requested.wait(20)
     [client] = hub.connections
     assert client.authenticating
 
@@ -116,8 +116,8 @@ def test_client_dropped_during_auth_is_not_retained(gateway: Gateway, store_driv
 
     hub.loop.call_soon_threadsafe(end)
     assert line.line() == b"-ERR 'Authentication Timeout'"
-    goes_on.set()
-    eventually(lambda: not client._tasks, what="the key has been looked at")
+    resumed.set()
+    eventually(lambda: not client._tasks, description="the key is checked")
     assert not hub.watchlist.keyed and client.identity is None
     cast(Any, client._transport).held.abort()
 
@@ -163,9 +163,9 @@ def test_attempt_end_closes_only_its_connections(gateway: Gateway, store_driver:
     late.say(b'CONNECT {"auth_token": "%b"}\r\nPING\r\n' % first.encode())
     assert late.line() == b"-ERR 'Authorization Violation'"
     again = store_driver.start("ses_1", "second")
-    anew = gateway.line(auth_token=run_key(fence_of(again)))
+    reconnected = gateway.line(auth_token=run_key(fence_of(again)))
     store_driver.settle(again, RunStatus.FAILED)
-    assert anew.line() == REVOKED
+    assert reconnected.line() == REVOKED
     for line in (stays, plain):
         line.settle()
 
@@ -214,21 +214,21 @@ def test_keys_are_revalidated_in_batches(
         for n in range(3)
     ]
     runs = [start_attempt(store_driver), start_attempt(store_driver, "ses_2")]
-    asked: list[Any] = []
+    requested: list[Any] = []
 
     class Counted:
         def __getattr__(self, name: str) -> Any:
             return intercept(gateway.store, name, self._count)
 
         def _count(self, name: str, method: Any) -> Any:
-            asked.append(name)
+            requested.append(name)
             return method
 
     assert gateway.hub is not None
     access = gateway.hub.auth
     access._store = Counted()  # type: ignore[assignment]
     assert access.find_revoked({*secrets, *runs, "oahk_none", "oahr.none.1.x"}) == {"oahk_none", "oahr.none.1.x"}
-    assert sorted(asked) == ["get_active_fences", "get_keys_by_digest"]
+    assert sorted(requested) == ["get_active_fences", "get_keys_by_digest"]
     monkeypatch.setattr("oah.gateway.auth.KEY_BATCH_SIZE", 2)
     assert access.find_revoked({*secrets, *runs, "oahk_none"}) == {"oahk_none"}
     assert access.find_revoked([]) == set()

@@ -111,9 +111,10 @@ def test_shipped_role_grants_only_required_permissions() -> None:
         for name in rule.get("resourceNames", [""])
     }
     wanted = WorkloadSelector("StatefulSet", "oah-worker", {})
-    asked = [*election_permissions(KubernetesSettings().lease), *scaling_permissions([wanted])]
+    permissions = [*election_permissions(KubernetesSettings().lease), *scaling_permissions([wanted])]
     assert given == {
-        (each.group, "/".join(filter(None, (each.resource, each.subresource))), each.verb, each.name) for each in asked
+        (each.group, "/".join(filter(None, (each.resource, each.subresource))), each.verb, each.name)
+        for each in permissions
     }
 
 
@@ -146,9 +147,9 @@ def test_election_defaults_to_redis(monkeypatch: pytest.MonkeyPatch, tmp_path: P
     assert open_election(Settings(), clock, broker=board, mirror=StubElection()) is board
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "none"))
     monkeypatch.setenv("HOME", str(tmp_path))
-    told = Settings(controller=ControllerSettings(election="kubernetes"))
+    configured = Settings(controller=ControllerSettings(election="kubernetes"))
     with pytest.raises(InvalidRequest, match="cannot configure the Kubernetes client"):
-        open_election(told, clock, broker=board, mirror=board)
+        open_election(configured, clock, broker=board, mirror=board)
 
 
 def test_retry_after_is_capped_for_short_lease(kube: KubeApi, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -181,8 +182,8 @@ def test_invalid_kubeconfig_is_rejected(tmp_path: Path, text: str) -> None:
 
 
 def test_exactly_one_of_workload_and_selector_is_required(kube: KubeApi) -> None:
-    for said in ({"workload": None}, {"selector": "app=oah"}):
-        section = Settings().kubernetes.model_copy(update=said)
+    for fields in ({"workload": None}, {"selector": "app=oah"}):
+        section = Settings().kubernetes.model_copy(update=fields)
         with pytest.raises(InvalidRequest, match="not both"):
             build_kubernetes_target(Settings(kubernetes=section))
 

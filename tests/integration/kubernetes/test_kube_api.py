@@ -11,7 +11,7 @@ from tests.support.kube_api import COST, KubeApi
 
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/fleet/leases"
 APPS = "/apis/apps/v1/namespaces/fleet"
-MOMENT = "2026-05-01T12:00:00.000000Z"
+TIMESTAMP = "2026-05-01T12:00:00.000000Z"
 JSON = "application/json"
 MERGE = "application/merge-patch+json"
 
@@ -43,8 +43,8 @@ def call(kube: KubeApi) -> Iterator[Caller]:
 
 def lease(*, name: str = "l", version: str | None = None, **spec: Any) -> dict[str, Any]:
     metadata = {"name": name, **({} if version is None else {"resourceVersion": version})}
-    told = {"holderIdentity": "a", "leaseDurationSeconds": 15, "renewTime": MOMENT, **spec}
-    return {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": told}
+    fields = {"holderIdentity": "a", "leaseDurationSeconds": 15, "renewTime": TIMESTAMP, **spec}
+    return {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": fields}
 
 
 @pytest.mark.parametrize(

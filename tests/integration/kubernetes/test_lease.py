@@ -74,8 +74,8 @@ def machine(kube: KubeApi) -> Iterator[Make]:
     ("microsecond", "shown"), [(0, "12:00:00.000000Z"), (7, "12:00:00.000007Z"), (120_000, "12:00:00.120000Z")]
 )
 def test_micro_time_has_six_fractional_digits(microsecond: int, shown: str) -> None:
-    moment = datetime(2026, 5, 1, 14, microsecond=microsecond, tzinfo=timezone(timedelta(hours=2)))
-    assert format_micro_time(moment) == f"2026-05-01T{shown}"
+    timestamp = datetime(2026, 5, 1, 14, microsecond=microsecond, tzinfo=timezone(timedelta(hours=2)))
+    assert format_micro_time(timestamp) == f"2026-05-01T{shown}"
 
 
 def test_lease_uses_kubernetes_format(kube: KubeApi, machine: Make) -> None:
@@ -220,12 +220,12 @@ def test_busy_server_raises_unavailable(
     with pytest.raises(Unavailable) as caught:
         first.lead("a")
     assert caught.value.retry_after == timedelta(seconds=retry_after)
-    asked = len(kube.requests)
+    request_count = len(kube.requests)
     if headers:
         first.clock.seconds += retry_after - 0.5
         with pytest.raises(Unavailable, match="request postponed"):
             first.lead("a")
-        assert len(kube.requests) == asked
+        assert len(kube.requests) == request_count
         first.clock.seconds += 1
     assert first.lead("a")
 

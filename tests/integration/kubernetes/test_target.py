@@ -82,7 +82,7 @@ def test_scale_down_removes_idle_pods_then_drains_busy(kube: KubeApi, world_of: 
         world.units[name].busy = 0
     world.passes(leader, 4)
     assert (world.size, set(kube.deleted), world.interrupted) == (4, idle | two, [])
-    assert all(unit.busy and not unit.heard for unit in world.units.values())
+    assert all(unit.busy and not unit.commands for unit in world.units.values())
     assert not any(kube.cost(pod) for pod in kube.pods_of("oah-worker"))
     [only] = world.decisions()
     assert (only.target, only.current, only.desired, only.outcome) == ("kubernetes", 10, 4, ScaleOutcome.SCALED)
@@ -107,7 +107,7 @@ def test_statefulset_drains_highest_ordinals(kube: KubeApi, world_of: Worlds) ->
 
 def test_skipping_cost_propagation_delay_interrupts_runs(kube: KubeApi, world_of: Worlds) -> None:
     """Negative control: safe scale-down depends on the delay."""
-    world = world_of("Deployment", heard=False)
+    world = world_of("Deployment", observed=False)
     world.have(busy=6, idle=4)
     leader = world.leader(bounds(0, 4))
     world.passes(leader, 4)

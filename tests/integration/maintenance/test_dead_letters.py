@@ -221,8 +221,8 @@ def test_cli_manages_quarantine_and_dead_letters(api: Deployment, call: Any) -> 
     assert again.exit_code == 4 and "was redriven by" in again.stderr
 
     assert "no dead letters match" in call("dead-letter", "purge", "--all", "--yes").stderr
-    asked = call("dead-letter", "purge", name, stdin="n\n")
-    assert asked.exit_code != 0 and client.dead_letter(name)
+    unconfirmed = call("dead-letter", "purge", name, stdin="n\n")
+    assert unconfirmed.exit_code != 0 and client.dead_letter(name)
     gone = call("dead-letter", "purge", "--state", "all", "--all", "--yes", "--json")
     assert (gone.exit_code, json.loads(gone.stdout)["done"]) == (0, 1)
     assert call("dead-letter", "purge", name, "--yes").exit_code == 3

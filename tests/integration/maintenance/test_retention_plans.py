@@ -65,9 +65,9 @@ FROM generate_series(1, {all}) n;
 
 WORK = {
     **{
-        str(what): lambda store, what=what: store.retention.prune(what, 14 * DAY, after=None, limit=10, dry_run=False)
-        for what in RetentionKind
-        if what not in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES)
+        str(kind): lambda store, kind=kind: store.retention.prune(kind, 14 * DAY, after=None, limit=10, dry_run=False)
+        for kind in RetentionKind
+        if kind not in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES)
     },
     "aged_recordings": lambda store: store.retention.find_expired_recordings(14 * DAY, after=None, limit=10),
     "aged_archives": lambda store: store.retention.find_expired_archives(14 * DAY, after=None, limit=10),

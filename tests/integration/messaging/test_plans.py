@@ -68,10 +68,10 @@ SELECT 'mbx_long', 'd' || n, 'l' || n, n, {later} FROM n
 """
 
 
-def refused(mail: MailDriver, *, most: int) -> None:
+def refused(mail: MailDriver, *, quota: int) -> None:
     """Assert that creating a mailbox exceeds the quota."""
     with pytest.raises(LimitReached):
-        mail.store.mailboxes.create_mailbox(mail.new_box("one too many"), limit=most)
+        mail.store.mailboxes.create_mailbox(mail.new_box("one too many"), limit=quota)
 
 
 WORK = {
@@ -103,7 +103,7 @@ WORK = {
         dict.fromkeys([BOX, *(MailboxId(f"mbx_{n}") for n in range(1, 20))])
     ),
     "create": lambda mail: mail.store.mailboxes.create_mailbox(mail.new_box("another"), limit=2_000),
-    "create too many": lambda mail: refused(mail, most=1_000),
+    "create too many": lambda mail: refused(mail, quota=1_000),
     "sweep": lambda mail: mail.store.message_expiry.sweep_mailboxes(limit=10),
 }
 

@@ -110,20 +110,20 @@ def test_hints_of_another_process_come_at_once(mail: MailDriver, broker_driver: 
     box, other = mail.box(), mail.box("other")
     reader.watch.watch(box, reader)
     reader.poll_once()  # Subscribe and poll once.
-    post = MailboxService(
+    service = MailboxService(
         mail.store, broker_driver.broker, SystemIds(), MailRules(), NullTelemetry(), batch_commits=GroupCommit
     )
     letters = [
         OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address=to, payload=b"x") for to in ("team.reviews", "other")
     ]
-    assert all(isinstance(each, SendReceipt) for each in post.send(letters))
+    assert all(isinstance(each, SendReceipt) for each in service.send(letters))
     eventually(lambda: reader.take_notices())
     assert [head.last_seq for head in reader.heads[1:]] == [1]
-    [leased] = post.receive(box, "g", "h", limit=1)
-    assert post.settle(box, leased.lease_id, ack=False)
+    [leased] = service.receive(box, "g", "h", limit=1)
+    assert service.settle(box, leased.lease_id, ack=False)
     eventually(lambda: reader.take_notices())
     assert len(reader.heads) == 3
-    assert post.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")
+    assert service.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")
     eventually(lambda: reader.take_notices())
     assert reader.heads[-1].gone
     assert other
@@ -132,9 +132,9 @@ def test_hints_of_another_process_come_at_once(mail: MailDriver, broker_driver: 
 def test_local_send_notifies_readers_directly(mail: MailDriver, alone: RecordingReader) -> None:
     box = mail.box()
     deaf = UnavailableBroker()
-    post = MailboxService(mail.store, deaf, SystemIds(), MailRules(), NullTelemetry(), watch=alone.watch)  # type: ignore[arg-type]
+    service = MailboxService(mail.store, deaf, SystemIds(), MailRules(), NullTelemetry(), watch=alone.watch)  # type: ignore[arg-type]
     alone.watch.watch(box, alone)
-    post.send([OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address="team.reviews", payload=b"x")])
+    service.send([OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address="team.reviews", payload=b"x")])
     assert [head.last_seq for head in alone.heads] == [1]
     mail.send("later", delay=SECOND)
     mail.pass_time(2 * SECOND)
@@ -146,7 +146,7 @@ def test_local_send_notifies_readers_directly(mail: MailDriver, alone: Recording
 def test_batch_messages_are_validated_individually(mail: MailDriver) -> None:
     mail.box()
     rules = MailRules(max_payload_bytes=10)
-    post = MailboxService(mail.store, UnavailableBroker(), SystemIds(), rules, NullTelemetry())  # type: ignore[arg-type]
+    service = MailboxService(mail.store, UnavailableBroker(), SystemIds(), rules, NullTelemetry())  # type: ignore[arg-type]
 
     def letter(payload: bytes = b"x", **more: object) -> OutgoingMessage:
         return OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address="team.reviews", payload=payload, **more)  # type: ignore[arg-type]
@@ -162,7 +162,7 @@ def test_batch_messages_are_validated_individually(mail: MailDriver) -> None:
         letter(sender="s" * 257),
         letter(tags=tuple(str(n) for n in range(17))),
     ]
-    answers = post.send(letters)
+    answers = service.send(letters)
     assert isinstance(answers[0], SendReceipt)
     assert [type(each) for each in answers[1:3]] == [PayloadTooLarge] * 2
     assert all(isinstance(each, InvalidRequest) for each in answers[3:])
@@ -172,11 +172,11 @@ def test_batch_messages_are_validated_individually(mail: MailDriver) -> None:
 
 
 def test_private_addresses_are_random_and_public_are_named(mail: MailDriver) -> None:
-    post = MailboxService(mail.store, UnavailableBroker(), SystemIds(), MailRules(), NullTelemetry())  # type: ignore[arg-type]
-    private = {post.create(DEFAULT_WORKSPACE).mailbox.address for _ in range(20)}
+    service = MailboxService(mail.store, UnavailableBroker(), SystemIds(), MailRules(), NullTelemetry())  # type: ignore[arg-type]
+    private = {service.create(DEFAULT_WORKSPACE).mailbox.address for _ in range(20)}
     assert len(private) == 20
     assert all(each.startswith("m-") and len(each) == 2 + 32 for each in private)
-    public = post.create(DEFAULT_WORKSPACE, address="a.b", public=True)
+    public = service.create(DEFAULT_WORKSPACE, address="a.b", public=True)
     assert (public.new, public.mailbox.ttl) == (True, timedelta(days=1))
     for wrong in (
         {"address": "a.b"},
@@ -189,5 +189,5 @@ def test_private_addresses_are_random_and_public_are_named(mail: MailDriver) -> 
         {"ttl": timedelta(0)},
     ):
         with pytest.raises(InvalidRequest):
-            post.create(DEFAULT_WORKSPACE, **wrong)  # type: ignore[arg-type]
-    assert not post.delete_mailbox(DEFAULT_WORKSPACE, "none")
+            service.create(DEFAULT_WORKSPACE, **wrong)  # type: ignore[arg-type]
+    assert not service.delete_mailbox(DEFAULT_WORKSPACE, "none")

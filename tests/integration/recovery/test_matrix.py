@@ -24,7 +24,7 @@ from oah.services.runs.cancel import cancel
 from tests.model.world import LEASE, SECOND, World
 from tests.support.worlds import MakeWorld
 
-MOST = 3
+MAX_ATTEMPTS = 3
 """Recovery limit per run. A "spent" run has reached it."""
 
 # "was" is the run's state when its worker died: "claimed" means not yet started, and "none" means finished with a warm
@@ -117,12 +117,17 @@ def _open(world: World, cells: list[Cell]) -> None:
         world.open_session(cell.session)
         _submit(world, cell, cell.run)
         if cell.spent:
-            world.sql.execute(f"UPDATE runs SET recovery_attempts = {MOST} WHERE id = '{cell.run}'")
+            world.sql.execute(f"UPDATE runs SET recovery_attempts = {MAX_ATTEMPTS} WHERE id = '{cell.run}'")
 
 
 def _submit(world: World, cell: Cell, run: RunId) -> None:
     new = NewRun(
-        run, DEFAULT_WORKSPACE, cell.session, "work", recovery_strategy=cell.strategy, recovery_max_attempts=MOST
+        run,
+        DEFAULT_WORKSPACE,
+        cell.session,
+        "work",
+        recovery_strategy=cell.strategy,
+        recovery_max_attempts=MAX_ATTEMPTS,
     )
     [accepted] = submit.commit(world.store.submissions, [new], SubmitLimits())
     assert isinstance(accepted, AcceptedRun)
@@ -163,7 +168,7 @@ def _seen(world: World, cell: Cell, since: int) -> Seen:
         # The run's strategy overrides the deployment's.
         assert run.recovery["strategy"] == cell.strategy
         assert run.recovery["policy_from"] == {"strategy": "run", "max_attempts": "run"}
-        assert run.recovery["attempts"] == run.recovery_attempts == (MOST + 1 if cell.spent else 1)
+        assert run.recovery["attempts"] == run.recovery_attempts == (MAX_ATTEMPTS + 1 if cell.spent else 1)
         assert run.recovery["history"][-1]["worker"].startswith("w1.")
     return {
         "ends": run.status,
@@ -243,12 +248,12 @@ def test_recovery_emits_detailed_events(make_world: MakeWorld) -> None:
     world.workers["w1"].start()
     lost = world.workers["w1"].id
     world.kill("w1", known_dead=True)
-    told = [
+    recorded = [
         e
         for e in world.store.events.list_events(run.session_id, after=0, limit=100)
         if e.type == EventType.RUN_RECOVERED
     ]
-    [event] = told
+    [event] = recorded
     by = world.workers["w1"].id
     facts = {"strategy": "requeue_running", "attempts": 1, "max_attempts": 2, "worker_id": lost, "by": by}
     assert dict(event.data) == {"reason": "worker_restarted", **facts}
@@ -266,11 +271,13 @@ def test_profile_policy_applies_only_when_known(make_world: MakeWorld) -> None:
     world.workers["w1"].start()
     world.profiles["shell"] = Strategy.FAIL
     world.kill("w1", known_dead=True)
-    told = {session: world.store.runs.get_run(run.id, None) for session, run in runs.items()}
-    assert told[known].status is RunStatus.FAILED
-    assert told[known].recovery is not None and told[known].recovery["policy_from"]["strategy"] == "profile"
-    assert told[unknown].status is RunStatus.QUEUED
-    assert told[unknown].recovery is not None and told[unknown].recovery["policy_from"]["strategy"] == "deployment"
+    recorded = {session: world.store.runs.get_run(run.id, None) for session, run in runs.items()}
+    assert recorded[known].status is RunStatus.FAILED
+    assert recorded[known].recovery is not None and recorded[known].recovery["policy_from"]["strategy"] == "profile"
+    assert recorded[unknown].status is RunStatus.QUEUED
+    assert (
+        recorded[unknown].recovery is not None and recorded[unknown].recovery["policy_from"]["strategy"] == "deployment"
+    )
     world.workers["w2"].lanes = (Lane("pool-a", "shell"),)
     world.workers["w2"].claim()
     assert world.workers["w2"].entries == {}
@@ -284,12 +291,14 @@ def test_recovery_stops_at_max_attempts(make_world: MakeWorld) -> None:
     """Check each strategy with limits of one to three, and the ready class between attempts."""
     world = make_world(sessions=0)
     runs: dict[RunId, tuple[Strategy, int]] = {}
-    for strategy, most in product(Strategy, (1, 2, 3)):
-        session = SessionId(f"{strategy}.{most}")
+    for strategy, max_attempts in product(Strategy, (1, 2, 3)):
+        session = SessionId(f"{strategy}.{max_attempts}")
         world.open_session(session)
         run = RunId(f"run.{session}")
-        runs[run] = (strategy, most)
-        new = NewRun(run, DEFAULT_WORKSPACE, session, "x", recovery_strategy=strategy, recovery_max_attempts=most)
+        runs[run] = (strategy, max_attempts)
+        new = NewRun(
+            run, DEFAULT_WORKSPACE, session, "x", recovery_strategy=strategy, recovery_max_attempts=max_attempts
+        )
         submit.enqueue_accepted(
             world.broker,
             world.store,
@@ -306,7 +315,7 @@ def test_recovery_stops_at_max_attempts(make_world: MakeWorld) -> None:
         world.kill("w1", known_dead=True)
         for lease in world.broker.get_leases(world.leaders[0].epochs.refresh(), [SessionId(r[4:]) for r in runs]):
             assert (lease.place, lease.ready_class) in ((Placement.READY, ReadyClass.SUSPECT), (Placement.IDLE, None))
-    for name, (strategy, most) in runs.items():
+    for name, (strategy, max_attempts) in runs.items():
         ended = world.store.runs.get_run(name, None)
-        assert ended.attempt == (1 if strategy is Strategy.FAIL else most + 1)
+        assert ended.attempt == (1 if strategy is Strategy.FAIL else max_attempts + 1)
         assert ended.recovery_state == ("failed" if strategy is Strategy.FAIL else "quarantined")

@@ -291,7 +291,9 @@ def test_broker_reconnects_after_demotion(own_server: RealServer) -> None:
     own_server.client().replicaof("127.0.0.1", "1")
     with pytest.raises(Unavailable):
         broker_driver.renew(W1, (S, token))
-    eventually(lambda: own_server.client().info("clients")["connected_clients"] < before, what="the connection is left")
+    eventually(
+        lambda: own_server.client().info("clients")["connected_clients"] < before, description="the connection is left"
+    )
     own_server.client().replicaof("no", "one")
     assert broker_driver.renew(W1, (S, token)).states == (RenewalStatus.EXTENDED,)
     broker.close()
@@ -319,7 +321,7 @@ def test_stopped_server_times_out(own_server: RealServer) -> None:
         asking.notify_workers([W1], fail_fast=True)
     assert time.monotonic() - began < 20
     own_server.signal(signal.SIGCONT)
-    eventually(lambda: _caught(lambda: broker_driver.renew(W1, (S, token))) is None, what="it answers again")
+    eventually(lambda: _caught(lambda: broker_driver.renew(W1, (S, token))) is None, description="it answers again")
     broker.close()
     asking.close()
 

@@ -47,7 +47,7 @@ def test_scale_down_removes_idle_then_drains_busy(world: ScaleWorld) -> None:
         world.units[name].busy = 0
         world.passes(leader, 3)
     assert world.target.size == 4 == sum(unit.busy for unit in world.units.values())
-    assert not any(unit.heard for unit in world.units.values())
+    assert not any(unit.commands for unit in world.units.values())
     [only] = world.decisions()
     assert (only.current, only.desired, only.outcome, only.reason) == (10, 4, ScaleOutcome.SCALED, "bounds")
     assert set(only.detail["removed"]) == {"w7", "w8", "w9", "w10", *two}
@@ -65,7 +65,7 @@ def test_returning_load_cancels_drains(world: ScaleWorld) -> None:
     world.passes(leader, 2)
     assert world.going() == set()
     assert world.target.writes == []
-    assert all(world.units[name].heard == ["drain", "uncordon"] for name in four)
+    assert all(world.units[name].commands == ["drain", "uncordon"] for name in four)
     assert [each.outcome for each in world.decisions()] == [ScaleOutcome.OVERTAKEN, ScaleOutcome.SCALED]
     world.ready = 3
     world.passes(leader, 1)
@@ -340,7 +340,7 @@ def test_idle_worker_replaces_long_draining_victim(world: ScaleWorld) -> None:
     world.passes(leader, 12)
     assert (world.ended, world.going()) == ([other], set())
     assert [row.reason for row in world.decisions()] == ["bounds", "instead"]
-    assert world.units[long].heard == ["drain", "uncordon"]
+    assert world.units[long].commands == ["drain", "uncordon"]
 
 
 def test_victim_chosen_from_stale_report_is_replaced(world: ScaleWorld) -> None:
@@ -381,7 +381,7 @@ def test_operator_cordon_is_preferred_and_preserved(world: ScaleWorld) -> None:
     world.passes(leader, 3)
     assert world.going() == {"w1"}
     world.passes(world.leader(bounds(3, 3)), 2)
-    assert (world.going(), world.units["w1"].heard) == (set(), [])
+    assert (world.going(), world.units["w1"].commands) == (set(), [])
 
 
 def test_ordinal_target_removes_only_idle_workers(world: ScaleWorld) -> None:
@@ -558,9 +558,9 @@ def test_target_change_uncordons_previous_victims(world: ScaleWorld) -> None:
     assert world.going() == {"w2", "w3"}
     leader = world.leader(bounds(0, 1), "next", target=None)
     world.passes(leader, 3)
-    assert world.units["w2"].heard == ["drain"]
+    assert world.units["w2"].commands == ["drain"]
     world.passes(leader, 15)
-    assert (world.units["w2"].heard, world.units["w3"].heard) == (["drain", "uncordon"], [])
+    assert (world.units["w2"].commands, world.units["w3"].commands) == (["drain", "uncordon"], [])
     assert world.going() == set()
     assert world.decisions()[1].detail == {"why": "the scaling target changed from 'fake' to 'none'"}
     assert [each.outcome for each in world.decisions()] == [
@@ -575,7 +575,7 @@ def test_drain_command_includes_deadline(world: ScaleWorld, monkeypatch: pytest.
     drain = DrainOptions(timedelta(seconds=90), AtDeadline.REQUEUE)
     world.passes(world.leader(bounds(0, 1), drain=drain), 1)
     [name] = world.going()
-    assert world.units[name].told == {"deadline_ms": 90_000, "then": "requeue", "stay": True}
+    assert world.units[name].drain_options == {"deadline_ms": 90_000, "then": "requeue", "stay": True}
     assert {row.action for row in world.store.audit_log.list_audit_entries(AuditFilter()).items} == {"worker.drain"}
     [row] = world.store.audit_log.list_audit_entries(AuditFilter()).items
     assert row.actor == "controller:one"

@@ -85,7 +85,7 @@ def test_locked_read_waits_for_in_flight_commit(store_driver: StoreDriver, shaky
     assert store_driver.run("a").status is RunStatus.QUEUED
     with ThreadPoolExecutor(1) as pool:
         answer = pool.submit(store_driver.store.attempts.resolve_in_doubt_start, W1, claims)
-        eventually(lambda: _waiting_for_a_lock(store_driver), what="the read waits for the lock")
+        eventually(lambda: _waiting_for_a_lock(store_driver), description="the read waits for the lock")
         assert not answer.done()
         proxy.release()
         reply = answer.result(60)[0]
@@ -97,15 +97,15 @@ def test_a_settle_in_doubt_is_decided_by_the_locked_read(
     store_driver: StoreDriver, shaky: Store, proxy: CommitProxy, how: AtCommit
 ) -> None:
     store_driver.submit(run_id="a")
-    asked = Settlement(fence_of(store_driver.start()), Outcome(RunStatus.COMPLETED, "x"))
+    settlement = Settlement(fence_of(store_driver.start()), Outcome(RunStatus.COMPLETED, "x"))
     proxy.at_commit = how
     with pytest.raises(InDoubt):
-        shaky.attempts.settle([asked])
-    outcome = shaky.attempts.resolve_in_doubt_settle([asked])[0]
+        shaky.attempts.settle([settlement])
+    outcome = shaky.attempts.resolve_in_doubt_settle([settlement])[0]
     assert outcome.applied == (how is AtCommit.CUT_AFTER)
     if not outcome.applied:
         assert outcome.status is RunStatus.RUNNING
-        assert shaky.attempts.settle([asked])[0].applied
+        assert shaky.attempts.settle([settlement])[0].applied
     store_driver.audit()
 
 
@@ -135,7 +135,7 @@ def test_disconnect_before_commit_is_not_in_doubt(store_driver: StoreDriver) -> 
     with psycopg.connect(store_driver.url) as holder, ThreadPoolExecutor(1) as pool:
         holder.execute("SELECT 1 FROM sessions WHERE id = 's1' FOR UPDATE")
         starting = pool.submit(store_driver.try_start, store_driver.claim())
-        eventually(lambda: _waiting_for_a_lock(store_driver), what="the start waits for the lock")
+        eventually(lambda: _waiting_for_a_lock(store_driver), description="the start waits for the lock")
         store_driver.behind.query(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
             " WHERE wait_event_type = 'Lock' AND datname = current_database()"
@@ -156,7 +156,7 @@ def test_start_skips_run_cancelled_during_lock_wait(store_driver: StoreDriver) -
     with psycopg.connect(store_driver.url) as holder, ThreadPoolExecutor(1) as pool:
         holder.execute("SELECT 1 FROM sessions WHERE id = 's1' FOR UPDATE")
         starting = pool.submit(store_driver.try_start, store_driver.claim("s1"), store_driver.claim("s2"))
-        eventually(lambda: _waiting_for_a_lock(store_driver), what="the start waits for the lock")
+        eventually(lambda: _waiting_for_a_lock(store_driver), description="the start waits for the lock")
         holder.execute("UPDATE runs SET status = 'cancelled', ended_at = now() WHERE id = 's1-a'")
         holder.commit()
         replies = starting.result(60)
@@ -170,7 +170,7 @@ def test_concurrent_activation_affects_only_its_session(store_driver: StoreDrive
     with psycopg.connect(store_driver.url) as holder, ThreadPoolExecutor(1) as pool:
         holder.execute("SELECT 1 FROM sessions WHERE id = 's1' FOR UPDATE")
         starting = pool.submit(store_driver.try_start, store_driver.claim("s1"), store_driver.claim("s2"))
-        eventually(lambda: _waiting_for_a_lock(store_driver), what="the start waits for the lock")
+        eventually(lambda: _waiting_for_a_lock(store_driver), description="the start waits for the lock")
         holder.execute(
             "UPDATE runs SET status = 'running', attempt = 1, claim_token = 't', worker_id = 'w' WHERE id = 's1-a'"
         )
@@ -225,7 +225,7 @@ def test_the_mark_does_not_wait_for_the_stores_other_work(store_driver: StoreDri
     with psycopg.connect(store_driver.url) as holder, ThreadPoolExecutor(4) as pool:
         holder.execute("SELECT 1 FROM sessions WHERE id = 's2' FOR UPDATE")
         stuck = [pool.submit(StoreDriver(store, store_driver.url).send, store_driver.new("s2")) for _ in range(4)]
-        eventually(lambda: _waiting_for_a_lock(store_driver, 2), what="the pool is full")
+        eventually(lambda: _waiting_for_a_lock(store_driver, 2), description="the pool is full")
         assert store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}
         holder.rollback()
         for future in stuck:

@@ -84,7 +84,11 @@ def test_workspace_counters_are_locked_in_order(
     with psycopg.connect(store_driver.url) as other, ThreadPoolExecutor(1) as threads:
         other.execute(TAKE, ("aa",))
         done = threads.submit(act)
-        eventually(lambda: store_driver.behind.query(WAITS) == [(1,)], within=10, what="somebody who waits")
+        eventually(
+            lambda: store_driver.behind.query(WAITS) == [(1,)],
+            within=10,
+            description="a transaction waits for the lock",
+        )
         other.execute("SET LOCAL lock_timeout = '1s'")
         try:
             other.execute(TAKE, ("zz",))

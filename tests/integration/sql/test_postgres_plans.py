@@ -221,8 +221,8 @@ def test_load_query_reads_only_active_runs(postgres_fresh_url: str) -> None:
     assert pages(plan) <= 40, pages(plan)
 
 
-@pytest.mark.parametrize("what", ["expired", "overdue"])
-def test_timeout_query_reads_only_expired_rows(postgres_fresh_url: str, what: str) -> None:
+@pytest.mark.parametrize("kind", ["expired", "overdue"])
+def test_timeout_query_reads_only_expired_rows(postgres_fresh_url: str, kind: str) -> None:
     """Three deadlines have passed, and 1,000 are in the future."""
     store_driver = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
     for n in range(20):
@@ -236,7 +236,7 @@ def test_timeout_query_reads_only_expired_rows(postgres_fresh_url: str, what: st
     store_driver.behind.query(f"{steps} now(), now() + interval '1 hour' FROM runs")
     store_driver.behind.query(f"UPDATE run_steps SET deadline_at = now() - interval '1 hour' WHERE run_{three}")
     engine = create_engine(postgres_fresh_url.replace("postgresql://", "postgresql+psycopg://"))
-    statement = (limits._EXPIRED if what == "expired" else limits._OVERDUE).format(now="(SELECT clock_timestamp())")
+    statement = (limits._EXPIRED if kind == "expired" else limits._OVERDUE).format(now="(SELECT clock_timestamp())")
     with engine.connect() as connection:
         connection.execute(text("SET enable_seqscan = off; SET enable_sort = off"))
         explained = text("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + statement)
@@ -244,11 +244,11 @@ def test_timeout_query_reads_only_expired_rows(postgres_fresh_url: str, what: st
     engine.dispose()
     found = (
         store_driver.store.timeouts.expire_queued(limit=10)
-        if what == "expired"
+        if kind == "expired"
         else store_driver.store.timeouts.stop_overdue(limit=10)
     )
     store_driver.store.close()
-    assert len(found) == (3 if what == "expired" else 0)
+    assert len(found) == (3 if kind == "expired" else 0)
     assert walked(plan) == 0
     assert pages(plan) <= 40, pages(plan)
 
@@ -270,7 +270,7 @@ def test_sessions_are_updated_in_place(postgres_fresh_url: str) -> None:
         return {row[0]: (row[1], row[2]) for row in rows}
 
     found = eventually(
-        lambda: plan_costs() if plan_costs()["sessions"][0] >= 60 else None, what="the statistics arrive"
+        lambda: plan_costs() if plan_costs()["sessions"][0] >= 60 else None, description="the statistics arrive"
     )
     for table, (updates, in_place) in found.items():
         assert in_place >= 0.9 * updates, (table, updates, in_place)

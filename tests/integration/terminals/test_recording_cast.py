@@ -106,7 +106,7 @@ def test_recording_is_uploaded_during_attempt(blobs: DirectoryBlobs) -> None:
     recording = made(blobs)
     writer.add(recording)
     recording.feed(b"early")
-    eventually(lambda: blobs.size(recording.key), what="an upload")
+    eventually(lambda: blobs.size(recording.key), description="an upload")
     assert output(lines(blobs)) == "early"
     recording.record_resize(rows=10, cols=20)
     recording.record_input("x")

@@ -31,16 +31,16 @@ def answered(answer: HttpResponse | HttpFailure) -> HttpResponse:
 
 def resolve(monkeypatch: pytest.MonkeyPatch, *answers: list[str]) -> list[str]:
     """Stub DNS with one address list per lookup, repeating the last. Return the list of queried names."""
-    asked: list[str] = []
+    lookups: list[str] = []
     left = list(answers)
 
     def getaddrinfo(host: str, port: int, *_: Any, **__: Any) -> list[Any]:
-        asked.append(host)
+        lookups.append(host)
         found = left.pop(0) if len(left) > 1 else left[0]
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (address, port)) for address in found]
 
     monkeypatch.setattr("oah.adapters.http.deadline.socket.getaddrinfo", getaddrinfo)
-    return asked
+    return lookups
 
 
 def test_send_returns_status_and_excerpt(receiver: Receiver) -> None:
@@ -78,9 +78,9 @@ def test_a_large_body_and_a_huge_answer_are_bounded(receiver: Receiver) -> None:
 def test_transport_failures_are_classified(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     receiver.answers = [receiver.hang_up]
     assert failed(OPEN.send(HttpRequest(receiver.url, b""))) is HttpFault.PROTOCOL
-    with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))
-        assert failed(OPEN.send(HttpRequest(f"http://127.0.0.1:{nobody.getsockname()[1]}/", b""))) is HttpFault.CONNECT
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        assert failed(OPEN.send(HttpRequest(f"http://127.0.0.1:{unused.getsockname()[1]}/", b""))) is HttpFault.CONNECT
     assert failed(OPEN.send(HttpRequest("ftp://127.0.0.1/", b""))) is HttpFault.INVALID
     assert failed(OPEN.send(HttpRequest(f"https://127.0.0.1:{receiver.port}/", b""))) is HttpFault.CONNECT
 
@@ -103,7 +103,7 @@ def test_private_address_is_refused(receiver: Receiver, monkeypatch: pytest.Monk
 
 def test_dns_rebinding_is_prevented(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     """The name resolves to a public address first and to loopback afterwards."""
-    asked = resolve(monkeypatch, ["203.0.114.1"], ["127.0.0.1"])
+    lookups = resolve(monkeypatch, ["203.0.114.1"], ["127.0.0.1"])
     tried: list[str] = []
 
     def create_connection(address: tuple[str, int], *_: Any, **__: Any) -> Any:
@@ -112,7 +112,7 @@ def test_dns_rebinding_is_prevented(receiver: Receiver, monkeypatch: pytest.Monk
 
     monkeypatch.setattr("socket.create_connection", create_connection)
     assert failed(STRICT.send(HttpRequest(f"http://{NAME}:{receiver.port}/", b""))) is HttpFault.CONNECT
-    assert asked == [NAME]
+    assert lookups == [NAME]
     assert tried == ["203.0.114.1"], "the connection uses the validated address"
 
 

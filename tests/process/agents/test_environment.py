@@ -89,8 +89,8 @@ def test_all_drivers_provide_same_environment(shared: Bench, driver: str) -> Non
     found = json.loads(out.read_text())
     env = found["env"]
     assert {each: env.get(each) for each in NONINTERACTIVE_ENV} == NONINTERACTIVE_ENV
-    told = {**env, **dict(line.split("=", 1) for line in found["told"].splitlines())}
-    assert {each: told.get(each) for each in RUN} == RUN
+    variables = {**env, **dict(line.split("=", 1) for line in found["told"].splitlines())}
+    assert {each: variables.get(each) for each in RUN} == RUN
     assert (env["OAH_SESSION_ID"], env["OAH_WORKER_ID"], env["TOKEN"]) == ("ses_7", "w.9", SECRET)
     assert env["HOME"] == str(harness.directory / "home") and found["cwd"] == str(work)
     assert not [each for each in env if each.startswith(("PYTEST", "VIRTUAL_ENV", "CI"))]

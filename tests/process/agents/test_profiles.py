@@ -330,7 +330,7 @@ def test_host_loss_is_reported_as_host_lost(harness: Bench) -> None:
     result = harness.turn(agent, f"(setsid sleep {sleep_argument(7306)} &); echo go; sleep 60", control=Killer())
     assert (result.status, result.error_code, result.tree_empty) == (FAILED, "host_lost", True)
     assert sleeping_pids(7306) == []
-    eventually(lambda: harness.host.host_pid, what="a new host")
+    eventually(lambda: harness.host.host_pid, description="a new host")
     assert harness.turn(harness.open("shell"), "echo again").output == "again\n"
 
 
@@ -338,7 +338,7 @@ def test_a_warm_agent_that_dies_while_parked_is_not_warm(harness: Bench) -> None
     agent = harness.open("shell")
     assert agent.process is not None
     os.kill(agent.process.pid, 9)
-    eventually(lambda: not agent.is_alive(), what="its death is known")
+    eventually(lambda: not agent.is_alive(), description="its death is known")
     assert not agent.warm
     assert not processes.alive(agent.process.pid)
     result = harness.turn(agent, "echo x")

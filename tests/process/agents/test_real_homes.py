@@ -73,8 +73,8 @@ def arena(opened: FleetHarness) -> FleetHarness:
     return opened
 
 
-def _asked(model: MockModel, mark: str) -> list[ModelRequest]:
-    return [each for each in list(model.asked) if mark in each.last]
+def _model_requests(model: MockModel, mark: str) -> list[ModelRequest]:
+    return [each for each in list(model.requests) if mark in each.last]
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -88,11 +88,13 @@ def test_killed_agent_resumes_elsewhere(arena: FleetHarness, model: MockModel, n
     model.hold(*marks.values())
     killed = {mode: arena.submit(session, f"go on {marks[mode]}") for mode, session in sessions.items()}
     for mode, run in killed.items():
-        arena.wait(lambda mode=mode: _asked(model, marks[mode]), run, within=60, what="its model was asked")
+        arena.wait(
+            lambda mode=mode: _model_requests(model, marks[mode]), run, within=60, description="its model was asked"
+        )
         assert arena.worker_of(run) == FIRST
     arena.fleet.kill(FIRST)
     arena.only(SECOND)
-    before = len(model.asked)
+    before = len(model.requests)
     model.let_go()
     rows = arena.wait_done(*killed.values(), within=400)
     assert [row["status"] for row in rows] == ["completed"] * 3, arena.story(*killed.values())
@@ -101,16 +103,17 @@ def test_killed_agent_resumes_elsewhere(arena: FleetHarness, model: MockModel, n
         attempt = arena.attempts(row["id"])[-1]
         kind, reason = attempt["agent"], attempt["agent_reason"]
         question = max(
-            _asked(model, marks[mode]), key=lambda each: (model.asked.index(each) >= before, len(each.texts))
+            _model_requests(model, marks[mode]),
+            key=lambda each: (model.requests.index(each) >= before, len(each.texts)),
         )
-        told = f"{name} {mode}: {kind} {reason}\n{arena.story(row['id'])}"
+        context = f"{name} {mode}: {kind} {reason}\n{arena.story(row['id'])}"
         # The note follows the prompt if the program was killed before it had logged that.
         endings = (f"heard=go on {marks[mode]}", REPEAT_NOTE[-40:])
-        assert any(each in " ".join((row["result"] or "").split()) for each in endings), told
-        assert any(marks[mode] in each.last for each in model.asked[before:]), told
+        assert any(each in " ".join((row["result"] or "").split()) for each in endings), context
+        assert any(marks[mode] in each.last for each in model.requests[before:]), context
         knows = any(words[mode] in text for text in question.texts)
-        assert knows and kind in ("resumed", "repaired"), told
-        assert attempt["home"] == mode, told
+        assert knows and kind in ("resumed", "repaired"), context
+        assert attempt["home"] == mode, context
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -121,7 +124,7 @@ def test_forks_continue_independently(arena: FleetHarness, model: MockModel, nam
         """Return the run, and the labels of the prompts that the model saw."""
         [row] = arena.wait_done(arena.submit(session, f"remember {words[label]}"), within=120)
         assert row["status"] == "completed", arena.story(row["id"])
-        seen = " ".join(text for request in _asked(model, words[label]) for text in request.texts)
+        seen = " ".join(text for request in _model_requests(model, words[label]) for text in request.texts)
         return row["id"], {each for each, word in words.items() if word in seen}
 
     source = arena.session(name, env=environment(name, model.url, arena.fleet.data_dir.parent))

@@ -72,9 +72,9 @@ def test_conversation_resumes_after_random_kills(tmp_path: Path) -> None:
         kinds.append(conversation.opening.kind)
         assert (conversation.opening.kind is AgentKind.FRESH) == (turns == 0), f"point {point}: {conversation.opening}"
         say(process, "a text")
-        told = line(process)
-        assert int(told.split()[0].removeprefix("turns=")) > turns, told
-        turns = int(told.split()[0].removeprefix("turns="))
+        first_line = line(process)
+        assert int(first_line.split()[0].removeprefix("turns=")) > turns, first_line
+        turns = int(first_line.split()[0].removeprefix("turns="))
         ref = conversation.update_ref()
         say(process, "[[tools 100000 0]]")
         with contextlib.suppress(subprocess.TimeoutExpired):

@@ -134,9 +134,10 @@ for attempt in ("1", "2"):
     time.sleep(0.1)
 """
     harness.turn(harness.open("python"), text)
-    eventually(lambda: len({line.attempt for line in read_ledger(ledger)}) == 2, what="both attempts wrote")
+    eventually(lambda: len({line.attempt for line in read_ledger(ledger)}) == 2, description="both attempts wrote")
     eventually(
-        lambda: judge(read_ledger(ledger), [LedgerRun(run="r", session="s", position=1, attempt=2)]), what="a violation"
+        lambda: judge(read_ledger(ledger), [LedgerRun(run="r", session="s", position=1, attempt=2)]),
+        description="a violation",
     )
 
 

@@ -43,7 +43,7 @@ def start_turn(harness: Bench, pool: ThreadPoolExecutor, agent: PtyAgent, text: 
     """Start a turn and wait for it to print `go`."""
     control = HeldTurn()
     turn = pool.submit(harness.turn, agent, text, control=control)
-    eventually(lambda: "go" in control.text or turn.done(), what="the turn says go")
+    eventually(lambda: "go" in control.text or turn.done(), description="the turn prints go")
     return turn
 
 

@@ -82,25 +82,27 @@ def test_earliest_limit_sets_timeout_reason(harness: Bench) -> None:
 
 @pytest.mark.parametrize("reason", [TimeoutReason.STEP, TimeoutReason.MODEL])
 def test_external_timeout_ends_turn_immediately(harness: Bench, reason: TimeoutReason) -> None:
-    class Told(HeldTurn):
+    class ReportingTurn(HeldTurn):
         def on_output(self, text: str) -> None:
             self.over = reason
 
     ended(
-        harness.turn(harness.open("shell"), f"trap '' INT TERM; echo go; sleep {sleep_argument(7502)}", control=Told()),
+        harness.turn(
+            harness.open("shell"), f"trap '' INT TERM; echo go; sleep {sleep_argument(7502)}", control=ReportingTurn()
+        ),
         reason,
     )
     assert sleeping_pids(7502) == []
 
 
 def test_idle_timeout_waits_for_external_progress_check(harness: Bench) -> None:
-    asked: list[timedelta] = []
+    timeouts: list[timedelta] = []
 
-    class Heard(HeldTurn):
+    class ActiveTurn(HeldTurn):
         def idle_for(self, seen: timedelta) -> timedelta | None:
-            asked.append(seen)
-            return None if len(asked) <= 2 else timedelta(0) if len(asked) == 3 else seen
+            timeouts.append(seen)
+            return None if len(timeouts) <= 2 else timedelta(0) if len(timeouts) == 3 else seen
 
-    ended(harness.turn(harness.open("exec"), "sleep 60", idle=after(0.4), control=Heard()), TimeoutReason.IDLE)
-    assert len(asked) == 4
-    assert asked[3] < asked[2] + after(0.4)
+    ended(harness.turn(harness.open("exec"), "sleep 60", idle=after(0.4), control=ActiveTurn()), TimeoutReason.IDLE)
+    assert len(timeouts) == 4
+    assert timeouts[3] < timeouts[2] + after(0.4)

@@ -89,7 +89,7 @@ WORKER = f"http://127.0.0.1:{PORT}"
 def test_a_viewer_that_joins_in_the_middle_sees_the_screen_and_the_end(client: Client, agent: str) -> None:
     text = "echo begun; read x; echo over $x" if agent == "shell" else "[[say begun]]\n[[sleep 3]]\n[[say over]]"
     session, run = begin(client, text, agent)
-    eventually(lambda: "begun" in shown(client, run), within=20, what="it has begun")
+    eventually(lambda: "begun" in shown(client, run), within=20, description="it has begun")
     with client.attach(run_id=run) as terminal:
         viewer = Watcher(terminal)
         viewer.shows("begun")
@@ -231,7 +231,7 @@ def test_one_writer_at_a_time_and_a_takeover_that_both_see(client: Client) -> No
     assert client.result(run)["output"].strip().endswith("got the second")
     events = [event.type for event in client.stream(run) if event.type.startswith("terminal.")]
     assert events[:2] == ["terminal.attached", "terminal.taken_over"]
-    eventually(lambda: len(client.audit(subject=session)) == 3, within=10, what="the end is noted")
+    eventually(lambda: len(client.audit(subject=session)) == 3, within=10, description="the end is noted")
     noted = sorted(row["action"] for row in client.audit(subject=session))
     assert noted == ["terminal.attached", "terminal.detached", "terminal.taken_over"]
 
@@ -246,17 +246,17 @@ def test_keys_scopes_and_workspaces(fleet: Fleet, client: Client) -> None:
     reader = client.create_key("reader", workspace="default", scopes=["read"])["secret"]
     eventually(lambda: client.run(run)["status"] == "running", within=20)
     with Client(fleet.url, foreign) as stranger:
-        for what in ({"run_id": run}, {"session_id": session}):
+        for target in ({"run_id": run}, {"session_id": session}):
             for act in (stranger.attach, stranger.screen):
                 with pytest.raises(NotFound):
-                    act(**what)
-    with Client(fleet.url, reader) as looks:
+                    act(**target)
+    with Client(fleet.url, reader) as read_only:
         with pytest.raises(Forbidden):
-            looks.attach(run_id=run, write=True)
-        with looks.attach(run_id=run) as terminal:
+            read_only.attach(run_id=run, write=True)
+        with read_only.attach(run_id=run) as terminal:
             Watcher(terminal).hears("bound")
-    with Client(fleet.url, "oah_nobody") as nobody, pytest.raises(Unauthorized):
-        nobody.attach(run_id=run)
+    with Client(fleet.url, "oah_nobody") as anonymous, pytest.raises(Unauthorized):
+        anonymous.attach(run_id=run)
     # Browsers send the key as a subprotocol, which the server must never select.
     offered = [Subprotocol(SUBPROTOCOL), Subprotocol(BEARER + reader)]
     with connect(f"{fleet.url.replace('http', 'ws')}/v1/runs/{run}/terminal", subprotocols=offered) as socket:
@@ -327,9 +327,11 @@ def test_cli_attaches_types_and_restores_terminal(fleet: Fleet, client: Client) 
     )
     child.expect_exact("begun")
     # The resize shows that write access was granted and keys will be forwarded.
-    eventually(lambda: has_size(client, run, child, 30), within=10, what="its size is the window's")
+    eventually(lambda: has_size(client, run, child, 30), within=10, description="its size is the window's")
     child.setwinsize(32, 100)
-    eventually(lambda: has_size(client, run, child, 32), within=10, what="its size is the window's when that changes")
+    eventually(
+        lambda: has_size(client, run, child, 32), within=10, description="its size is the window's when that changes"
+    )
     child.send("now\r")
     child.expect_exact("over now")
     child.send("\x1d")
@@ -338,7 +340,9 @@ def test_cli_attaches_types_and_restores_terminal(fleet: Fleet, client: Client) 
     child.expect(pexpect.EOF)
     child.close()
     assert child.exitstatus == 0
-    eventually(lambda: client.screen(run_id=run)["rows"] == 40, within=10, what="the size is the profile's again")
+    eventually(
+        lambda: client.screen(run_id=run)["rows"] == 40, within=10, description="the size is the profile's again"
+    )
     client.cancel(run)
     gone = subprocess.run(
         [sys.executable, "-c", OAH, "run", "attach", "run_nothing"],

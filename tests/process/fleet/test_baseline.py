@@ -20,7 +20,7 @@ from tests.support.waiting import eventually
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
 SESSIONS, RUNS = 45, 225
-MOMENT = 3 / 86_400
+RETENTION_DAYS = 3 / 86_400
 """Shortened retention for events and recordings, in days."""
 INCARNATION = re.compile(r"(worker-\d)\.[0-9a-z]+")
 HINTS = re.compile(r":(wake|control|lanes|leader|claim)\b|^rq:")
@@ -35,7 +35,10 @@ BOUNDED = re.compile(
 def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_CONTROLLER__AUDIT_SECONDS": "1"}
     env |= {"OAH_RETENTION__EVERY_SECONDS": "1", "OAH_RETENTION__BATCH_ROWS": "50"}
-    env |= {"OAH_RETENTION__EVENTS_DAYS": f"{MOMENT:f}", "OAH_RETENTION__RECORDINGS_DAYS": f"{MOMENT:f}"}
+    env |= {
+        "OAH_RETENTION__EVENTS_DAYS": f"{RETENTION_DAYS:f}",
+        "OAH_RETENTION__RECORDINGS_DAYS": f"{RETENTION_DAYS:f}",
+    }
     env |= {"OAH_LIMITS__DEAD_LETTERS": "2"}
     with open_fleet_harness(postgres_server, workers=2, slots=8, env=env) as opened:
         yield opened
@@ -72,10 +75,10 @@ def work(arena: FleetHarness, sessions: int, runs: int) -> None:
 
 def test_redis_returns_to_its_baseline(arena: FleetHarness) -> None:
     work(arena, 3, 6)
-    eventually(lambda: not arena.owners(), within=30, every=0.2, what="no agent is kept")
+    eventually(lambda: not arena.owners(), within=30, every=0.2, description="no agent is kept")
     before = lasting(arena)
     work(arena, SESSIONS, RUNS)
-    eventually(lambda: not arena.owners(), within=30, every=0.2, what="no agent is kept")
+    eventually(lambda: not arena.owners(), within=30, every=0.2, description="no agent is kept")
     eventually(lambda: back_at(arena, before), within=30, every=0.2)
     strange = {key for key in keys(arena) if not BOUNDED.match(key)}
     assert not strange
@@ -104,7 +107,7 @@ def test_expired_history_is_pruned_under_load(arena: FleetHarness) -> None:
     session = arena.session("shell")
     arena.wait_done(arena.submit(session, "echo old"), within=30)
     long = arena.submit(session, "sleep 8; echo new")
-    arena.wait(lambda: arena.run(long)["status"] == "running", long, within=30, what="it runs")
+    arena.wait(lambda: arena.run(long)["status"] == "running", long, within=30, description="it runs")
 
     def only_its_own() -> bool:
         left = {(row["run_id"], row["type"]) for row in arena.sql("SELECT run_id, type FROM run_events")}

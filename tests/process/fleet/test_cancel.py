@@ -59,7 +59,7 @@ def test_a_cancelled_run_was_never_executed_in_full(arena: FleetHarness) -> None
     text = f"echo $OAH_RUN_ID start >> {diary}; sleep {{}}; echo $OAH_RUN_ID end >> {diary}"
     sessions = [arena.session() for _ in range(SESSIONS)]
     busy = arena.submit(sessions[0], "sleep 200")
-    arena.wait(lambda: arena.fleet.client.run(busy)["status"] == "running", busy, within=30, what="one is busy")
+    arena.wait(lambda: arena.fleet.client.run(busy)["status"] == "running", busy, within=30, description="one is busy")
     answers: dict[str, str] = {}
     lock, pause = threading.Lock(), threading.Event()
 
@@ -125,7 +125,7 @@ def test_cancel_kills_signal_trapping_tree_after_grace(arena: FleetHarness) -> N
     session, sleep = arena.session(), f"sleep {sleep_argument(7801)}"
     fork_twice = f"(trap '' INT TERM HUP; setsid sh -c \"trap '' INT TERM HUP; {sleep} & {sleep}\" & )"
     run = arena.submit(session, f"trap '' INT TERM HUP; {fork_twice}; echo go; while :; do {sleep}; done")
-    eventually(lambda: len(sleeping_pids(7801)) >= 3, within=30, what="the grandchildren live")
+    eventually(lambda: len(sleeping_pids(7801)) >= 3, within=30, description="the grandchildren live")
     begun = time.monotonic()
     client = arena.fleet.client
     assert client.cancel(run, grace=2.0)["result"] == client.cancel(run)["result"] == "signalled"
@@ -144,7 +144,7 @@ def test_an_interrupt_ends_the_active_run_and_is_next(arena: FleetHarness) -> No
     # A run is `running` before its input is typed, so set the state in an earlier run.
     known, live = arena.submit(session, "x=kept"), arena.submit(session, "sleep 60")
     arena.wait_done(known, within=30)
-    eventually(lambda: arena.run(live)["status"] == "running", within=30, what="it runs")
+    eventually(lambda: arena.run(live)["status"] == "running", within=30, description="it runs")
     waiting = arena.submit(session, "echo second $x")
     urgent = client.submit(session, "echo first $x", on_busy="interrupt")["id"]
     ended = arena.wait_done(live, urgent, waiting, within=30)
@@ -156,9 +156,9 @@ def test_an_interrupt_ends_the_active_run_and_is_next(arena: FleetHarness) -> No
 def test_rollback_discards_output_children_and_agent(arena: FleetHarness) -> None:
     session, other, client = arena.session(), arena.session(), arena.fleet.client
     live = arena.submit(session, "x=void; echo half; sleep 60")
-    eventually(lambda: arena.run(live)["status"] == "running", within=30, what="it runs")
+    eventually(lambda: arena.run(live)["status"] == "running", within=30, description="it runs")
     child = arena.submit(other, "echo go; sleep 60", parent_run_id=live)
-    eventually(lambda: arena.run(child)["status"] == "running", within=30, what="its child runs")
+    eventually(lambda: arena.run(child)["status"] == "running", within=30, description="its child runs")
     again = client.submit(session, "echo again [$x]", on_busy="rollback")["id"]
     stopped, ended, gone = arena.wait_done(live, again, child, within=30)
     assert (stopped["status"], stopped["voided"], stopped["result"]) == ("cancelled", True, None)
@@ -173,10 +173,10 @@ def test_children_are_cancelled_when_recovery_ends_parent(arena: FleetHarness) -
     client = arena.fleet.client
     arena.only("worker-1")
     parent = arena.submit(arena.session(), "trap '' INT TERM; echo go; while :; do sleep 1; done")
-    eventually(lambda: arena.run(parent)["status"] == "running", within=30, what="the parent runs")
+    eventually(lambda: arena.run(parent)["status"] == "running", within=30, description="the parent runs")
     arena.only("worker-2")
     child = arena.submit(arena.session(), "echo go; sleep 60", parent_run_id=parent)
-    eventually(lambda: arena.run(child)["status"] == "running", within=30, what="the child runs")
+    eventually(lambda: arena.run(child)["status"] == "running", within=30, description="the child runs")
     # Simulate an API crash after marking only the parent.
     arena.sql(
         "UPDATE runs SET cancel_requested_at = now(), cancel_requested_by = 'me', stop_reason = 'cancel'"
@@ -202,19 +202,19 @@ def test_closing_session_stops_warm_agent(arena: FleetHarness) -> None:
     run = arena.submit(session, f"sleep {sleep_argument(7802)} & echo done")
     arena.wait_done(run, within=30)
     eventually(
-        lambda: any(o["session_id"] == session and o["parked"] for o in arena.owners()), within=10, what="parked"
+        lambda: any(o["session_id"] == session and o["parked"] for o in arena.owners()), within=10, description="parked"
     )
     assert sleeping_pids(7802)
     client.close_session(session)
-    eventually(lambda: not any(o["session_id"] == session for o in arena.owners()), within=10, what="freed")
+    eventually(lambda: not any(o["session_id"] == session for o in arena.owners()), within=10, description="freed")
     assert sleeping_pids(7802) == []
     # A busy session closes when its run ends, and its agent then stops.
     session = arena.session()
     run = arena.submit(session, f"sleep {sleep_argument(7803)} & echo go; sleep 60")
-    eventually(lambda: sleeping_pids(7803), within=30, what="it works")
+    eventually(lambda: sleeping_pids(7803), within=30, description="it works")
     assert client.close_session(session, cancel=True)["state"] == "closing"
     arena.wait_done(run, within=30)
-    eventually(lambda: not any(o["session_id"] == session for o in arena.owners()), within=10, what="freed")
+    eventually(lambda: not any(o["session_id"] == session for o in arena.owners()), within=10, description="freed")
     assert sleeping_pids(7803) == [] and client.session(session)["state"] == "closed"
 
 

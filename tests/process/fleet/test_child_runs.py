@@ -36,6 +36,6 @@ def test_a_child_runs_in_the_slot_of_the_run_that_waits_for_it(tmp_path: Path) -
         assert (child["status"], child["class"], child["attempt"]) == ("completed", "subagent", 1)
         below = client.session(child["session_id"])
         assert (below["state"], below["parent_run_id"]) == ("closed", done["id"])
-        told = [event.type for event in client.stream(done["id"], after=0) if event.type != "run.output"]
-        assert told == ["run.queued", "run.started", "run.waiting_tool", "run.resumed", "run.completed"]
+        event_types = [event.type for event in client.stream(done["id"], after=0) if event.type != "run.output"]
+        assert event_types == ["run.queued", "run.started", "run.waiting_tool", "run.resumed", "run.completed"]
     shutil.rmtree(directory, ignore_errors=True)

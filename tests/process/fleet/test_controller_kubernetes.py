@@ -54,24 +54,26 @@ def test_standby_takes_over_and_resumes_scaling(start_fleet: Callable[..., Fleet
         def size() -> int:
             return int(kube.get("statefulsets", "oah-worker")["spec"]["replicas"])
 
-        first = eventually(leader, within=30, what="somebody leads")
+        first = eventually(leader, within=30, description="a leader is elected")
         second = next(name for name in names if name != first)
-        eventually(lambda: size() == 2, within=20, what="the smallest size")
-        eventually(lambda: fleet.client.controller()["leader"] == holder(), within=10, what="the API shows the leader")
+        eventually(lambda: size() == 2, within=20, description="the smallest size")
+        eventually(
+            lambda: fleet.client.controller()["leader"] == holder(), within=10, description="the API shows the leader"
+        )
 
         fleet.kill(first)
         began = time.monotonic()
         kube.objects["statefulsets", "oah-worker"]["spec"]["replicas"] = 1  # An external resize.
-        eventually(lambda: leader() == second, within=20, what="the other leads")
+        eventually(lambda: leader() == second, within=20, description="the other leads")
         assert time.monotonic() - began < LEASE + 1 + 2
-        eventually(lambda: size() == 2, within=20, what="it goes on scaling")
+        eventually(lambda: size() == 2, within=20, description="the new leader scales the pool")
 
         kube.callers.clear()
         fleet.restart(first)
-        eventually(lambda: first in kube.callers, within=20, what="the standby looks")
+        eventually(lambda: first in kube.callers, within=20, description="the standby polls the lease")
         fleet.signal(second, signal.SIGTERM)
         assert fleet.wait_exit(second) == 0
         began = time.monotonic()
-        eventually(lambda: leader() == first, within=20, what="the standby leads")
+        eventually(lambda: leader() == first, within=20, description="the standby leads")
         assert time.monotonic() - began < LEASE
         assert kube.get("leases", "oah-controller")["spec"]["leaseTransitions"] == 2

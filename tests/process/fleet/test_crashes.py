@@ -124,11 +124,11 @@ def test_crash_before_start_preserves_queue_position(arena: FleetHarness) -> Non
     session, later = arena.session("ledger"), arena.session("ledger")
     wires.redis.lose(session, Loss.MUTE)
     run = arena.submit(session, "0.1")
-    eventually(lambda: wires.redis.lost, within=10, what="claimed, and the victim does not know")
+    eventually(lambda: wires.redis.lost, within=10, description="claimed, and the victim does not know")
     arena.fleet.kill(VICTIM)
     behind = arena.submit(later, "0.1")
     assert arena.place(session)["state"] == "leased"
-    arena.wait(lambda: arena.place(session)["state"] == "ready", run, within=30, what="the lease ends")
+    arena.wait(lambda: arena.place(session)["state"] == "ready", run, within=30, description="the lease ends")
     scores = [float(arena.place(each)["score"]) for each in (session, later)]
     assert scores == sorted(scores)
     arena.only(OTHER)
@@ -172,13 +172,15 @@ def test_crash_before_spawn_is_recovered(arena: FleetHarness) -> None:
     session = arena.session("ledger")
     with processes.stopped(host):
         run = arena.submit(session, "0.1")
-        arena.wait(lambda: arena.run(run)["status"] == "running", run, within=10, what="started in SQL")
+        arena.wait(lambda: arena.run(run)["status"] == "running", run, within=10, description="started in SQL")
         arena.fleet.kill(VICTIM)
         os.kill(host, signal.SIGKILL)
     assert arena.lines(run) == []
     with processes.stopped(arena.fleet.pids["controller"]):  # Keep it from recovering first.
         arena.fleet.restart(VICTIM)
-        arena.wait(lambda: bool(arena.events(run, "run.recovered")), run, within=30, what="its own worker recovers it")
+        arena.wait(
+            lambda: bool(arena.events(run, "run.recovered")), run, within=30, description="its own worker recovers it"
+        )
     arena.wait_done(run, within=30)
     assert [each["outcome"] for each in arena.attempts(run)] == ["worker_lost", "completed"]
     assert [each["data"]["reason"] for each in arena.events(run, "run.recovered")] == ["worker_restarted"]
@@ -192,7 +194,7 @@ def test_restarted_worker_settles_spooled_outcome(arena: FleetHarness) -> None:
     arena.wait_lives(run)
     wires.sql.proxy.cut()
     history = arena.fleet.data_dir / "workers" / VICTIM / "history.db"
-    eventually(lambda: _kept(history) == [run], within=20, what="the outcome is on the disk")
+    eventually(lambda: _kept(history) == [run], within=20, description="the outcome is on the disk")
     unstarted = arena.submit(other, "0.1")
     # Pause the leader, which would recover the run if the restart outlasted the lease.
     with processes.stopped(arena.fleet.pids["controller"]):

@@ -89,7 +89,7 @@ def wait_for_tool_call(arena: FleetHarness, session: str, run: str) -> None:
             "[[first" in (text := each.read_text()) and '"call"' in text.rsplit("[[first")[-1] for each in records
         )
 
-    arena.wait(calls, run, within=20, what="a tool is called")
+    arena.wait(calls, run, within=20, description="a tool is called")
 
 
 def test_resume_on_other_worker_depends_on_home_mode(arena: FleetHarness) -> None:
@@ -159,7 +159,9 @@ def test_local_home_resumes_only_on_its_host(arena: FleetHarness) -> None:
     runs = [arena.submit(session, "again") for session in sessions]
     # The idle second worker has claimed and handed over each session once.
     for session in sessions:
-        arena.wait(lambda s=session: "@" in arena.place(s).get("lane", ""), *runs, within=4, what="it waits for it")
+        arena.wait(
+            lambda s=session: "@" in arena.place(s).get("lane", ""), *runs, within=4, description="it waits for it"
+        )
     arena.only(FIRST, SECOND)
     for run, row in zip(runs, arena.wait_done(*runs, within=30), strict=True):
         assert last(arena, run) == ("resumed", None, "local"), arena.story(run)
@@ -214,7 +216,7 @@ def test_closed_session_files_are_removed(arena: FleetHarness) -> None:
     for session in (*closed, clean, drafts):
         arena.fleet.client.close_session(session)
     for session in (*closed, clean):
-        arena.wait(lambda s=session: not left(s), within=20, what="its directories and archives are gone")
+        arena.wait(lambda s=session: not left(s), within=20, description="its directories and archives are gone")
     assert left(stays) and (top / "w" / drafts / "draft").exists()
     assert git(repo, "branch", "--list", "--format=%(refname:short)", "oah/*") == f"oah/{drafts}"
 
@@ -290,12 +292,12 @@ def test_local_session_outwaits_a_drain_longer_than_the_home_wait(arena: FleetHa
     arena.wait_done(arena.submit(session, "remember the drain"), within=30)
     gate = arena.fleet.data_dir.parent / "drain-gate"
     blocker = arena.submit(arena.session("shell"), f"touch {gate}; while [ -e {gate} ]; do sleep 0.1; done; sleep 8")
-    arena.wait(gate.exists, blocker, within=30, what="the first worker is busy")
+    arena.wait(gate.exists, blocker, within=30, description="the first worker is busy")
     client = arena.fleet.client
     workers = {each["name"]: each["id"] for each in client.workers() if each["pid"] in arena.fleet.pids.values()}
     client.drain(workers[FIRST], then="wait", stay=True)
     client.uncordon(workers[SECOND])
-    arena.wait(lambda: any(each["draining"] for each in client.workers()), blocker, within=30, what="it drains")
+    arena.wait(lambda: any(each["draining"] for each in client.workers()), blocker, within=30, description="it drains")
 
     run = arena.submit(session, "again")
     gate.unlink()

@@ -35,16 +35,16 @@ def test_an_idle_worker_sends_at_most_one_command_a_second(postgres_server: Post
                 rows = [row for row in arena.redis.client().client_list() if row["name"] == "worker-1"]
                 return bool(rows) and min(int(row["age"]) for row in rows) >= 5
 
-            eventually(settled, within=40, every=0.2, what="it opens no connection any more")
-            figures = []
+            eventually(settled, within=40, every=0.2, description="it opens no connection any more")
+            samples = []
             for _ in range(WINDOWS):
-                figures.append(commands_in_a_window(proxies[0]))
-                print("an idle worker: {} commands in {:.1f} s".format(*figures[-1]))
-                if figures[-1][0] <= figures[-1][1]:
+                samples.append(commands_in_a_window(proxies[0]))
+                print("an idle worker: {} commands in {:.1f} s".format(*samples[-1]))
+                if samples[-1][0] <= samples[-1][1]:
                     break
             assert len(arena.fleet.client.workers()) == 1
-            sent, seconds = figures[-1]
-            assert 0 < sent <= seconds, figures
+            sent, seconds = samples[-1]
+            assert 0 < sent <= seconds, samples
     finally:
         for proxy in proxies:
             proxy.close()
@@ -53,5 +53,5 @@ def test_an_idle_worker_sends_at_most_one_command_a_second(postgres_server: Post
 def commands_in_a_window(proxy: Proxy) -> tuple[int, float]:
     """Return the reply count and elapsed seconds for one window."""
     began, before = time.monotonic(), proxy.replies
-    eventually(lambda: time.monotonic() - began >= WINDOW, within=60, what="the window is over")
+    eventually(lambda: time.monotonic() - began >= WINDOW, within=60, description="the window is over")
     return proxy.replies - before, time.monotonic() - began

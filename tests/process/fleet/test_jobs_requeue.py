@@ -29,7 +29,7 @@ def some_done(behind: RawDatabase, job_id: str, least: int) -> int:
         [(found,)] = behind.query("SELECT done FROM jobs WHERE id = ?", job_id)
         return int(found) if found >= least else 0
 
-    return eventually(done, within=60, every=0.005, what="the job is at work")
+    return eventually(done, within=60, every=0.005, description="the job is at work")
 
 
 def test_bulk_requeue_survives_worker_kill(
@@ -41,7 +41,7 @@ def test_bulk_requeue_survives_worker_kill(
     behind, redis = RawDatabase(postgres_url), valkey_server.client()
     fleet = start_fleet(workers=0, database_url=postgres_url, redis_url=valkey_server.url)
     client = fleet.client
-    first = eventually(lambda: Worker.all(connection=redis), within=60, what="rq knows the worker")
+    first = eventually(lambda: Worker.all(connection=redis), within=60, description="rq knows the worker")
     assert [worker.queue_names() for worker in first] == [["oah"]]
     assert client.requeue_many(filter=FILTER, dry_run=True)["total"] == count
     job = client.requeue_many(filter=FILTER, reason="the rack is back")["job"]
@@ -52,12 +52,16 @@ def test_bulk_requeue_survives_worker_kill(
     assert (ended["total"], ended["done"], ended["failed"]) == (count, count, 0)
     each_was_requeued_once(behind, count, job["id"])
     eventually(
-        lambda: client.queue()["uniqueReadySessionCount"] == count // 100, within=30, what="the broker has heard of all"
+        lambda: client.queue()["uniqueReadySessionCount"] == count // 100,
+        within=30,
+        description="all sessions are ready",
     )
     assert Queue("oah", connection=redis).count == 0
     pids = {worker.pid for worker in Worker.all(connection=redis)} - {first[0].pid}
     fleet.kill(CONTROLLER)
-    eventually(lambda: not any(alive(pid) for pid in pids), within=20, what="the child has ended with its parent")
+    eventually(
+        lambda: not any(alive(pid) for pid in pids), within=20, description="the child has ended with its parent"
+    )
 
 
 def test_a_flush_in_the_middle_loses_no_job(start_fleet: Callable[..., Fleet], postgres_url: str) -> None:

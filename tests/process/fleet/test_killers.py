@@ -17,7 +17,7 @@ from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
-WORKERS, SLOTS, INNOCENTS, MOST = 3, 6, 15, 3
+WORKERS, SLOTS, INNOCENTS, MAX_ATTEMPTS = 3, 6, 15, 3
 # The agent is a child of the PTY host, which is a child of the worker.
 KILLS = {
     "worker": "sleep 0.7; kill -9 $(cut -d' ' -f4 /proc/$PPID/stat); sleep 30",
@@ -27,7 +27,7 @@ KILLS = {
 
 @pytest.fixture(scope="module")
 def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
-    env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_STALE_RUN_RECOVERY_MAX_ATTEMPTS": str(MOST)}
+    env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_STALE_RUN_RECOVERY_MAX_ATTEMPTS": str(MAX_ATTEMPTS)}
     env["OAH_WORKER__ISOLATION"] = "off"  # isolated agents cannot signal their worker
     with open_fleet_harness(postgres_server, workers=WORKERS, slots=SLOTS, lease_seconds=30, env=env) as opened:
         yield opened
@@ -50,7 +50,7 @@ def _supervised(arena: FleetHarness, *runs: str, within: float) -> tuple[dict[st
         return not unfinished
 
     try:
-        eventually(done, within=within, every=0.1, what="all are terminal")
+        eventually(done, within=within, every=0.1, description="all are terminal")
     except AssertionError as error:
         error.add_note(arena.story(*runs))
         raise
@@ -71,8 +71,8 @@ def test_only_worker_killing_run_is_quarantined(arena: FleetHarness, victim: str
     assert (ended["status"], ended["recovery_state"]) == ("failed", "quarantined"), arena.story(killer)
     assert ended["recovery"]["reason"] == "max_attempts_exhausted"
     hit = [attempt["worker_id"] for attempt in arena.attempts(killer)]
-    assert len(hit) == MOST + 1
-    assert died == (MOST + 1 if victim == "worker" else 0), arena.story(killer)
+    assert len(hit) == MAX_ATTEMPTS + 1
+    assert died == (MAX_ATTEMPTS + 1 if victim == "worker" else 0), arena.story(killer)
     assert rows[behind]["status"] == "completed"
 
     for run in innocents:

@@ -80,7 +80,7 @@ def _block_again(arena: FleetHarness, worker: str) -> None:
     worker_id = next(each["id"] for each in arena.fleet.client.workers() if each["name"] == worker)
     blocked = _blocked(arena, worker)
     arena.redis.client().rpush(f"oah:{{g}}:control:{worker_id}", "look")
-    eventually(lambda: _blocked(arena, worker) not in (None, blocked), within=10, what=f"{worker} blocks again")
+    eventually(lambda: _blocked(arena, worker) not in (None, blocked), within=10, description=f"{worker} blocks again")
 
 
 def _blocked(arena: FleetHarness, worker: str) -> str | None:
@@ -90,7 +90,7 @@ def _blocked(arena: FleetHarness, worker: str) -> str | None:
 
 
 def test_when_the_leader_dies_another_leads(arena: FleetHarness) -> None:
-    dead = eventually(lambda: leader(arena), within=15, what="somebody leads")
+    dead = eventually(lambda: leader(arena), within=15, description="a leader is elected")
     began = time.monotonic()
     arena.fleet.kill(dead)
     due = arena.submit(arena.session("ledger"), "0.1", delay=0.5)
@@ -111,7 +111,7 @@ def test_concurrent_leaders_recover_each_run_once(arena: FleetHarness) -> None:
         arena.redis.client().delete(LEADER)
         return seen >= {"controller", "controller-2"}
 
-    eventually(take_away, within=30, every=0.2, what="both are up, and lead by turns")
+    eventually(take_away, within=30, every=0.2, description="both are up, and lead by turns")
     seen.clear()
     arena.only("worker-1")
     runs = [arena.submit(arena.session("shell"), first_long(30, "grandchild")) for _ in range(2)]
@@ -124,21 +124,21 @@ def test_concurrent_leaders_recover_each_run_once(arena: FleetHarness) -> None:
         take_away()
         return all(arena.run(run)["recovery_attempts"] for run in runs)
 
-    eventually(both_recover, within=40, every=0.2, what="both runs are recovered")
+    eventually(both_recover, within=40, every=0.2, description="both runs are recovered")
     assert seen >= {"controller", "controller-2"}, seen
     rows = arena.wait_done(*runs, within=30)
     assert [(row["status"], row["attempt"], row["recovery_attempts"]) for row in rows] == [("completed", 2, 1)] * 2
     assert [len(arena.events(run, "run.recovered")) for run in runs] == [1, 1], arena.story(*runs)
-    eventually(lambda: leader(arena), within=15, what="one leads again")
+    eventually(lambda: leader(arena), within=15, description="one leads again")
 
 
 def test_resumed_stale_leader_recovers_no_live_runs(arena: FleetHarness) -> None:
     """The leader is stopped until its lease expires and another takes over."""
-    first = eventually(lambda: leader(arena), within=15, what="somebody leads")
+    first = eventually(lambda: leader(arena), within=15, description="a leader is elected")
     run = arena.submit(arena.session("shell"), first_long(9))
     arena.wait_lives(run)
     with processes.stopped(arena.fleet.pids[first]):
-        eventually(lambda: leader(arena) not in (None, first), within=20, what="another leads")
+        eventually(lambda: leader(arena) not in (None, first), within=20, description="another leads")
     [row] = arena.wait_done(run, within=40)
     assert (row["status"], row["attempt"]) == ("completed", 1), arena.story(run)
     assert first in arena.fleet.pids

@@ -59,7 +59,9 @@ def cases(arena: FleetHarness) -> Iterator[Cases]:
     arena.fleet.wait_exit(both.worker)
     with processes.stopped(arena.fleet.pids["controller"]):  # Keep it from recovering first.
         arena.fleet.restart(both.worker)
-        arena.wait(lambda: arena.events(both.run, "run.recovered"), both.run, within=30, what="its own worker does it")
+        arena.wait(
+            lambda: arena.events(both.run, "run.recovered"), both.run, within=30, description="its own worker does it"
+        )
     arena.wait_done(*[run for case in found.values() for run in (case.run, case.behind)], within=60)
     yield found
     for case in found.values():
@@ -81,18 +83,20 @@ def _begin(arena: FleetHarness) -> Cases:
     found = {}
     for name, harm in harms.items():
         case = Case(harm, *begun[worker[name]], name, arena.fleet.pids[name], arena.fleet.host_pid(name))
-        arena.wait(lambda case=case: len(_pids(arena, case, 1)) == 2, case.run, within=15, what="two of them write")
+        arena.wait(
+            lambda case=case: len(_pids(arena, case, 1)) == 2, case.run, within=15, description="two of them write"
+        )
         found[harm] = case
     arena.only(SUCCESSOR, *victims)
     return found
 
 
 def _inject_fault(case: Case) -> None:
-    who, what = case.harm.split(",")[0].split()
-    pids = {"worker": [case.worker_pid], "host": [case.host_pid], "both": [case.host_pid, case.worker_pid]}[who]
+    target, action = case.harm.split(",")[0].split()
+    pids = {"worker": [case.worker_pid], "host": [case.host_pid], "both": [case.host_pid, case.worker_pid]}[target]
     for pid in pids:  # Stop both first, so neither reacts to the other's death.
-        os.kill(pid, signal.SIGSTOP if what == "stopped" or who == "both" else signal.SIGKILL)
-    if (who, what) == ("both", "killed"):
+        os.kill(pid, signal.SIGSTOP if action == "stopped" or target == "both" else signal.SIGKILL)
+    if (target, action) == ("both", "killed"):
         for pid in pids:
             os.kill(pid, signal.SIGKILL)
 
@@ -146,7 +150,7 @@ def test_checker_detects_overlap_without_deadman(arena: FleetHarness, cases: Cas
     old = _pids(arena, case, 1)
     assert all(map(processes.alive, old))
     _continue(case)
-    eventually(lambda: not any(map(processes.alive, old)), within=10, what="the worker is told, and kills them")
+    eventually(lambda: not any(map(processes.alive, old)), within=10, description="the worker kills the old agents")
 
 
 def test_agents_overlap_when_worker_and_host_are_stopped(arena: FleetHarness, cases: Cases) -> None:
@@ -158,7 +162,7 @@ def test_agents_overlap_when_worker_and_host_are_stopped(arena: FleetHarness, ca
     assert all(map(processes.alive, old)), "this limit no longer exists: update the docs and this test"
     assert {violation.kind for violation in arena.violations(case.session)} == {"overlap"}
     _continue(case)
-    eventually(lambda: not any(map(processes.alive, old)), within=10, what="the old tree is dead")
+    eventually(lambda: not any(map(processes.alive, old)), within=10, description="the old tree is dead")
     assert [each["outcome"] for each in arena.attempts(case.run)] == ["worker_lost", "completed"]
 
 
@@ -177,6 +181,6 @@ def test_all_workers_resume_without_leftover_agents(arena: FleetHarness, cases: 
         return done >= wanted
 
     done: set[str] = set()
-    eventually(everybody_worked, within=90, what=f"{wanted} work again")
+    eventually(everybody_worked, within=90, description=f"{wanted} work again")
     assert not writers(arena.ledger)
     assert arena.unexplained() == []

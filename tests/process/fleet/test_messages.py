@@ -57,7 +57,7 @@ class Agent:
             return found if found["state"] in states else None
 
         try:
-            return eventually(there, within=within, every=0.1, what=f"{message_id} is {states}")
+            return eventually(there, within=within, every=0.1, description=f"{message_id} is {states}")
         except AssertionError as error:
             error.add_note(json.dumps([self.message(message_id), self.runs()], indent=1, default=str))
             raise
@@ -170,7 +170,7 @@ def test_a_lazy_session_is_given_its_messages_before_the_next_prompt(fleet: Flee
 def test_steered_into_the_live_turn(fleet: Fleet) -> None:
     agent = Agent(fleet, "inky", wake="lazy", OAH_SUBMITS=str(fleet.data_dir.parent / "steer.jsonl"))
     run = str(agent.client.submit(agent.session, "[[sleep 6]]\n[[say over]]")["id"])
-    eventually(lambda: agent.client.run(run)["status"] == "running", within=30, what="it runs")
+    eventually(lambda: agent.client.run(run)["status"] == "running", within=30, description="it runs")
     sent = agent.client.send_to_session(agent.session, "hurry up", mode="steer")
     assert sent["state"] in ("delivered", "queued"), sent
     done = agent.in_state(sent["id"], "acked")

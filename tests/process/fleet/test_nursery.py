@@ -30,19 +30,19 @@ class ChildHandle:
 
     def __init__(self, starter: Nursery | None, directory: Path, *words: str, **env: str) -> None:
         watched, self.lifeline = os.pipe()
-        told = {**os.environ, "PYTHONUNBUFFERED": "1", "OAH_CONFIG": os.devnull, **env}
+        variables = {**os.environ, "PYTHONUNBUFFERED": "1", "OAH_CONFIG": os.devnull, **env}
         start = starter or spawn_child
         try:
-            self.process: ProcessHandle = start(words, lifeline=watched, env=told, cwd=directory)
+            self.process: ProcessHandle = start(words, lifeline=watched, env=variables, cwd=directory)
         finally:
             os.close(watched)
 
     def end(self) -> tuple[int, str]:
         """Wait for exit and return the exit code and output."""
         assert self.process.stdout is not None
-        said = self.process.stdout.read().decode()
+        printed = self.process.stdout.read().decode()
         os.close(self.lifeline)
-        return self.process.wait(20), said
+        return self.process.wait(20), printed
 
 
 def serving(nursery: Nursery, directory: Path) -> ChildHandle:
@@ -92,7 +92,7 @@ def test_killed_child_is_reported_then_reaped(nursery: Nursery, short_tmp: Path)
     life = serving(nursery, short_tmp)
     pid = life.process.pid
     life.process.send_signal(signal.SIGKILL)
-    eventually(lambda: not alive(pid), within=10, what="it is dead")
+    eventually(lambda: not alive(pid), within=10, description="it is dead")
     assert Path(f"/proc/{pid}").exists()
     # The process exits only after its other threads do.
     assert life.process.wait(60) == -signal.SIGKILL == life.process.poll()
@@ -131,7 +131,7 @@ def test_dead_nursery_raises_unavailable(short_tmp: Path) -> None:
     with Nursery() as nursery:
         life = serving(nursery, short_tmp)
         os.kill(nursery.pid, signal.SIGKILL)
-        eventually(lambda: not alive(nursery.pid), within=10, what="the nursery is dead")
+        eventually(lambda: not alive(nursery.pid), within=10, description="the nursery is dead")
         assert life.process.poll() is None
         with pytest.raises(Unavailable, match="nursery"):
             ChildHandle(nursery, short_tmp, "version")
@@ -148,4 +148,4 @@ def test_nursery_exits_with_owner() -> None:
     )
     done = subprocess.run([sys.executable, "-c", code], stdout=subprocess.PIPE, text=True, timeout=30, check=False)
     assert done.returncode == -signal.SIGKILL
-    eventually(lambda: not alive(int(done.stdout)), within=20, what="the nursery has ended")
+    eventually(lambda: not alive(int(done.stdout)), within=20, description="the nursery has ended")

@@ -62,14 +62,18 @@ def test_slots_open_when_they_are_needed_and_close_again(start_fleet: Callable[.
             fleet.worker_of(each["worker_id"]) for each in documents
         } == {"worker-1"}
 
-    eventually(lambda: worker("worker-2")["pressure"] == ["disk"], within=20, every=0.1, what="it is under pressure")
+    eventually(
+        lambda: worker("worker-2")["pressure"] == ["disk"], within=20, every=0.1, description="it is under pressure"
+    )
     assert (worker("worker-1")["slots"], worker("worker-1")["slots_max"], client.queue()["globalSlotCapacity"]) == (
         1,
         4,
         8,
     )
     runs = [submit("shell") for _ in range(4)]
-    eventually(lambda: running(*runs), within=20, every=0.1, what="all run on the worker that is not under pressure")
+    eventually(
+        lambda: running(*runs), within=20, every=0.1, description="all run on the worker that is not under pressure"
+    )
     further = submit("shell")
     eventually(lambda: (worker("worker-1")["slots"], worker("worker-1")["busy"]) == (4, 4), within=20, every=0.1)
     assert client.run(further)["wait_reason"]["code"] == "no_free_slot"
@@ -78,7 +82,7 @@ def test_slots_open_when_they_are_needed_and_close_again(start_fleet: Callable[.
     assert (shown[1]["slots"], shown[1]["recent"][-1]["to"]) == (4, 4)
     gate.touch()
     assert [client.wait(run, timeout=30)["status"] for run in [*runs, further]] == ["completed"] * 5
-    eventually(lambda: worker("worker-1")["slots"] == 1, within=30, every=0.1, what="they are closed again")
+    eventually(lambda: worker("worker-1")["slots"] == 1, within=30, every=0.1, description="they are closed again")
     assert client.queue()["globalSlotCapacity"] == 8
 
     gate.unlink()
@@ -86,7 +90,7 @@ def test_slots_open_when_they_are_needed_and_close_again(start_fleet: Callable[.
     eventually(lambda: running(first) or running(second), within=20, every=0.1)
     eventually(lambda: worker("worker-1")["weight"] == 3, within=20, every=0.1)
     light = submit("shell")
-    eventually(lambda: running(light), within=20, every=0.1, what="what is left is enough for a light one")
+    eventually(lambda: running(light), within=20, every=0.1, description="the light run fits the remaining capacity")
     assert worker("worker-1")["weight"] <= 4 and {client.run(run)["status"] for run in (first, second)} == {
         "running",
         "queued",
@@ -100,4 +104,4 @@ def test_slots_open_when_they_are_needed_and_close_again(start_fleet: Callable[.
         status, body = page(pressed, "/healthz")
         return (status, body["status"]) == (503, "stuck")
 
-    eventually(stuck, within=20, what="nothing has moved within a millisecond")
+    eventually(stuck, within=20, description="nothing has moved within a millisecond")

@@ -41,7 +41,7 @@ def starts(arena: FleetHarness, session: str) -> list[tuple[str, int]]:
 
 def waits(arena: FleetHarness, run: str) -> None:
     """Wait for the first attempt to fail."""
-    arena.wait(lambda: arena.events(run, "run.retrying"), run, within=30, what="the first attempt has failed")
+    arena.wait(lambda: arena.events(run, "run.retrying"), run, within=30, description="the first attempt has failed")
 
 
 def check_order(arena: FleetHarness, session: str, runs: list[str], order: str) -> None:
@@ -59,8 +59,8 @@ def test_retries_keep_order_and_timeouts_cause_no_duplicates(arena: FleetHarness
     """The run timeout equals the lease period, so both expire together."""
     late = []
     for _ in range(12):
-        wish = {"timeout": LEASE, "max_retries": 1, "retry": {"initial_seconds": 0.2, "on": ["run_timeout"]}}
-        late.append(arena.submit(arena.session("exec"), ledger_line(60), **wish))
+        options = {"timeout": LEASE, "max_retries": 1, "retry": {"initial_seconds": 0.2, "on": ["run_timeout"]}}
+        late.append(arena.submit(arena.session("exec"), ledger_line(60), **options))
     cases = [(*abc(arena, agent, order), order) for agent in ("shell", "exec") for order in ("strict", "skip_failed")]
     arena.wait_done(*[run for _, runs, _ in cases for run in runs], within=60)
     for session, runs, order in cases:
@@ -95,7 +95,7 @@ def test_backoff_survives_worker_kill(arena: FleetHarness) -> None:
         lambda: [o for o in arena.owners() if o["parked"] and o["session_id"] == cases[0][0]],
         cases[0][1][0],
         within=15,
-        what="its agent is parked",
+        description="its agent is parked",
     )
     arena.fleet.kill("worker-1")
     arena.only("worker-2")

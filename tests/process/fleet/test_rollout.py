@@ -63,7 +63,7 @@ def test_rollout_under_load_preserves_runs_and_order(arena: FleetHarness) -> Non
     assert kept["cordoned"] and kept["cordon"]["until"]
     assert not arena.sql("SELECT 1 FROM run_attempts WHERE worker_id = %s", kept["id"])
     client.uncordon("worker-6")
-    eventually(lambda: not client.worker("worker-6")["cordoned"], within=30, what="it takes runs again")
+    eventually(lambda: not client.worker("worker-6")["cordoned"], within=30, description="it takes runs again")
     gone = {row["worker_id"] for row in arena.owners()} - {worker["id"] for worker in client.workers()}
     assert not gone and not writers(arena.ledger)
     arena.check()

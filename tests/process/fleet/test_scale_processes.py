@@ -50,13 +50,13 @@ def test_scale_down_removes_idle_then_drains_busy(
         found = {run: fleet.client.run(run) for run in runs}
         return {run: fleet.worker_of(each["worker_id"]) for run, each in found.items() if each["status"] == "running"}
 
-    at = eventually(lambda: found if len(found := where()) == 6 else None, within=30, what="six runs run")
+    at = eventually(lambda: found if len(found := where()) == 6 else None, within=30, description="six runs run")
 
     def reported() -> bool:
         """Check that worker reports are current. Stale reports would cause a second, corrective scaling decision."""
         return {fleet.worker_of(each["id"]) for each in fleet.client.workers() if each["busy"]} == set(at.values())
 
-    eventually(reported, within=30, what="the registry knows who is busy")
+    eventually(reported, within=30, description="the registry lists the busy workers")
     with closing(open_database(settings)) as store, closing(open_broker(settings)) as broker:
 
         def leader(holder: str) -> Autoscaler:
@@ -79,7 +79,7 @@ def test_scale_down_removes_idle_then_drains_busy(
             return len(fleet.children.worker_pids())
 
         one = leader("one")
-        eventually(lambda: size(one) == 6, within=40, what="the four idle ones are gone")
+        eventually(lambda: size(one) == 6, within=40, description="the four idle ones are gone")
         assert set(fleet.children.worker_pids()) == set(at.values())
         two = leader("two")
         for _ in range(3):
@@ -90,7 +90,7 @@ def test_scale_down_removes_idle_then_drains_busy(
         assert where() == at
         for run in (run for run, worker in at.items() if worker in leaving):
             runs[run].write_text("over\n")
-        eventually(lambda: size(two) == 4, within=40, what="the two that drained are gone")
+        eventually(lambda: size(two) == 4, within=40, description="the two that drained are gone")
         for run in (run for run, worker in at.items() if worker not in leaving):
             runs[run].write_text("over\n")
         decisions = store.scaling.list_scale_decisions(DecisionFilter(pool="default")).items

@@ -32,12 +32,12 @@ def test_each_fire_time_once_with_three_controllers(start_fleet: Callable[..., F
     def fired(count: int) -> Callable[[], bool]:
         return lambda: len([1 for each in client.schedule_firings("often") if each["run_id"]]) >= count
 
-    eventually(fired(2), within=30, what="two fire times")
+    eventually(fired(2), within=30, description="two fire times")
     leader = client.controller()["leader"]
     [killed] = [name for name, pid in fleet.pids.items() if name.startswith(CONTROLLER) and f"{pid}" in leader]
     fleet.kill(killed)
     before = len([1 for each in client.schedule_firings("often") if each["run_id"]])
-    eventually(fired(before + 3), within=40, what="another leader goes on")
+    eventually(fired(before + 3), within=40, description="another leader goes on")
     client.update_schedule("often", paused=True)
 
     firings = sorted(client.schedule_firings("often"), key=lambda each: each["fire_at"])

@@ -65,7 +65,7 @@ def test_session_is_held_instead_of_starting_on_older_files(arena):
         lambda: client.session(session)["holds"] and client.run(run)["status"] == "queued",
         run,
         within=40,
-        what="a hold",
+        description="a hold",
     )
     assert codes(client.session(session)) == ["session_held"]
     client.resume_session(session)

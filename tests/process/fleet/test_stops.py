@@ -83,7 +83,9 @@ def test_the_second_sigterm_does_not_wait(arena: FleetHarness) -> None:
     arena.wait_lives(run)
     arena.only("worker-1")
     arena.fleet.signal("worker-2", signal.SIGTERM)
-    eventually(lambda: any("drains" in line for line in arena.fleet.lines("worker-2")[-5:]), within=5, what="it drains")
+    eventually(
+        lambda: any("drains" in line for line in arena.fleet.lines("worker-2")[-5:]), within=5, description="it drains"
+    )
     arena.fleet.signal("worker-2", signal.SIGTERM)
     began = time.monotonic()
     assert arena.fleet.wait_exit("worker-2", within=15) == 0
@@ -101,9 +103,9 @@ def test_drain_can_be_undone_or_fail_runs_at_deadline(arena: FleetHarness) -> No
     for run in (long, doomed):
         arena.wait_lives(run)
     client.drain("worker-2")  # Uses the configured ten-minute grace.
-    eventually(lambda: client.worker("worker-2")["draining"], within=1, what="it drains")
+    eventually(lambda: client.worker("worker-2")["draining"], within=1, description="it drains")
     client.uncordon("worker-2")
-    eventually(lambda: not client.worker("worker-2")["draining"], within=1, what="it serves again")
+    eventually(lambda: not client.worker("worker-2")["draining"], within=1, description="it serves again")
     after = arena.submit(arena.session("ledger"), "0.1")
     arena.wait_done(after, within=15)
     client.drain("worker-2", deadline_seconds=0.5, then="wait")
@@ -124,7 +126,9 @@ def test_graceful_restarts_use_no_recovery_attempts(arena: FleetHarness) -> None
     )
     for number in range(5):
         goal = 9 * (number + 1)
-        arena.wait(lambda goal=goal: _done(arena, runs) >= goal, *runs[:2], within=40, what=f"{goal} runs are done")
+        arena.wait(
+            lambda goal=goal: _done(arena, runs) >= goal, *runs[:2], within=40, description=f"{goal} runs are done"
+        )
         arena.fleet.signal("worker-1", signal.SIGTERM)
         assert ends(arena, "worker-1", *[run for run in runs if arena.worker_of(run) == "worker-1"]) == 0
         arena.fleet.restart("worker-1")
@@ -163,7 +167,7 @@ def test_single_process_fails_lost_runs_by_default(start_fleet: Callable[..., Fl
     fleet = start_fleet(api_with_workers=True, redis_url="memory://", recovery=None)
     session = fleet.client.create_session("shell")["id"]
     run, behind = (fleet.client.submit(session, text)["id"] for text in ("sleep 60", "echo behind"))
-    eventually(lambda: fleet.client.run(run)["status"] == "running", within=20, what="it runs")
+    eventually(lambda: fleet.client.run(run)["status"] == "running", within=20, description="it runs")
     fleet.kill(API)
     fleet.restart(API)
     fleet.wait_ready()

@@ -162,11 +162,13 @@ def test_each_timeout_has_its_error_code(client: Client, runs: dict[str, str], w
 
 
 def test_timeout_metric_is_labelled_by_reason(fleet: Fleet, runs: dict[str, str]) -> None:
-    for code, least in {
+    for code, minimum in {
         "run_timeout": 1, "deadline_exceeded": 2, "start_timeout": 1, "idle_timeout": 2, "step_timeout": 1,
         "model_timeout": 1,
     }.items():  # fmt: skip
-        eventually(lambda code=code, least=least: metric(fleet, "oah_timeouts_total", code=code) >= least, within=20)
+        eventually(
+            lambda code=code, minimum=minimum: metric(fleet, "oah_timeouts_total", code=code) >= minimum, within=20
+        )
 
 
 def test_next_run_starts_after_expired_run(client: Client) -> None:
@@ -180,14 +182,14 @@ def test_next_run_starts_after_expired_run(client: Client) -> None:
 
 
 def test_steps_and_progress_keep_a_silent_run_alive(client: Client) -> None:
-    told = python(
+    reported = python(
         "import time",
         "for n in range(12):",
         '    _ = call("progress", percent=n * 6)',
         "    time.sleep(0.4)",
         'print("done")',
     )
-    run = submit(client, told, agent="python", idle_timeout=3)
+    run = submit(client, reported, agent="python", idle_timeout=3)
     ended = client.wait(run, timeout=40)
     assert (ended["status"], client.result(run)["output"]) == ("completed", "done\n"), ended
     assert any(event.type == "run.progress" for event in client.stream(run, timeout=5))
@@ -238,15 +240,15 @@ def test_a_waiting_run_is_cancelled_like_any_other(client: Client) -> None:
 
 def test_sdk_reports_steps_until_run_key_expires(client: Client, fleet: Fleet, directory: Path) -> None:
     file = directory / "key"
-    tell = f"import json, os, sys\njson.dump(dict(os.environ), open({str(file)!r}, 'w'))\ninput()\n"
-    run = submit(client, tell, agent="python")
+    dump_environment = f"import json, os, sys\njson.dump(dict(os.environ), open({str(file)!r}, 'w'))\ninput()\n"
+    run = submit(client, dump_environment, agent="python")
     eventually(lambda: file.exists() and file.read_text().endswith("}"), within=30)
     environment = json.loads(file.read_text())
     assert not [name for name in environment if "DATABASE" in name or "REDIS" in name]
     with OwnRun(environment) as own:
         assert own.run_id == run
-        with own.step("think", kind="model") as told:
-            told["tokens"] = 12
+        with own.step("think", kind="model") as reported:
+            reported["tokens"] = 12
         with pytest.raises(ZeroDivisionError), own.step("fall"):
             1 / 0  # noqa: B018
         own.wait("may I?")
@@ -261,7 +263,7 @@ def test_sdk_reports_steps_until_run_key_expires(client: Client, fleet: Fleet, d
     # A warm agent gets a new key for each run.
     session = client.run(run)["session_id"]
     file.unlink()
-    second = submit(client, tell.replace("input()", ""), session=session)
+    second = submit(client, dump_environment.replace("input()", ""), session=session)
     client.wait(second, timeout=30)
     again = json.loads(file.read_text())
     assert again["OAH_RUN_ID"] == second
@@ -289,14 +291,14 @@ def test_hooks_that_hang_or_fail_hold_up_no_run(client: Client, directory: Path)
     session = ended["session_id"]
     events: dict[int, Any] = {}
 
-    def told() -> bool:
+    def reported() -> bool:
         with contextlib.suppress(TimeoutError):
             for event in client.stream(session, after=0, timeout=1):
                 if event.type == "hook.notice":
                     events[event.number] = event
         return {(e.data["hook"], e.data["when"], e.data["reason"]) for e in events.values()} == expected
 
-    eventually(told, within=20)
+    eventually(reported, within=20)
     hung = next(e for e in events.values() if e.data["when"] == "before_run")
     assert hung.data["output"] == "begun\n" and 0.4 < hung.data["seconds"] < 30
 

@@ -65,11 +65,11 @@ def ask(arena: FleetHarness, text: str = ASKS, agent: str = "inky", **more: Any)
 
 
 def wait_asked(arena: FleetHarness, *runs: str, within: float = 30) -> None:
-    def asked() -> bool:
+    def has_question() -> bool:
         found = arena.sql("SELECT status FROM runs WHERE id = ANY(%s)", list(runs))
         return all(row["status"] == "waiting_tool" for row in found)
 
-    arena.wait(asked, *runs[:2], within=within, what=f"{len(runs)} runs ask")
+    arena.wait(has_question, *runs[:2], within=within, description=f"{len(runs)} runs ask")
 
 
 def slots_busy(client: Client, name: str = "worker-1") -> int:
@@ -107,20 +107,20 @@ def test_nested_child_runs_do_not_deadlock_on_slots(arena: FleetHarness, client:
         assert not any(run["error"] for run in shown), shown
         return {(run["wait_reason"] or {}).get("code") for run in shown} == {"waiting_children"}
 
-    eventually(both_wait, within=40, what="both roots wait for their children")
+    eventually(both_wait, within=40, description="both roots wait for their children")
     for row in arena.wait_done(*roots, within=60):
         assert (row["status"], row["attempt"], row["result"].strip()) == ("completed", 1, "node 3"), row
         kinds = [event["type"] for event in arena.events(row["id"]) if event["type"] != "run.output"]
         assert kinds == ["run.queued", "run.started", "run.waiting_tool", "run.resumed", "run.completed"]
     below = arena.sql("SELECT class, status, attempt FROM runs WHERE parent_run_id IS NOT NULL")
     assert [tuple(row.values()) for row in below] == [("subagent", "completed", 1)] * 4
-    eventually(lambda: slots_busy(client, "worker-2") == 0, within=15, what="every slot is back")
+    eventually(lambda: slots_busy(client, "worker-2") == 0, within=15, description="every slot is back")
 
 
 def test_waiting_runs_use_no_slots(arena: FleetHarness, client: Client) -> None:
     runs = [ask(arena) for _ in range(MANY)]
     wait_asked(arena, *runs, within=120)
-    eventually(lambda: slots_busy(client) == 0, within=15, what="no slot is used")
+    eventually(lambda: slots_busy(client) == 0, within=15, description="no slot is used")
     next_one = arena.submit(arena.session("exec"), "echo at once")
     arena.wait_done(next_one, within=15)
     shown = client.run(runs[0])
@@ -162,9 +162,11 @@ def test_resumed_run_may_exceed_workspace_cap(arena: FleetHarness, client: Clien
     capped = client.create_workspace("capped", max_active_runs=1)["id"]
     waits = ask(arena, workspace=capped)
     wait_asked(arena, waits)
-    eventually(lambda: arena.place(arena.run(waits)["session_id"]).get("state") == "parked", what="its slot is free")
+    eventually(
+        lambda: arena.place(arena.run(waits)["session_id"]).get("state") == "parked", description="its slot is free"
+    )
     long = arena.submit(arena.session("exec", workspace=capped), "sleep 600")
-    eventually(lambda: arena.run(long)["status"] == "running", within=20, what="the cap counts slots")
+    eventually(lambda: arena.run(long)["status"] == "running", within=20, description="the cap counts slots")
     client.send_input(waits, "No, and say why")
     (row,) = arena.wait_done(waits, within=20)
     assert "answered 3" in row["result"] and arena.run(long)["status"] == "running"
@@ -217,7 +219,7 @@ def test_free_text_answer_and_next_question_are_distinct(arena: FleetHarness, cl
     wait_asked(arena, run)
     assert client.run(run)["question"]["free"]
     client.send_input(run, "a deep blue")
-    arena.wait(lambda: (client.run(run)["question"] or {}).get("number") == 2, run, within=20, what="asks again")
+    arena.wait(lambda: (client.run(run)["question"] or {}).get("number") == 2, run, within=20, description="asks again")
     with pytest.raises(Conflict) as caught:
         client.send_input(run, "1", question=1)
     assert caught.value.code == "question_over"
@@ -281,8 +283,8 @@ def test_waiting_run_is_recovered_after_worker_loss(arena: FleetHarness, client:
         assert row["recovery"]["reason"] == "waiting_tool_manual_resume_required"
         return
     arena.fleet.restart("worker-2")
-    arena.wait(lambda: arena.run(run)["attempt"] == 2, run, within=40, what="starts again")
-    arena.wait(lambda: client.run(run)["question"], run, within=20, what="asks again")
+    arena.wait(lambda: arena.run(run)["attempt"] == 2, run, within=40, description="starts again")
+    arena.wait(lambda: client.run(run)["question"], run, within=20, description="asks again")
     client.send_input(run, "1")
     (row,) = arena.wait_done(run, within=20)
     assert row["status"] == "completed"
@@ -297,7 +299,7 @@ def test_drain_requeues_waiting_run(arena: FleetHarness, client: Client) -> None
     client.drain("worker-3", deadline_seconds=0, then="requeue")
     assert arena.fleet.wait_exit("worker-3", within=30) == 0
     arena.fleet.restart("worker-3")
-    arena.wait(lambda: client.run(run)["question"], run, within=40, what="asks again")
+    arena.wait(lambda: client.run(run)["question"], run, within=40, description="asks again")
     client.send_input(run, "1")
     (row,) = arena.wait_done(run, within=20)
     assert (row["status"], row["attempt"], row["recovery_attempts"]) == ("completed", 2, 0), arena.story(run)
@@ -309,7 +311,7 @@ def test_drain_accepts_answers_then_applies_recovery_policy(arena: FleetHarness,
     wait_asked(arena, answered, silent)
     arena.fleet.signal("worker-3", signal.SIGTERM)
     worker = str(arena.run(answered)["worker_id"])
-    eventually(lambda: client.worker(worker)["state"] == "stopping", within=10, what="it drains")
+    eventually(lambda: client.worker(worker)["state"] == "stopping", within=10, description="it drains")
     client.send_input(answered, "1")
     (row,) = arena.wait_done(answered, within=20)
     assert row["status"] == "completed"

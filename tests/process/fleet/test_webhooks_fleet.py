@@ -56,7 +56,7 @@ def test_webhook_delivery_survives_process_kills(start_fleet: Callable[..., Flee
 
     receiver.answers = [receiver.silence, status(500), status(204)]
     first = fleet.client.submit(session, "one")["id"]
-    eventually(lambda: receiver.got, within=30, what="the first try is on its way")
+    eventually(lambda: receiver.got, within=30, description="the first try is on its way")
     os.kill(performer(fleet), signal.SIGKILL)
     fleet.kill(API)
     fleet.restart(API)

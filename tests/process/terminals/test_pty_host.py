@@ -94,7 +94,7 @@ def test_spawn_failure_raises_typed_error_without_leaks(
         host.spawn(spec(*argv, **more))  # type: ignore[arg-type]
     assert caught.value.code == code
     assert host.live_agent_ids() == ()
-    eventually(lambda: processes.children(host.host_pid) == [], what="no child is left")
+    eventually(lambda: processes.children(host.host_pid) == [], description="no child is left")
 
 
 def test_a_large_environment_passes(host: PtyHostClient) -> None:
@@ -135,7 +135,7 @@ def test_end_of_file_is_not_exit(host: PtyHostClient) -> None:
 
 def test_kill_takes_the_whole_tree_however_it_forked(host: PtyHostClient) -> None:
     process = host.spawn(spec(*runaways(7103)))
-    eventually(lambda: len(sleeping_pids(7103)) == 5, what="five sleeps")
+    eventually(lambda: len(sleeping_pids(7103)) == 5, description="five sleeps")
     assert host.kill(process.agent_id)
     assert sleeping_pids(7103) == []
     notice = process.wait(LONG)
@@ -168,20 +168,20 @@ def test_a_tree_dies_at_its_deadline_and_its_neighbour_lives(host: PtyHostClient
 
 def test_extending_keeps_an_agent_alive_and_is_acknowledged(host: PtyHostClient) -> None:
     process = host.spawn(spec("sleep", sleep_argument(7107), life=3.0))
-    asked = boottime()
-    host.extend({process.agent_id: asked + 6.0, "stranger": asked})
-    eventually(lambda: host.acknowledged_at() >= asked, what="an acknowledgement")
+    requested = boottime()
+    host.extend({process.agent_id: requested + 6.0, "stranger": requested})
+    eventually(lambda: host.acknowledged_at() >= requested, description="an acknowledgement")
     assert process.wait(timedelta(seconds=4)) is None
     notice = process.wait(LONG)
     assert notice is not None
     assert notice.cause is ExitCause.DEADLINE
-    assert boottime() - asked >= 6.0
+    assert boottime() - requested >= 6.0
 
 
 def test_deadline_extension_before_spawn_applies(host: PtyHostClient) -> None:
-    asked = spec("sleep", sleep_argument(7108), life=0.5)
-    host.extend({asked.agent_id: boottime() + 30.0})
-    process = host.spawn(asked)
+    requested = spec("sleep", sleep_argument(7108), life=0.5)
+    host.extend({requested.agent_id: boottime() + 30.0})
+    process = host.spawn(requested)
     assert process.wait(timedelta(seconds=1.0)) is None
     assert host.kill(process.agent_id)
 
@@ -218,7 +218,7 @@ def test_host_ignores_process_group_signals(own_host: PtyHostClient) -> None:
 def test_host_exposes_no_environment_or_descriptors(host: PtyHostClient) -> None:
     assert Path(f"/proc/{host.host_pid}/environ").read_bytes() == b""
     process = host.spawn(spec("sleep", sleep_argument(7110)))
-    eventually(lambda: processes.state(process.pid) == "S", what="its loader has closed what it had opened")
+    eventually(lambda: processes.state(process.pid) == "S", description="its loader has closed what it had opened")
     fds = {os.readlink(f"/proc/{process.pid}/fd/{fd}") for fd in os.listdir(f"/proc/{process.pid}/fd")}
     assert len(fds) == 1, f"an agent has its terminal and nothing else: {fds}"
 
@@ -277,7 +277,7 @@ def test_a_process_that_keeps_changing_its_pid_is_caught(host: PtyHostClient, tm
     )
     read_until(process, b"up")
     assert host.kill(process.agent_id)
-    eventually(lambda: sleeping_pids(7112) == [], what="the hopper is gone")
+    eventually(lambda: sleeping_pids(7112) == [], description="the hopper is gone")
     with lock.open() as file:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
@@ -340,7 +340,7 @@ def test_many_starts_at_once_do_not_confuse_the_host(tmp_path: Path) -> None:
             processes = list(pool.map(lambda _: host.spawn(spec("true")), range(400)))
         assert all(process.wait(LONG) for process in processes)
         assert host.host_pid == first
-        eventually(lambda: host.live_agent_ids() == (), what="all are gone")
+        eventually(lambda: host.live_agent_ids() == (), description="all are gone")
 
 
 def test_after_stop_nothing_can_be_started(tmp_path: Path) -> None:
@@ -364,7 +364,7 @@ def test_with_the_deadman_off_an_agent_outlives_its_deadline_loudly(
     with pty_host(tmp_path, deadman_enabled=False) as host:
         process = host.spawn(spec("sleep", sleep_argument(7113), life=0.2))
         assert process.wait(timedelta(seconds=1.0)) is None
-        eventually(lambda: "THE DEADMAN IS OFF" in caplog.text, what="a loud log line")
+        eventually(lambda: "THE DEADMAN IS OFF" in caplog.text, description="a loud log line")
         assert host.kill(process.agent_id)
 
 
@@ -384,9 +384,9 @@ def test_busy_terminal_reader_delays_no_acknowledgement_or_exit(own_host, monkey
     try:
         noisy.terminal.write(b"x", LONG)
         assert blocked.wait(60)
-        asked = boottime()
+        requested = boottime()
         own_host.extend({})
-        eventually(lambda: own_host.acknowledged_at() >= asked, what="an acknowledgement")
+        eventually(lambda: own_host.acknowledged_at() >= requested, description="an acknowledgement")
         process = own_host.spawn(spec("echo", "last words"))
         assert process.wait(LONG).exit_code == 0
         assert b"last words" in read_all(process)

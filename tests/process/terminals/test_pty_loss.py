@@ -44,13 +44,13 @@ class Worker:
 
     def spawn_tree(self, number: int) -> int:
         pid = self.ask("spawn", f"agent-{number}", "bash", "-c", TREE.format(sleep_argument(number)))
-        eventually(lambda: len(sleeping_pids(number)) == 3, what="three sleeps")
+        eventually(lambda: len(sleeping_pids(number)) == 3, description="three sleeps")
         return int(pid)
 
     def end(self) -> None:
         self.process.kill()
         self.process.wait()
-        eventually(lambda: not processes.alive(self.host), what="the host ended by itself")
+        eventually(lambda: not processes.alive(self.host), description="the host ended by itself")
         for pipe in (self.process.stdin, self.process.stdout):
             if pipe is not None:
                 pipe.close()
@@ -77,8 +77,8 @@ def test_a_killed_worker_takes_host_and_agents_with_it(workers: Any) -> None:
     worker = workers()
     worker.spawn_tree(7201)
     os.kill(worker.process.pid, signal.SIGKILL)
-    eventually(lambda: none_left(7201), within=3, what="the agents are dead")
-    eventually(lambda: not processes.alive(worker.host), within=3, what="the host ended")
+    eventually(lambda: none_left(7201), within=3, description="the agents are dead")
+    eventually(lambda: not processes.alive(worker.host), within=3, description="the host ended")
 
 
 def test_a_stopped_worker_loses_its_agents_at_the_deadline(workers: Any) -> None:
@@ -87,7 +87,7 @@ def test_a_stopped_worker_loses_its_agents_at_the_deadline(workers: Any) -> None
     at = boottime()
     with stopped(worker.process.pid):
         assert len(sleeping_pids(7202)) == 3
-        eventually(lambda: none_left(7202), within=10, what="the agents are dead")
+        eventually(lambda: none_left(7202), within=10, description="the agents are dead")
         assert boottime() - at < 2.0 + 4.0
         assert processes.alive(worker.host)
 
@@ -96,15 +96,15 @@ def test_a_silent_worker_loses_its_agents_at_the_deadline(workers: Any) -> None:
     worker = workers(life=2.0)
     worker.spawn_tree(7203)
     worker.ask("silent")
-    eventually(lambda: none_left(7203), within=10, what="the agents are dead")
+    eventually(lambda: none_left(7203), within=10, description="the agents are dead")
 
 
 def test_a_killed_host_is_replaced_and_its_agents_are_dead_before(workers: Any) -> None:
     worker = workers()
     worker.spawn_tree(7204)
     os.kill(worker.host, signal.SIGKILL)
-    eventually(lambda: none_left(7204), within=3, what="the agents are dead")
-    fresh = eventually(lambda: worker.ask("host"), within=5, what="a new host")
+    eventually(lambda: none_left(7204), within=3, description="the agents are dead")
+    fresh = eventually(lambda: worker.ask("host"), within=5, description="a new host")
     assert fresh != worker.host
     worker.host = fresh
     worker.spawn_tree(7205)
@@ -117,7 +117,7 @@ def test_next_worker_sweeps_after_worker_and_host_are_killed(workers: Any) -> No
     with stopped(worker.host, worker.process.pid):
         os.kill(worker.process.pid, signal.SIGKILL)
         os.kill(worker.host, signal.SIGKILL)
-        eventually(lambda: not processes.alive(root), within=5, what="the root died with its host")
+        eventually(lambda: not processes.alive(root), within=5, description="the root died with its host")
         assert sleeping_pids(7206)
     successor = workers()
     assert successor.greeting["clean"]
@@ -133,11 +133,11 @@ def test_agent_outlives_a_stopped_host_only_if_its_lease_is_confirmed(tmp_path: 
         kept, lost = map(host.spawn, specs)
         with stopped(host.host_pid):
             pass_time(3.5)
-        eventually(lambda: frozen, what="the worker is notified")
+        eventually(lambda: frozen, description="the worker is notified")
         host.extend({specs[0].agent_id: boottime() + 60})
         host.confirm_mark(begun_boottime=boottime())
-        eventually(lambda: lost.poll() is not None, what="the unconfirmed agent is killed")
-        eventually(lambda: processes.state(kept.pid) == "S", what="the confirmed agent continues")
+        eventually(lambda: lost.poll() is not None, description="the unconfirmed agent is killed")
+        eventually(lambda: processes.state(kept.pid) == "S", description="the confirmed agent continues")
 
 
 def test_the_sweep_ends_a_host_that_still_stands_stopped(workers: Any) -> None:
@@ -150,7 +150,7 @@ def test_the_sweep_ends_a_host_that_still_stands_stopped(workers: Any) -> None:
     successor = workers()
     assert successor.greeting["clean"]
     assert none_left(7208)
-    eventually(lambda: not processes.alive(worker.host), what="the old host is dead")
+    eventually(lambda: not processes.alive(worker.host), description="the old host is dead")
 
 
 def test_stalled_host_freezes_trees_until_fresh_mark(tmp_path: Path) -> None:
@@ -164,11 +164,11 @@ def test_stalled_host_freezes_trees_until_fresh_mark(tmp_path: Path) -> None:
             host.confirm_mark(begun_boottime=boottime())
             pass_time(3.5)
             host.confirm_mark(begun_boottime=boottime())
-        eventually(lambda: processes.state(process.pid) == "T", within=2, what="the tree is frozen")
-        eventually(lambda: frozen, what="the worker was told")
+        eventually(lambda: processes.state(process.pid) == "T", within=2, description="the tree is frozen")
+        eventually(lambda: frozen, description="the worker is notified of the freeze")
         assert all(processes.state(pid) == "T" for pid in sleeping_pids(7209))
         host.confirm_mark(begun_boottime=boottime())
-        eventually(lambda: processes.state(process.pid) != "T", within=2, what="the tree goes on")
+        eventually(lambda: processes.state(process.pid) != "T", within=2, description="the tree goes on")
         while process.terminal.read(1 << 20, LONG / 1000):
             pass
         read_until(process, b"tick")
@@ -183,7 +183,7 @@ def _start_again(host: Any, frozen: list[float]) -> None:
 def test_frozen_trees_die_one_margin_later_when_no_mark_comes(tmp_path: Path) -> None:
     with pty_host(tmp_path, margin=1.0) as host:
         process = host.spawn(spec("bash", "-c", TREE.format(sleep_argument(7210))))
-        eventually(lambda: len(sleeping_pids(7210)) == 3, what="three sleeps")
+        eventually(lambda: len(sleeping_pids(7210)) == 3, description="three sleeps")
         with stopped(host.host_pid):
             host.confirm_mark(begun_boottime=boottime())
             pass_time(1.2)
@@ -202,9 +202,9 @@ def test_thaw_leaves_previously_stopped_process_stopped(tmp_path: Path) -> None:
         os.kill(sleeper, signal.SIGSTOP)
         with stopped(host.host_pid):
             pass_time(3.5)
-        eventually(lambda: processes.state(process.pid) == "T", within=2, what="the tree is frozen")
+        eventually(lambda: processes.state(process.pid) == "T", within=2, description="the tree is frozen")
         host.confirm_mark(begun_boottime=boottime())
-        eventually(lambda: processes.state(process.pid) == "S", within=2, what="the shell goes on")
+        eventually(lambda: processes.state(process.pid) == "S", within=2, description="the shell goes on")
         assert processes.state(sleeper) == "T"
 
 
@@ -216,7 +216,7 @@ def test_an_interactive_shell_does_not_notice_a_freeze(tmp_path: Path) -> None:
         read_until(process, b"start")
         with stopped(host.host_pid):
             pass_time(3.5)
-        eventually(lambda: processes.state(process.pid) == "T", within=2, what="the tree is frozen")
+        eventually(lambda: processes.state(process.pid) == "T", within=2, description="the tree is frozen")
         host.confirm_mark(begun_boottime=boottime())
         seen = read_until(process, b"done=0")
         assert b"Stopped" not in seen
@@ -227,13 +227,13 @@ def test_host_loss_reports_affected_agents(tmp_path: Path) -> None:
     with pty_host(tmp_path) as host:
         host._on_lost = lost.append
         process = host.spawn(spec("bash", "-c", TREE.format(sleep_argument(7212))))
-        eventually(lambda: len(sleeping_pids(7212)) == 3, what="three sleeps")
+        eventually(lambda: len(sleeping_pids(7212)) == 3, description="three sleeps")
         os.kill(host.host_pid, signal.SIGKILL)
         notice = process.wait(LONG)
         assert notice is not None
         assert (notice.cause, notice.tree_empty) == (ExitCause.HOST_LOST, True)
         assert none_left(7212)
-        eventually(lambda: lost, what="the loss is reported")
+        eventually(lambda: lost, description="the loss is reported")
         assert lost[0].agent_ids == (process.agent_id,)
         assert lost[0].unkilled == ()
         assert host.live_agent_ids() == ()
@@ -245,12 +245,12 @@ def test_a_host_that_does_not_answer_can_be_abandoned(tmp_path: Path) -> None:
     """After one period without acknowledgement, lease confirmation stops and the worker kills the trees itself."""
     with pty_host(tmp_path) as host:
         process = host.spawn(spec("bash", "-c", TREE.format(sleep_argument(7213))))
-        eventually(lambda: len(sleeping_pids(7213)) == 3, what="three sleeps")
+        eventually(lambda: len(sleeping_pids(7213)) == 3, description="three sleeps")
         os.kill(host.host_pid, signal.SIGSTOP)
-        asked = boottime()
+        requested = boottime()
         host.extend({})
         pass_time(0.3)
-        assert host.acknowledged_at() < asked
+        assert host.acknowledged_at() < requested
         host.abandon("no acknowledgement")
         notice = process.wait(LONG)
         assert notice is not None
@@ -264,7 +264,7 @@ def test_reaping_orphans_preserves_other_exit_statuses(tmp_path: Path) -> None:
         process = host.spawn(spec("bash", "-c", TREE.format(sleep_argument(7214))))
         assert child.stdin is not None
         child.stdin.close()
-        eventually(lambda: processes.state(child.pid) == "Z", what="the other child has exited")
+        eventually(lambda: processes.state(child.pid) == "Z", description="the other child has exited")
         os.kill(host.host_pid, signal.SIGKILL)
         assert process.wait(LONG) is not None
         assert child.wait(60) == 7
@@ -286,10 +286,10 @@ def test_host_loss_fails_spawn_after_cleanup(tmp_path: Path) -> None:
     with pty_host(tmp_path) as host:
         os.kill(host.host_pid, signal.SIGSTOP)
         with ThreadPoolExecutor(1) as pool:
-            asked = pool.submit(host.spawn, spec("true"))
-            eventually(lambda: host.live_agent_ids(), what="asked: it may live from now on")
+            requested = pool.submit(host.spawn, spec("true"))
+            eventually(lambda: host.live_agent_ids(), description="asked: it may live from now on")
             host.abandon("test")
-            error = asked.exception(timeout=10)
+            error = requested.exception(timeout=10)
         assert isinstance(error, Unavailable)
         assert error.code == "host_lost"
         assert host.live_agent_ids() == ()
@@ -303,4 +303,4 @@ def test_agents_outlive_deadline_without_deadman(workers: Any, monkeypatch: pyte
         pass_time(5)
         assert len(sleeping_pids(7215)) == 3
     os.kill(worker.process.pid, signal.SIGKILL)
-    eventually(lambda: none_left(7215), within=5, what="without a worker they die all the same")
+    eventually(lambda: none_left(7215), within=5, description="without a worker they die all the same")

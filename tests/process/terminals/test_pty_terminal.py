@@ -34,7 +34,7 @@ def matcher_over(host: PtyHostClient, script: str) -> Matcher:
 
 def found(matcher: Matcher, *patterns: str) -> Match | TerminalEof:
     compiled_patterns = [compile_re2(pattern) for pattern in patterns]
-    return eventually(lambda: matcher.expect(compiled_patterns), what=f"one of {patterns}")
+    return eventually(lambda: matcher.expect(compiled_patterns), description=f"one of {patterns}")
 
 
 def test_reading_never_waits_for_a_consumer_and_counts_what_it_drops(host: PtyHostClient) -> None:
@@ -156,7 +156,7 @@ def test_sinks_see_everything_in_order(host: PtyHostClient) -> None:
     process = host.spawn(spec("bash", "-c", "read go; seq 1 20000; echo END"))
     process.terminal.set_output_sink(sink)
     process.terminal.write(b"\n", LONG)
-    eventually(lambda: sink.data.endswith(b"END\r\n"), what="the end in the sink")
+    eventually(lambda: sink.data.endswith(b"END\r\n"), description="the end in the sink")
     lines = sink.data.replace(b"\r", b"").split()
     assert lines == [str(number).encode() for number in range(1, 20001)] + [b"END"]
     assert len(os.listdir("/proc/self/fd")) < 1000

@@ -118,7 +118,7 @@ def test_a_sink_is_unverified_once(harness: Bench) -> None:
     assert (result.status, result.delivery, result.output) == (DONE, InjectionOutcome.UNVERIFIED, "")
     assert time.monotonic() - begun < 40
     swallowed = harness.directory / "swallowed"
-    eventually(lambda: swallowed.read_text() == "hello\n", what="it was given once")
+    eventually(lambda: swallowed.read_text() == "hello\n", description="it was given once")
 
 
 @pytest.mark.parametrize("size", [255, 1023, 1024, 4095])

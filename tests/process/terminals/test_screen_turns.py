@@ -194,11 +194,11 @@ def test_write_to_non_reading_agent_times_out(harness: Bench, path: Path, monkey
     control, typing = HeldTurn(), threading.Event()
     write = ScreenTerminal.write
 
-    def told(screen: ScreenTerminal, *args: Any, **more: Any) -> None:
+    def record_call(screen: ScreenTerminal, *args: Any, **more: Any) -> None:
         typing.set()
         write(screen, *args, **more)
 
-    monkeypatch.setattr(ScreenTerminal, "write", told)
+    monkeypatch.setattr(ScreenTerminal, "write", record_call)
     with ThreadPoolExecutor(1) as one:
         turn = one.submit(inky.turn, "x" * 200_000, control=control)
         assert typing.wait(30)
@@ -223,9 +223,9 @@ def test_silence_does_not_end_turn_and_spinner_is_idle(harness: Bench, path: Pat
 
 def test_prompt_like_reply_does_not_end_turn(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path)
-    for said in ("> ", "Do you want to proceed?", "? for help", "─" * 60, "esc to interrupt", "$ "):
-        result = inky.turn(f"[[say {said}]]\n[[sleep 0.7]]\n[[say really over]]")
-        assert (result.status, result.output.splitlines()[-1].strip()) == (DONE, "really over"), said
+    for reply_text in ("> ", "Do you want to proceed?", "? for help", "─" * 60, "esc to interrupt", "$ "):
+        result = inky.turn(f"[[say {reply_text}]]\n[[sleep 0.7]]\n[[say really over]]")
+        assert (result.status, result.output.splitlines()[-1].strip()) == (DONE, "really over"), reply_text
     assert len(inky.texts) == 6
 
 
@@ -235,7 +235,7 @@ def test_terminal_answer_clears_question(harness: Bench, path: Path) -> None:
     assert result.status is WAITING and inky.agent.has_pending_question()
     assert inky.agent.live_view is not None
     inky.agent.live_view.send_keys(b"1", timedelta(seconds=2))
-    eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has left the screen")
+    eventually(lambda: not inky.agent.has_pending_question(), within=10, description="it has left the screen")
     result = inky.resume(None)
     assert (result.status, result.output.splitlines()) == (DONE, ["answered 1", "done"])
     assert [each["text"] for each in inky.submits if each.get("dialog")] == ["1"]
@@ -246,7 +246,7 @@ def test_an_answer_that_comes_too_late_is_not_typed(harness: Bench, path: Path) 
     assert inky.turn("[[permission]]\n[[say done]]").status is WAITING
     assert inky.agent.live_view is not None
     inky.agent.live_view.send_keys(b"3", timedelta(seconds=2))
-    eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has left the screen")
+    eventually(lambda: not inky.agent.has_pending_question(), within=10, description="it has left the screen")
     assert "answered 3" in inky.resume("1").output
     assert len(inky.texts) == 2
 
@@ -297,7 +297,7 @@ def test_a_cancel_interrupts_and_keeps_the_program(harness: Bench, path: Path, p
     control = HeldTurn()
     request = TurnRequest(run_id="run_0", attempt=1, input="[[sleep 30]]")
     turn = pool.submit(inky.agent.run_turn, request, control)
-    eventually(lambda: inky.texts, what="it is submitted")
+    eventually(lambda: inky.texts, description="it is submitted")
     begun = time.monotonic()
     control.cancel()
     result = turn.result()
@@ -310,7 +310,7 @@ def test_a_cancel_of_a_program_that_ignores_keys_kills_it(harness: Bench, path: 
     inky = Inky(harness, path)
     control = HeldTurn()
     turn = pool.submit(inky.turn, f"[[grandchild {sleep_argument(7501)}]]\n[[no-read]]", control=control)
-    eventually(lambda: sleeping_pids(7501), what="a grandchild")
+    eventually(lambda: sleeping_pids(7501), description="a grandchild")
     begun = time.monotonic()
     control.cancel()
     result = turn.result()
@@ -359,13 +359,13 @@ def test_turn_resumes_after_dialog_answer(harness: Bench, path: Path) -> None:
 
 def test_a_question_takes_free_text_and_an_unknown_dialog_asks_too(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path)
-    asked = inky.turn("[[question]]\n[[unknown]]")
-    assert asked.question is not None
-    assert asked.question.name == "question"
-    asked = inky.resume("dark blue")
-    assert (asked.status, asked.question is not None and asked.question.name) == (WAITING, "unknown")
-    assert asked.question is not None
-    assert "nobody has ever asked" in asked.question.text
+    paused = inky.turn("[[question]]\n[[unknown]]")
+    assert paused.question is not None
+    assert paused.question.name == "question"
+    paused = inky.resume("dark blue")
+    assert (paused.status, paused.question is not None and paused.question.name) == (WAITING, "unknown")
+    assert paused.question is not None
+    assert "nobody has ever asked" in paused.question.text
     result = inky.resume("y")
     assert (result.status, result.output.splitlines()) == (DONE, ["answered dark blue", "answered y"])
 
@@ -381,14 +381,16 @@ def test_continuous_typing_does_not_block_answer(harness: Bench, path: Path, poo
             live.send_keys(b"\x00", timedelta(seconds=5))
 
     typing = pool.submit(type_on)
-    eventually(lambda: inky.agent.started_process.terminal.pressed_at > 0, within=10, what="the first key")
-    going_on = pool.submit(inky.resume, "1")
+    eventually(lambda: inky.agent.started_process.terminal.pressed_at > 0, within=10, description="the first key")
+    resuming = pool.submit(inky.resume, "1")
     try:
-        eventually(lambda: any(each.get("dialog") for each in inky.submits), within=10, what="the answer is typed")
+        eventually(
+            lambda: any(each.get("dialog") for each in inky.submits), within=10, description="the answer is typed"
+        )
     finally:
         over.set()
     typing.result(timeout=60)
-    assert going_on.result(timeout=20).output == "answered 1"
+    assert resuming.result(timeout=20).output == "answered 1"
 
 
 COUNTS = "Continuing in {seconds} s…"
@@ -396,10 +398,10 @@ COUNTS = "Continuing in {seconds} s…"
 
 def test_a_dialog_that_counts_down_is_one_question(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path)
-    asked = inky.turn(f"[[countdown 1000 0.2 {COUNTS}]]")
-    assert asked.status is WAITING and asked.question is not None and "Continuing in " in asked.question.text
+    paused = inky.turn(f"[[countdown 1000 0.2 {COUNTS}]]")
+    assert paused.status is WAITING and paused.question is not None and "Continuing in " in paused.question.text
     before = inky.agent.snapshot().text
-    eventually(lambda: inky.agent.snapshot().text != before, within=10, what="it counts")
+    eventually(lambda: inky.agent.snapshot().text != before, within=10, description="it counts")
     assert inky.agent.has_pending_question()
     result = inky.resume("1")
     assert (result.status, result.output) == (DONE, "answered 1")
@@ -409,7 +411,7 @@ def test_a_dialog_that_counts_down_is_one_question(harness: Bench, path: Path) -
 def test_a_dialog_that_answers_itself_is_left_and_no_answer_is_typed(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path)
     assert inky.turn(f"[[countdown 10 0.1 {COUNTS}]]\n[[say done]]").status is WAITING
-    eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has answered itself")
+    eventually(lambda: not inky.agent.has_pending_question(), within=10, description="it has answered itself")
     result = inky.resume("1")
     assert (result.status, result.output.splitlines()) == (DONE, ["answered by itself", "done"])
     assert len(inky.texts) == 1
@@ -417,19 +419,19 @@ def test_a_dialog_that_answers_itself_is_left_and_no_answer_is_typed(harness: Be
 
 def test_unrecognized_countdown_raises_bounded_questions(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path)
-    asked = [inky.turn("[[countdown 1000 0.7 patience {}]]")]
+    paused = [inky.turn("[[countdown 1000 0.7 patience {}]]")]
     for _ in range(MAX_UNPROMPTED_CHANGES):
-        eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has become another")
-        asked.append(inky.resume(None))
-    assert all(each.status is WAITING for each in asked)
+        eventually(lambda: not inky.agent.has_pending_question(), within=10, description="it has become another")
+        paused.append(inky.resume(None))
+    assert all(each.status is WAITING for each in paused)
     before = inky.agent.snapshot().text
-    eventually(lambda: inky.agent.snapshot().text != before, within=10, what="it counts on")
+    eventually(lambda: inky.agent.snapshot().text != before, within=10, description="it counts on")
     assert inky.agent.has_pending_question()
     again = inky.resume("1")
     assert again.status is WAITING and len(inky.texts) == 1
     assert inky.agent.live_view is not None
     inky.agent.live_view.send_keys(b"2", timedelta(seconds=2))
-    eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has gone")
+    eventually(lambda: not inky.agent.has_pending_question(), within=10, description="it has gone")
     assert inky.resume(None).output == "answered 2"
 
 
@@ -443,8 +445,8 @@ def test_a_policy_answers_without_a_wait(harness: Bench, path: Path) -> None:
 
 def test_a_trust_dialog_at_the_start_asks_before_the_text_is_given(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path, trust=True)
-    asked = inky.turn("hello")
-    assert (asked.status, asked.question is not None and asked.question.name) == (WAITING, "trust")
+    paused = inky.turn("hello")
+    assert (paused.status, paused.question is not None and paused.question.name) == (WAITING, "trust")
     assert inky.submits == []
     result = inky.resume("1")
     assert (result.status, inky.texts) == (DONE, ["1", "hello"])
@@ -454,8 +456,8 @@ def test_terminal_answer_takes_precedence(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path)
     inky.turn("[[permission]]")
     inky.agent.started_process.terminal.write(b"2", timedelta(seconds=1))
-    eventually(lambda: any(each.get("dialog") for each in inky.submits), what="the dialog is answered")
-    eventually(lambda: "Do you want to proceed" not in inky.agent.snapshot().text, what="and its screen says so")
+    eventually(lambda: any(each.get("dialog") for each in inky.submits), description="the dialog is answered")
+    eventually(lambda: "Do you want to proceed" not in inky.agent.snapshot().text, description="the dialog disappears")
     result = inky.resume("1")
     assert (result.status, result.output) == (DONE, "answered 2")
     assert [each["text"] for each in inky.submits if each.get("dialog")] == ["2"]
@@ -494,7 +496,7 @@ def draft(inky: Inky) -> str:
 
 def start_turn(inky: Inky, pool: ThreadPoolExecutor, text: str) -> Future[TurnResult]:
     turn = pool.submit(inky.turn, text)
-    eventually(lambda: inky.texts or turn.done(), what="it is submitted")
+    eventually(lambda: inky.texts or turn.done(), description="it is submitted")
     return turn
 
 
@@ -509,7 +511,7 @@ def test_steer_is_delivered_to_live_turn(harness: Bench, path: Path, pool: Threa
 def test_steer_is_not_typed_into_dialog_or_draft(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(harness, path)
     turn = start_turn(inky, pool, "[[draft half a li]]\n[[sleep 3]]")
-    eventually(lambda: draft(inky) == "half a li", what="the draft has replaced the submitted prompt")
+    eventually(lambda: draft(inky) == "half a li", description="the draft has replaced the submitted prompt")
     assert inky.agent.steer("hello", timedelta(seconds=0.7)) is InputDelivery.MISSED
     inky.agent.started_process.terminal.write(b"\x15", timedelta(seconds=1))
     assert turn.result().status is DONE
@@ -536,9 +538,9 @@ def test_warm_agent_terminal_is_serviced(harness: Bench, path: Path) -> None:
     inky.turn("hello")
     terminal = inky.agent.started_process.terminal
     terminal.write(b"\x1b[200~[[ask]]\n[[flood 8000000]]\n[[say through]]\x1b[201~", timedelta(seconds=2))
-    eventually(lambda: "[[ask]]" in inky.agent.snapshot().text, what="the paste")
+    eventually(lambda: "[[ask]]" in inky.agent.snapshot().text, description="the paste")
     terminal.write(b"\r", timedelta(seconds=1))
-    eventually(lambda: "cursor True" in inky.agent.snapshot().text, what="it went through")
+    eventually(lambda: "cursor True" in inky.agent.snapshot().text, description="it went through")
     assert "through" in inky.agent.snapshot().text
     assert inky.turn("again").status is DONE
 

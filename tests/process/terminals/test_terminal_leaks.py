@@ -54,9 +54,9 @@ def nothing_left(harness: Bench) -> Iterator[None]:
     assert harness.host.host_pid == pid
     eventually(
         lambda: all(map(le, resource_counts(pid), before)),
-        what=f"threads, descriptors as before: {before}, not {resource_counts(pid)}",
+        description=f"threads, descriptors as before: {before}, not {resource_counts(pid)}",
     )
-    eventually(lambda: zombies(pid) <= others, what="no zombie")
+    eventually(lambda: zombies(pid) <= others, description="no zombie")
     assert processes.children(pid) == []
 
 

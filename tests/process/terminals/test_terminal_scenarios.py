@@ -131,7 +131,7 @@ def test_cancel_interrupts_wait_on_silent_agent(harness: Bench, profile: str) ->
     request = TurnRequest(run_id="run_1", attempt=1, input=text, ladder=KillEscalation())
     with ThreadPoolExecutor(1) as pool:
         turn = pool.submit(agent.run_turn, request, control)
-        eventually(lambda: sleeping_pids(7601), what="it sleeps")
+        eventually(lambda: sleeping_pids(7601), description="it sleeps")
         begun = time.monotonic()
         control.cancel()
         assert turn.result().status is CANCELLED
@@ -207,14 +207,14 @@ def test_startup_waits_for_the_banner_or_a_longer_silence(harness: Bench, banner
 
 def test_terminal_query_is_answered_once() -> None:
     """Queries are stripped from viewer output, so viewers never answer them."""
-    cleaner, said, drawn = EscapeFilter(), b"", ""
+    cleaner, replies, drawn = EscapeFilter(), b"", ""
     for byte in b"ab\x1b[6n\x1b]11;?\x07\x1b[c\x1b[6":
         for piece in cleaner.feed(bytes([byte])):
             if isinstance(piece, Query):
-                said += reply_to_query(piece, TerminalState(40, 100, 1, 3))
+                replies += reply_to_query(piece, TerminalState(40, 100, 1, 3))
             elif isinstance(piece, str):
                 drawn += piece
-    assert said == b"\x1b[1;3R\x1b]11;rgb:1010/1010/1010\x1b\\\x1b[?62;22c"
+    assert replies == b"\x1b[1;3R\x1b]11;rgb:1010/1010/1010\x1b\\\x1b[?62;22c"
     assert drawn == "ab"
 
 
@@ -253,7 +253,7 @@ def test_detached_grandchildren_are_killed(harness: Bench, end: str, tmp_path) -
     with ThreadPoolExecutor(1) as pool:
         text = f"{script}\n" + (f"until [ -e {tmp_path}/seen ]; do sleep 0.02; done" if end == "exit" else wait)
         turn = pool.submit(harness.once, text, control=control)
-        eventually(lambda: len(sleeping_pids(7605)) == len(_LEFT), what="all of them")
+        eventually(lambda: len(sleeping_pids(7605)) == len(_LEFT), description="all of them")
         control.cancel() if end == "cancel" else (tmp_path / "seen").touch()
         result = turn.result()
     assert result.status is (DONE if end == "exit" else CANCELLED)
@@ -267,7 +267,7 @@ def test_agent_has_tty_and_streams_output(harness: Bench) -> None:
     script = "import sys, time; print(sys.stdin.isatty(), sys.stdout.isatty()); time.sleep(60)"
     with ThreadPoolExecutor(1) as pool:
         turn = pool.submit(harness.once, f'python3 -c "{script}"', control=control)
-        eventually(lambda: "True True" in control.text, what="its first words while it works")
+        eventually(lambda: "True True" in control.text, description="its first words while it works")
         assert not turn.done()
         control.cancel()
         assert turn.result().status is CANCELLED

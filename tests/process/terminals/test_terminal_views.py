@@ -105,7 +105,7 @@ def test_terminal_state_reports_current_run(harness: Bench, pool: ThreadPoolExec
     agent = harness.open("shell")
     live = live_of(harness)
     turn = pool.submit(harness.turn, agent, "read line; echo got $line")
-    eventually(lambda: live.state().run_id == "run_1", what="bound")
+    eventually(lambda: live.state().run_id == "run_1", description="bound")
     assert not turn.done()
     eventually(lambda: type_line(live, b"hello\r") and turn.done(), within=10, every=0.2)
     assert "got hello" in turn.result().output
@@ -132,7 +132,7 @@ def test_user_draft_is_not_merged_with_input(harness: Bench, pool: ThreadPoolExe
     live = live_of(harness)
     live.send_keys(b"echo by han", SOON)
     turn = pool.submit(harness.turn, agent, "echo by queue")
-    eventually(lambda: live.state().run_id == "run_1", what="bound")
+    eventually(lambda: live.state().run_id == "run_1", description="bound")
     time_of_silence(live)
     assert not turn.done()
     live.send_keys(b"d\r", SOON)
@@ -158,7 +158,7 @@ def test_input_waits_for_user_command(harness: Bench, pool: ThreadPoolExecutor, 
     if profile == "shell":
         live.send_keys(f"until [ -e {marked} ]; do sleep 0.05; done; echo by hand\r".encode(), SOON)
         turn = pool.submit(harness.turn, agent, text)
-        eventually(lambda: live.state().run_id is not None, what="bound")
+        eventually(lambda: live.state().run_id is not None, description="bound")
         time_of_silence(live)
         assert not turn.done()
         marked.touch()
@@ -223,7 +223,7 @@ def test_typeahead_after_user_command_is_read(harness: Bench) -> None:
     live.send_keys(f"until [ -e {marked} ]; do sleep 0.05; done\r".encode(), SOON)
     live.send_keys(b"echo the $((1 + 1))nd\r", SOON)
     marked.touch()
-    eventually(lambda: "the 2nd" in live.screen().text, within=10, what="it is read")
+    eventually(lambda: "the 2nd" in live.screen().text, within=10, description="it is read")
     assert harness.turn(agent, "echo by queue").output.strip() == "by queue"
 
 
@@ -233,9 +233,9 @@ def test_verbose_user_command_blocks_input_until_done(harness: Bench, pool: Thre
     flood = f"yes 0123456789 | head -c {3 * RING_BUFFER_BYTES}; until [ -e {marked} ]; do sleep 0.05; done"
     begun = live.end_offset
     live.send_keys(f"{flood}\r".encode(), SOON)
-    eventually(lambda: live.end_offset - begun >= 3 * RING_BUFFER_BYTES, within=20, what="it has said all")
+    eventually(lambda: live.end_offset - begun >= 3 * RING_BUFFER_BYTES, within=20, description="all output is written")
     turn = pool.submit(harness.turn, agent, "echo by queue")
-    eventually(lambda: live.state().run_id is not None, what="bound")
+    eventually(lambda: live.state().run_id is not None, description="bound")
     time_of_silence(live)
     assert not turn.done()
     marked.touch()
@@ -247,7 +247,7 @@ def test_prompt_is_detected_despite_later_output(harness: Bench, monkeypatch: py
     agent = harness.open("shell")
     live, begun = live_of(harness), live_of(harness).end_offset
     live.send_keys(f"(yes 0123456789 | head -c {3 * RING_BUFFER_BYTES}) &\r".encode(), SOON)
-    eventually(lambda: live.end_offset - begun >= 3 * RING_BUFFER_BYTES, within=20, what="it has said all")
+    eventually(lambda: live.end_offset - begun >= 3 * RING_BUFFER_BYTES, within=20, description="all output is written")
     monkeypatch.setattr("oah.adapters.pty.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
     assert harness.turn(agent, "echo by queue").output.strip().startswith("by queue")
 
@@ -274,7 +274,8 @@ def test_keystrokes_wait_for_input_delivery(harness: Bench) -> None:
     thread.join(60)
     assert typed.is_set()
     eventually(
-        lambda: "> z" in agent.model.capture().text or agent.model.capture().text.count("z") > 0, what="the key shows"
+        lambda: "> z" in agent.model.capture().text or agent.model.capture().text.count("z") > 0,
+        description="the key shows",
     )
     with terminal.input_lock, ThreadPoolExecutor(1) as other, pytest.raises(AgentError) as refused:
         other.submit(live.send_keys, b"y", timedelta(seconds=0.1)).result()

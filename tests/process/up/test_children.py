@@ -51,7 +51,7 @@ def test_restart_backoff_grows(tmp_path: Path) -> None:
     fleet.start()
     pauses = []
     for _ in range(4):
-        [death] = eventually(fleet.restart_dead, within=30, what="the child's death")
+        [death] = eventually(fleet.restart_dead, within=30, description="the child's death")
         assert death.last_lines == (__version__,)
         assert death.exit_code == 0
         pauses.append(death.restart_in)
@@ -61,7 +61,7 @@ def test_restart_backoff_grows(tmp_path: Path) -> None:
         assert fleet.restart_dead() == []
     assert pauses == [0.5 * 2**n for n in range(4)]
     assert fleet["mortal"].starts == 5
-    eventually(lambda: lines == [("mortal", __version__)] * 5, within=30, what="five lines")
+    eventually(lambda: lines == [("mortal", __version__)] * 5, within=30, description="five lines")
     fleet.stop(grace=5)
     clock.now += 100
     assert fleet.restart_dead() == []

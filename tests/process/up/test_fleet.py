@@ -18,7 +18,7 @@ def test_a_worker_that_is_killed_and_comes_back_recovers_its_own_run(start_fleet
     client = fleet.client
     assert set(fleet.pids) == {"api", "controller", "worker-1"}
     run = client.submit(client.create_session("shell")["id"], "sleep 3; echo done")["id"]
-    eventually(lambda: client.run(run)["status"] == "running", within=30, what="the run runs")
+    eventually(lambda: client.run(run)["status"] == "running", within=30, description="the run runs")
     first = client.run(run)["worker_id"]
     assert fleet.worker_of(first) == "worker-1"
     pid = fleet.kill(0)

@@ -75,8 +75,8 @@ def test_up_serves_runs_and_cleans_up_on_ctrl_c(start: Start, short_tmp: Path) -
     done = up.oah("run", "submit", session.stdout.strip(), "echo hello from $((40 + 2))", "--wait")
     assert (done.returncode, done.stdout) == (0, "hello from 42\n"), done.stderr
     (short_tmp / "ask.py").write_text(ASK)
-    asked = f"{sys.executable} {short_tmp / 'ask.py'}"
-    done = up.oah("run", "submit", session.stdout.strip(), asked, "--wait")
+    ask_command = f"{sys.executable} {short_tmp / 'ask.py'}"
+    done = up.oah("run", "submit", session.stdout.strip(), ask_command, "--wait")
     assert (done.returncode, done.stdout) == (0, "from inside\n"), done.stderr
     up.wait_workers("worker-1", "worker-2")
     assert up.oah("doctor").returncode == 0
@@ -85,8 +85,10 @@ def test_up_serves_runs_and_cleans_up_on_ctrl_c(start: Start, short_tmp: Path) -
     assert len(before) >= 4
     up.ctrl_c()
     assert up.process.wait(30) == 0, "\n".join(up.lines[-40:])
-    eventually(lambda: _gone(before), within=15, what="all processes gone")
-    eventually(lambda: not _mentioning(up.data_dir), within=15, what="the private server and its keeper are gone")
+    eventually(lambda: _gone(before), within=15, description="all processes gone")
+    eventually(
+        lambda: not _mentioning(up.data_dir), within=15, description="the private server and its keeper are gone"
+    )
     assert up.has_printed("stopped")
     assert not up.has_printed("killed after the grace period")
 
@@ -116,7 +118,9 @@ def test_up_restarts_crashed_worker_and_autoscales(start: Start, short_tmp: Path
             os.mkfifo(gate)
             runs.append(client.submit(client.create_session("shell")["id"], f"cat {gate}")["id"])
         up.wait_for("1 more, 2 workers now: worker-2")
-        eventually(lambda: {client.run(run)["status"] for run in runs} == {"running"}, within=30, what="both run")
+        eventually(
+            lambda: {client.run(run)["status"] for run in runs} == {"running"}, within=30, description="both run"
+        )
         for gate in gates:
             gate.write_text("over\n")
         for run in runs:
@@ -159,7 +163,7 @@ def test_the_second_ctrl_c_does_not_wait_for_a_long_run(start: Start) -> None:
     up.wait_for("ready: ")
     with up.client as client:
         run = client.submit(client.create_session("shell")["id"], "sleep 280")["id"]
-        eventually(lambda: client.run(run)["status"] == "running", within=30, what="the run runs")
+        eventually(lambda: client.run(run)["status"] == "running", within=30, description="the run runs")
     before = up.descendants()
     up.ctrl_c()
     up.wait_for("stopping: ")
@@ -167,7 +171,7 @@ def test_the_second_ctrl_c_does_not_wait_for_a_long_run(start: Start) -> None:
         up.process.wait(2)
     up.ctrl_c()
     assert up.process.wait(30) == 0
-    eventually(lambda: _gone(before), within=15, what="all processes gone, agents too")
+    eventually(lambda: _gone(before), within=15, description="all processes gone, agents too")
 
 
 def test_children_end_when_the_parent_is_killed(start: Start) -> None:
@@ -176,7 +180,7 @@ def test_children_end_when_the_parent_is_killed(start: Start) -> None:
     children = psutil.Process(up.process.pid).children()
     assert len(children) == 2
     up.process.kill()
-    eventually(lambda: _gone(children), within=30, what="the server and the worker end by themselves")
+    eventually(lambda: _gone(children), within=30, description="the server and the worker end by themselves")
 
 
 def test_api_port_conflict_fails_immediately(short_tmp: Path) -> None:

@@ -89,13 +89,13 @@ def _run_and_check(stage: ChaosEnvironment, plan: Plan, story: ChaosResult) -> N
     took = time.monotonic() - healed
     if quiet and _requeue_failed(stage, witness):
         quiet = _becomes_quiet(witness, story)
-    figures, silent = (
+    counts, silent = (
         _retry_unavailable(lambda: sample_steady_state(witness, stage.fleet.client, stage.log)) if quiet else ({}, [])
     )
     if quiet:
         _becomes_quiet(witness, story)
     users.client_results.cancels += [(run, {"result": "removed"}) for run in stage.skewed]
-    facts = witness.facts(plan, users.client_results, figures, witness.residue() if quiet else [])
+    facts = witness.facts(plan, users.client_results, counts, witness.residue() if quiet else [])
     mine = {row["id"] for row in facts.sessions} & set(users.client_results.sessions)
     story.violations += [v for v in find_violations(facts) if v.kind != "doubled" or v.session in mine]
     story.violations += _client_and_process_violations(stage, users.client_results, silent)
@@ -169,22 +169,20 @@ def _retry_unavailable(call: Callable[[], T]) -> T:
             return False
         return True
 
-    eventually(answered, within=ANSWERED_WITHIN, every=0.2, what="the API has its stores again")
+    eventually(answered, within=ANSWERED_WITHIN, every=0.2, description="the API has its stores again")
     return answers[0]
 
 
 def _check_streams(witness: StateInspector, client_results: ClientResults) -> list[Violation]:
     """Check that each stream delivered every event once and in order."""
     found = []
-    for session, heard in client_results.heard.items():
+    for session, received in client_results.event_numbers.items():
         [row] = witness.sql("SELECT event_seq FROM sessions WHERE id = %s", session)
         wanted = list(range(1, row["event_seq"] + 1))
         with suppress(AssertionError):
-            eventually(lambda heard=heard, wanted=wanted: list(heard) == wanted, within=60, every=0.2)
-        if list(heard) != wanted:
-            detail = (
-                f"of {len(wanted)} events {len(set(heard))} were heard, {len(heard) - len(set(heard))} again: {heard}"
-            )
+            eventually(lambda received=received, wanted=wanted: list(received) == wanted, within=60, every=0.2)
+        if list(received) != wanted:
+            detail = f"expected events 1 to {len(wanted)} once each, received {received}"
             found.append(Violation("stream", session, detail))
     return found
 

@@ -25,7 +25,7 @@ from tests.support.chaos.stage import ChaosEnvironment
 from tests.support.chaos.users import ClientResults
 from tests.support.waiting import eventually
 
-Figures = dict[str, dict[str, float]]
+Counts = dict[str, dict[str, float]]
 _WRONG_HERE = {"durability"}
 """Doctor findings that are expected on test servers."""
 OPEN = "('queued', 'running', 'waiting_tool')"
@@ -57,7 +57,7 @@ class StateInspector:
             self.stage.supervise()
             return not self.open_runs() and not self.sql("SELECT * FROM session_owners")
 
-        eventually(quiet, within=within, every=0.3, what="all runs are over, and nobody owns a session")
+        eventually(quiet, within=within, every=0.3, description="all runs have ended and all sessions are released")
 
     # Reported statistics
 
@@ -79,7 +79,7 @@ class StateInspector:
                     return found
         return {}
 
-    def figures(self) -> Figures:
+    def figures(self) -> Counts:
         """Collect the same statistics from SQL, HTTP, the CLI and the leader's metrics."""
         status = {row["status"]: row["n"] for row in self.sql("SELECT status, count(*) AS n FROM runs GROUP BY status")}
         [more] = self.sql(_COUNTS)
@@ -90,7 +90,7 @@ class StateInspector:
         def gauge(name: str) -> float:
             return sum(value for key, value in metrics.items() if key == name or key.startswith(f"{name}{{"))
 
-        figures: Figures = {}
+        figures: Counts = {}
         for name, key in (("queued", "oah_queued_runs"), ("active", "oah_active_runs")):
             names = ("queued",) if name == "queued" else ("running", "waiting_tool")
             figures[f"{name} runs"] = {
@@ -115,9 +115,9 @@ class StateInspector:
         figures["stale owners"]["metrics"] = gauge("oah_running_runs_without_heartbeat")
         return figures
 
-    def agreed_figures(self, *, within: float) -> Figures:
+    def agreed_figures(self, *, within: float) -> Counts:
         """Poll until all sources agree, since gauges lag. On timeout, return the last values."""
-        found: Figures = {}
+        found: Counts = {}
 
         def agree() -> bool:
             found.update(self.figures())
@@ -171,7 +171,7 @@ class StateInspector:
 
     # --- the story ---
 
-    def facts(self, plan: Plan, client_results: ClientResults, figures: Figures, residue: list[str]) -> Facts:
+    def facts(self, plan: Plan, client_results: ClientResults, figures: Counts, residue: list[str]) -> Facts:
         """Collect the input for the invariant checks."""
         submits = {planned.number: planned for planned in plan.submits}
         rows = {table: self.sql(f"SELECT * FROM {table}") for table in TABLES}
@@ -253,8 +253,8 @@ def _series(text: str) -> dict[str, float]:
 
 
 def sample_steady_state(
-    witness: StateInspector, client: Client, tell: Callable[[str], None]
-) -> tuple[Figures, list[str]]:
+    witness: StateInspector, client: Client, report: Callable[[str], None]
+) -> tuple[Counts, list[str]]:
     """Create held, delayed, unserved and running runs to get stable nonzero statistics, then cancel them.
 
     Return the statistics and the queued runs that lack a wait reason.
@@ -267,12 +267,12 @@ def sample_steady_state(
     waiting += [client.submit(delayed, "0.1", delay=3600)["id"] for _ in range(2)]
     active = client.submit(running, "60")["id"]
     behind = client.submit(running, "0.1")["id"]
-    eventually(lambda: client.run(active)["status"] == "running", within=90, every=0.1, what="one runs")
+    eventually(lambda: client.run(active)["status"] == "running", within=90, every=0.1, description="one runs")
     figures = witness.agreed_figures(within=60)
     silent = [run for run in [*waiting, behind] if not client.run(run).get("wait_reason")]
-    tell(f"still life: { {name: shown['sql'] for name, shown in figures.items()} }")
+    report(f"still life: { {name: shown['sql'] for name, shown in figures.items()} }")
     for run in [*waiting, behind, active]:
         client.cancel(run)
     client.resume_session(held)
-    eventually(lambda: client.run(active)["status"] == "cancelled", within=90, every=0.1, what="it is cancelled")
+    eventually(lambda: client.run(active)["status"] == "cancelled", within=90, every=0.1, description="it is cancelled")
     return figures, silent

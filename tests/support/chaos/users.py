@@ -33,7 +33,7 @@ class ClientResults:
     """(run, answer), in order."""
     errors: list[str] = field(default_factory=list)
     """Unexpected error responses."""
-    heard: dict[str, list[int]] = field(default_factory=dict)
+    event_numbers: dict[str, list[int]] = field(default_factory=dict)
     """Streamed event numbers by session, in arrival order."""
 
 
@@ -53,14 +53,14 @@ class Users:
                 self.client_results.sessions.append(str(made["id"]))
         self._threads = [threading.Thread(target=self._live, args=(n,), daemon=True) for n in range(USERS)]
         for session in self.client_results.sessions[:: max(1, len(self.client_results.sessions) // LISTENED)]:
-            self.client_results.heard[session] = []
+            self.client_results.event_numbers[session] = []
 
     def start(self) -> None:
         """Start the plan's clock and the client threads."""
         self._began = time.monotonic()
         for thread in self._threads:
             thread.start()
-        for session in self.client_results.heard:
+        for session in self.client_results.event_numbers:
             threading.Thread(target=self._listen, args=(session,), daemon=True).start()
 
     def finish(self, *, within: float) -> None:
@@ -74,12 +74,12 @@ class Users:
 
     def _listen(self, session: str) -> None:
         """Stream a session's events indefinitely, resuming after disconnects."""
-        heard = self.client_results.heard[session]
+        event_numbers = self.client_results.event_numbers[session]
         while True:
             try:
                 with Client(*self._reach, retries=1) as client:
-                    for event in client.stream(session, after=heard[-1] if heard else None):
-                        heard.append(event.number)
+                    for event in client.stream(session, after=event_numbers[-1] if event_numbers else None):
+                        event_numbers.append(event.number)
             except Unavailable:
                 self._give_up.wait(0.2)
             except Exception as error:

@@ -93,11 +93,11 @@ def start_control_plane(directory):
             f"--service-account-issuer {plane.url} --service-account-key-file tls.key "
             "--service-account-signing-key-file tls.key --service-cluster-ip-range 10.96.0.0/24"
         )
-        eventually(lambda: plane.serves("/readyz"), within=60, every=0.5, what=f"the API server in {directory}")
+        eventually(lambda: plane.serves("/readyz"), within=60, every=0.5, description=f"the API server in {directory}")
         start(
             "kube-controller-manager --kubeconfig admin.conf --secure-port 0 --leader-elect=false "
             f"--controllers {CONTROLLERS}"
         )
         account = "/api/v1/namespaces/default/serviceaccounts/default"
-        eventually(lambda: plane.serves(account), within=60, every=0.5, what=f"the controllers in {directory}")
+        eventually(lambda: plane.serves(account), within=60, every=0.5, description=f"the controllers in {directory}")
         yield plane

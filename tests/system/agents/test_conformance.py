@@ -92,13 +92,13 @@ def verify_attach(stack: Stack, agent: str) -> None:
     def screen() -> str:
         return "\n".join(session.client.screen(session_id=session.id)["lines"])
 
-    eventually(lambda: word in screen(), within=SECONDS, what="the turn is on screen")
+    eventually(lambda: word in screen(), within=SECONDS, description="the turn is on screen")
     with session.client.attach(session_id=session.id, write=True) as terminal:
         Watcher(terminal).hears("granted")
         terminal.type(typed.encode())
-        eventually(lambda: typed in screen(), within=SECONDS, what="the keys are on screen")
+        eventually(lambda: typed in screen(), within=SECONDS, description="the keys are on screen")
         terminal.type(b"\x15")
-        eventually(lambda: typed not in screen(), within=SECONDS, what="the draft is cleared")
+        eventually(lambda: typed not in screen(), within=SECONDS, description="the draft is cleared")
 
 
 def _script(session: AgentSession, body: str) -> str:
@@ -114,7 +114,7 @@ def verify_approval(stack: Stack, agent: str) -> None:
     session = stack.session(agent)
     run_id = session.submit(_script(session, "touch approved"))
     question = eventually(
-        lambda: session.client.run(run_id).get("question"), within=SECONDS, every=0.3, what="a question"
+        lambda: session.client.run(run_id).get("question"), within=SECONDS, every=0.3, description="a question"
     )
     assert ".sh" in question["text"]
     assert not (session.repository / "approved").exists()
@@ -201,7 +201,7 @@ def _assert_hung_call_ends(stack: Stack, agent: str, option: str, code: str) -> 
         word = unique()
         stack.model.hold(word)
         _assert_ends(session, session.submit(f"think about {word}", **{option: seconds}), "timed_out", code)
-        if stack.model.heard(word):
+        if stack.model.requests_containing(word):
             return
     pytest.fail("every run timed out before it called the model")
 
@@ -230,7 +230,7 @@ def verify_forced_cancel(stack: Stack, agent: str) -> None:
         lambda: session.poll(run_id) or processes_in(session.repository).count("sleep") == 2,
         within=SECONDS,
         every=0.5,
-        what="both children run",
+        description="both children run",
     )
     session.client.cancel(run_id, force=True)
     assert session.wait(run_id)["status"] == "cancelled"
@@ -243,9 +243,11 @@ def verify_recovery(stack: Stack, agent: str) -> None:
     run_id = session.start_blocked(interrupted)
     stack.fleet.kill("worker-1")
     try:
-        eventually(lambda: not processes_in(session.repository), within=SECONDS, every=0.3, what="the agent is gone")
+        eventually(
+            lambda: not processes_in(session.repository), within=SECONDS, every=0.3, description="the agent is gone"
+        )
     finally:
-        stack.model.asked.clear()
+        stack.model.requests.clear()
         stack.model.let_go()
         stack.fleet.restart("worker-1")
     run = session.wait(run_id)
@@ -263,7 +265,10 @@ def verify_message(stack: Stack, agent: str) -> None:
     client.update_session(session.id, wake="eager")
     sent = client.send_to_session(session.id, f"what about {word}")["id"]
     eventually(
-        lambda: client.session_message(session.id, sent)["state"] == "acked", within=SECONDS, every=0.3, what="an ack"
+        lambda: client.session_message(session.id, sent)["state"] == "acked",
+        within=SECONDS,
+        every=0.3,
+        description="an ack",
     )
     assert word in session.wait(client.session_message(session.id, sent)["run_id"])["output"]
     assert session.history(word).count(f"Message {sent} from ") == 1

@@ -54,7 +54,7 @@ def write_file(session, name, text):
 
 def sent(stack):
     """Return everything that the model has received in this test."""
-    return json.dumps([request.body for request in stack.model.asked])
+    return json.dumps([request.body for request in stack.model.requests])
 
 
 def failure(session, prompt, **options):
@@ -170,7 +170,7 @@ def verify_odd_prompts(stack, agent):
         if agent == "claude-code" and "\t" in prompt:
             assert "tabs" in run["warnings"][0]
         else:
-            assert stack.model.heard(prompt)
+            assert stack.model.requests_containing(prompt)
     image = session.repository / "shot.png"
     image.write_bytes(base64.b64decode(PNG))
     assert session.complete(f"Look {stack.model.plan('Seen.')}\n{image}")["output"] == "Seen."
@@ -201,7 +201,9 @@ def verify_cancel_command(stack, agent):
     session = stack.new_session(agent, options={"permissions": "edit" if is_codex(agent) else "all"})
     session.write("slow.sh", "sleep 600; touch late.txt")
     run_id = session.submit(stack.model.plan(shell(session, "sh slow.sh")))
-    eventually(lambda: "sleep" in processes_in(session.repository), within=SECONDS, every=0.3, what="the command runs")
+    eventually(
+        lambda: "sleep" in processes_in(session.repository), within=SECONDS, every=0.3, description="the command runs"
+    )
     session.client.cancel(run_id)
     assert session.wait(run_id)["status"] == "cancelled"
     assert "sleep" not in processes_in(session.repository)
@@ -351,7 +353,7 @@ def verify_options(stack, agent):
     stack.model.let_go()
     session.complete("second")
     for prompt in ("first", "second"):
-        body = max((each.body for each in stack.model.heard(prompt)), key=lambda body: len(str(body)))
+        body = max((each.body for each in stack.model.requests_containing(prompt)), key=lambda body: len(str(body)))
         assert body["model"] == model
         assert '"effort": "high"' in json.dumps(body)
         assert json.dumps(instructions)[1:-1] in json.dumps(body)
@@ -411,7 +413,7 @@ def verify_output_schema(stack, agent):
     session, schema = stack.session(agent), {"type": "object", "properties": {"tally": {"type": "integer"}}}
     run = session.complete(stack.model.plan('I counted them.\n```json\n{"tally": 3}\n```'), output_schema=schema)
     assert json.loads(run["output"]) == session.client.result(run["id"])["structured_output"] == {"tally": 3}
-    assert stack.model.heard(json.dumps(schema))
+    assert stack.model.requests_containing(json.dumps(schema))
     run = failure(session, stack.model.plan('{"tally": "three"}'), output_schema=schema)
     assert (run["error"]["code"], run["output"]) == ("output_invalid", '{"tally": "three"}')
 
@@ -486,7 +488,7 @@ def verify_project_settings(stack, agent):
     session.write(".claude/settings.json", {"model": model})
     session.write(".codex/config.toml", f'model = "{model}"')
     session.complete("hello")
-    assert model in [request.body["model"] for request in stack.model.heard("hello")]
+    assert model in [request.body["model"] for request in stack.model.requests_containing("hello")]
 
 
 def verify_git_commit(stack, agent):

@@ -58,7 +58,7 @@ def test_agent_fixes_the_check_and_updates_the_pull_request_after_losing_its_wor
         shutil.move(fleet.data_dir.with_name(worker), fleet.data_dir.with_name(f"lost-{agent}"))
         fleet.restart(worker)
         second = turn("Add a note", shell("cp price note"), "Added.")
-        assert "1c1" in str([request for request in model.asked if request.tools][-1].body)
+        assert "1c1" in str([request for request in model.requests if request.tools][-1].body)
     assert (client.attempts(second["id"])[-1]["agent"], second["file_warnings"]) == ("resumed", [])
     assert [(each["title"], each["html_url"]) for each in repo.pull_requests()] == [
         ("Fix the price", second["publication"]["pull_request_url"])
@@ -127,6 +127,6 @@ def test_console_goes_from_prompt_to_approval_review_and_pull_request(fleet, git
         click("Open pull request")
         link = page.get_by_role("link", name="View pull request").get_attribute("href")
         assert (page.url, page.page_errors()) == (address, [])
-        assert model.heard("cart.py, line 6")
+        assert model.requests_containing("cart.py, line 6")
     assert [each["html_url"] for each in repo.pull_requests()] == [link]
     assert repo.changes(address.rpartition("/")[2])["test_cart.py"] == TEST

@@ -57,7 +57,7 @@ def test_one_command_delegates_asks_once_and_returns_reply_diff_and_tokens(lapto
 def test_yes_approves_and_piped_text_reaches_the_model(laptop, model):
     prompt = model.plan(PROGRAMS["codex"].call_shell("touch here"), REPLY)
     assert json.loads(laptop.exec("--yes", "--json", prompt, input="id\n1\n2\n").stdout)["diff"]["files"] == 1
-    assert model.heard(f"{prompt}\n\nid\n1\n2")
+    assert model.requests_containing(f"{prompt}\n\nid\n1\n2")
 
 
 @pytest.mark.parametrize("agent", ["codex-acp"])
@@ -85,7 +85,7 @@ def test_claude_subscription_needs_one_variable(laptop, model, variable):
     del laptop.env["ANTHROPIC_API_KEY"]
     laptop.env[variable] = token if variable.endswith("TOKEN") else str(directory)
     assert laptop.exec("hello [[say:Hi.]]").stdout == "Hi.\n"
-    assert model.heard("hello")[0].key == token
+    assert model.requests_containing("hello")[0].key == token
 
 
 @pytest.mark.parametrize("agent", ["codex-acp"])
@@ -98,4 +98,4 @@ def test_codex_login_needs_one_variable(laptop, model):
     del laptop.env["OPENAI_API_KEY"]
     laptop.env["CODEX_HOME"] = str(directory)
     assert laptop.exec("hello [[say:Hi.]]").stdout == "Hi.\n"
-    assert model.heard("hello")[0].key == "dummy-stored-login"
+    assert model.requests_containing("hello")[0].key == "dummy-stored-login"

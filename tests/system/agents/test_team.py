@@ -95,7 +95,7 @@ def test_codex_gets_its_key_through_the_bus_a_batch_and_a_schedule(site, team):
     for prompt, run in runs.items():
         team.client.wait(run, timeout=WAIT)
         assert team.client.result(run)["output"] == f"ANSWER turns=1 heard={prompt}"
-        assert {each.key for each in site.model.asked if each.last == prompt} == {"dummy-first-key"}
+        assert {each.key for each in site.model.requests if each.last == prompt} == {"dummy-first-key"}
 
 
 def test_team_rotates_both_tokens_of_a_live_conversation(site, team):
@@ -108,7 +108,7 @@ def test_team_rotates_both_tokens_of_a_live_conversation(site, team):
         team.oah("secret set OPENAI", provider)
         team.oah("secret set TOKEN", git)
         assert f"turns={turn} " in team.oah(f"exec --session {session} -y -", f"turn {turn} {save}", key=developer)
-        assert {each.key for each in site.model.asked if each.last.startswith(f"turn {turn}")} == {provider}
+        assert {each.key for each in site.model.requests if each.last.startswith(f"turn {turn}")} == {provider}
         assert team.client.download_file(session, "seen").decode().strip() == git
     team.oah("secret delete TOKEN")
     assert team.client.execute("again", session=session)["error"]["code"] == "secret_missing"

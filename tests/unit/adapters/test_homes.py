@@ -181,13 +181,13 @@ def test_missing_archive_is_distinguished_from_blob_outage(hosts: Hosts) -> None
     write(place.home, "one")
     state = a.save(place, session(), ARCHIVED)
 
-    class Away(DirectoryBlobs):
+    class UnavailableBlobs(DirectoryBlobs):
         def get(self, key: str, *, limit: int | None = None) -> bytes | None:
             raise Unavailable("away", code="blobs_unavailable")
 
     directories = HomeDirectories(own=hosts.root / "c" / "homes", work=hosts.root / "c" / "work")
     with pytest.raises(AgentError) as error:
-        DirectoryHomes(directories, Away(hosts.root / "blobs")).prepare(session(state), ARCHIVED)
+        DirectoryHomes(directories, UnavailableBlobs(hosts.root / "blobs")).prepare(session(state), ARCHIVED)
     assert error.value.code == "home_unavailable"
     hosts.blobs.delete(state.snapshot)
     assert hosts.host("b").prepare(session(state), ARCHIVED).lost == "home_lost"

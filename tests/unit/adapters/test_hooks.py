@@ -127,14 +127,14 @@ def test_timed_out_hook_is_killed_with_children() -> None:
     answer = call(hook("sh", "-c", f"trap '' TERM; {sleep} & echo hung; {sleep}", seconds=0.5))
     assert (answer.reason, answer.output) == ("timeout", "hung\n")
     assert time.monotonic() - begun < 20
-    eventually(lambda: sleeping_pids(7601) == [], what="what it started is gone")
+    eventually(lambda: sleeping_pids(7601) == [], description="the hook's children have exited")
 
 
 def test_hook_is_interrupted_on_stop() -> None:
     gone = threading.Event()
     gone.set()
     assert call(hook("sleep", sleep_argument(7602)), stop=gone.is_set).reason == "interrupted"
-    eventually(lambda: sleeping_pids(7602) == [], what="what it started is gone")
+    eventually(lambda: sleeping_pids(7602) == [], description="the hook's children have exited")
 
 
 def test_large_output_is_truncated_without_blocking() -> None:

@@ -149,7 +149,7 @@ def test_failing_handler_is_retried_without_blocking_others() -> None:
 
 
 def test_metrics_count_jobs_ended_during_leadership() -> None:
-    class Figures:
+    class RecordedMetrics:
         def __init__(self) -> None:
             self.since: list[datetime | None] = []
 
@@ -158,7 +158,7 @@ def test_metrics_count_jobs_ended_during_leadership() -> None:
             ended = {} if since is None else {("requeue", JobState.COMPLETED): 2}
             return JobStats(queued=1, running=3, ended=ended, until=datetime(2026, 1, len(self.since), tzinfo=UTC))
 
-    class Told:
+    class RecordedNotifications:
         def __init__(self) -> None:
             self.notifications: list[tuple] = []
 
@@ -171,7 +171,7 @@ def test_metrics_count_jobs_ended_during_leadership() -> None:
         def remove_gauge(self, name: str) -> None:
             self.notifications.append((name,))
 
-    store, telemetry = Figures(), Told()
+    store, telemetry = RecordedMetrics(), RecordedNotifications()
     measure = JobMetrics(store, telemetry)  # type: ignore[arg-type]
     measure()
     measure()

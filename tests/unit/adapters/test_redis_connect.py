@@ -86,8 +86,8 @@ def test_errors(error: Exception, expected: type[Exception], kind: str) -> None:
 
 
 def test_oah_errors_pass_through() -> None:
-    ours = Rebuilding("x")
-    assert errors.translate(ours, address="x") is ours
+    original = Rebuilding("x")
+    assert errors.translate(original, address="x") is original
 
 
 def test_unencodable_ids_are_rejected(fake_server: FakeServer) -> None:

@@ -54,9 +54,12 @@ class Gate:
         return [RequestError("bad") if run.id.startswith("bad") else accept(run) for run in runs]
 
 
-def batches(gate, heard=None, max_size=256) -> SubmitBatcher:
+def batches(gate, committed=None, max_size=256) -> SubmitBatcher:
     return SubmitBatcher(
-        gate, committed=(heard if heard is not None else []).extend, telemetry=NullTelemetry(), max_size=max_size
+        gate,
+        committed=(committed if committed is not None else []).extend,
+        telemetry=NullTelemetry(),
+        max_size=max_size,
     )
 
 
@@ -74,8 +77,8 @@ def test_a_lone_caller_commits_at_once():
 
 
 def test_callers_during_commit_share_next_transaction():
-    gate, heard = Gate(), []
-    these = batches(gate, heard)
+    gate, committed = Gate(), []
+    these = batches(gate, committed)
     with ThreadPoolExecutor(8) as pool:
         first = pool.submit(these.submit, [new("a")])
         assert gate.entered.acquire(timeout=10)
@@ -86,7 +89,7 @@ def test_callers_during_commit_share_next_transaction():
         assert [other.result(60)[0].run.id for other in others] == [f"b{index}" for index in range(6)]
     assert len(gate.transactions) == 2
     assert sorted(gate.transactions[1]) == [f"b{index}" for index in range(6)]
-    assert len(heard) == 7
+    assert len(committed) == 7
 
 
 def test_leadership_is_handed_over_between_batches():
@@ -106,11 +109,11 @@ def test_leadership_is_handed_over_between_batches():
 
 
 def test_invalid_run_does_not_fail_its_batch():
-    gate, heard = Gate(), []
+    gate, committed = Gate(), []
     gate.open.set()
-    answers = batches(gate, heard).submit([new("a"), new("bad"), new("c")])
+    answers = batches(gate, committed).submit([new("a"), new("bad"), new("c")])
     assert [isinstance(answer, RequestError) for answer in answers] == [False, True, False]
-    assert [one.run.id for one in heard] == ["a", "c"]
+    assert [one.run.id for one in committed] == ["a", "c"]
 
 
 def test_store_outage_fails_batch_and_next_submit_retries():

@@ -17,7 +17,7 @@ from tests.support.waiting import eventually
 from tests.support.worker_doubles import Scripted
 
 OPEN = SimpleNamespace(state=EpochState.OPEN)
-AWAY = DispatchState(unavailable=True)
+UNAVAILABLE = DispatchState(unavailable=True)
 
 
 def broker(*views: Any) -> Any:
@@ -33,16 +33,16 @@ def test_only_one_thread_probes_unavailable_broker() -> None:
         return OPEN
 
     redis = broker(Unavailable("no answer"), silent)
-    look = DispatchStateReader(redis)
-    assert look() == AWAY
+    read_state = DispatchStateReader(redis)
+    assert read_state() == UNAVAILABLE
     with ThreadPoolExecutor(1) as threads:
-        tries = threads.submit(look)
+        tries = threads.submit(read_state)
         assert entered.acquire(timeout=20)
-        assert [look() for _ in range(50)] == [AWAY] * 50
+        assert [read_state() for _ in range(50)] == [UNAVAILABLE] * 50
         back.set()
         assert not tries.result(20).unavailable
     assert redis.called("read_epoch") == 2
-    assert not look().unavailable and redis.called("read_epoch") == 3
+    assert not read_state().unavailable and redis.called("read_epoch") == 3
 
 
 def test_healthy_broker_is_queried_concurrently() -> None:
@@ -52,13 +52,13 @@ def test_healthy_broker_is_queried_concurrently() -> None:
         gate.wait(20)
         return OPEN
 
-    look = DispatchStateReader(broker(together))
+    read_state = DispatchStateReader(broker(together))
     with ThreadPoolExecutor(4) as threads:
-        assert not any(found.unavailable for found in threads.map(lambda _: look(), range(4)))
+        assert not any(found.unavailable for found in threads.map(lambda _: read_state(), range(4)))
 
 
 def test_unexpected_error_propagates_and_next_query_retries() -> None:
-    look = DispatchStateReader(broker(Broken("garbage"), OPEN))
+    read_state = DispatchStateReader(broker(Broken("garbage"), OPEN))
     with pytest.raises(Broken):
-        look()
-    eventually(lambda: not look().unavailable, within=5, what="another try")
+        read_state()
+    eventually(lambda: not read_state().unavailable, within=5, description="another try")

@@ -151,13 +151,13 @@ def test_run_stream_tracks_session_position_and_filters_by_run():
         sql = Sql(0)
         sql.rows = [event(1, "run.queued"), event(2, "run.queued", RunId("run_2")), event(3, "run.started")]
         scene = StreamHarness(sql, of_run=True)
-        asked = []
-        scene.at_subscribe = lambda position: asked.append(position) or position
+        requests = []
+        scene.at_subscribe = lambda position: requests.append(position) or position
         assert await scene.numbers(2) == [1, 3]
         following = asyncio.ensure_future(scene.numbers(1))
         while scene.feed is None:
             await asyncio.sleep(0)
-        assert asked == [3]
+        assert requests == [3]
         scene.feed.push(event(4, "run.started", RunId("run_2")))
         scene.feed.push(event(5, "run.completed"))
         assert await following == [5]

@@ -73,7 +73,7 @@ class ViewHarness:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *, takeover: bool = False) -> None:
         self.socket, self.line = Socket(), FakeWorkerConnection()
-        self.asked: list[bool] = []
+        self.requests: list[bool] = []
         self.taken = False
         monkeypatch.setattr(viewer, "locate_terminal", lambda *_: object())
         quiet: Callable[..., int] = lambda *_, **__: 1  # noqa: E731
@@ -88,13 +88,13 @@ class ViewHarness:
         self.bind("run_1", 0)
         rooms = SimpleNamespace(closing=False, adjust_viewer_count=quiet)
         run = SimpleNamespace(id="run_1")
-        wish = viewer.ViewerOptions(
+        options = viewer.ViewerOptions(
             run=cast(Any, run), workspace_id=WorkspaceId("w"), by="ann", write=True, takeover=takeover
         )
         woken = asyncio.Event()
         self.room.viewers.add(woken)
         self.view = viewer.TerminalViewer(
-            cast(Any, self.socket), cast(Any, context), cast(Any, rooms), self.room, woken, wish
+            cast(Any, self.socket), cast(Any, context), cast(Any, rooms), self.room, woken, options
         )
 
     def bind(self, run_id: str, offset: int) -> None:
@@ -102,7 +102,7 @@ class ViewHarness:
 
     @asynccontextmanager
     async def _keyboard(self, place: object, *, by: str, takeover: bool) -> AsyncIterator[FakeWorkerConnection]:
-        self.asked.append(takeover)
+        self.requests.append(takeover)
         if self.taken and not takeover:
             raise Conflict("bob is typing", code="writer_present")
         yield self.line
@@ -124,7 +124,7 @@ def test_reconnecting_writer_does_not_repeat_takeover(monkeypatch: pytest.Monkey
         harness.line.frames.put_nowait(None)  # disconnect; another writer now has the keyboard
         async with asyncio.timeout(20):
             await task
-        assert harness.asked == [True, False]
+        assert harness.requests == [True, False]
         assert harness.socket.refused() == ["writer_present"]
         assert harness.socket.code == viewer.WRITER_PRESENT
 

@@ -33,10 +33,10 @@ class Api:
 
     def __init__(self, routes: dict[str, Route]) -> None:
         self.routes = routes
-        self.asked: list[httpx.Request] = []
+        self.requests: list[httpx.Request] = []
 
     def __call__(self, request: httpx.Request) -> httpx.Response:
-        self.asked.append(request)
+        self.requests.append(request)
         route = self.routes.get(f"{request.method} {request.url.path}")
         if route is None:
             return httpx.Response(404, json={"code": "not_found", "detail": f"no {request.url.path}"})
@@ -49,7 +49,7 @@ class Api:
         return httpx.Response(status, content=json.dumps(document), headers={"content-type": "application/json"})
 
     def body(self, index: int = -1) -> Any:
-        return json.loads(self.asked[index].content)
+        return json.loads(self.requests[index].content)
 
 
 Oah = Callable[..., tuple[Result, Api]]
@@ -132,7 +132,7 @@ def test_list_reports_truncation(call: Oah) -> None:
     assert "ses_1" in result.stdout
     assert "ses_2" not in result.stdout
     assert "--limit" in result.stderr
-    assert api.asked[0].url.params["limit"] == "3"
+    assert api.requests[0].url.params["limit"] == "3"
 
 
 def test_title_control_characters_are_stripped(call: Oah) -> None:
@@ -170,7 +170,7 @@ def test_submit_prints_the_id_and_sends_a_key(call: Oah) -> None:
     result, api = call("run", "submit", "ses_1", "echo hi", "--class", "background", "--delay", "1m30s", routes=ACCEPT)
     assert (result.exit_code, result.stdout) == (0, "run_1\n")
     assert api.body() == {"input": "echo hi", "class": "background", "delay_seconds": 90.0}
-    assert api.asked[0].headers["idempotency-key"]
+    assert api.requests[0].headers["idempotency-key"]
 
 
 def test_submit_forwards_stdin_and_options(call: Oah) -> None:
@@ -180,7 +180,7 @@ def test_submit_forwards_stdin_and_options(call: Oah) -> None:
     )  # fmt: skip
     assert result.exit_code == 0
     assert api.body() == {"input": "from a pipe\n", "on_busy": "reject", "timeout_seconds": 5.0}
-    assert api.asked[0].headers["idempotency-key"] == "k"
+    assert api.requests[0].headers["idempotency-key"] == "k"
 
 
 def test_submit_forwards_timeouts(call: Oah) -> None:
@@ -214,7 +214,7 @@ def test_submit_rejects_non_utf8_input(call: Oah) -> None:
     result, api = call("run", "submit", "ses_1", "-", routes=ACCEPT, stdin=b"caf\xe9")
     assert result.exit_code == 2
     assert "not UTF-8" in result.stderr
-    assert not api.asked
+    assert not api.requests
 
 
 def test_submit_to_an_unknown_session_is_not_found(call: Oah) -> None:
@@ -265,7 +265,7 @@ def test_follow_streams_output(call: Oah) -> None:
 def test_follow_and_json_exclude_each_other(call: Oah) -> None:
     result, api = call("run", "submit", "ses_1", "x", "--follow", "--json", routes=ACCEPT)
     assert result.exit_code == 2
-    assert not api.asked
+    assert not api.requests
 
 
 def test_logs(call: Oah) -> None:
@@ -290,10 +290,10 @@ def test_list_passes_filters(call: Oah) -> None:
     )  # fmt: skip
     assert result.exit_code == 0
     assert "exit_nonzero" in result.stdout
-    asked = api.asked[0].url.params
-    assert asked.get_list("status") == ["failed", "timed_out"]
-    assert (asked["session"], asked["error_code"], asked["recovery_state"]) == ("ses_1", "e", "requeued")
-    assert asked["class"] == "subagent"
+    given = api.requests[0].url.params
+    assert given.get_list("status") == ["failed", "timed_out"]
+    assert (given["session"], given["error_code"], given["recovery_state"]) == ("ses_1", "e", "requeued")
+    assert given["class"] == "subagent"
 
 
 def test_show_result_attempts(call: Oah) -> None:
@@ -319,7 +319,7 @@ def test_recording_is_saved_or_printed(call: Oah, tmp_path) -> None:
     result, api = call("run", "recording", "run_1", "--attempt", "2", "-o", str(tmp_path / "a.cast"), routes=routes)
     assert result.exit_code == 0
     assert (tmp_path / "a.cast").read_bytes() == cast
-    assert api.asked[0].url.params["attempt"] == "2"
+    assert api.requests[0].url.params["attempt"] == "2"
     result, _ = call("run", "recording", "run_1", routes=routes)
     assert result.stdout_bytes == cast
 
@@ -370,15 +370,15 @@ def test_workers(call: Oah, monkeypatch: pytest.MonkeyPatch) -> None:
     result, _ = call("worker", "cordons", routes={**routes, "GET /v1/cordons": gone})
     assert "ant" in result.stdout and "by key:1 until" in result.stdout
     monkeypatch.setattr(workers, "POLL_SECONDS", 0)
-    looks = [{**worker, "draining": d, "busy": b, "parked": 0} for d, b in ((False, 3), (True, 1), (True, 0))]
-    for seen, code in ((looks, 0), (looks[1::-1], 4)):
+    polls = [{**worker, "draining": d, "busy": b, "parked": 0} for d, b in ((False, 3), (True, 1), (True, 0))]
+    for seen, code in ((polls, 0), (polls[1::-1], 4)):
         pages = iter([httpx.Response(200, json={"items": [each], "next_cursor": None}) for each in seen])
         result, _ = call(
             "worker", "drain", "w.1", "--wait", routes={**routes, "GET /v1/workers": lambda _, p=pages: next(p)}
         )
         assert result.exit_code == code and next(pages, None) is None
-    wish = ("--deadline", "90", "--then", "wait", "--stay")
-    result, api = call("worker", "drain", "--pool", "gpu", *wish, routes=routes)
+    options = ("--deadline", "90", "--then", "wait", "--stay")
+    result, api = call("worker", "drain", "--pool", "gpu", *options, routes=routes)
     assert result.stdout == "w.1 drain requested\nw.2 drain requested\n"
     assert api.body() == {"deadline_seconds": 90.0, "then": "wait", "stay": True}
     for neither_or_both in ((), ("w.1", "--pool", "gpu")):
@@ -398,8 +398,8 @@ def test_rollouts(call: Oah) -> None:
         "GET /v1/rollouts/ro_2": failed,
         "POST /v1/rollouts/ro_1/abort": {**ended, "state": "aborted", "done": 1},
     }
-    wish = ("--batch", "2", "--deadline", "5m", "--then", "fail", "--health", "90s", "--version", "2")
-    result, api = call("rollout", "restart", "gpu", *wish, routes=routes)
+    options = ("--batch", "2", "--deadline", "5m", "--then", "fail", "--health", "90s", "--version", "2")
+    result, api = call("rollout", "restart", "gpu", *options, routes=routes)
     assert result.stdout == "ro_1 restarts 2 workers of gpu, 2 at a time\n"
     assert api.body() == {
         "pool": "gpu", "batch": 2, "deadline_seconds": 300.0, "then": "fail", "health_seconds": 90.0, "version": "2",
@@ -469,7 +469,7 @@ def test_controller_decisions_lists_scaling_decisions(call: Oah) -> None:
     shown = dict(zip(head, line, strict=True))
     assert (shown["FROM"], shown["TO"], shown["DRAINING"], shown["ERROR"]) == ("3", "1", "worker-2", "quota")
     assert "raise --limit" in result.stderr
-    assert dict(api.asked[0].url.params) == {"pool": "gpu", "limit": "2"}
+    assert dict(api.requests[0].url.params) == {"pool": "gpu", "limit": "2"}
     result, _ = call("controller", "decisions", "--json", routes=routes)
     assert json.loads(result.stdout) == {"items": [decision, decision], "more": False}
 
@@ -531,8 +531,8 @@ def test_workspaces_and_agents(call: Oah) -> None:
 
 def test_workspace_update_sets_and_clears_options(call: Oah) -> None:
     routes = {"PATCH /v1/workspaces/a": {"id": "wks_1", "name": "a"}, "GET /v1/workspaces/a": {"id": "wks_1"}}
-    asked = ("--recovery-strategy", "requeue_all", "--recovery-max-attempts", "0", "--max-active-runs", "none")
-    result, api = call("workspace", "update", "a", *asked, routes=routes)
+    given = ("--recovery-strategy", "requeue_all", "--recovery-max-attempts", "0", "--max-active-runs", "none")
+    result, api = call("workspace", "update", "a", *given, routes=routes)
     assert result.exit_code == 0
     assert api.body() == {"recovery_strategy": "requeue_all", "recovery_max_attempts": 0, "max_active_runs": None}
     _, api = call("workspace", "update", "a", "--recovery-strategy", "none", routes=routes)
@@ -597,12 +597,12 @@ def test_usage_errors_are_one_line_with_a_hint(call: Oah, args: tuple[str, ...])
     assert result.stderr.startswith("error: ")
     assert "(hint: " in result.stderr
     assert result.stderr.count("\n") == 1
-    assert not api.asked
+    assert not api.requests
 
 
 def test_submit_forwards_recovery_options(call: Oah) -> None:
-    asked = ("--recovery-strategy", "fail", "--recovery-max-attempts", "0")
-    result, api = call("run", "submit", "ses_1", "x", *asked, routes=ACCEPT)
+    given = ("--recovery-strategy", "fail", "--recovery-max-attempts", "0")
+    result, api = call("run", "submit", "ses_1", "x", *given, routes=ACCEPT)
     assert result.exit_code == 0
     assert api.body()["recovery"] == {"strategy": "fail", "max_attempts": 0}
     _, api = call("run", "submit", "ses_1", "x", routes=ACCEPT)
@@ -641,7 +641,7 @@ def test_pause_and_resume_print_their_scope(call: Oah) -> None:
 )
 def test_pause_and_cap_reject_invalid_arguments(call: Oah, args: tuple[str, ...]) -> None:
     result, api = call(*args)
-    assert result.exit_code == 2 and not api.asked
+    assert result.exit_code == 2 and not api.requests
 
 
 def test_cap_set_of_a_profile_a_workspace_and_all(call: Oah) -> None:
@@ -659,4 +659,4 @@ def test_cap_set_of_a_profile_a_workspace_and_all(call: Oah) -> None:
 def test_wait_children_fails_outside_a_run(call: Oah, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("OAH_RUN_KEY", raising=False)
     result, api = call("run", "wait-children")
-    assert result.exit_code == 2 and "not inside a run" in result.stderr and not api.asked
+    assert result.exit_code == 2 and "not inside a run" in result.stderr and not api.requests

@@ -103,13 +103,13 @@ def test_busy_worker_is_killed_once_and_restarted_after_recovery(
 ) -> None:
     now = [100.0]
     monkeypatch.setattr(demo.time, "monotonic", lambda: now[0])
-    fleet, said = Fleet(), []
+    fleet, printed = Fleet(), []
     story = _story()
 
     def step(seconds: float, **victim: Any) -> None:
         now[0] += seconds
         story.seen["v"] = _run("v", **victim)
-        demo.advance_scenario(fleet, Client(GOOD), story, said.append)  # type: ignore[arg-type]
+        demo.advance_scenario(fleet, Client(GOOD), story, printed.append)  # type: ignore[arg-type]
 
     step(0, status="queued")
     step(1, status="running", worker_id="worker-2.b")
@@ -123,7 +123,7 @@ def test_busy_worker_is_killed_once_and_restarted_after_recovery(
     step(1, status="completed", attempt=2)
     assert fleet.done == ["kill worker-2", "start worker-2"]
     assert story.restarted
-    assert len(said) == 3
+    assert len(printed) == 3
 
 
 def test_summary_reports_counts_and_timings() -> None:

@@ -68,8 +68,8 @@ def test_invalid_worker_count_is_usage_error(raw_text: str) -> None:
 
 
 def test_worker_range_sets_controller_scaling_environment(tmp_path: Path) -> None:
-    told = build_scaling_env(WorkerRange(1, 6), Settings(data_dir=tmp_path, worker={"pool": "gpu"}))
-    assert told == {
+    variables = build_scaling_env(WorkerRange(1, 6), Settings(data_dir=tmp_path, worker={"pool": "gpu"}))
+    assert variables == {
         "OAH_SCALE__TARGET": "processes",
         "OAH_SCALE__POOL": "gpu",
         "OAH_SCALE__MINIMUM": "1",

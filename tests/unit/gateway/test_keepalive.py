@@ -29,7 +29,7 @@ class Client:
         self.write_progress = (0, self.opened_at)
         self.connected = self.authenticating = False
         self.pings, self.ended = 0, ""
-        self.looked: list[float] = []
+        self.poll_times: list[float] = []
         hub.connections.add(self)
 
     def write(self, data: bytes) -> None:
@@ -60,14 +60,14 @@ def make_hub_and_monitor(**rules: Any) -> tuple[Hub, Keepalive]:
 def test_idle_clients_are_polled_rarely_before_ping() -> None:
     hub, it = make_hub_and_monitor()
     clients = [Client(hub) for _ in range(20)]
-    looks = 0
+    polls = 0
     while not clients[0].pings:
         pause = it.next_delay()
         assert pause >= 9
         hub.clock.seconds += pause
         it.check_connections()
-        looks += 1
-    assert looks <= 13
+        polls += 1
+    assert polls <= 13
     assert all(client.pings == 1 for client in clients)
 
 
@@ -139,10 +139,10 @@ def test_lease_renewal_interval_tolerates_poll_duration(monkeypatch: pytest.Monk
         extended.append(hub.now())
 
     def poll_once() -> None:
-        looked()
+        original_check()
         hub.clock.seconds += next(takes)
 
-    looked, takes = it.check_connections, cycle((0.02, 0.01))
+    original_check, takes = it.check_connections, cycle((0.02, 0.01))
     monkeypatch.setattr(it, "check_connections", poll_once)
     monkeypatch.setattr(it, "extend_leases", extend)
     for _ in range(9):

@@ -38,11 +38,11 @@ class FakeMailboxService:
 
 
 async def _holder_is_tracked(*, hands_out: bool) -> bool:
-    post = FakeMailboxService(hands_out=hands_out)
+    service = FakeMailboxService(hands_out=hands_out)
     mail = AsyncMailboxService(
-        cast(Any, post), cast(Any, None), cast(Any, None), SystemClock(), SystemIds(), NullTelemetry()
+        cast(Any, service), cast(Any, None), cast(Any, None), SystemClock(), SystemIds(), NullTelemetry()
     )
-    post.mail = mail
+    service.mail = mail
     mail.holders["h"] = cast(Any, Client())
     await mail.extend("h")
     mail.close()

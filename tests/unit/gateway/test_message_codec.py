@@ -38,11 +38,11 @@ def message(**more: Any) -> Message:
     return Message(**{**fields, "priority": Priority.URGENT, **more})
 
 
-def parse_send(*lines: str, asked: RequestSubject | None = None) -> Any:
+def parse_send(*lines: str, request_subject: RequestSubject | None = None) -> Any:
     block = "NATS/1.0\r\n" + "".join(line + "\r\n" for line in lines) + "\r\n"
     command = Publish("s", b"\x00\xff", None, block.encode())
     return message_codec.decode_publish(
-        asked or RequestSubject(Verb.SEND, ProtocolVersion.PULL, "a"), command, workspace_id=HERE, sender="me"
+        request_subject or RequestSubject(Verb.SEND, ProtocolVersion.PULL, "a"), command, workspace_id=HERE, sender="me"
     )
 
 
@@ -83,8 +83,8 @@ def test_sender_cannot_spoof_reserved_headers(line: bytes) -> None:
 
 
 def test_subject_priority_overrides_header() -> None:
-    asked = RequestSubject(Verb.SEND, ProtocolVersion.MAIL, "a", Priority.URGENT)
-    assert parse_send("mq9-priority: critical", asked=asked).priority is Priority.URGENT
+    request_subject = RequestSubject(Verb.SEND, ProtocolVersion.MAIL, "a", Priority.URGENT)
+    assert parse_send("mq9-priority: critical", request_subject=request_subject).priority is Priority.URGENT
 
 
 @pytest.mark.parametrize("line", ["mq9-priority: high", "mq9-ttl: x", "mq9-ttl: -1", "mq9-delay: nan", "mq9-ttl: 1e99"])

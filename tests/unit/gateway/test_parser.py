@@ -167,7 +167,7 @@ def test_arbitrary_input_parses_or_fails_with_bounded_buffer(data: bytes, step: 
                 assert isinstance(command, Command)
             assert parser.buffered_bytes <= MAX_CONTROL + MAX_HEADERS + step
     except ProtocolViolation as fault:
-        told = fault.text
+        message = fault.text
     else:
-        told = UNKNOWN
-    assert told in (UNKNOWN, TOO_LARGE, TOO_LONG)
+        message = UNKNOWN
+    assert message in (UNKNOWN, TOO_LARGE, TOO_LONG)

@@ -51,7 +51,7 @@ def test_subscription_without_single_mailbox_is_rejected(subject: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("rest", "asked"),
+    ("rest", "request"),
     [
         ("MAILBOX.CREATE", RequestSubject(Verb.CREATE)),
         ("MAILBOX.MSG.a.b", RequestSubject(Verb.SEND, ProtocolVersion.MAIL, "a.b")),
@@ -69,8 +69,8 @@ def test_subscription_without_single_mailbox_is_rejected(subject: str) -> None:
         ("AGENT.DISCOVER", RequestSubject(Verb.DISCOVER, ProtocolVersion.PULL)),
     ],
 )
-def test_publish_subject_is_parsed_as_request(rest: str, asked: RequestSubject) -> None:
-    assert subjects.parse_publish_subject(subjects.BASE + rest) == asked
+def test_publish_subject_is_parsed_as_request(rest: str, request: RequestSubject) -> None:
+    assert subjects.parse_publish_subject(subjects.BASE + rest) == request
 
 
 @pytest.mark.parametrize(
@@ -95,9 +95,9 @@ def test_arbitrary_subject_is_parsed_or_rejected(text: str) -> None:
 
 def test_delivery_subject_round_trips_as_publish() -> None:
     for priority in Priority:
-        asked = subjects.parse_publish_subject(subjects.message_subject("a.b", priority))
-        assert isinstance(asked, RequestSubject)
-        assert (asked.address, asked.priority or Priority.NORMAL) == ("a.b", priority)
+        request = subjects.parse_publish_subject(subjects.message_subject("a.b", priority))
+        assert isinstance(request, RequestSubject)
+        assert (request.address, request.priority or Priority.NORMAL) == ("a.b", priority)
 
 
 @dataclass(eq=False)
@@ -113,7 +113,7 @@ def _tree_matches(pattern: str, subject: str) -> bool:
 
 
 @pytest.mark.parametrize(
-    ("pattern", "subject", "heard"),
+    ("pattern", "subject", "matches"),
     [
         *(("a", "a", True), ("a", "b", False), ("a", "a.b", False), ("a.b", "a", False), ("*", "a", True)),
         *(("*", "a.b", False), ("a.*", "a.b", True), ("a.*", "a", False), ("a.*.c", "a.b.c", True), (">", "a.b", True)),
@@ -121,8 +121,8 @@ def _tree_matches(pattern: str, subject: str) -> bool:
         *(("a*", "ab", False), ("a*", "a*", True), ("_INBOX.x.*", "_INBOX.x.y", True)),
     ],
 )
-def test_patterns(pattern: str, subject: str, heard: bool) -> None:
-    assert _tree_matches(pattern, subject) is heard
+def test_patterns(pattern: str, subject: str, matches: bool) -> None:
+    assert _tree_matches(pattern, subject) is matches
 
 
 TOKENS = st.lists(st.sampled_from(["a", "b", "*"]), min_size=1, max_size=4)

@@ -163,7 +163,7 @@ def test_signal_to_other_thread_is_handled_while_main_blocks() -> None:
 
     def take_it() -> None:
         about_to_wait.wait()
-        eventually(stands_still, what="the main thread waits")
+        eventually(stands_still, description="the main thread waits")
         signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
 
     with ShutdownSignals(drain=drained.set, now=lambda: None):

@@ -46,10 +46,10 @@ def _loop(work: Callable[[], timedelta | None], *, waits: int, **options: object
 
 
 def test_a_loop_works_every_interval() -> None:
-    moments: list[float] = []
-    loop, wait = _loop(lambda: moments.append(wait.clock.seconds), waits=6)
+    timestamps: list[float] = []
+    loop, wait = _loop(lambda: timestamps.append(wait.clock.seconds), waits=6)
     loop.run()
-    assert [round(moment - 1000, 3) for moment in moments] == [0, 1, 2]
+    assert [round(timestamp - 1000, 3) for timestamp in timestamps] == [0, 1, 2]
     assert wait.seconds == [0.001, 0.999] * 3
 
 
@@ -84,18 +84,18 @@ def test_a_wake_during_a_pass_is_not_lost() -> None:
 
 
 def test_outage_backs_off_to_cap_and_is_reported() -> None:
-    heard: list[tuple[str, int]] = []
+    notified: list[tuple[str, int]] = []
     telemetry = PrometheusTelemetry(process="test", version="0")
 
     def work() -> None:
         raise Unavailable("away")
 
     loop, wait = _loop(
-        work, waits=6, telemetry=telemetry, on_failure=lambda error, count: heard.append((error.code, count))
+        work, waits=6, telemetry=telemetry, on_failure=lambda error, count: notified.append((error.code, count))
     )
     loop.run()
     assert wait.seconds == [0.1, 0.2, 0.4, 0.8, 1.0, 1.0]
-    assert heard == [("unavailable", number) for number in range(1, 7)]
+    assert notified == [("unavailable", number) for number in range(1, 7)]
     assert loop.failures == 6
     assert telemetry.value("oah_loop_failures_total", loop="test") == 6
     assert telemetry.value("oah_loop_passes_total", loop="test") is None

@@ -21,11 +21,11 @@ class FakeMailboxBackend:
     heads_: dict[MailboxId, MailboxHead] = field(
         default_factory=lambda: {A: MailboxHead(3, gone=False), B: MailboxHead(0, gone=False)}
     )
-    asked: list[dict[MailboxId, MailboxHead | None]] = field(default_factory=list)
+    queries: list[dict[MailboxId, MailboxHead | None]] = field(default_factory=list)
     notifications: list[tuple[str, MailboxHead]] = field(default_factory=list)
 
     def get_changed_heads(self, known: Mapping[MailboxId, MailboxHead | None]) -> dict[MailboxId, MailboxHead]:
-        self.asked.append(dict(known))
+        self.queries.append(dict(known))
         found = {name: self.heads_.get(name, MailboxHead(0, gone=True)) for name in known}
         return {name: head for name, head in found.items() if head != known[name] or head.gone}
 
@@ -55,13 +55,13 @@ def test_up_to_date_reader_is_notified_only_of_changes() -> None:
     it.watch.watch(A, it.boxes.reader("saw"), seen=MailboxHead(3, gone=False))
     it.watch.watch(B, it.boxes.reader("blind"))
     assert it.poll_once() == [("blind", MailboxHead(0, gone=False))]
-    assert it.boxes.asked == [{A: None, B: None}]
+    assert it.boxes.queries == [{A: None, B: None}]
     assert it.poll_once() == []
     it.boxes.heads_[A] = MailboxHead(4, gone=False)
     assert it.poll_once() == [("saw", MailboxHead(4, gone=False))]
     it.boxes.heads_[A] = MailboxHead(4, gone=False, turn=1)
     assert it.poll_once() == [("saw", MailboxHead(4, gone=False, turn=1))]
-    assert it.boxes.asked[-1] == {A: MailboxHead(4, gone=False), B: MailboxHead(0, gone=False)}
+    assert it.boxes.queries[-1] == {A: MailboxHead(4, gone=False), B: MailboxHead(0, gone=False)}
 
 
 def test_change_before_watch_starts_is_reported() -> None:
@@ -96,9 +96,9 @@ def test_poll_does_not_repeat_hint_notification() -> None:
     assert it.poll_once() == []
     del it.boxes.heads_[A]
     assert it.poll_once() == it.poll_once() == []
-    asked = len(it.boxes.asked)
+    queries = len(it.boxes.queries)
     assert it.poll_once() == []
-    assert len(it.boxes.asked) == asked
+    assert len(it.boxes.queries) == queries
 
 
 def test_new_reader_of_deleted_mailbox_is_notified() -> None:
@@ -119,7 +119,7 @@ def test_delayed_expiry_is_rechecked_without_notification() -> None:
     it.clock.seconds += 30
     it.boxes.heads_[A] = MailboxHead(3, gone=False, expires_in=timedelta(seconds=1))
     assert it.poll_once() == []
-    assert it.boxes.asked[-1] == {A: None}
+    assert it.boxes.queries[-1] == {A: None}
     it.watch.step(timedelta(seconds=10))
     assert it.boxes.waited == timedelta(seconds=1)
     it.clock.seconds += 1

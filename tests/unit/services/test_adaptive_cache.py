@@ -11,14 +11,14 @@ from tests.support.clock import ManualClock
 
 class Counter:
     def __init__(self, clock: ManualClock, takes: float) -> None:
-        self.clock, self.takes, self.asked, self.unavailable = clock, takes, 0, False
+        self.clock, self.takes, self.calls, self.unavailable = clock, takes, 0, False
 
     def __call__(self) -> int:
         self.clock.seconds += self.takes
-        self.asked += 1
+        self.calls += 1
         if self.unavailable:
             raise Unavailable("away")
-        return self.asked
+        return self.calls
 
 
 def test_fast_count_is_not_cached() -> None:
@@ -35,7 +35,7 @@ def test_slow_count_uses_at_most_five_percent_of_time() -> None:
     while clock.seconds - begun < 1000:
         sparing()
         clock.seconds += 0.1
-    assert 0.04 <= counter.asked * counter.takes / (clock.seconds - begun) <= 0.05
+    assert 0.04 <= counter.calls * counter.takes / (clock.seconds - begun) <= 0.05
 
 
 def test_failure_propagates_and_is_not_cached() -> None:

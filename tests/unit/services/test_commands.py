@@ -44,15 +44,15 @@ def test_name_on_multiple_hosts_is_ambiguous() -> None:
 def test_pool_command_sends_one_best_effort_hint() -> None:
     store = ScriptedStore(send_worker_command=[None])
     broker = Scripted(list_workers=[[SECOND, FIRST, ELSEWHERE]], notify_workers=[Unavailable("away")])
-    wish = DrainOptions(timedelta(seconds=1))
-    told = commands.send_pool_command(store.commands, broker, "default", CommandKind.DRAIN, by="op", drain=wish)
-    assert [each.id for each in told] == ["w.1", "w.2"]
+    options = DrainOptions(timedelta(seconds=1))
+    notified = commands.send_pool_command(store.commands, broker, "default", CommandKind.DRAIN, by="op", drain=options)
+    assert [each.id for each in notified] == ["w.1", "w.2"]
     assert [(args[0], more["data"]) for _, args, more in store.calls] == [
-        ("w.1", wish.to_payload()),
-        ("w.2", wish.to_payload()),
+        ("w.1", options.to_payload()),
+        ("w.2", options.to_payload()),
     ]
     assert broker.called("notify_workers") == 1
-    commands.send_pool_command(store.commands, broker, "gpu", CommandKind.CORDON, by="op", drain=wish)
+    commands.send_pool_command(store.commands, broker, "gpu", CommandKind.CORDON, by="op", drain=options)
     assert store.calls[-1][2]["data"] is None
     with pytest.raises(NotFound):
         commands.send_pool_command(store.commands, broker, "none", CommandKind.CORDON, by="op")

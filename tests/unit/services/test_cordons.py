@@ -56,8 +56,8 @@ def test_uncordon_by_old_id_reaches_successor() -> None:
 
 def test_pool_uncordon_includes_absent_workers() -> None:
     store, broker = stores(KEPT, ELSEWHERE, alive=[W2])
-    told = cordons.uncordon_pool(store, broker, "default", by="op")
-    assert [(each.worker_id, each.alive) for each in told] == [("w.2", True), ("w.7", False)]
+    notified = cordons.uncordon_pool(store, broker, "default", by="op")
+    assert [(each.worker_id, each.alive) for each in notified] == [("w.2", True), ("w.7", False)]
     assert [each.alive for each in cordons.uncordon_pool(*stores(KEPT, alive=[]), "default", by="op")] == [False]
     with pytest.raises(NotFound):
         cordons.uncordon_pool(*stores(alive=[W2]), "gpu", by="op")

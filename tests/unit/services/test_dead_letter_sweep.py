@@ -16,10 +16,10 @@ class Store:
 
     def __init__(self, *answers: list[EvictedDeadLetter]) -> None:
         self.answers = list(answers)
-        self.asked: list[tuple[int, timedelta | None]] = []
+        self.calls: list[tuple[int, timedelta | None]] = []
 
     def evict_dead_letters(self, *, keep: int, since: timedelta | None) -> list[EvictedDeadLetter]:
-        self.asked.append((keep, since))
+        self.calls.append((keep, since))
         return self.answers.pop(0) if self.answers else []
 
     def count_dead_letters(self) -> dict[DeadLetterKind, int]:
@@ -53,13 +53,13 @@ def test_eviction_scans_fully_once_per_leadership_term() -> None:
     store, broker, telemetry = Store([make_evicted(1), make_evicted(0, None)], [make_evicted(2)]), Broker(), Telemetry()
     evict = DeadLetterEvictor(store, broker, telemetry, 500)  # type: ignore[arg-type]
     assert [evict(), evict(), evict()] == [2, 1, 0]
-    assert store.asked == [(500, None)] * 3
+    assert store.calls == [(500, None)] * 3
     assert broker.published == [("s1", 1), ("s1", 2)]
     assert evict() == 0
-    assert store.asked[-1] == (500, SCAN_WINDOW)
+    assert store.calls[-1] == (500, SCAN_WINDOW)
     evict.begin()
     evict()
-    assert store.asked[-1] == (500, None)
+    assert store.calls[-1] == (500, None)
     assert telemetry.levels == {"run": 3, "poison": 0}
     evict.clear()
     assert telemetry.levels == {}

@@ -17,12 +17,12 @@ from tests.support.worker_doubles import Scripted, ScriptedStore
 OWNER = WorkerId("w.1")
 
 
-@pytest.mark.parametrize("look", [None, Unavailable("no answer")])
-def test_owner_notification_is_quick_and_best_effort(look: Any) -> None:
+@pytest.mark.parametrize("notify", [None, Unavailable("no answer")])
+def test_owner_notification_is_quick_and_best_effort(notify: Any) -> None:
     new = NewRun(RunId("new"), SessionId("s"), WorkspaceId("w"), input="x", on_busy=OnBusy.INTERRUPT)
     accepted: Any = SimpleNamespace(replayed=False, stopped=InterruptedRun(RunId("old"), OWNER))
     store: Any = ScriptedStore(cancel_descendants=[[]])
-    broker: Any = Scripted(notify_workers=[look])
+    broker: Any = Scripted(notify_workers=[notify])
     interrupt_current_run(store, broker, None, new, accepted)
     assert broker.calls == [("notify_workers", ([OWNER],), {"fail_fast": True})]
     assert store.called("cancel_descendants") == 1

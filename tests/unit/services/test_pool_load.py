@@ -80,10 +80,10 @@ def test_run_changing_state_during_sampling_is_counted() -> None:
     def queue_stats(ready: int) -> BrokerQueueStats:
         return BrokerQueueStats((LaneDepth(lane, INTERACTIVE, ready),), None, 0, 0, 0)
 
-    for looks, running in (((1, 0), 1), ((0, 1), 0), ((0, 1), 1)):
-        scene.broker.answers["queue_stats"] = [queue_stats(ready) for ready in looks]
+    for samples, running in (((1, 0), 1), ((0, 1), 0), ((0, 1), 1)):
+        scene.broker.answers["queue_stats"] = [queue_stats(ready) for ready in samples]
         scene.runs = {lane: LaneRunCounts(running)}
-        assert scene.signals.view("p").load >= 1, (looks, running)
+        assert scene.signals.view("p").load >= 1, (samples, running)
 
 
 def test_capped_sessions_add_no_load() -> None:

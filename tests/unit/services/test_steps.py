@@ -15,7 +15,7 @@ from oah.services.runs.steps import StepService
 from tests.support.worker_doubles import Scripted, ScriptedStore
 
 RUN, REQUEST = RunId("r"), RunId("q")
-AWAY = Unavailable("the store is away")
+UNAVAILABLE = Unavailable("the store is away")
 TYPED = RunCommandStatus(7, RUN, taken=True, answer=InputDelivery.DELIVERED)
 WAITS = RunCommandStatus(7, RUN, taken=False, answer=None)
 
@@ -33,9 +33,9 @@ def test_delivered_input_is_reported() -> None:
 @pytest.mark.parametrize(
     "answers",
     [
-        {"get_command_status": [AWAY]},
-        {"get_command_status": [WAITS, AWAY]},
-        {"get_command_status": [TYPED], "get_run": [AWAY]},
+        {"get_command_status": [UNAVAILABLE]},
+        {"get_command_status": [WAITS, UNAVAILABLE]},
+        {"get_command_status": [TYPED], "get_run": [UNAVAILABLE]},
     ],
 )
 def test_outage_after_request_raises_in_doubt(answers: dict[str, Any]) -> None:
@@ -51,7 +51,7 @@ def test_unclaimed_input_raises_worker_silent() -> None:
 
 
 def test_outage_before_request_is_not_in_doubt() -> None:
-    store: Any = ScriptedStore(send_input_command=[AWAY])
+    store: Any = ScriptedStore(send_input_command=[UNAVAILABLE])
     with pytest.raises(Unavailable) as raised:
         StepService(store, Scripted(), admission.Rules(), RunCaller(RUN)).send_input(  # type: ignore[arg-type]
             "yes", REQUEST, lambda: None, tries=2

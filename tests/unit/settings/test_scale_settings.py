@@ -60,11 +60,11 @@ def test_minimum_above_maximum_is_rejected() -> None:
 
 
 @pytest.mark.parametrize(
-    "said", [{"worker": {"pool": "a b"}}, {"scale": {"pool": ""}}, {"scale": {"pools": {"A": {}}}}]
+    "fields", [{"worker": {"pool": "a b"}}, {"scale": {"pool": ""}}, {"scale": {"pools": {"A": {}}}}]
 )
-def test_invalid_pool_name_is_rejected(said: dict[str, Any]) -> None:
+def test_invalid_pool_name_is_rejected(fields: dict[str, Any]) -> None:
     with pytest.raises(ValidationError, match=r"invalid pool name .* lowercase letters"):
-        Settings(**said)
+        Settings(**fields)
 
 
 def test_target_is_selected_from_settings(tmp_path: Path) -> None:

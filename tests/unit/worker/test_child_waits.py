@@ -90,7 +90,7 @@ def harness() -> Any:
     made = LendingHarness(resume_answered=[[ResumedAnswer("", "children", 9)]])
     yield made
     made.over.set()
-    eventually(lambda: made.slots.working == [], within=5, what="the turn is over")
+    eventually(lambda: made.slots.working == [], within=5, description="the turn is over")
     assert made.crashes == []
 
 
@@ -104,7 +104,7 @@ def test_a_lent_slot_takes_another_run_at_once(harness: LendingHarness) -> None:
     assert (free.session_id, free.token, free.target) == (F.session_id, F.token, TargetPlacement.PARKED)
     other = Assignment(started(fence(2).session_id, F.token), fence(2), ReadyClass.SUBAGENT)
     harness.slots.assign(other)
-    eventually(lambda: harness.slots.working == [harness.assignment], within=5, what="the other one has run")
+    eventually(lambda: harness.slots.working == [harness.assignment], within=5, description="the other one has run")
     assert harness.slots.idle == 1
 
 
@@ -115,7 +115,7 @@ def test_duplicate_stale_or_late_lend_is_ignored(harness: LendingHarness) -> Non
     harness.lend()
     assert (harness.slots.idle, harness.freed) == (1, 1)
     harness.over.set()
-    eventually(lambda: harness.slots.working == [], within=5, what="ended")
+    eventually(lambda: harness.slots.working == [], within=5, description="ended")
     assert (harness.slots.idle, harness.slots.used, len(harness.waiting)) == (1, 0, 0)
     harness.lend()
     assert harness.freed == 1
@@ -222,9 +222,9 @@ def test_heavy_children_start_despite_waiting_limit() -> None:
     crowd.claimer.notify_work()
     while crowd.claimer.pending() is not None:
         crowd.claimer.step()
-    looked = {request.order[0][0]: ({each for _, each in request.order}, request.want) for request in crowd.requests}
-    assert looked[HEAVY] == ({ReadyClass.SUBAGENT, ReadyClass.RESUME}, 1)
-    assert looked[LIGHT] == (set(ReadyClass), 2)
+    claims = {request.order[0][0]: ({each for _, each in request.order}, request.want) for request in crowd.requests}
+    assert claims[HEAVY] == ({ReadyClass.SUBAGENT, ReadyClass.RESUME}, 1)
+    assert claims[LIGHT] == (set(ReadyClass), 2)
 
 
 @pytest.mark.parametrize(("lent", "lanes"), [(0, (LIGHT,)), (1, (HEAVY,))])

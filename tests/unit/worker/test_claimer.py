@@ -232,8 +232,8 @@ def rounds(claimer: Claimer, redis: Scripted) -> list[tuple[set[Lane], int]]:
         if claimer.pending() != 0:
             break
         claimer.step()
-    asked = [args[1] for name, args, _ in redis.calls if name == "claim"][before:]
-    return [({lane for lane, _ in each.order}, each.want) for each in asked]
+    claim_requests = [args[1] for name, args, _ in redis.calls if name == "claim"][before:]
+    return [({lane for lane, _ in each.order}, each.want) for each in claim_requests]
 
 
 def test_claims_rotate_between_weights_and_fit_capacity() -> None:

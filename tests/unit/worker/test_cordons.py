@@ -94,17 +94,17 @@ def test_transient_cordon_stays_without_persistent_row() -> None:
 def test_stale_read_does_not_undo_cordon_command() -> None:
     """A cordon command arrives after the heartbeat reads the row but before it applies the result."""
     rig = CordonHarness(None)
-    heard = threading.Thread(target=lambda: rig.cordons.begin(command(kept=True)))
+    receiving = threading.Thread(target=lambda: rig.cordons.begin(command(kept=True)))
 
     def meanwhile(host: str, name: str) -> None:
         rig.store.answers["get_cordon"] = [OP]
-        heard.start()
-        eventually(lambda: not rig.taking, within=10, what="the ear has heard")
+        receiving.start()
+        eventually(lambda: not rig.taking, within=10, description="the worker stops taking runs")
 
     rig.store.answers["get_cordon"] = [meanwhile]
     rig.cordons()
     assert not rig.taking
-    heard.join(10)
+    receiving.join(10)
     assert (rig.taking, rig.cordons.stored) == (False, OP)
 
 

@@ -81,17 +81,17 @@ def test_main_loop_heartbeats_while_warm_agents_close() -> None:
     """Closing can take the full grace period, and a stalled main loop would get running agents killed."""
     of, _ = worker(ScriptedStore(drop_owner=[lambda worker_id, rows: [RunTransitionResult(True, None) for _ in rows]]))
     beaten = threading.Event()
-    heard: list[bool] = []
+    notifications: list[bool] = []
     for number in range(3):
         session_id = SessionId(f"ses_{number}")
         own(of, session_id, T)
         of.table.set_parked(session_id, T)
-        of._warm_agents.put(session_id, T, WarmAgent(lambda: heard.append(beaten.wait(2))))
+        of._warm_agents.put(session_id, T, WarmAgent(lambda: notifications.append(beaten.wait(2))))
     beat = of._health.report_progress
     of._health.report_progress = lambda: (beat(), beaten.set())  # type: ignore[method-assign,assignment]
     of._dispatch_loops[0].start()
     of._run_shutdown()
-    assert heard == [True] * 3
+    assert notifications == [True] * 3
     assert len(of.table) == 0
 
 

@@ -32,18 +32,18 @@ class DrainHarness:
     settings: AtDeadline = AtDeadline.REQUEUE
     clock: ManualClock = field(default_factory=ManualClock)
     running: list[Assignment] = field(default_factory=lambda: [assignment()])
-    said: list[str] = field(default_factory=list)
+    messages: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        parts = context(ScriptedStore(), Scripted(), clock=self.clock, on_drain=lambda: self.said.append("over"))
+        parts = context(ScriptedStore(), Scripted(), clock=self.clock, on_drain=lambda: self.messages.append("over"))
         object.__setattr__(parts.rules, "drain_then", self.settings)
         self.drains = DrainController(
             parts,
             working=lambda: self.running,
             empty=lambda: not self.running,
-            stop_claims=lambda: self.said.append("no claims"),
+            stop_claims=lambda: self.messages.append("no claims"),
             end_parked=lambda: None,
-            end_waiting=lambda then: self.said.append(f"waiting: {then}"),
+            end_waiting=lambda then: self.messages.append(f"waiting: {then}"),
         )
 
     def after(self, seconds: float) -> Assignment:
@@ -55,20 +55,20 @@ class DrainHarness:
 def test_runs_are_released_at_deadline() -> None:
     place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=5)))
-    assert not place.after(4.9).requeue and place.said == []
+    assert not place.after(4.9).requeue and place.messages == []
     run = place.after(0.2)
     assert run.requeue and run.drained is None
-    assert place.said == ["no claims", "waiting: None"]
+    assert place.messages == ["no claims", "waiting: None"]
     place.running.clear()
     place.drains()
     place.drains()
-    assert place.said[2:] == ["over"]
+    assert place.messages[2:] == ["over"]
 
 
 def test_missed_deadline_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=5), AtDeadline.WAIT))
-    assert not any(place.after(2).requeue for _ in range(4)) and place.said == []
+    assert not any(place.after(2).requeue for _ in range(4)) and place.messages == []
     assert [each.getMessage() for each in caplog.records] == ["the drain deadline has passed; 1 runs are still active"]
 
 
@@ -88,10 +88,10 @@ def test_later_drain_replaces_earlier_one() -> None:
     assert not place.after(1000).requeue
     place.running.clear()
     place.drains()
-    assert place.said == []
+    assert place.messages == []
     place.drains.begin(DrainOptions(timedelta(0)))
     place.drains()
-    assert place.said == ["over"]
+    assert place.messages == ["over"]
 
 
 def test_cancelled_drain_releases_no_runs() -> None:
@@ -108,16 +108,16 @@ def test_first_deadline_action_is_kept() -> None:
     assert (first.drained, second.drained) == (AtDeadline.FAIL, AtDeadline.REQUEUE)
 
 
-@pytest.mark.parametrize(("asked", "ending"), [(False, ReleasedAttempt), (True, OrphanedAttempt)])
-def test_drained_run_is_released_recovered_or_failed(*, asked: bool, ending: type) -> None:
+@pytest.mark.parametrize(("requested", "ending"), [(False, ReleasedAttempt), (True, OrphanedAttempt)])
+def test_drained_run_is_released_recovered_or_failed(*, requested: bool, ending: type) -> None:
     parts = context(ScriptedStore(), Scripted())
     endings = FailureHandler(parts, parked=None, cordon=lambda reason: None)  # type: ignore[arg-type]
     run = assignment()
-    assert isinstance(endings.handle_drain(run, 0.0, "warm", question_open=asked), ending)
+    assert isinstance(endings.handle_drain(run, 0.0, "warm", question_open=requested), ending)
     run.drained = AtDeadline.REQUEUE
-    assert isinstance(endings.handle_drain(run, 0.0, "warm", question_open=asked), ReleasedAttempt)
+    assert isinstance(endings.handle_drain(run, 0.0, "warm", question_open=requested), ReleasedAttempt)
     run.drained = AtDeadline.FAIL
-    failed = endings.handle_drain(run, 0.0, "warm", question_open=asked)
+    failed = endings.handle_drain(run, 0.0, "warm", question_open=requested)
     assert isinstance(failed, FinishedAttempt)
     outcome = failed.settlement.outcome
     assert outcome.status is RunStatus.FAILED
@@ -125,8 +125,8 @@ def test_drained_run_is_released_recovered_or_failed(*, asked: bool, ending: typ
 
 
 def test_drain_options_round_trip() -> None:
-    for wish in (DrainOptions(), DrainOptions(SECOND), DrainOptions(SECOND / 2, AtDeadline.WAIT, stay=True)):
-        assert parse_drain_options(wish.to_payload()) == wish
+    for options in (DrainOptions(), DrainOptions(SECOND), DrainOptions(SECOND / 2, AtDeadline.WAIT, stay=True)):
+        assert parse_drain_options(options.to_payload()) == options
     assert parse_drain_options({"then": "explode", "deadline_ms": "soon", "stay": "yes"}) == DrainOptions()
 
 

@@ -39,7 +39,7 @@ def test_concurrent_workers_bind_distinct_ports() -> None:
     threads = [threading.Thread(target=endpoint.run) for endpoint in endpoints]
     for thread in threads:
         thread.start()
-    eventually(lambda: all(endpoint.address for endpoint in endpoints), within=10, what="all listen")
+    eventually(lambda: all(endpoint.address for endpoint in endpoints), within=10, description="all listen")
     ports = [endpoint.address[1] for endpoint in endpoints if endpoint.address]
     assert wanted in ports
     assert len(set(ports)) == 6

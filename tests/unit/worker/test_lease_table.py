@@ -82,12 +82,12 @@ def test_the_deadline_counts_from_the_later_confirmation(redis_at: float, sql_at
 
 
 @given(st.lists(st.floats(0, 1e6), min_size=1))
-def test_a_confirmation_never_moves_a_deadline_back(moments: list[float]) -> None:
+def test_a_confirmation_never_moves_a_deadline_back(timestamps: list[float]) -> None:
     table = table_with_a_claim(sent_at=0.0)
     table.record_start(started(), T, begun_at=0.0)
-    for moment in moments:
+    for timestamp in timestamps:
         before = table.deadline(S, T)
-        table.record_renewal([HeldLease(S, T)], sent_at=moment)
+        table.record_renewal([HeldLease(S, T)], sent_at=timestamp)
         after = table.deadline(S, T)
         assert before is not None and after is not None and after >= before
 

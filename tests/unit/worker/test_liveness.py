@@ -98,9 +98,11 @@ def test_settler_may_idle_but_not_hang(harness: LivenessHarness) -> None:
 def test_in_doubt_start_reports_progress_during_sql_outage() -> None:
     """Agents can continue after the outage, so restarting the worker would kill them needlessly."""
     moved: list[int] = []
-    away = Unavailable("away")
+    unavailable = Unavailable("away")
     harness = ClaimerHarness(
-        store=ScriptedStore(start=[InDoubt("cut")], resolve_in_doubt_start=[away, away, [NothingEligible(S)]])
+        store=ScriptedStore(
+            start=[InDoubt("cut")], resolve_in_doubt_start=[unavailable, unavailable, [NothingEligible(S)]]
+        )
     )
     harness.claimer.starter.report_progress = lambda: moved.append(harness.store.called("resolve_in_doubt_start"))
     harness.claim()

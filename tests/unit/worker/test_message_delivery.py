@@ -119,12 +119,12 @@ def recorded_injection(store: Scripted) -> InjectionReport:
 def test_turn_result_determines_outcome_and_next_action(
     kind: RunKind, result: TurnResult, typed: bool, outcome: str, over: bool, after: NextAction
 ) -> None:
-    post, store = make_delivery()
+    delivery, store = make_delivery()
     given = assignment(kind)
     given.current_message, given.typed = LETTER, typed
     notifications: list[Any] = []
-    post.on_events = notifications.extend
-    assert post.finish_turn(given, LETTER, result) is after
+    delivery.on_events = notifications.extend
+    assert delivery.finish_turn(given, LETTER, result) is after
     done = recorded_injection(store)
     assert (done.outcome, done.turn_over, done.refused) == (outcome, over, None)
     assert not (done.untried and typed)
@@ -133,66 +133,66 @@ def test_turn_result_determines_outcome_and_next_action(
 
 
 def test_rejected_message_does_not_block_next() -> None:
-    post, store = make_delivery()
+    delivery, store = make_delivery()
     given = assignment(RunKind.WAKE)
     result = TurnResult(status=FAILED, error_code="input_too_large", keep_warm=True)
-    assert post.finish_turn(given, LETTER, result) is NextAction.NEXT
+    assert delivery.finish_turn(given, LETTER, result) is NextAction.NEXT
     assert recorded_injection(store).refused == "input_too_large"
 
 
 def test_user_draft_does_not_consume_delivery_attempt() -> None:
     result = TurnResult(status=FAILED, error_code="composer_not_empty", keep_warm=True)
-    post, store = make_delivery()
-    assert post.finish_turn(assignment(RunKind.WAKE), LETTER, result) is NextAction.END
+    delivery, store = make_delivery()
+    assert delivery.finish_turn(assignment(RunKind.WAKE), LETTER, result) is NextAction.END
     assert (recorded_injection(store).untried, store.called("end_wake")) == (True, 1)
-    post, store = make_delivery()
+    delivery, store = make_delivery()
     given = assignment()
-    assert post.finish_turn(given, LETTER, result) is NextAction.NEXT
+    assert delivery.finish_turn(given, LETTER, result) is NextAction.NEXT
     assert (given.may_have_messages, store.called("end_wake")) == (False, 0)
 
 
 def test_store_outage_stops_fetching_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(message_delivery, "MAX_WRITE_ATTEMPTS", 1)
-    away = Unavailable("away")
-    post, store = make_delivery(record_injections=[away], take_messages=[away])
+    unavailable = Unavailable("away")
+    delivery, store = make_delivery(record_injections=[unavailable], take_messages=[unavailable])
     given = assignment(RunKind.WAKE)
-    assert post.finish_turn(given, LETTER, TurnResult(status=COMPLETED, keep_warm=True)) is NextAction.NEXT
-    assert post.take_next(given) is False
+    assert delivery.finish_turn(given, LETTER, TurnResult(status=COMPLETED, keep_warm=True)) is NextAction.NEXT
+    assert delivery.take_next(given) is False
     assert given.may_have_messages is False
-    assert post.take_next(given) is False
+    assert delivery.take_next(given) is False
     assert store.called("take_messages") == 1
 
 
 def test_messages_are_fetched_one_at_a_time() -> None:
-    post, store = make_delivery(take_messages=[TakenMessages((LETTER,), 3), TakenMessages()])
+    delivery, store = make_delivery(take_messages=[TakenMessages((LETTER,), 3), TakenMessages()])
     given = assignment(unsettled=1)
-    post.begin(given, Warm(), "warm")  # type: ignore[arg-type]
-    assert post.take_next(given)
+    delivery.begin(given, Warm(), "warm")  # type: ignore[arg-type]
+    assert delivery.take_next(given)
     assert given.current_message == LETTER
-    assert not post.take_next(given)
+    assert not delivery.take_next(given)
     assert given.current_message is None
     assert store.called("take_messages") == 2
 
 
 def test_session_without_messages_skips_query() -> None:
-    post, store = make_delivery()
+    delivery, store = make_delivery()
     given = assignment()
-    post.begin(given, Warm(), "warm")  # type: ignore[arg-type]
-    assert not post.take_next(given)
+    delivery.begin(given, Warm(), "warm")  # type: ignore[arg-type]
+    assert not delivery.take_next(given)
     assert store.calls == []
 
 
 def test_messages_for_lost_conversation_are_not_delivered() -> None:
-    post, store = make_delivery(dead_letter_pending_messages=[9])
+    delivery, store = make_delivery(dead_letter_pending_messages=[9])
     lost = Warm(reason="home_lost", resumable=True)
     with pytest.raises(AgentError) as error:
-        post.begin(assignment(RunKind.WAKE, unsettled=1), lost, "fresh")  # type: ignore[arg-type]
+        delivery.begin(assignment(RunKind.WAKE, unsettled=1), lost, "fresh")  # type: ignore[arg-type]
     assert error.value.code == "session_unrecoverable"
     given = assignment(unsettled=1)
-    post.begin(given, lost, "fresh")  # type: ignore[arg-type]
+    delivery.begin(given, lost, "fresh")  # type: ignore[arg-type]
     assert given.may_have_messages is False
     first = assignment(unsettled=1)
-    post.begin(first, Warm(reason="first", resumable=True), "fresh")  # type: ignore[arg-type]
+    delivery.begin(first, Warm(reason="first", resumable=True), "fresh")  # type: ignore[arg-type]
     assert first.may_have_messages is True
     assert store.called("dead_letter_pending_messages") == 2
 
@@ -207,28 +207,28 @@ def test_messages_for_lost_conversation_are_not_delivered() -> None:
     ],
 )
 def test_unnecessary_wake_starts_no_agent(session: dict[str, Any], warm: bool, nothing: bool) -> None:
-    post, store = make_delivery()
-    assert post.skip_wake(assignment(RunKind.WAKE, **session), warm=warm) is nothing
+    delivery, store = make_delivery()
+    assert delivery.skip_wake(assignment(RunKind.WAKE, **session), warm=warm) is nothing
     assert store.called("end_wake") == nothing
-    assert post.skip_wake(assignment(unsettled=0), warm=False) is False
+    assert delivery.skip_wake(assignment(unsettled=0), warm=False) is False
 
 
 def test_an_interpreter_is_not_started_for_messages() -> None:
     store = ScriptedStore(dead_letter_pending_messages=[4], end_wake=[None])
-    post = build(MessageDeliverer, context(store, None, takes_messages=lambda profile: False))
-    assert post.skip_wake(assignment(RunKind.WAKE, unsettled=1, wake=WakeMode.EAGER), warm=True)
+    delivery = build(MessageDeliverer, context(store, None, takes_messages=lambda profile: False))
+    assert delivery.skip_wake(assignment(RunKind.WAKE, unsettled=1, wake=WakeMode.EAGER), warm=True)
     assert store.calls[0][2] == {"code": "agent_takes_no_messages"}
 
 
 def test_wake_result_joins_replies_in_order() -> None:
-    post, _ = make_delivery()
+    delivery, _ = make_delivery()
     given = assignment(RunKind.WAKE)
     given.replies = ["one", "two"]
-    result = post.summarize_wake(given, Warm())  # type: ignore[arg-type]
+    result = delivery.summarize_wake(given, Warm())  # type: ignore[arg-type]
     assert (result.status, result.output, result.keep_warm, result.recording) == (
         COMPLETED,
         "one\n\ntwo",
         True,
         "recording",
     )
-    assert post.build_turn_options(given, LETTER)["one_line"] is True
+    assert delivery.build_turn_options(given, LETTER)["one_line"] is True

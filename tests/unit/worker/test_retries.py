@@ -32,9 +32,11 @@ from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, con
 
 SECOND = timedelta(seconds=1)
 RULES = Rules(max_retries=2, initial=4 * SECOND, factor=2, jitter=0.5)
-MOMENT = datetime(2030, 1, 1, tzinfo=UTC)
+TIMESTAMP = datetime(2030, 1, 1, tzinfo=UTC)
 F = fence()
-RUN = Run(F.run_id, F.session_id, WorkspaceId("w"), 1, RunClass.INTERACTIVE, RunStatus.RUNNING, "x", MOMENT, MOMENT)
+RUN = Run(
+    F.run_id, F.session_id, WorkspaceId("w"), 1, RunClass.INTERACTIVE, RunStatus.RUNNING, "x", TIMESTAMP, TIMESTAMP
+)
 BACKOFF = (HoldReason.BACKOFF,)
 
 
@@ -43,10 +45,10 @@ def failed(code: str = "exit_nonzero", status: RunStatus = RunStatus.FAILED) -> 
 
 
 def plan(run: Run, settlement: Settlement | None = None, **more: Any) -> RetryPlan | None:
-    asked: list[str] = []
-    planner = RetryPlanner(lambda profile: (asked.append(profile), RULES)[1], lambda: more.pop("chance", 0.0))
+    queried: list[str] = []
+    planner = RetryPlanner(lambda profile: (queried.append(profile), RULES)[1], lambda: more.pop("chance", 0.0))
     found = planner(settlement or failed(), run, "shell", left=more.get("left"))
-    assert asked == ["shell"]
+    assert queried == ["shell"]
     assert replace(found, retry=None) == (settlement or failed())
     return found.retry
 
@@ -121,8 +123,12 @@ def due() -> DeferredRun:
 def test_deferred_retry_is_enqueued_as_delayed_run() -> None:
     redis = place(after(due=due()), parked=False, enqueue=[[]])
     assert [f.target for f in frees(redis)] == [TargetPlacement.READY]
-    ((_, (_, [hear]), _),) = [call for call in redis.calls if call[0] == "enqueue"]
-    assert (hear.run_id, hear.due_in, hear.ready_class) == (F.run_id, 9 * SECOND, ReadyClass.BACKGROUND)
+    ((_, (_, [enqueue_request]), _),) = [call for call in redis.calls if call[0] == "enqueue"]
+    assert (enqueue_request.run_id, enqueue_request.due_in, enqueue_request.ready_class) == (
+        F.run_id,
+        9 * SECOND,
+        ReadyClass.BACKGROUND,
+    )
 
 
 def test_failed_retry_enqueue_still_frees_session() -> None:

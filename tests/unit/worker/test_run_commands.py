@@ -56,18 +56,18 @@ class CommandHarness:
 
 def fake_steerable_agent(delivery: InputDelivery | Callable[[], InputDelivery]) -> Any:
     """Build a fake agent that records the text it receives."""
-    told: list[str] = []
+    typed: list[str] = []
 
     def say(text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
-        told.append(text)
+        typed.append(text)
         return delivery() if callable(delivery) else delivery
 
-    return SimpleNamespace(steer=say, told=told)
+    return SimpleNamespace(steer=say, typed=typed)
 
 
 def answered(store: ScriptedStore) -> list[Any]:
     """Wait for an acknowledgement and return all (command, delivery) pairs."""
-    eventually(lambda: store.called("complete_command"), within=10, what="an answer")
+    eventually(lambda: store.called("complete_command"), within=10, description="an answer")
     return [args for name, args, _ in store.calls if name == "complete_command"]
 
 
@@ -75,8 +75,8 @@ def test_steer_is_delivered_acknowledged_and_published() -> None:
     store, agent = ScriptedStore(complete_command=[12]), fake_steerable_agent(InputDelivery.DELIVERED)
     harness = CommandHarness(store, agent)
     harness.steer()
-    assert answered(store) == [(7, InputDelivery.DELIVERED)] and agent.told == ["hello"]
-    eventually(lambda: harness.hints == [(F.session_id, 12)], within=5, what="the hint")
+    assert answered(store) == [(7, InputDelivery.DELIVERED)] and agent.typed == ["hello"]
+    eventually(lambda: harness.hints == [(F.session_id, 12)], within=5, description="the hint")
 
 
 @pytest.mark.parametrize("why", ["attempt", "cancelled", "lost"])
@@ -86,7 +86,7 @@ def test_steer_misses_stale_cancelled_or_lost_attempt(why: str) -> None:
     harness.entry.cancel_requested = why == "cancelled"
     harness.assignment.lost = why == "lost"
     harness.steer(attempt=harness.run.run.attempt + (why == "attempt"))
-    assert answered(store) == [(7, InputDelivery.MISSED)] and agent.told == []
+    assert answered(store) == [(7, InputDelivery.MISSED)] and agent.typed == []
 
 
 def test_steer_waits_for_agent_startup() -> None:
@@ -94,7 +94,7 @@ def test_steer_waits_for_agent_startup() -> None:
     harness = CommandHarness(store)
     harness.steer()
     harness.assignment.agent = agent
-    assert answered(store) == [(7, InputDelivery.UNVERIFIED)] and agent.told == ["hello"]
+    assert answered(store) == [(7, InputDelivery.UNVERIFIED)] and agent.typed == ["hello"]
 
 
 def test_steer_is_missed_if_agent_never_starts(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -110,8 +110,8 @@ def test_acknowledgement_retry_does_not_resend_text() -> None:
         fake_steerable_agent(InputDelivery.DELIVERED),
     )
     CommandHarness(store, agent).steer()
-    eventually(lambda: store.called("complete_command") == 2, within=10, what="a second answer")
-    assert agent.told == ["hello"]
+    eventually(lambda: store.called("complete_command") == 2, within=10, description="a second answer")
+    assert agent.typed == ["hello"]
 
 
 def test_agent_error_and_missing_command_are_tolerated() -> None:
@@ -131,10 +131,10 @@ def test_input_is_delivered_only_if_run_was_resumed(event: int, delivery: InputD
     agent = fake_steerable_agent(InputDelivery.DELIVERED)
     harness = CommandHarness(store, agent)
     harness.errands(harness.command(CommandKind.INPUT, text="yes"))
-    eventually(lambda: store.called("complete_input_command"), within=10, what="an answer")
+    eventually(lambda: store.called("complete_input_command"), within=10, description="an answer")
     [(args, named)] = [(args, named) for name, args, named in store.calls if name == "complete_input_command"]
     assert (args[1:], named) == ((7, delivery), {"resumed": bool(event)})
-    assert agent.told == (["yes"] if event else [])
+    assert agent.typed == (["yes"] if event else [])
 
 
 def test_kill_applies_only_to_named_attempt() -> None:
@@ -152,12 +152,14 @@ def test_closed_session_keeps_agent_for_queued_runs() -> None:
     close = WorkerCommand(8, WORKER, CommandKind.CLOSE, "me", data={"session_id": F.session_id})
     harness.errands(close)
     eventually(
-        lambda: harness.ended == [[F.session_id]], within=5, what="the parked agent is ended, should there be one"
+        lambda: harness.ended == [[F.session_id]],
+        within=5,
+        description="the parked agent is ended, should there be one",
     )
     harness.errands.on_parked(F.session_id, RunTransitionResult(True, ReadyClass.INTERACTIVE))
     harness.errands.on_parked(SessionId("another"), RunTransitionResult(True, None))
     assert len(harness.ended) == 1
     harness.errands.on_parked(F.session_id, RunTransitionResult(True, None))
-    eventually(lambda: len(harness.ended) == 2, within=5, what="the last agent is ended")
+    eventually(lambda: len(harness.ended) == 2, within=5, description="the last agent is ended")
     harness.errands(WorkerCommand(9, WORKER, CommandKind.CLOSE, "me", data={"session_id": "not ours"}))
     assert len(harness.ended) == 2

@@ -30,13 +30,13 @@ CALM, SHORT = Usage(memory=0.5, load=1.0, disk=0.5), Usage(memory=0.95, load=1.0
 class ElasticHarness:
     """Manually stepped elastic slot pool."""
 
-    def __init__(self, *, least: int | None = 2, most: int = 8, weight: int = 1, reserve: int = 0) -> None:
+    def __init__(self, *, minimum: int | None = 2, maximum: int = 8, weight: int = 1, reserve: int = 0) -> None:
         self.clock = ManualClock()
         self.ready: dict[Lane, int] = {}
         self.usage = CALM
         self.broker = Scripted(queue_stats=[self._queue_stats])
         of = context(None, self.broker, clock=self.clock, machine=lambda: self.usage, slot_weight=lambda name: weight)
-        rules = replace(of.rules, slots=most, slots_min=least, slot_idle=timedelta(seconds=60))
+        rules = replace(of.rules, slots=maximum, slots_min=minimum, slot_idle=timedelta(seconds=60))
         thresholds = pressure.Rules(memory=0.9, hold=timedelta(seconds=10))
         order = claim_order.Rules(subagent_reserve=reserve)
         self.of = replace(of, rules=rules, pressure=thresholds, claim_rules=order)
@@ -163,13 +163,13 @@ def test_slots_open_for_warm_sessions_and_resumes() -> None:
     harness.elastic.resumable_profiles = harness.elastic.ready_warm_profiles = list
     assert harness.sizes(70)[-1] == 2
     harness.use(1)
-    asked: list[None] = []
-    harness.elastic.ready_warm_profiles = lambda: asked.append(None) or []  # type: ignore[func-returns-value]
+    calls: list[None] = []
+    harness.elastic.ready_warm_profiles = lambda: calls.append(None) or []  # type: ignore[func-returns-value]
     harness.sizes(1)
-    assert not asked
+    assert not calls
     harness.use(2)
     harness.sizes(2, every=0.01)
-    assert 8 <= len(asked) <= 9
+    assert 8 <= len(calls) <= 9
 
 
 def test_draining_worker_opens_slots_only_for_resumes() -> None:
@@ -218,9 +218,9 @@ def test_size_is_stable_during_broker_outage() -> None:
     assert harness.elastic.pressure
 
 
-@pytest.mark.parametrize("least", [None, 8, 20])
-def test_fixed_pool_keeps_size_without_querying_broker(least: int | None) -> None:
-    harness = ElasticHarness(least=least)
+@pytest.mark.parametrize("minimum", [None, 8, 20])
+def test_fixed_pool_keeps_size_without_querying_broker(minimum: int | None) -> None:
+    harness = ElasticHarness(minimum=minimum)
     harness.use(8)
     harness.ready = {OWN: 40}
     assert set(harness.sizes(10)) == {8}
@@ -237,7 +237,7 @@ def test_heavy_agents_open_as_many_slots_as_they_take() -> None:
 
 def test_subagent_reserve_is_not_general_capacity() -> None:
     """The only open slot is idle but unavailable to interactive runs."""
-    harness = ElasticHarness(least=1, reserve=1)
+    harness = ElasticHarness(minimum=1, reserve=1)
     harness.ready = {OWN: 2}
     assert harness.sizes(1) == [3]
     harness.use(2)
@@ -247,7 +247,7 @@ def test_subagent_reserve_is_not_general_capacity() -> None:
 
 def test_slot_reservation_survives_broker_outage() -> None:
     """Otherwise every error would restart a heavy lane's wait."""
-    harness = ElasticHarness(least=8)
+    harness = ElasticHarness(minimum=8)
     harness.elastic.shares._groups = {1: (OTHER,), 6: (OWN,)}
     harness.ready = {OWN: 1}
     harness.use(1)
@@ -284,9 +284,9 @@ moments = st.tuples(st.integers(0, 10), st.integers(0, 30), st.booleans(), st.bo
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(1, 8), st.lists(moments, min_size=1, max_size=40), st.integers(0, 20))
-def test_size_stays_in_bounds_and_converges(least: int, life: list[Any], constant: int) -> None:
+def test_size_stays_in_bounds_and_converges(minimum: int, life: list[Any], constant: int) -> None:
     """Each step gives slots used (possibly over capacity), ready sessions, memory pressure and broker outage."""
-    harness = ElasticHarness(least=least)
+    harness = ElasticHarness(minimum=minimum)
     for used, ready, short, raise_unavailable in life:
         before = harness.slots.size
         harness.use(used)
@@ -294,7 +294,7 @@ def test_size_stays_in_bounds_and_converges(least: int, life: list[Any], constan
         harness.usage = SHORT if short else CALM
         harness.broker.answers["queue_stats"] = [Unavailable("away")] if raise_unavailable else [harness._queue_stats]
         (size,) = harness.sizes(1)
-        assert least <= size <= 8
+        assert minimum <= size <= 8
         assert size <= before or not harness.elastic.pressure
         assert size >= min(used, before)
     harness.broker.answers["queue_stats"] = [harness._queue_stats]
@@ -304,7 +304,7 @@ def test_size_stays_in_bounds_and_converges(least: int, life: list[Any], constan
         harness.use(min(constant, harness.slots.size))
         harness.ready = {OWN: constant - min(constant, harness.slots.size)}
         sizes += harness.sizes(1)
-    assert sizes[-100:] == [min(max(constant, least), 8)] * 100
+    assert sizes[-100:] == [min(max(constant, minimum), 8)] * 100
 
 
 def test_report_capacity_supports_fixed_and_elastic_workers() -> None:
@@ -334,7 +334,7 @@ def test_report_capacity_supports_fixed_and_elastic_workers() -> None:
 
 def test_workers_sharing_queue_do_not_oscillate() -> None:
     """Two workers share six concurrent four-second runs. Both grow for the same backlog and may overshoot."""
-    harnesses = [ElasticHarness(least=2), ElasticHarness(least=2)]
+    harnesses = [ElasticHarness(minimum=2), ElasticHarness(minimum=2)]
     ends: list[list[int]] = [[], []]
     changes: list[list[int]] = [[], []]
     for second in range(400):

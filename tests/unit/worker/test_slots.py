@@ -70,7 +70,7 @@ def harness() -> Iterator[SlotsHarness]:
     yield made
     made.end(*made.all)
     made.slots.resize(0)
-    eventually(lambda: made.threads == 0, within=5, what="no slot thread is left")
+    eventually(lambda: made.threads == 0, within=5, description="no slot thread is left")
     assert made.crashes == []
 
 

@@ -134,8 +134,8 @@ def test_cancelled_dead_or_lost_run_finishes_once(why: str) -> None:
     harness.assignment.lost = why == "lost"
     harness.waiting()
     harness.waiting()
-    eventually(lambda: harness.finished == [harness.assignment], within=5, what="ended")
-    eventually(lambda: len(harness.waiting) == 0, within=5, what="nobody waits")
+    eventually(lambda: harness.finished == [harness.assignment], within=5, description="ended")
+    eventually(lambda: len(harness.waiting) == 0, within=5, description="no run is waiting")
     assert harness.waiting.take(F.session_id) is None
 
 
@@ -270,9 +270,9 @@ def test_recorded_question_parks_session() -> None:
     asks = SuspendedAttempt(harness.assignment, harness.assignment.waited)  # type: ignore[arg-type]
     (ended,) = asking.record_questions([asks], lambda fence, agent: None)
     assert ended.parked and ended.waits and harness.waiting.get_step_number(F.session_id) == 4
-    (asked,) = harness.store.calls[-1][1][0]
-    assert (asked.fence, asked.key, asked.reason) == (harness.fence, "key", "permission: may I?")
-    assert asked.timeout == timedelta(days=1) and harness.entry.phase is LeasePhase.WAITING
+    (recorded,) = harness.store.calls[-1][1][0]
+    assert (recorded.fence, recorded.key, recorded.reason) == (harness.fence, "key", "permission: may I?")
+    assert recorded.timeout == timedelta(days=1) and harness.entry.phase is LeasePhase.WAITING
 
 
 def test_rule_answers_mid_turn_and_is_recorded() -> None:

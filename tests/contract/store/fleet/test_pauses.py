@@ -15,7 +15,7 @@ from oah.ports.store.pauses import SessionPaused
 from oah.ports.store.protocol import AlreadyActive, NothingEligible
 from tests.support.store_driver import StoreDriver
 
-OURS = group_for_workspace(DEFAULT_WORKSPACE)
+DEFAULT_GROUP = group_for_workspace(DEFAULT_WORKSPACE)
 
 
 def _audit_entries(store_driver: StoreDriver) -> list[tuple[str, str, str]]:
@@ -26,13 +26,13 @@ def _audit_entries(store_driver: StoreDriver) -> list[tuple[str, str, str]]:
 
 
 def test_pause_is_idempotent(store_driver: StoreDriver) -> None:
-    first = store_driver.store.pauses.pause_group(OURS, by="key:1", reason="night")
-    assert store_driver.store.pauses.pause_group(OURS, by="key:2") == first
-    assert (first.group, first.by, first.reason) == (OURS, "key:1", "night")
+    first = store_driver.store.pauses.pause_group(DEFAULT_GROUP, by="key:1", reason="night")
+    assert store_driver.store.pauses.pause_group(DEFAULT_GROUP, by="key:2") == first
+    assert (first.group, first.by, first.reason) == (DEFAULT_GROUP, "key:1", "night")
     store_driver.store.pauses.pause_group(ALL, by="key:1")
-    assert [each.group for each in store_driver.store.pauses.list_pauses()] == [ALL, OURS]
-    assert store_driver.store.pauses.resume_group(OURS, by="key:3")
-    assert not store_driver.store.pauses.resume_group(OURS, by="key:3")
+    assert [each.group for each in store_driver.store.pauses.list_pauses()] == [ALL, DEFAULT_GROUP]
+    assert store_driver.store.pauses.resume_group(DEFAULT_GROUP, by="key:3")
+    assert not store_driver.store.pauses.resume_group(DEFAULT_GROUP, by="key:3")
     assert [each.group for each in store_driver.store.pauses.list_pauses()] == [ALL]
     assert _audit_entries(store_driver) == [
         ("key:1", "workspace.paused", "default"),
@@ -49,8 +49,8 @@ def test_pause_rejects_unknown_workspace_and_invalid_reason(store_driver: StoreD
 
 
 def test_set_and_drop_profile_and_global_caps(store_driver: StoreDriver) -> None:
-    for most in (3, 3, 5):
-        assert store_driver.store.pauses.set_cap(group_for_profile("shell"), most, by="key:1").max_active_runs == most
+    for limit in (3, 3, 5):
+        assert store_driver.store.pauses.set_cap(group_for_profile("shell"), limit, by="key:1").max_active_runs == limit
     store_driver.store.pauses.set_cap(ALL, 9, by="key:1")
     assert [(cap.group, cap.max_active_runs) for cap in store_driver.store.pauses.list_caps()] == [
         (ALL, 9),
@@ -66,7 +66,7 @@ def test_set_and_drop_profile_and_global_caps(store_driver: StoreDriver) -> None
         "all.cap_dropped",
     ]
     with pytest.raises(InvalidRequest):
-        store_driver.store.pauses.set_cap(OURS, 3, by="key:1")
+        store_driver.store.pauses.set_cap(DEFAULT_GROUP, 3, by="key:1")
 
 
 def test_wait_details_include_caps_and_pauses(store_driver: StoreDriver) -> None:
@@ -92,7 +92,7 @@ def test_wait_details_include_caps_and_pauses(store_driver: StoreDriver) -> None
     assert pause is not None and pause.group == Group(GroupKind.POOL, "default")
 
 
-@pytest.mark.parametrize("group", [ALL, OURS, group_for_pool("default"), group_for_profile("shell")])
+@pytest.mark.parametrize("group", [ALL, DEFAULT_GROUP, group_for_pool("default"), group_for_profile("shell")])
 def test_sql_starts_nothing_that_is_paused(store_driver: StoreDriver, group: Group) -> None:
     """SQL enforces the pause regardless of the broker's state. Active runs continue."""
     store_driver.submit("s1", "a")

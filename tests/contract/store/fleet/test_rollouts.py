@@ -72,8 +72,8 @@ def test_pool_has_one_open_rollout(store_driver: StoreDriver) -> None:
 
 def test_stale_save_writes_no_state_or_commands(store_driver: StoreDriver) -> None:
     read = begin(store_driver)
-    moment = datetime(2030, 1, 2, 3, 4, 5, 678901, tzinfo=UTC)
-    going = replace(read.members[0], stage=Stage.DRAINING, since=moment, told_at=moment, successor=W1)
+    timestamp = datetime(2030, 1, 2, 3, 4, 5, 678901, tzinfo=UTC)
+    going = replace(read.members[0], stage=Stage.DRAINING, since=timestamp, told_at=timestamp, successor=W1)
     moved = replace(read, members=(going, read.members[1]))
     orders = [NewWorkerCommand(W2, CommandKind.DRAIN, RULES.drain), NewWorkerCommand(W1, CommandKind.CORDON)]
     assert store_driver.store.rollouts.save_rollout(moved, orders, by="leader-1")

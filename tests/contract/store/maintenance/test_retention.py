@@ -188,7 +188,7 @@ def test_unreferenced_blobs_are_pruned_with_run(
 
 
 def test_blob_store_outage_keeps_rows(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
-    class Away(DirectoryBlobs):
+    class UnavailableBlobs(DirectoryBlobs):
         def delete(self, key: str) -> bool:
             raise Unavailable("away")
 
@@ -196,7 +196,7 @@ def test_blob_store_outage_keeps_rows(store_driver: StoreDriver, blobs: Director
     store_driver.behind.query("UPDATE run_attempts SET recording_blob = 'rec/a'")
     age_all(store_driver, 31 * DAY)
     with pytest.raises(Unavailable):
-        prune(store_driver, Away(blobs.root if hasattr(blobs, "root") else Path("/nonexistent")))
+        prune(store_driver, UnavailableBlobs(blobs.root if hasattr(blobs, "root") else Path("/nonexistent")))
     assert store_driver.store.runs.list_attempts(RunId("a"))[0].recording_blob == "rec/a"
     assert prune(store_driver, blobs)[RetentionKind.RUNS] == 1
 
@@ -275,10 +275,10 @@ def test_a_dry_run_counts_and_touches_nothing(store_driver: StoreDriver, blobs: 
         done(store_driver, f"r{number}")
     age_all(store_driver, 31 * DAY)
     keeper = RetentionPruner(store_driver.store.retention, blobs, None, NullTelemetry(), RULES, window=3, windows=None)
-    told = {what: number for what, number in keeper(dry_run=True).items() if number}
-    assert told == {RetentionKind.EVENTS: 12, RetentionKind.RUNS: 4}
+    predicted = {kind: number for kind, number in keeper(dry_run=True).items() if number}
+    assert predicted == {RetentionKind.EVENTS: 12, RetentionKind.RUNS: 4}
     assert len(store_driver.events()) == 12
-    assert {what: number for what, number in keeper().items() if number} == told
+    assert {kind: number for kind, number in keeper().items() if number} == predicted
 
 
 def test_pruning_resumes_across_bounded_batches(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:

@@ -157,12 +157,12 @@ def test_exhausted_message_is_dead_lettered_and_sender_notified(mail: AgentMail)
     mail.send("next")
     for _ in range(2):
         _, fence = mail.start()
-        poison = mail.taken(fence, most=2)
+        poison = mail.taken(fence, limit=2)
         assert poison.payload == b"poison"
         mail.end(fence, RunStatus.FAILED)
         mail.sweep()
     _, fence = mail.start()
-    after = mail.taken(fence, most=2)
+    after = mail.taken(fence, limit=2)
     assert after.payload == b"next"
     dead = mail.all()[0]
     assert (dead.state, dead.reason, dead.attempts) == (MessageState.DEAD, "attempts_spent", 2)
@@ -218,7 +218,7 @@ def test_redrive_keeps_message_id_with_new_delivery_id(mail: AgentMail) -> None:
 
 def test_full_mailbox_rejects_new_messages(mail: AgentMail) -> None:
     assert MailSettings().session_messages == 256
-    answers = mail.try_send(*(f"{number}" for number in range(13)), most=12)
+    answers = mail.try_send(*(f"{number}" for number in range(13)), limit=12)
     assert isinstance(answers[12], LimitReached)
     assert answers[12].code == "mailbox_full"
     assert mail.states() == ["queued"] * 12
@@ -227,7 +227,7 @@ def test_full_mailbox_rejects_new_messages(mail: AgentMail) -> None:
     first = mail.taken(fence)
     assert first.payload == b"0"
     mail.over(fence, first)
-    assert not isinstance(mail.try_send("room again", most=12)[0], LimitReached)
+    assert not isinstance(mail.try_send("room again", limit=12)[0], LimitReached)
     mail.audit()
 
 
@@ -500,8 +500,8 @@ def test_a_delayed_message_has_no_number_until_it_is_due(mail: AgentMail) -> Non
     [sent] = mail.send("later", delay=timedelta(hours=1))
     assert (sent.seq, sent.wake) == (None, None)
     assert mail.sweep().wakes == ()
-    moment = "1" if mail.store_driver.url.startswith("sqlite") else "now() - interval '1 second'"
-    mail.store_driver.behind.query(f"UPDATE messages SET due_at = {moment}")
+    timestamp = "1" if mail.store_driver.url.startswith("sqlite") else "now() - interval '1 second'"
+    mail.store_driver.behind.query(f"UPDATE messages SET due_at = {timestamp}")
     swept = mail.store.message_expiry.sweep_mailboxes()
     assert [each.seq for each in swept.sent] == [1]
     _, fence = mail.start()
@@ -564,8 +564,8 @@ def test_state_changes_go_to_callback_webhook(mail: AgentMail) -> None:
     mail.send("unknown", callback="wh_nowhere")
     _, fence = mail.start()
     mail.deliver_all(fence)
-    told = [each.type for each in mail.store.deliveries.list_deliveries(hook.id, None).items]
-    assert sorted(told) == ["message.acked", "message.delivered"]
+    event_types = [each.type for each in mail.store.deliveries.list_deliveries(hook.id, None).items]
+    assert sorted(event_types) == ["message.acked", "message.delivered"]
 
 
 def test_messages_are_delivered_by_priority_and_then_by_age(mail):

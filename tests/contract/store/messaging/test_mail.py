@@ -100,10 +100,10 @@ def test_workspaces_do_not_see_each_other(mail: MailDriver) -> None:
     mail.box("a.b")
     with pytest.raises(NotFound):
         mail.store.mailboxes.get_mailbox(other, "a.b")
-    theirs = mail.store.mailboxes.create_mailbox(mail.new_box("a.b", workspace=other))
-    assert theirs.new
+    foreign = mail.store.mailboxes.create_mailbox(mail.new_box("a.b", workspace=other))
+    assert foreign.new
     mail.send("ours", to="a.b")
-    assert mail.ready(theirs.mailbox.id) == []
+    assert mail.ready(foreign.mailbox.id) == []
     assert [each.address for each in mail.store.mailboxes.list_mailboxes(other).items] == ["a.b"]
     assert not mail.store.mailboxes.delete_mailbox(WorkspaceId("ws_none"), "a.b")
     with pytest.raises(NotFound):
@@ -462,8 +462,8 @@ def test_heads_and_statistics_reflect_changes(mail: MailDriver) -> None:
     assert timedelta(0) < left <= MINUTE
     assert mail.store.mailboxes.get_changed_heads({}) == {}
     assert mail.store.mailboxes.get_changed_heads(heads) == {}
-    figures = mail.store.mailboxes.mailbox_stats()
-    assert (figures.mailboxes, figures.messages) == (2, 1)
+    stats = mail.store.mailboxes.mailbox_stats()
+    assert (stats.mailboxes, stats.messages) == (2, 1)
     mail.send("y", to="short")
     assert {name: head.last_seq for name, head in mail.store.mailboxes.get_changed_heads(heads).items()} == {short: 1}
     mail.pass_time(2 * MINUTE)

@@ -72,13 +72,13 @@ def test_untried_nack_does_not_count_as_attempt(mail: MailDriver) -> None:
 
 def test_two_groups_are_independent(mail: MailDriver) -> None:
     box = filled(mail, 3)
-    ours, theirs = mail.lease(box, "a"), mail.lease(box, "b", limit=1)
-    assert (seqs(ours), seqs(theirs)) == ([1, 2, 3], [1])
-    for each in ours:
+    lease_a, lease_b = mail.lease(box, "a"), mail.lease(box, "b", limit=1)
+    assert (seqs(lease_a), seqs(lease_b)) == ([1, 2, 3], [1])
+    for each in lease_a:
         assert mail.store.queue_groups.settle_lease(box, each.lease_id, ack=True)
     assert mail.texts(box) == ["1", "2", "3"]
     assert mail.lease(box, "a") == []
-    assert mail.store.queue_groups.settle_lease(box, theirs[0].lease_id, ack=True)
+    assert mail.store.queue_groups.settle_lease(box, lease_b[0].lease_id, ack=True)
     assert mail.texts(box) == ["2", "3"]
     assert seqs(mail.lease(box, "b")) == [2, 3]
     assert seqs(mail.lease(box, "c")) == [2, 3]
@@ -346,15 +346,15 @@ def test_concurrent_members_lease_distinct_messages(mail: MailDriver) -> None:
     stores = [open_store(mail.url) for _ in range(4)]
 
     def member(number: int) -> list[int]:
-        store, mine = stores[number], []
+        store, received = stores[number], []
         while True:
             leased = store.queue_groups.lease_messages(
                 box, "g", holder=f"h{number}", limit=7, lease=MINUTE, most_attempts=5
             )
             if not leased:
-                return mine
+                return received
             for each in leased:
-                mine.append(each.message.seq)
+                received.append(each.message.seq)
                 assert store.queue_groups.settle_lease(box, each.lease_id, ack=True)
 
     with ThreadPoolExecutor(len(stores)) as pool:

@@ -22,7 +22,7 @@ def send_all(
     mail: MailDriver, store: Store, number: int, boxes: list[str]
 ) -> dict[str, list[tuple[Priority, int, bytes]]]:
     """Send batches to random mailboxes. Return (priority, sequence number, payload) tuples by address."""
-    chance, told = random.Random(number), defaultdict(list)
+    chance, receipts = random.Random(number), defaultdict(list)
     left = [f"{number}.{n}".encode() for n in range(MESSAGES)]
     while left:
         batch = [
@@ -32,8 +32,8 @@ def send_all(
         for message, answer in zip(batch, store.message_sends.send_messages(batch), strict=True):
             assert isinstance(answer, SendReceipt), answer
             assert answer.seq is not None
-            told[message.address].append((message.priority, answer.seq, message.payload))
-    return told
+            receipts[message.address].append((message.priority, answer.seq, message.payload))
+    return receipts
 
 
 def test_readers_see_backlog_and_new_messages_once(mail: MailDriver) -> None:
@@ -58,11 +58,11 @@ def test_readers_see_backlog_and_new_messages_once(mail: MailDriver) -> None:
     with ThreadPoolExecutor(SENDERS + 2) as pool:
         readers = [pool.submit(read, store) for store in stores[SENDERS:]]
         senders = [pool.submit(send_all, mail, stores[n], n, list(boxes)) for n in range(SENDERS)]
-        told = [each.result() for each in senders]
+        receipts = [each.result() for each in senders]
         sending.clear()
         seen = [each.result() for each in readers]
     for name, box in boxes.items():
-        sent = sorted(each for one in told for each in one[name])
+        sent = sorted(each for one in receipts for each in one[name])
         stored = sorted((m.priority, m.seq, m.payload) for m in mail.ready(box, limit=1_000) if m.payload != b"old")
         assert stored == sent
         numbers = sorted(m.seq for m in mail.ready(box, limit=1_000))
@@ -70,7 +70,7 @@ def test_readers_see_backlog_and_new_messages_once(mail: MailDriver) -> None:
     everything = sorted((m.priority, m.seq, m.payload) for m in mail.ready(boxes["a"], limit=1_000))
     for one in seen:
         assert sorted(one) == everything
-    for each in told:  # Each sender's order is preserved.
+    for each in receipts:  # Each sender's order is preserved.
         for messages in each.values():
             assert [seq for _, seq, _ in messages] == sorted(seq for _, seq, _ in messages)
     for store in stores:

@@ -39,8 +39,8 @@ def end(store_driver: StoreDriver, name: str) -> None:
 
 
 def test_wait_parks_run_and_notifies_worker(store_driver: StoreDriver, family: RunFence) -> None:
-    told = wait(store_driver, family)
-    assert told.event_number and told.run.status is RunStatus.WAITING_TOOL
+    reply = wait(store_driver, family)
+    assert reply.event_number and reply.run.status is RunStatus.WAITING_TOOL
     assert store_driver.owner().parked
     [command] = store_driver.store.commands.take_commands(W)
     assert (command.kind, command.run_id, command.attempt, command.data) == (CommandKind.LEND, PARENT, 1, {"number": 1})
@@ -66,8 +66,8 @@ def test_parent_resumes_after_last_child(store_driver: StoreDriver, family: RunF
 def test_wait_without_live_children_is_noop(store_driver: StoreDriver, family: RunFence) -> None:
     for name in ("a", "b"):
         end(store_driver, name)
-    told = wait(store_driver, family)
-    assert (told.event_number, told.run.status) == (0, RunStatus.RUNNING)
+    reply = wait(store_driver, family)
+    assert (reply.event_number, reply.run.status) == (0, RunStatus.RUNNING)
     assert store_driver.store.commands.take_commands(W) == [] and store_driver.store.runs.list_steps(PARENT) == []
 
 
@@ -85,8 +85,8 @@ def test_wait_ignores_children_in_parent_session(store_driver: StoreDriver, fami
 
 def test_early_resume_waits_for_slot(store_driver: StoreDriver, family: RunFence) -> None:
     wait(store_driver, family)
-    told = store_driver.store.steps.resume_run(RunCaller(PARENT, fence=family, by="agent"))
-    assert told.run.status is RunStatus.WAITING_TOOL
+    reply = store_driver.store.steps.resume_run(RunCaller(PARENT, fence=family, by="agent"))
+    assert reply.run.status is RunStatus.WAITING_TOOL
     [resumed] = store_driver.store.questions.resume_answered(W, [(family, 1)])
     assert resumed is not None and resumed.by == "agent"
 

@@ -90,8 +90,10 @@ def test_opened_agent_record_survives_recovery(store: Store, store_driver: Store
     )
     [attempt] = store.runs.list_attempts(begun.run.id)
     assert (attempt.agent, attempt.agent_reason, attempt.home) == ("fresh", "first", "local")
-    told = [each for each in store.events.list_events(begun.session.id, after=0, limit=10) if each.type == "run.agent"]
-    assert [dict(each.data) for each in told] == [
+    events = [
+        each for each in store.events.list_events(begun.session.id, after=0, limit=10) if each.type == "run.agent"
+    ]
+    assert [dict(each.data) for each in events] == [
         {"agent": "fresh", "reason": "first", "session_ref": "abc", "home": {"mode": "local", "host": "h1"}}
     ]
     store_driver.recover(store_driver.owner())

@@ -46,10 +46,10 @@ def complete_run(store: Store, store_driver: StoreDriver, home: SessionHome, ses
 def test_a_session_keeps_the_worktree_that_it_was_made_with(store: Store, store_driver: StoreDriver) -> None:
     found = store.sessions.get_session(S1, None)
     assert found.worktree is None
-    wish = Worktree(repo="/repos/one", ref="main")
-    assert store.sessions.create_session(replace(found, id=S2, worktree=wish)).worktree == wish
+    worktree = Worktree(repo="/repos/one", ref="main")
+    assert store.sessions.create_session(replace(found, id=S2, worktree=worktree)).worktree == worktree
     store_driver.submit("s2")
-    assert store_driver.start("s2").session.worktree == wish
+    assert store_driver.start("s2").session.worktree == worktree
 
 
 def test_home_expires_when_session_is_closed_old_and_unheld(store: Store, store_driver: StoreDriver) -> None:

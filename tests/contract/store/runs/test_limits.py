@@ -75,7 +75,7 @@ def test_the_start_time_out_is_for_the_first_start_only(store_driver: StoreDrive
         assert expired(store_driver) == {}
         return store_driver.run("a").start_by is None
 
-    eventually(walked, what="the pass has seen that it had begun before")
+    eventually(walked, description="the pass has seen that it had begun before")
     assert store_driver.run("a").status is RunStatus.QUEUED
 
 
@@ -204,15 +204,15 @@ def test_run_waits_and_resumes(store_driver: StoreDriver, inside: RunCaller) -> 
 
 def test_second_input_does_not_undo_first(store_driver: StoreDriver, inside: RunCaller) -> None:
     store_driver.store.steps.wait_run(inside, "approval", timeout=None)
-    asked = replace(inside, fence=None, by="key:1")
+    outside_caller = replace(inside, fence=None, by="key:1")
     for request in ("first", "second"):
-        store_driver.store.steps.send_input_command(asked, request, request_id=RunId(request))
+        store_driver.store.steps.send_input_command(outside_caller, request, request_id=RunId(request))
     first, second = store_driver.store.commands.take_commands(WorkerId("w.1"))
     assert store_driver.store.steps.resume_run(inside).event_number
     assert store_driver.store.steps.resume_run(inside).event_number == 0
     store_driver.store.steps.complete_input_command(inside, first.id, InputDelivery.DELIVERED, resumed=True)
-    told = store_driver.store.steps.complete_input_command(inside, second.id, InputDelivery.MISSED, resumed=False)
-    assert (told.run.status, told.event_number) == (RunStatus.RUNNING, 0)
+    reply = store_driver.store.steps.complete_input_command(inside, second.id, InputDelivery.MISSED, resumed=False)
+    assert (reply.run.status, reply.event_number) == (RunStatus.RUNNING, 0)
     assert store_driver.store.runs.list_steps(RunId("a"))[0].outcome == "completed"
     answers = [store_driver.store.commands.get_command_status(RunId(request)) for request in ("first", "second")]
     assert [each and each.answer for each in answers] == [InputDelivery.DELIVERED, InputDelivery.MISSED]
@@ -245,11 +245,11 @@ def test_progress_records_activity_and_throttles_events(store_driver: StoreDrive
     view = [(S1, inside.fence.token)]
     assert store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).idle_for == {}
     assert store_driver.store.steps.record_progress(inside, {"text": "half"}).event_number > 0
-    said = [store_driver.store.steps.record_progress(inside, {"text": str(n)}).event_number for n in range(3)]
-    assert 0 in said
+    event_numbers = [store_driver.store.steps.record_progress(inside, {"text": str(n)}).event_number for n in range(3)]
+    assert 0 in event_numbers
     eventually(lambda: store_driver.store.steps.record_progress(inside, {"percent": 50}).event_number)
-    heard = store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).idle_for
-    assert timedelta(0) <= heard[S1] < timedelta(seconds=20)
+    idle_for = store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).idle_for
+    assert timedelta(0) <= idle_for[S1] < timedelta(seconds=20)
     store_driver.store.steps.wait_run(inside, "x", timeout=None)
     assert store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).idle_for == {S1: timedelta(0)}
     assert store_driver.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).stops == ()

@@ -28,7 +28,7 @@ QUESTION = Question(
 )
 
 
-def asked(fence: RunFence, key: str = "k1", timeout: timedelta | None = HOUR) -> NewQuestion:
+def new_question(fence: RunFence, key: str = "k1", timeout: timedelta | None = HOUR) -> NewQuestion:
     return NewQuestion(fence, key, "permission: rm -rf /", QUESTION.to_dict(), timeout)
 
 
@@ -39,7 +39,7 @@ def inside(run_id: str = "a", by: str = "ann") -> RunCaller:
 def ask(store_driver: StoreDriver, session: str = "s1", run_id: str = "a") -> tuple[RunFence, RecordedQuestion]:
     store_driver.submit(session, run_id)
     fence = fence_of(store_driver.start(session))
-    return fence, store_driver.store.questions.record_questions([asked(fence)])[0]
+    return fence, store_driver.store.questions.record_questions([new_question(fence)])[0]
 
 
 def test_question_parks_run_and_emits_event(store_driver: StoreDriver) -> None:
@@ -51,7 +51,7 @@ def test_question_parks_run_and_emits_event(store_driver: StoreDriver) -> None:
     assert (event.type, event.number) == ("run.waiting_tool", reply.after.event_number)
     assert event.data["question"]["number"] == 1 and event.data["question"]["deadline"]
     assert question_from_dict(event.data["question"]) == QUESTION
-    again = store_driver.store.questions.record_questions([asked(fence)])[0]
+    again = store_driver.store.questions.record_questions([new_question(fence)])[0]
     assert (again.number, again.after.event_number) == (1, 0)
     store_driver.audit()
 
@@ -65,7 +65,7 @@ def test_a_run_that_asks_can_be_released_and_asks_again(store_driver: StoreDrive
     assert (run.status, run.attempt, run.recovery_attempts) == (RunStatus.QUEUED, 1, 0)
     again = fence_of(store_driver.start("s1"))
     assert again.attempt == 2
-    [reply] = store_driver.store.questions.record_questions([asked(again, "k9")])
+    [reply] = store_driver.store.questions.record_questions([new_question(again, "k9")])
     assert (
         reply.number > 1
         and store_driver.store.steps.get_open_waits([fence.run_id])[fence.run_id].number == reply.number
@@ -89,7 +89,7 @@ def test_stale_fence_cannot_ask(store_driver: StoreDriver, wrong: str) -> None:
     else:
         fence = replace(fence, attempt=2)
     before = store_driver.run("a").status
-    reply = store_driver.store.questions.record_questions([asked(fence)])[0]
+    reply = store_driver.store.questions.record_questions([new_question(fence)])[0]
     assert not reply.after.applied and reply.number == 0
     assert store_driver.run("a").status is before
     store_driver.audit()
@@ -145,7 +145,7 @@ def test_an_answer_is_for_one_question(store_driver: StoreDriver) -> None:
     with pytest.raises(Conflict) as caught:
         store_driver.store.questions.answer_question(inside(), 1, "1")
     assert caught.value.code == "run_not_waiting"
-    assert store_driver.store.questions.record_questions([asked(fence, "k2")])[0].number == 2
+    assert store_driver.store.questions.record_questions([new_question(fence, "k2")])[0].number == 2
     with pytest.raises(Conflict) as caught:
         store_driver.store.questions.answer_question(inside(), 1, "1")
     assert caught.value.code == "question_over"
@@ -188,7 +188,7 @@ def test_a_queued_run_stays_behind_one_that_waits(store_driver: StoreDriver) -> 
 def test_unanswered_question_times_out(store_driver: StoreDriver) -> None:
     store_driver.submit(run_id="a")
     fence = fence_of(store_driver.start())
-    store_driver.store.questions.record_questions([asked(fence, timeout=timedelta(milliseconds=1))])
+    store_driver.store.questions.record_questions([new_question(fence, timeout=timedelta(milliseconds=1))])
     eventually(
         lambda: [each.reason for each in store_driver.store.timeouts.stop_overdue(limit=9)] == [StopReason.WAIT_TIMEOUT]
     )
@@ -221,7 +221,7 @@ def test_refused_question_does_not_fail_batch(store_driver: StoreDriver) -> None
     store_driver.submit("s2", "b")
     one, two = fence_of(store_driver.start("s1")), fence_of(store_driver.start("s2"))
     store_driver.settle(one)
-    replies = store_driver.store.questions.record_questions([asked(one), asked(two)])
+    replies = store_driver.store.questions.record_questions([new_question(one), new_question(two)])
     assert [reply.after.applied for reply in replies] == [False, True]
     assert (
         store_driver.store.questions.record_questions([]) == []

@@ -138,7 +138,7 @@ def test_recovery_history_keeps_last_ten_entries(store_driver: StoreDriver) -> N
         store_driver.recover(store_driver.owner())
     record = store_driver.run("a").recovery
     assert record is not None
-    assert [told["attempt"] for told in record["history"]] == list(range(3, 13))
+    assert [entry["attempt"] for entry in record["history"]] == list(range(3, 13))
     assert (record["attempts"], record["first_recovered_at"] < record["history"][0]["at"]) == (12, True)
 
 
@@ -340,8 +340,8 @@ def test_concurrent_recoveries_apply_once(store_driver: StoreDriver) -> None:
 
     with ThreadPoolExecutor(2) as pool:
         one, two = pool.submit(recover, store_driver.store, 1), pool.submit(recover, other, -1)
-        for ours, theirs in zip(one.result(), two.result(), strict=True):
-            assert ours != theirs
+        for left, right in zip(one.result(), two.result(), strict=True):
+            assert left != right
     other.close()
     assert all(store_driver.run(f"{name}-a").recovery_attempts == 1 for name in names)
     store_driver.audit()

@@ -190,9 +190,9 @@ def test_settle_outcome_detects_committed_retry(store_driver: StoreDriver, order
     settlement = failed(fence_of(store_driver.start()))
     before = store_driver.store.attempts.resolve_in_doubt_settle([settlement])[0]
     assert (before.applied, before.status) == (False, RunStatus.RUNNING)
-    told = store_driver.store.attempts.settle([settlement])[0]
+    reply = store_driver.store.attempts.settle([settlement])[0]
     found = store_driver.store.attempts.resolve_in_doubt_settle([settlement])[0]
-    assert (found.applied, found.status, found.held) == (True, RunStatus.QUEUED, told.held)
+    assert (found.applied, found.status, found.held) == (True, RunStatus.QUEUED, reply.held)
     assert (found.due is None) is (order is OrderMode.STRICT)
     store_driver.store.runs.cancel(RunId("a"), None, by="somebody")
     later = store_driver.store.attempts.resolve_in_doubt_settle([settlement])[0]

@@ -42,13 +42,13 @@ def test_settle_stores_full_outcome(store_driver: StoreDriver) -> None:
 
 
 def test_event_flags_truncated_output(store_driver: StoreDriver) -> None:
-    said = []
+    replies = []
     for cut in (True, False):
         store_driver.submit()
         fence = fence_of(store_driver.start())
         store_driver.store.attempts.settle([Settlement(fence, Outcome(RunStatus.COMPLETED, "the end", output_cut=cut))])
-        said.append(store_driver.store.events.list_events(fence.session_id, after=0, limit=100)[-1].data)
-    assert said == [{"output_cut": True}, {}]
+        replies.append(store_driver.store.events.list_events(fence.session_id, after=0, limit=100)[-1].data)
+    assert replies == [{"output_cut": True}, {}]
 
 
 @pytest.mark.parametrize(
@@ -141,11 +141,11 @@ def test_kept_owner_is_parked_until_dropped(store_driver: StoreDriver) -> None:
     owner = store_driver.owner()
     assert owner.parked and owner.run_id is None
     other = (SessionId("s1"), ClaimToken("other"))
-    ours = (SessionId("s1"), owner.token)
+    claim = (SessionId("s1"), owner.token)
     assert [a.applied for a in store_driver.store.attempts.drop_owner(WorkerId("w.1"), [other])] == [False]
-    assert [a.applied for a in store_driver.store.attempts.drop_owner(WorkerId("w.2"), [ours])] == [False]
+    assert [a.applied for a in store_driver.store.attempts.drop_owner(WorkerId("w.2"), [claim])] == [False]
     store_driver.submit()
-    assert [(a.applied, a.waiting) for a in store_driver.store.attempts.drop_owner(WorkerId("w.1"), [ours])] == [
+    assert [(a.applied, a.waiting) for a in store_driver.store.attempts.drop_owner(WorkerId("w.1"), [claim])] == [
         (True, ReadyClass.INTERACTIVE)
     ]
     assert store_driver.store.owners.get_owners([SessionId("s1")]) == []
@@ -155,8 +155,8 @@ def test_kept_owner_is_parked_until_dropped(store_driver: StoreDriver) -> None:
 def test_owner_with_active_run_is_not_dropped(store_driver: StoreDriver) -> None:
     store_driver.submit()
     start = store_driver.start()
-    ours = (SessionId("s1"), fence_of(start).token)
-    assert not store_driver.store.attempts.drop_owner(WorkerId("w.1"), [ours])[0].applied
+    claim = (SessionId("s1"), fence_of(start).token)
+    assert not store_driver.store.attempts.drop_owner(WorkerId("w.1"), [claim])[0].applied
     store_driver.audit()
 
 
@@ -247,11 +247,11 @@ def test_a_closing_session_closes_with_its_last_run(store_driver: StoreDriver) -
 def test_settle_outcome_reports_committed_state(store_driver: StoreDriver) -> None:
     store_driver.submit(run_id="a")
     fence = fence_of(store_driver.start())
-    asked = Settlement(fence, Outcome(RunStatus.COMPLETED))
-    before = store_driver.store.attempts.resolve_in_doubt_settle([asked])[0]
+    settlement = Settlement(fence, Outcome(RunStatus.COMPLETED))
+    before = store_driver.store.attempts.resolve_in_doubt_settle([settlement])[0]
     assert (before.applied, before.status) == (False, RunStatus.RUNNING)
-    store_driver.store.attempts.settle([asked])
-    assert store_driver.store.attempts.resolve_in_doubt_settle([asked])[0].applied
+    store_driver.store.attempts.settle([settlement])
+    assert store_driver.store.attempts.resolve_in_doubt_settle([settlement])[0].applied
     other = Settlement(fence, Outcome(RunStatus.FAILED))
     assert not store_driver.store.attempts.resolve_in_doubt_settle([other])[0].applied
     nothing = Settlement(RunFence(SessionId("s1"), RunId("x"), 1, fence.token), Outcome(RunStatus.FAILED))
@@ -264,5 +264,5 @@ def test_settle_outcome_ignores_failure_by_recovery(store_driver: StoreDriver) -
     store_driver.submit(run_id="a")
     fence = fence_of(store_driver.start())
     store_driver.recover(store_driver.owner(), RecoveryAction.FAIL)
-    asked = Settlement(fence, Outcome(RunStatus.FAILED))
-    assert not store_driver.store.attempts.resolve_in_doubt_settle([asked])[0].applied
+    settlement = Settlement(fence, Outcome(RunStatus.FAILED))
+    assert not store_driver.store.attempts.resolve_in_doubt_settle([settlement])[0].applied

@@ -202,12 +202,14 @@ def test_concurrent_submits_with_same_key_create_one_run(store_driver: StoreDriv
         store_driver.session(f"t{n}")
     barrier = threading.Barrier(4)
 
-    def submit(who: int) -> list[str]:
+    def submit(submitter: int) -> list[str]:
         names = [f"t{n}" for n in range(8)]
-        if who % 2:
+        if submitter % 2:
             names.reverse()
         barrier.wait()
-        batch = [store_driver.new(name, f"{name}-{who}", idempotency_key=name, request_hash="h") for name in names]
+        batch = [
+            store_driver.new(name, f"{name}-{submitter}", idempotency_key=name, request_hash="h") for name in names
+        ]
         return sorted(accepted(answer).run.id for answer in store_driver.send(*batch))
 
     with ThreadPoolExecutor(4) as pool:

@@ -66,18 +66,18 @@ def test_a_page_costs_three_statements(store_driver: StoreDriver) -> None:
     for number in range(30):
         store_driver.session(f"p{number}")
         runs += [store_driver.submit(f"p{number}").id for _ in range(2)]
-    asked: list[str] = []
+    queried: list[str] = []
 
     def count(connection: object, cursor: object, statement: str, *rest: object) -> None:
         if statement.lstrip().upper().startswith("SELECT"):
-            asked.append(statement)
+            queried.append(statement)
 
     event.listen(Engine, "before_cursor_execute", count)
     try:
         assert len(store_driver.store.wait_reasons.get_wait_details(runs)) == 60
     finally:
         event.remove(Engine, "before_cursor_execute", count)
-    assert len(asked) <= 3, asked
+    assert len(queried) <= 3, queried
 
 
 def _diagnose(store_driver: StoreDriver, *, limit: int = 10, workspace: str | None = None) -> Diagnosis:
@@ -126,19 +126,19 @@ def test_diagnosis_reports_unkillable_sessions(store_driver: StoreDriver) -> Non
     assert (stuck.session_id, stuck.run_id) == (S2, None)
 
 
-@pytest.mark.parametrize("heard", [False, True])
-def test_long_waits_are_listed_oldest_first_and_truncated(store_driver: StoreDriver, *, heard: bool) -> None:
+@pytest.mark.parametrize("enqueued", [False, True])
+def test_long_waits_are_listed_oldest_first_and_truncated(store_driver: StoreDriver, *, enqueued: bool) -> None:
     store_driver.store.recovery.mint_epoch(EpochId(EPOCH), over=None)
     for number, name in enumerate(("a", "b", "c", "d")):
         store_driver.session(f"of-{name}")
         store_driver.submit(f"of-{name}", name, delay=timedelta(hours=1) if name == "d" else None)
         for column in ("queued_at", "created_at"):
             _age(store_driver, column, name, timedelta(seconds=100 + number))
-    if heard:
+    if enqueued:
         store_driver.store.submissions.mark_enqueued([RunId("a"), RunId("c")], EPOCH)
-    looked = _diagnose(store_driver, limit=2)
-    assert [each.run_id for each in looked.waiting] == ["c", "b"]
-    assert looked.truncated == {"waiting"}
+    limited = _diagnose(store_driver, limit=2)
+    assert [each.run_id for each in limited.waiting] == ["c", "b"]
+    assert limited.truncated == {"waiting"}
     assert _diagnose(store_driver).truncated == frozenset()
 
 
@@ -151,5 +151,5 @@ def test_diagnosis_is_scoped_to_workspace(store_driver: StoreDriver) -> None:
         WorkspaceId("ws_2"), "two", weight=1, max_active_runs=None, max_queued_runs=None
     )
     assert _diagnose(store_driver, workspace="ws_2") == Diagnosis()
-    ours = _diagnose(store_driver, workspace="default")
-    assert (len(ours.waiting), len(ours.unkillable)) == (1, 1)
+    in_workspace = _diagnose(store_driver, workspace="default")
+    assert (len(in_workspace.waiting), len(in_workspace.unkillable)) == (1, 1)

@@ -58,13 +58,13 @@ def test_slow_or_failing_version_check_yields_no_version(tmp_path: Path) -> None
 
 
 def test_version_is_cached_until_file_changes(tmp_path: Path) -> None:
-    memory, asked = tmp_path / "programs.json", tmp_path / "asked"
-    _program(tmp_path, "agent", f"echo x >> {asked}; echo 1.2.3")
+    memory, calls_file = tmp_path / "programs.json", tmp_path / "asked"
+    _program(tmp_path, "agent", f"echo x >> {calls_file}; echo 1.2.3")
     path = f"{tmp_path}:/usr/bin:/bin"
     for _ in range(3):
         found = VersionProbe(path, memory=memory).probe_all([_profile("agent")], within=timedelta(seconds=10))
         assert found["agent"].version == "1.2.3"
-    assert asked.read_text().count("x") == 1
+    assert calls_file.read_text().count("x") == 1
     _program(tmp_path, "agent", "echo 1.4.0")
     os.utime(tmp_path / "agent", ns=(1, 1))
     assert VersionProbe(path, memory=memory).probe(_profile("agent")).version == "1.4.0"

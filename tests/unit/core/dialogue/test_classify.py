@@ -282,18 +282,18 @@ def test_plain_question_must_be_at_cursor() -> None:
 
 
 def test_question_stays_open_while_on_screen() -> None:
-    asked = ASKING.dialog
-    assert asked is not None
-    assert is_dialog_still_shown(asked, ASKING)
+    shown_dialog = ASKING.dialog
+    assert shown_dialog is not None
+    assert is_dialog_still_shown(shown_dialog, ASKING)
     moved = ASKS.replace("❯ 1", "  1").replace("  2", "❯ 2")
-    assert is_dialog_still_shown(asked, classify_screen(screen(moved), RULES))
+    assert is_dialog_still_shown(shown_dialog, classify_screen(screen(moved), RULES))
     assert (
-        not is_dialog_still_shown(asked, READY)
-        and not is_dialog_still_shown(asked, WORKING)
-        and not is_dialog_still_shown(asked, NOTHING)
+        not is_dialog_still_shown(shown_dialog, READY)
+        and not is_dialog_still_shown(shown_dialog, WORKING)
+        and not is_dialog_still_shown(shown_dialog, NOTHING)
     )
-    assert not is_dialog_still_shown(asked, classify_screen(screen(ASKS.replace("say why", "why not")), RULES))
-    free = dataclasses.replace(asked, free=True, kind=DialogKind.QUESTION)
+    assert not is_dialog_still_shown(shown_dialog, classify_screen(screen(ASKS.replace("say why", "why not")), RULES))
+    free = dataclasses.replace(shown_dialog, free=True, kind=DialogKind.QUESTION)
     assert is_dialog_still_shown(free, classify_screen(screen(ASKS + "\nblue"), RULES))
     assert is_dialog_still_shown(None, NOTHING)
     assert not any(is_dialog_still_shown(None, each) for each in (READY, WORKING, ASKING))
@@ -308,8 +308,8 @@ def test_busy_indicator_counts_only_near_composer() -> None:
     assert classify_screen(composed(below="esc to interrupt"), rules).condition is ScreenState.WORKING
     assert classify_screen(composed(above="esc to interrupt\nsaid\nmore\n"), rules).condition is ScreenState.READY
     assert classify_screen(screen("said\nesc to interrupt\n"), rules).condition is ScreenState.WORKING
-    told = "esc to interrupt\n" + "\n".join("said" for _ in range(7))
-    assert classify_screen(screen(told), rules).condition is ScreenState.UNRECOGNISED
+    transcript = "esc to interrupt\n" + "\n".join("said" for _ in range(7))
+    assert classify_screen(screen(transcript), rules).condition is ScreenState.UNRECOGNISED
 
 
 def test_frozen_busy_indicator_requests_input_if_configured() -> None:

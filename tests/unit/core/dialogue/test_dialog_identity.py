@@ -167,13 +167,13 @@ def test_minute_timer_may_advance_by_one_minute() -> None:
 
 def test_free_text_dialog_checks_countdown() -> None:
     rule = dataclasses.replace(FRAMED, kind=DialogKind.QUESTION, free=True, choice=None)
-    one, typed, soon, anew = (
+    one, typed, soon, reopened = (
         dialog(f"Continuing in {left} s…", f"answer: {text}", choices=(), rule=rule)
         for left, text in ((9, ""), (7, "blue"), (3, ""), (12, ""))
     )
     assert is_same_dialog(one, typed, passed=seconds(2))
     assert not is_same_dialog(one, soon, passed=seconds(1))
-    assert not is_same_dialog(one, anew)
+    assert not is_same_dialog(one, reopened)
     clock = dialog("Continuing in 8 s…", "answer: Elapsed: 5 s", choices=(), rule=rule)
     assert is_same_dialog(one, clock, passed=seconds(1))
 
@@ -310,9 +310,9 @@ def test_renamed_or_missing_dialog_does_not_match() -> None:
 
 def test_animated_dialog_is_reported_after_settle_time() -> None:
     rules, state = TurnRules(), TurnState(0.0)
-    looks = [(tenth / 10, dialog(COMMAND, f"{'⠋⠙⠹'[tenth % 3]} Thinking")) for tenth in range(8)]
+    frames = [(tenth / 10, dialog(COMMAND, f"{'⠋⠙⠹'[tenth % 3]} Thinking")) for tenth in range(8)]
     held, asked_at = None, None
-    for at, now in looks:
+    for at, now in frames:
         held = track_dialog(held, now, output_at=at, key_at=0.0)
         reading = ScreenClassification(ScreenState.ASKING, None, now)
         state = dataclasses.replace(state, changed_at=at)
@@ -322,7 +322,7 @@ def test_animated_dialog_is_reported_after_settle_time() -> None:
         if isinstance(verdict, NeedsAnswer) and asked_at is None:
             asked_at = at
     assert asked_at == 0.5
-    pressed = track_dialog(held, looks[-1][1], output_at=0.7, key_at=0.7)
+    pressed = track_dialog(held, frames[-1][1], output_at=0.7, key_at=0.7)
     assert pressed.since == 0.7
     assert track_dialog(held, dialog("  rm -r other"), output_at=0.8, key_at=0.0).since == 0.8
 

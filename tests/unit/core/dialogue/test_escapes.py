@@ -67,7 +67,7 @@ def test_multibyte_characters_survive_chunking(raw_text: str, at: list[int]) -> 
 
 
 @pytest.mark.parametrize(
-    ("asked", "query"),
+    ("sequence", "query"),
     [
         (b"\x1b[6n", Query(QueryKind.CURSOR)),
         (b"\x1b[?6n", Query(QueryKind.CURSOR_EXTENDED)),
@@ -86,8 +86,8 @@ def test_multibyte_characters_survive_chunking(raw_text: str, at: list[int]) -> 
         (b"\x1bP$qm\x1b\\", Query(QueryKind.SETTING, "m")),
     ],
 )
-def test_query_is_parsed_byte_by_byte(asked: bytes, query: Query) -> None:
-    data = b"before" + asked + b"after"
+def test_query_is_parsed_byte_by_byte(sequence: bytes, query: Query) -> None:
+    data = b"before" + sequence + b"after"
     assert parse_chunks(data, *range(len(data))) == ["before", query, "after"]
     assert isinstance(reply_to_query(query, TerminalState(40, 100, 3, 7)), bytes)
 

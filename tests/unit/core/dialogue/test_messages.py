@@ -39,5 +39,5 @@ def test_message_has_one_line_header_and_no_control_characters(body: str, name: 
     assert head.startswith("Message msg_1 from ")
     assert head.endswith(":")
     assert not [char for char in text if (char < " " and char not in "\n\t") or "\x7f" <= char <= "\x9f"]
-    said = int(head.rpartition(", ")[2].split()[0])
-    assert said == (len(rest.split("\n")) if rest else 0)
+    stated_size = int(head.rpartition(", ")[2].split()[0])
+    assert stated_size == (len(rest.split("\n")) if rest else 0)

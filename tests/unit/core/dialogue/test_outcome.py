@@ -51,7 +51,7 @@ def test_each_escalation_step_gets_its_grace_period() -> None:
     def at(seconds: float) -> EscalationStep:
         return select_escalation_step(timedelta(seconds=seconds), key=second, interrupt=second, terminate=second)
 
-    assert [at(moment) for moment in (0, 0.9, 1, 2, 3, 9)] == [
+    assert [at(elapsed) for elapsed in (0, 0.9, 1, 2, 3, 9)] == [
         EscalationStep.KEY,
         EscalationStep.KEY,
         EscalationStep.INTERRUPT,

@@ -64,8 +64,8 @@ def test_recovery_options_are_parsed() -> None:
 
 def test_retry_options_are_parsed() -> None:
     text = GOOD + '[retry]\nmax_retries = 2\ninitial_seconds = 0.5\non = ["exit_nonzero"]\n'
-    wish = RetryOptions(max_retries=2, initial=timedelta(seconds=0.5), on=frozenset({"exit_nonzero"}))
-    assert parse_profile(text, source="x.toml").retry == wish
+    options = RetryOptions(max_retries=2, initial=timedelta(seconds=0.5), on=frozenset({"exit_nonzero"}))
+    assert parse_profile(text, source="x.toml").retry == options
     assert parse_profile(GOOD, source="x.toml").retry == RetryOptions()
 
 

@@ -18,38 +18,40 @@ from oah.core.dialogue.transcripts.reply import SUFFIX_MATCH_LENGTH, TranscriptR
 from oah.errors import InvalidRequest
 from oah.ports.agent import AgentSpec
 
-SAID, TOLD = "said if who=me", "said if who=you"
-_SPOTS = (parse_selector(SAID), parse_selector(TOLD))
+REPLY_SELECTOR, PROMPT_SELECTOR = "said if who=me", "said if who=you"
+_SPOTS = (parse_selector(REPLY_SELECTOR), parse_selector(PROMPT_SELECTOR))
 assert _SPOTS[0] is not None and _SPOTS[1] is not None
 RULES = TranscriptReplyRules(*_SPOTS)  # type: ignore[arg-type]
 REF = "11111111-2222-4333-8444-555555555555"
 
 
 def record(*turns: tuple[str, str]) -> bytes:
-    return b"".join(json.dumps({"who": who, "said": full_reply}).encode() + b"\n" for who, full_reply in turns)
+    return b"".join(json.dumps({"who": speaker, "said": full_reply}).encode() + b"\n" for speaker, full_reply in turns)
 
 
 LONG = "\n".join(f"row {row} of a **long** answer" for row in range(200))
-OURS = record(("you", "old"), ("me", "an old answer"), ("you", "say\nmore"), ("me", "I look."), ("me", LONG))
+CONVERSATION = record(("you", "old"), ("me", "an old answer"), ("you", "say\nmore"), ("me", "I look."), ("me", LONG))
 SHOWN = "\n".join(f"│ row {row} of a long answer │" for row in range(170, 200))
 
 
 def test_full_reply_is_recovered_when_screen_tail_matches() -> None:
-    assert extract_transcript_reply(OURS, "say more", SHOWN, RULES) == f"I look.\n\n{LONG}"
-    assert extract_transcript_reply(OURS + b'{"who": "me", "sa', "say more", SHOWN, RULES) == f"I look.\n\n{LONG}"
-    assert extract_transcript_reply(b'rest"}\n' + OURS, "say more", SHOWN, RULES, partial=True) is not None
+    assert extract_transcript_reply(CONVERSATION, "say more", SHOWN, RULES) == f"I look.\n\n{LONG}"
+    assert (
+        extract_transcript_reply(CONVERSATION + b'{"who": "me", "sa', "say more", SHOWN, RULES) == f"I look.\n\n{LONG}"
+    )
+    assert extract_transcript_reply(b'rest"}\n' + CONVERSATION, "say more", SHOWN, RULES, partial=True) is not None
 
 
 @pytest.mark.parametrize(
     ("data", "text", "shown"),
     [
-        (OURS, "say less", SHOWN),
-        (OURS, "old", SHOWN[:-20]),
-        (OURS, "say more", SHOWN + "\nand more"),
-        (OURS, "say more", ""),
-        (OURS, "", SHOWN),
+        (CONVERSATION, "say less", SHOWN),
+        (CONVERSATION, "old", SHOWN[:-20]),
+        (CONVERSATION, "say more", SHOWN + "\nand more"),
+        (CONVERSATION, "say more", ""),
+        (CONVERSATION, "", SHOWN),
         (record(("you", "say more")), "say more", SHOWN),
-        (OURS.replace(b'{"who": "me", "said": "I look."}', b"{broken"), "say more", SHOWN),
+        (CONVERSATION.replace(b'{"who": "me", "said": "I look."}', b"{broken"), "say more", SHOWN),
         (b"", "say more", SHOWN),
     ],
     ids=["other-text", "older-turn", "other-end", "nothing-shown", "no-text", "nothing-said", "broken", "empty"],
@@ -77,10 +79,10 @@ def test_recovered_reply_always_matches_screen_tail(full_reply: str, shown: str)
 
 
 def test_incomplete_rules_or_unsafe_paths_are_rejected() -> None:
-    good = {"said": SAID, "told": TOLD}
+    good = {"said": REPLY_SELECTOR, "told": PROMPT_SELECTOR}
     assert parse_transcript_reply_rules(good, record="d/{ref}.jsonl", source="x").file == "d/{ref}.jsonl"
     for wrong in (
-        {"said": SAID},
+        {"said": REPLY_SELECTOR},
         {**good, "more": ""},
         {**good, "said": "a.."},
         {**good, "file": "/etc/{ref}"},
@@ -114,7 +116,7 @@ def conversation(home: Path, *, ref: str | None = None) -> Conversation:
     return found
 
 
-def write_log(home: Path, data: bytes = OURS, ref: str = REF) -> Path:
+def write_log(home: Path, data: bytes = CONVERSATION, ref: str = REF) -> Path:
     path = home / "talks" / f"{ref}.jsonl"
     path.parent.mkdir(exist_ok=True)
     path.write_bytes(data)
@@ -156,7 +158,7 @@ def test_linked_or_special_log_files_are_not_read(tmp_path: Path) -> None:
     home.mkdir(), outside.mkdir()
     path = write_log(home)
     path.unlink()
-    (outside / "secret").write_bytes(OURS)
+    (outside / "secret").write_bytes(CONVERSATION)
     for lead in (os.symlink, os.link):
         lead(outside / "secret", path)
         assert conversation(home, ref=REF).find_reply("say more", SHOWN, IN_FILES) is None

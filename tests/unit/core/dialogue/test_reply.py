@@ -10,10 +10,10 @@ from oah.core.dialogue.screens.reply import ReplyRules, extract_reply, is_reply_
 from oah.core.dialogue.terminal.screen import Screen
 from tests.support.screens import COMPOSER, PROMPT, composed, pattern, screen
 
-SAYS = ReplyRules(echo=pattern(r"^> (.*)$"), begin=pattern(r"^● (.*)$"), noise=(pattern("^✻ "),))
+REPLY_RULES = ReplyRules(echo=pattern(r"^> (.*)$"), begin=pattern(r"^● (.*)$"), noise=(pattern("^✻ "),))
 
 
-def read_reply_text(shown: Screen, text: str = "hello", *, rules: ReplyRules = SAYS, mark: int = 0) -> str:
+def read_reply_text(shown: Screen, text: str = "hello", *, rules: ReplyRules = REPLY_RULES, mark: int = 0) -> str:
     return extract_reply(shown, text, rules, COMPOSER, mark=mark)
 
 
@@ -40,7 +40,7 @@ def test_reply_longer_than_scrollback_returns_tail() -> None:
     lines = composed(above="  row 9\n✻ Cooked for 2s\n").lines
     shown = Screen(lines=lines, columns=80, above=("  row 7", "  row 8"), scrolled=90)
     assert read_reply_text(shown, mark=10) == "row 7\nrow 8\nrow 9"
-    assert is_reply_truncated(shown, "hello", SAYS, COMPOSER, mark=10)
+    assert is_reply_truncated(shown, "hello", REPLY_RULES, COMPOSER, mark=10)
     assert read_reply_text(shown, mark=88) == ""
 
 

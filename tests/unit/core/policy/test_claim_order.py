@@ -32,8 +32,8 @@ def test_class_rotation_is_weighted_and_evenly_spread() -> None:
 
 
 def test_resumes_come_first_and_suspects_last() -> None:
-    looks = [ready_class for _, ready_class in build_claim_order(ONE, Rules(), counter=0)]
-    assert looks == [
+    claim_order = [ready_class for _, ready_class in build_claim_order(ONE, Rules(), counter=0)]
+    assert claim_order == [
         ReadyClass.RESUME,
         ReadyClass.INTERACTIVE,
         ReadyClass.SUBAGENT,
@@ -44,13 +44,13 @@ def test_resumes_come_first_and_suspects_last() -> None:
 
 @given(views, rules, st.integers(0, 10_000))
 def test_order_is_deterministic_and_has_no_duplicates(view: View, rule: Rules, counter: int) -> None:
-    looks = build_claim_order(view, rule, counter=counter)
-    assert len(set(looks)) == len(looks)
-    assert looks == build_claim_order(view, rule, counter=counter)
-    assert {ready_class for _, ready_class in looks[: len(view.lanes)]} == {ReadyClass.RESUME}
-    for ready_class in {each for _, each in looks}:
-        assert {lane for lane, each in looks if each is ready_class} == set(view.lanes)
-    assert view.suspect_place or ReadyClass.SUSPECT not in {each for _, each in looks}
+    claim_order = build_claim_order(view, rule, counter=counter)
+    assert len(set(claim_order)) == len(claim_order)
+    assert claim_order == build_claim_order(view, rule, counter=counter)
+    assert {ready_class for _, ready_class in claim_order[: len(view.lanes)]} == {ReadyClass.RESUME}
+    for ready_class in {each for _, each in claim_order}:
+        assert {lane for lane, each in claim_order if each is ready_class} == set(view.lanes)
+    assert view.suspect_place or ReadyClass.SUSPECT not in {each for _, each in claim_order}
 
 
 @given(lanes, rules, st.integers(0, 1000))

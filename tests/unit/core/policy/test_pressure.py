@@ -8,16 +8,16 @@ from hypothesis import strategies as st
 from oah.core.policy.pressure import Pressure, Resource, Rules, Usage, evaluate_pressure
 
 RULES = Rules(memory=0.9, load=4.0, disk=0.95, hysteresis=0.1, hold=timedelta(seconds=10))
-figures = st.one_of(st.none(), st.floats(0, 1.2))
+readings = st.one_of(st.none(), st.floats(0, 1.2))
 
 
 def after(*memory: float | None, every: float = 5.0) -> list[bool]:
     """Return whether memory is under pressure after each sample."""
-    pressure, told = Pressure(), []
+    pressure, reports = Pressure(), []
     for number, figure in enumerate(memory):
         pressure = evaluate_pressure(Usage(memory=figure), RULES, pressure, now=number * every)
-        told.append(bool(pressure))
-    return told
+        reports.append(bool(pressure))
+    return reports
 
 
 def test_pressure_starts_at_threshold_and_ends_with_hysteresis() -> None:
@@ -49,7 +49,7 @@ def test_zero_threshold_disables_check() -> None:
     assert not evaluate_pressure(Usage(memory=1.0, load=99.0, disk=1.0), off, Pressure(), now=0.0)
 
 
-@given(st.lists(figures, max_size=60), st.floats(0.1, 5))
+@given(st.lists(readings, max_size=60), st.floats(0.1, 5))
 def test_pressure_never_flaps(samples: list[float | None], every: float) -> None:
     pressure, changes = Pressure(), [-1e9]
     for number, figure in enumerate(samples):

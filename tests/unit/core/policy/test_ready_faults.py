@@ -19,24 +19,24 @@ from oah.core.policy.ready_faults import (
 )
 
 LEASE = timedelta(seconds=6)
-MINE, OTHER = ClaimToken("a" * 32), ClaimToken("b" * 32)
+OWN, OTHER = ClaimToken("a" * 32), ClaimToken("b" * 32)
 
 
 @pytest.mark.parametrize(
     ("age", "place", "token", "fault"),
     [
-        (0.5, Placement.LEASED, MINE, None),
-        (0.5, Placement.PARKED, MINE, None),
+        (0.5, Placement.LEASED, OWN, None),
+        (0.5, Placement.PARKED, OWN, None),
         (0.5, Placement.LEASED, OTHER, Fault.OWNER_WITHOUT_LEASE),
         (0.5, Placement.IDLE, None, Fault.OWNER_WITHOUT_LEASE),
         (0.5, Placement.READY, None, Fault.READY_WHILE_OWNED),
-        (7.0, Placement.LEASED, MINE, Fault.STALE_OWNER),
+        (7.0, Placement.LEASED, OWN, Fault.STALE_OWNER),
     ],
 )
 def test_owner_is_checked_against_lease(
     age: float, place: Placement, token: ClaimToken | None, fault: Fault | None
 ) -> None:
-    assert find_owner_fault(OwnershipView(timedelta(seconds=age), MINE, place, token), lease=LEASE) is fault
+    assert find_owner_fault(OwnershipView(timedelta(seconds=age), OWN, place, token), lease=LEASE) is fault
 
 
 @pytest.mark.parametrize(

@@ -52,9 +52,9 @@ def test_decisions(view: View, rule: Rules, expected: object) -> None:
 
 @given(views, rules)
 def test_cancel_request_takes_precedence(view: View, rule: Rules) -> None:
-    asked = replace(view, cancel_requested=True)
-    active = asked.status is not None and asked.status.active
-    assert isinstance(decide(asked, rule), Cancel if active else DropOwner)
+    cancelling = replace(view, cancel_requested=True)
+    active = cancelling.status is not None and cancelling.status.active
+    assert isinstance(decide(cancelling, rule), Cancel if active else DropOwner)
 
 
 @given(views, rules)
@@ -89,10 +89,10 @@ def test_most_specific_override_wins_per_field(
     deployment: Rules, run: Override, profile: Override, workspace: Override
 ) -> None:
     found = resolve(deployment, run=run, profile=profile, workspace=workspace)
-    said = [(Source.RUN, run), (Source.PROFILE, profile), (Source.WORKSPACE, workspace)]
-    said.append((Source.DEPLOYMENT, Override(deployment.strategy, deployment.max_attempts)))
-    strategies = [(each.strategy, source) for source, each in said if each.strategy is not None]
-    attempts = [(each.max_attempts, source) for source, each in said if each.max_attempts is not None]
+    sources = [(Source.RUN, run), (Source.PROFILE, profile), (Source.WORKSPACE, workspace)]
+    sources.append((Source.DEPLOYMENT, Override(deployment.strategy, deployment.max_attempts)))
+    strategies = [(each.strategy, source) for source, each in sources if each.strategy is not None]
+    attempts = [(each.max_attempts, source) for source, each in sources if each.max_attempts is not None]
     assert (found.rules.strategy, found.strategy_from) == strategies[0]
     assert (found.rules.max_attempts, found.max_attempts_from) == attempts[0]
     assert found.sources == {"strategy": found.strategy_from, "max_attempts": found.max_attempts_from}

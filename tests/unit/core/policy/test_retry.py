@@ -216,8 +216,8 @@ def test_invalid_retry_option_is_named_in_error(words: dict[str, object], expect
 
 
 def test_retry_options_are_parsed() -> None:
-    wish = parse_retry_options({"max_retries": 2, "initial_seconds": 0.5, "max_seconds": 60, "on": []})
-    assert wish == RetryOptions(max_retries=2, initial=SECOND / 2, maximum=60 * SECOND, on=frozenset())
+    options = parse_retry_options({"max_retries": 2, "initial_seconds": 0.5, "max_seconds": 60, "on": []})
+    assert options == RetryOptions(max_retries=2, initial=SECOND / 2, maximum=60 * SECOND, on=frozenset())
     assert parse_retry_options({}) == NO_RETRY_OVERRIDES
 
 

@@ -348,15 +348,15 @@ EVENTS = st.lists(st.tuples(st.sampled_from("abcd"), st.sampled_from(["end", "st
 def test_concurrent_drains_never_exceed_batch_size(events: Sequence[tuple[str, str]], batch: int) -> None:
     w = make_simulation("a", "b", "c", "d", batch=batch)
     lives = dict.fromkeys("abcd", 1)
-    for name, what in events:
+    for name, event in events:
         current = f"{name}.{lives[name]}"
-        if what == "start" and current not in w.alive:
+        if event == "start" and current not in w.alive:
             lives[name] += 1
             w.born(name, lives[name])
-        elif what == "crash" or (what == "end" and current in w.alive and w.alive[current].draining):
+        elif event == "crash" or (event == "end" and current in w.alive and w.alive[current].draining):
             w.alive.pop(current, None)
         kept = w.alive
-        if what == "blip":
+        if event == "blip":
             w.alive = {}
         w.after()
         w.alive = kept

@@ -64,7 +64,7 @@ def test_empty_draining_worker_is_not_stuck() -> None:
 
 
 @pytest.mark.parametrize(
-    ("who", "owns", "works", "expected"),
+    ("candidate", "owns", "works", "expected"),
     [
         (going("a", cordoned=True), False, False, True),
         (going("a", draining=True, parked=2), True, False, True),
@@ -77,5 +77,5 @@ def test_empty_draining_worker_is_not_stuck() -> None:
         (Member(name="a", silent=timedelta(seconds=59), removal=PendingRemoval(NOW)), False, False, False),
     ],
 )
-def test_only_confirmed_empty_worker_is_removable(who: Member, owns: bool, works: bool, expected: bool) -> None:
-    assert can_remove(who, RULES, owns=owns, has_run=works) is expected
+def test_only_confirmed_empty_worker_is_removable(candidate: Member, owns: bool, works: bool, expected: bool) -> None:
+    assert can_remove(candidate, RULES, owns=owns, has_run=works) is expected

@@ -89,7 +89,7 @@ class TestAlways:
 
     @given(signals, rules, st.integers(0, 150), histories, st.integers(0, 50), st.integers(0, 50), st.booleans())
     def test_size_is_monotonic_in_load(
-        self, seen: Signals, law: Rules, current: int, history: History, more: int, older: int, told: bool
+        self, seen: Signals, law: Rules, current: int, history: History, more: int, older: int, notified: bool
     ) -> None:
         worse = replace(
             seen,
@@ -97,7 +97,7 @@ class TestAlways:
             running=seen.running + more,
             subagent_ready=seen.subagent_ready + more,
             oldest_wait=seen.oldest_wait + older * SECOND,
-            wait_p95=seen.wait_p95 + older * SECOND if seen.wait_p95 is not None and told else seen.wait_p95,
+            wait_p95=seen.wait_p95 + older * SECOND if seen.wait_p95 is not None and notified else seen.wait_p95,
         )
         less, much = (decide(s, law, current=current, history=history, now=999.0) for s in (seen, worse))
         assert less.suggested <= much.suggested

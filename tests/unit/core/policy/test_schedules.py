@@ -57,8 +57,8 @@ def test_plan_fires_at_most_once_and_reports_misses(
     decided = plan_firing(given_view, RULES)
     assert not (decided.fire and decided.skip)
     assert decided.fire or decided.skip or decided.missed
-    for moment in (decided.fire, decided.skip):
-        assert moment in (None, given_view.latest)
+    for timestamp in (decided.fire, decided.skip):
+        assert timestamp in (None, given_view.latest)
     assert not decided.cancel or decided.fire
     if given_view.latest > DUE:
         assert decided.missed == DUE

@@ -36,7 +36,7 @@ class Fleet:
     """Model workers that each accept at most one suspect when `rule` is true."""
 
     runs: list[Run]
-    most: int
+    max_attempts: int
     rule: bool = True
     workers: list[list[Run]] = field(default_factory=lambda: [[] for _ in range(WORKERS)])
 
@@ -59,7 +59,7 @@ class Fleet:
         here.append(run)
 
     def _recover(self, run: Run) -> None:
-        match decide(View(RunStatus.RUNNING, run.recovered), Rules(Strategy.REQUEUE_RUNNING, self.most)):
+        match decide(View(RunStatus.RUNNING, run.recovered), Rules(Strategy.REQUEUE_RUNNING, self.max_attempts)):
             case Requeue():
                 run.recovered += 1
             case Quarantine():
@@ -68,8 +68,8 @@ class Fleet:
                 raise AssertionError(other)
 
 
-def _simulate(moves: list[Step], *, killers: int, most: int, rule: bool = True) -> Fleet:
-    fleet = Fleet([Run(kills=number < killers) for number in range(killers + 6)], most, rule)
+def _simulate(moves: list[Step], *, killers: int, max_attempts: int, rule: bool = True) -> Fleet:
+    fleet = Fleet([Run(kills=number < killers) for number in range(killers + 6)], max_attempts, rule)
     for worker, choice in moves:
         fleet.step(worker, choice)
     return fleet
@@ -77,31 +77,31 @@ def _simulate(moves: list[Step], *, killers: int, most: int, rule: bool = True) 
 
 @given(steps, st.integers(1, 4), st.integers(1, 4))
 @settings(max_examples=150)
-def test_healthy_run_is_lost_at_most_once_per_poison_run(moves: list[Step], killers: int, most: int) -> None:
-    fleet = _simulate(moves, killers=killers, most=most)
+def test_healthy_run_is_lost_at_most_once_per_poison_run(moves: list[Step], killers: int, max_attempts: int) -> None:
+    fleet = _simulate(moves, killers=killers, max_attempts=max_attempts)
     for run in fleet.runs:
         if run.kills:
-            assert run.hits <= most + 1
+            assert run.hits <= max_attempts + 1
         else:
             assert run.recovered + run.quarantined <= killers
-            assert not run.quarantined or killers > most
+            assert not run.quarantined or killers > max_attempts
 
 
 @given(steps, st.integers(1, 4))
 @settings(max_examples=100)
-def test_single_poison_run_never_interrupts_run_twice(moves: list[Step], most: int) -> None:
-    fleet = _simulate(moves, killers=1, most=most)
+def test_single_poison_run_never_interrupts_run_twice(moves: list[Step], max_attempts: int) -> None:
+    fleet = _simulate(moves, killers=1, max_attempts=max_attempts)
     assert all(run.recovered <= 1 and not run.quarantined for run in fleet.runs if not run.kills)
 
 
-@pytest.mark.parametrize("most", [1, 2])
-def test_healthy_runs_are_quarantined_without_isolation(most: int) -> None:
+@pytest.mark.parametrize("max_attempts", [1, 2])
+def test_healthy_runs_are_quarantined_without_isolation(max_attempts: int) -> None:
     """Disable the suspect limit to show that the model detects the failure."""
-    chance = random.Random(most)
+    chance = random.Random(max_attempts)
 
     def dragged() -> bool:
         moves = [(chance.randrange(WORKERS), chance.randrange(31)) for _ in range(120)]
-        runs = _simulate(moves, killers=1, most=most, rule=False).runs
+        runs = _simulate(moves, killers=1, max_attempts=max_attempts, rule=False).runs
         return any(run.quarantined for run in runs if not run.kills)
 
     assert any(dragged() for _ in range(500))

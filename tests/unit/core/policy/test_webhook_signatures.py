@@ -36,12 +36,12 @@ def test_signature_matches_only_signed_content(key: bytes, body: bytes, at: int)
     secret = encode_secret(key)
     assert decode_secret(secret) == key
     header = sign(secret, message_id="whd_1", timestamp=at, body=body)
-    asked = {"message_id": "whd_1", "timestamp": at, "body": body}
-    assert verify_signature(header, [secret], **asked)
-    assert verify_signature(f"v1a,xyz {header}", [OTHER, secret], **asked)
-    assert not verify_signature(header, [OTHER], **asked) or key == b"0" * 32
+    arguments = {"message_id": "whd_1", "timestamp": at, "body": body}
+    assert verify_signature(header, [secret], **arguments)
+    assert verify_signature(f"v1a,xyz {header}", [OTHER, secret], **arguments)
+    assert not verify_signature(header, [OTHER], **arguments) or key == b"0" * 32
     for changed in ({"message_id": "whd_2"}, {"timestamp": at + 1}, {"body": body + b" "}):
-        assert not verify_signature(header, [secret], **{**asked, **changed})
+        assert not verify_signature(header, [secret], **{**arguments, **changed})
 
 
 @pytest.mark.parametrize(
