@@ -71,7 +71,7 @@ class DirectoryHomes:
         trees = SessionTrees(config, self._blobs, session, rules)
         if session.cwd is not None and config.sandbox is not None:
             config.sandbox.authorize_cwd(session.cwd, session.workspace_id, session.id)
-        # A private TMPDIR is a mount of its own in the sandbox, so its files could not be renamed into a project.
+        # A private TMPDIR is a mount of its own, and not every sandbox can rename its files into a project.
         tmp = config.temporary_directory(session.id) if session.cwd is None else None
         try:
             place = self._storage_id(config.home_root(rules.mode))

@@ -30,6 +30,11 @@ assert last_result("set -e", "false; echo went-on") == ("failed", "")
 assert last_result("set -o pipefail", "false | cat")[0] == "failed"
 assert last_result("exec 2>err.log", "echo x >&2", "grep -c x err.log") == ("completed", "1")
 assert last_result("trap 'echo trapped' ERR", "false; true") == ("completed", "trapped")
+assert last_result("echo x > ~/a", "ln ~/a b && cat b") == ("completed", "x")
+assert last_result("import os; open('a', 'w').close(); os.rename('a', os.path.expanduser('~/a'))", agent="python") == (
+    "completed",
+    "",
+)
 assert last_result("x = 20", "x + 22", agent="python") == ("completed", "42")
 assert last_result('["echo", "a  b"]', agent="exec") == ("completed", "a  b")
 
