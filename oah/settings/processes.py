@@ -54,7 +54,7 @@ class WorkerSettings(Section):
     slot_idle_seconds: float = Field(default=60, ge=0)
     """Idle time after which a slot is closed."""
     stuck_seconds: float = Field(default=60, gt=0)
-    """The liveness check fails if the claim loop stalls for this long."""
+    """The liveness check fails if the claim or settle loop stalls for this long."""
     check_seconds: float = Field(default=30, gt=0, le=86_400)
     """Interval between checks that the worker can start agents, write session files and store blobs."""
     upload_wait_seconds: float = Field(default=120, ge=0, le=86_400)

@@ -6,6 +6,11 @@ import click
 import pytest
 
 from oah.cli.main import oah
+from oah.core.model.provider_error import ProviderError
+from oah.core.model.retry import NON_RETRYABLE_CODES
+from oah.core.model.run import RunStatus
+from oah.core.policy.retry import OPT_IN_RETRY_CODES
+from oah.worker.execution.message_delivery import REJECTED_CODES
 from tests.support.reference_pages import TABLES, fresh
 from tests.support.source import ROOT
 
@@ -53,6 +58,13 @@ def _code(text: str) -> str:
     others = r"^\$ (?:kubectl|helm|docker) (?:.* -- |(?!.* -- ).*)"
     blocks = [re.sub(others, "", block, flags=re.M) for block in blocks]
     return "\n".join([*blocks, *re.findall(r"`([^`\n]+)`", re.sub(r"```.*?```", "", text, flags=re.S))])
+
+
+def test_every_classified_error_code_has_a_message() -> None:
+    messages = dict(re.findall(r"^\| `(\w+)` \| .*? \| (.*) \|$", (REFERENCE / "errors.md").read_text(), re.MULTILINE))
+    classified = {*ProviderError, *NON_RETRYABLE_CODES, *OPT_IN_RETRY_CODES, *REJECTED_CODES}
+    assert classified - {*messages, RunStatus.CANCELLED} == set()
+    assert [code for code, message in messages.items() if not re.search("[a-z]", message)] == []
 
 
 def test_every_released_error_code_is_documented() -> None:
