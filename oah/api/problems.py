@@ -11,11 +11,12 @@ from typing import Any, cast
 
 from fastapi import FastAPI, Request
 from fastapi.exceptions import RequestValidationError
+from pydantic import BaseModel, ValidationError
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from oah.core import documents
-from oah.core.specs.base import describe_fault
+from oah.core.specs.faults import fault_message, summarize_faults
 from oah.errors import (
     Conflict,
     Forbidden,
@@ -43,6 +44,14 @@ _STATUS: tuple[tuple[type[OahError], int], ...] = (
     (LeaseError, 503),
 )
 _CODE = {400: "invalid_request", 404: "not_found", 405: "method_not_allowed", 413: "payload_too_large"}
+
+
+class InvalidBody(RequestValidationError):
+    """A validation error from a route that parses its own body."""
+
+    def __init__(self, model: type[BaseModel], error: ValidationError) -> None:
+        super().__init__([{**fault, "loc": ("body", *fault["loc"])} for fault in error.errors(include_url=False)])
+        self.model = model
 
 
 def document(
@@ -112,17 +121,22 @@ def _headers(error: OahError) -> dict[str, str]:
 
 def _validation_response(request: Request, error: RequestValidationError) -> Response:
     """Build a 422 response that lists invalid fields without echoing their values."""
-    body = getattr(request.scope.get("route"), "body_field", None)
-    body_type = body and body.field_info.annotation
     faults = [
-        {"field": ".".join(str(part) for part in fault["loc"]), "message": describe_fault(body_type, fault)}
+        {"field": ".".join(str(part) for part in fault["loc"]), "message": fault_message(fault)}
         for fault in error.errors()[:20]
     ]
     if isinstance(error.body, bytes):  # FastAPI leaves a body unparsed unless it is declared as JSON.
         hint = "add the header 'Content-Type: application/json'"
         return response(422, "invalid_request", "the request body was not sent as JSON", hint=hint, errors=faults)
-    first = f"{faults[0]['field']}: {faults[0]['message']}" if faults else "the request is malformed"
-    return response(422, "invalid_request", first, errors=faults)
+    detail = summarize_faults(_body_type(request, error), error.errors()) if faults else "the request is malformed"
+    return response(422, "invalid_request", detail, errors=faults)
+
+
+def _body_type(request: Request, error: RequestValidationError) -> object:
+    if isinstance(error, InvalidBody):
+        return error.model
+    field = getattr(request.scope.get("route"), "body_field", None)
+    return field and field.field_info.annotation
 
 
 def install(app: FastAPI) -> None:

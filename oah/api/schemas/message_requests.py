@@ -14,13 +14,13 @@ from datetime import timedelta
 from typing import Any
 
 from fastapi import Request
-from fastapi.exceptions import RequestValidationError
 from pydantic import Field, ValidationError
 
+from oah.api.problems import InvalidBody
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.mailbox import SESSION_PREFIX
 from oah.core.model.message import MessageMode, Sender, parse_priority
-from oah.core.specs.base import Body, Number, describe_fault
+from oah.core.specs.base import Body, Number
 from oah.errors import InvalidRequest
 from oah.ports.store.mailboxes import AgentDeliveryOptions, OutgoingMessage
 
@@ -65,7 +65,7 @@ def is_json_request(request: Request) -> bool:
 async def parse_message_request(
     request: Request, workspace_id: WorkspaceId, address: str, sender: Sender
 ) -> OutgoingMessage:
-    """Parse the message in a request. Raises `InvalidRequest` or `RequestValidationError`."""
+    """Parse the message in a request. Raises `InvalidRequest` or `InvalidBody`."""
     raw = await request.body()
     headers = {name: _decode_header_value(value) for name, value in request.headers.items()}
     if is_json_request(request):
@@ -122,11 +122,7 @@ def _parse_json_body(raw: bytes) -> MessageBody:
     try:
         return MessageBody.model_validate_json(raw)
     except ValidationError as error:
-        faults = [
-            {**fault, "loc": ("body", *fault["loc"]), "msg": describe_fault(MessageBody, fault)}
-            for fault in error.errors(include_url=False)
-        ]
-        raise RequestValidationError(faults) from error
+        raise InvalidBody(MessageBody, error) from error
 
 
 def _decode_payload(body: MessageBody) -> bytes:

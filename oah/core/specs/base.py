@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, Self, get_args
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, ValidationInfo, field_validator, model_validator
 
-from oah.core.parsing.names import did_you_mean
+from oah.core.specs.faults import summarize_faults
 from oah.errors import InvalidRequest
 
 Number = Annotated[float, Field(allow_inf_nan=False)]
@@ -37,9 +37,8 @@ class Body(BaseModel):
         try:
             return cls.model_validate(data)
         except ValidationError as error:
-            fault = error.errors(include_input=False, include_url=False)[0]
-            path = ".".join(map(str, (*location, *fault["loc"])))
-            raise InvalidRequest(f"{path}: {describe_fault(cls, fault)}") from None
+            faults = error.errors(include_input=False, include_url=False)
+            raise InvalidRequest(summarize_faults(cls, faults, *location)) from None
 
     def dump_given(self) -> dict[str, Any]:
         """Return the fields that were set, as JSON data."""
@@ -50,30 +49,6 @@ class Body(BaseModel):
         if given := self.model_fields_set & names:
             return self.model_dump(mode="json", by_alias=True, include=given, exclude_defaults=True)
         return {}
-
-
-def describe_fault(annotation: object, fault: Mapping[str, Any]) -> str:
-    """Return the message of a pydantic error in a value of this type. For an unknown field, suggest the nearest one."""
-    message = str(fault["msg"]).removeprefix("Value error, ")
-    if fault["type"] != "extra_forbidden":
-        return message
-    *parents, unknown = fault["loc"]
-    fields = dict(_list_fields(annotation))
-    for name in parents:
-        if name in fields:  # Other parts of a location are list indexes, mapping keys and union members.
-            fields = dict(_list_fields(fields[name]))
-    return message + did_you_mean(str(unknown), fields)
-
-
-def _list_fields(annotation: object) -> Iterator[tuple[str, object]]:
-    """Yield the JSON names and types of the fields of all models in a type."""
-    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
-        excluded = getattr(annotation, "excluded", ())
-        for name, field in annotation.model_fields.items():
-            if name not in excluded:
-                yield field.alias or name, field.annotation
-    for argument in get_args(annotation):
-        yield from _list_fields(argument)
 
 
 def _hide_excluded(schema: dict[str, Any], model: type[Restricted]) -> None:
