@@ -12,6 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from oah.bus import Caller
+from oah.cli.commands.work.run_batch import parse_batch
 from oah.cli.main import oah
 from oah.cli.spec_options import to_submit_arguments
 from oah.client import Client
@@ -240,13 +241,42 @@ def test_unknown_field_gets_the_nearest_name(entry):
         (f"/v1/sessions/{session}/runs", {"input": "x", "timeout": 5}, "timeout_seconds"),
         (f"/v1/sessions/{session}/runs", {"input": "x", "retry": {"facter": 2}}, "factor"),
         ("/v1/schedules", {"name": "n", "cron": "@daily", "run": {"input": "x", "priorty": "high"}}, "priority"),
+        (f"/v1/sessions/{session}/runs", {"inptu": "x"}, "input"),
+        (f"/v1/sessions/{session}/runs", {"input": "x", "timout": 5}, "timeout_seconds"),
+        (f"/v1/sessions/{session}/runs", {"input": "x", "delay": 5}, "delay_seconds"),
+        ("/v1/sessions", {"agent": "shell", "repo": {}}, "repository"),
+        ("/v1/sessions", {"agent": "shell", "env": {"A": {"secrte": "X"}}}, "secret"),
         ("/v1/mailboxes/box/messages", {"payload": "x", "tag": ["a"]}, "tags"),
     ]
     with entry.api.http() as api:
         for path, body, nearest in requests:
             assert api.post(path, json=body).json()["detail"].endswith(f"; did you mean '{nearest}'?")
+    with pytest.raises(InvalidRequest, match=r"body\.env\.PORT: Input should be a valid string"):
+        entry.client.create_session("shell", env={"PORT": 8080})
     with pytest.raises(InvalidRequest, match=r"run\.timeout: .*; did you mean 'timeout_seconds'"):
         bus(entry, AGENT, {"timeout": Sample(5, "")})
+
+
+@pytest.mark.parametrize("shared_api", ["sqlite"], indirect=True)
+def test_batch_closes_only_the_sessions_it_created_for_refused_runs(entry, tmp_path):
+    given = entry.client.create_session("shell", title="given")["id"]
+    lines = [
+        {"input": "x", "session_id": given, "unknown": 1},
+        {"input": "x", "title": "refused", "unknown": 1},
+        {"input": "x", "title": "repeatable", "unknown": 1, "idempotency_key": "batch-line"},
+        {"input": "x", "title": "accepted"},
+    ]
+    (tmp_path / "runs").write_text(json.dumps(lines))
+    env = {"OAH_API_URL": entry.api.url, "OAH_API_KEY": entry.api.secrets["admin"]}
+    result = CliRunner().invoke(oah, ["run", "batch", str(tmp_path / "runs"), "--agent", "shell"], env=env)
+    assert result.exit_code == 1, result.output
+    states = {each["title"]: each["state"] for each in entry.client.sessions(limit=4)}
+    assert states == {"given": "open", "refused": "closed", "repeatable": "open", "accepted": "open"}
+
+
+def test_batch_names_the_field_of_a_bad_duration():
+    with pytest.raises(InvalidRequest, match="line 1: timeout_seconds is '5 mni': expected a duration"):
+        parse_batch('{"input": "x", "timeout": "5 mni"}', source="runs")
 
 
 def test_idempotency_digests_match_release_0_2_0():

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cache
 from heapq import merge
 from operator import itemgetter
@@ -28,7 +29,7 @@ from oah.cli.spec_options import (
 from oah.cli.waiting import describe_state, progress_bar
 from oah.core.parsing.names import normalize_name
 from oah.core.parsing.values import parse_duration
-from oah.errors import InvalidRequest, PayloadTooLarge, RequestError
+from oah.errors import InvalidRequest, OahError, PayloadTooLarge, RequestError
 
 if TYPE_CHECKING:
     from oah.client import Client, SubmitItem
@@ -156,7 +157,10 @@ def _parse_text_field(name: str, text: str) -> object:
     if name == "cwd":
         return os.path.abspath(os.path.expanduser(text))
     if name.endswith("_seconds"):
-        return parse_duration(text)
+        try:
+            return parse_duration(text)
+        except ValueError as error:
+            raise ValueError(f"{name} is {text[:40]!r}: {error}") from None
     if name in ("priority", "max_retries") and re.fullmatch(r"\s*[+-]?\d+\s*", text):
         return int(text)
     return normalize_name(text) if name in ("class", "run_class", "on_busy", "order") else text
@@ -166,9 +170,11 @@ def _submit_all(client: Client, entries: Sequence[Entry]) -> Iterator[dict[str, 
     # A batch request needs full IDs, and the file may have short ones.
     short_ids = {name for _, request in entries if _is_short_id(name := request["session_id"])}
     full_ids = {name: client.session(name.strip())["id"] for name in short_ids}
+    disposable: set[str] = set()
     first = entries[0][1]
     if all(request["session_id"] == first["session_id"] for _, request in entries):
-        _resolve_session(client, first, full_ids)  # A refusal would apply to every line, so it ends the command.
+        # A refusal would apply to every line, so it ends the command.
+        _resolve_session(client, first, full_ids, disposable)
     with progress_bar("submitting") as advance:
         for start in range(0, len(entries), _CHUNK_RUNS):
             advance(start, len(entries))
@@ -176,19 +182,27 @@ def _submit_all(client: Client, entries: Sequence[Entry]) -> Iterator[dict[str, 
             refused: list[dict[str, Any]] = []
             for line, request in entries[start : start + _CHUNK_RUNS]:
                 try:
-                    _resolve_session(client, request, full_ids)
+                    _resolve_session(client, request, full_ids, disposable)
                     chunk.append((line, request))
                 except RequestError as error:
                     refused.append({"line": line, **_describe_refusal(error)})
-            yield from merge(_submit_chunk(client, chunk) if chunk else (), refused, key=itemgetter("line"))
+            results = _submit_chunk(client, chunk, disposable) if chunk else ()
+            yield from merge(results, refused, key=itemgetter("line"))
 
 
-def _resolve_session(client: Client, request: dict[str, Any], full_ids: Mapping[str, str]) -> None:
-    """Replace a request's short ID, or the fields of its new session, with a full session ID."""
+def _resolve_session(
+    client: Client, request: dict[str, Any], full_ids: Mapping[str, str], disposable: set[str]
+) -> None:
+    """Replace a request's short ID, or the fields of its new session, with a full session ID.
+
+    A new session is added to `disposable`, unless an idempotency key lets a repeated batch use it again.
+    """
     session = request["session_id"]
     if isinstance(session, dict):
         key = omit_unset(idempotency_key=request.get("idempotency_key"))
         request["session_id"] = client.create_session(**session, **key)["id"]
+        if not key:
+            disposable.add(request["session_id"])
     else:
         request["session_id"] = full_ids.get(str(session), session)
 
@@ -201,18 +215,24 @@ def _is_short_id(value: object) -> bool:
     return isinstance(value, str) and not re.fullmatch(r"ses_\w{26}", value)
 
 
-def _submit_chunk(client: Client, chunk: Sequence[Entry]) -> Iterator[dict[str, Any]]:
-    """Submit runs in order, splitting the request until it fits the server's limits."""
+def _submit_chunk(client: Client, chunk: Sequence[Entry], disposable: Container[str]) -> Iterator[dict[str, Any]]:
+    """Submit runs in order, splitting the request until it fits the server's limits.
+
+    The session of a refused run is closed if it is `disposable`.
+    """
     results: Sequence[Document]
     try:
         results = client.submit_many([cast("SubmitItem", request) for _, request in chunk])
     except PayloadTooLarge as error:
         if middle := len(chunk) // 2:
-            yield from _submit_chunk(client, chunk[:middle])
-            yield from _submit_chunk(client, chunk[middle:])
+            yield from _submit_chunk(client, chunk[:middle], disposable)
+            yield from _submit_chunk(client, chunk[middle:], disposable)
             return
         results = [_describe_refusal(error)]
-    for (line, _), result in zip(chunk, results, strict=True):
+    for (line, request), result in zip(chunk, results, strict=True):
+        if "id" not in result and str(request["session_id"]) in disposable:
+            with suppress(OahError):  # The remaining results must still be reported.
+                client.close_session(request["session_id"])
         yield {"line": line, **result}
 
 
