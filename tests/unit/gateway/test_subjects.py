@@ -51,7 +51,7 @@ def test_subscription_without_single_mailbox_is_rejected(subject: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("rest", "request"),
+    ("rest", "expected_request"),
     [
         ("MAILBOX.CREATE", RequestSubject(Verb.CREATE)),
         ("MAILBOX.MSG.a.b", RequestSubject(Verb.SEND, ProtocolVersion.MAIL, "a.b")),
@@ -69,8 +69,8 @@ def test_subscription_without_single_mailbox_is_rejected(subject: str) -> None:
         ("AGENT.DISCOVER", RequestSubject(Verb.DISCOVER, ProtocolVersion.PULL)),
     ],
 )
-def test_publish_subject_is_parsed_as_request(rest: str, request: RequestSubject) -> None:
-    assert subjects.parse_publish_subject(subjects.BASE + rest) == request
+def test_publish_subject_is_parsed_as_request(rest: str, expected_request: RequestSubject) -> None:
+    assert subjects.parse_publish_subject(subjects.BASE + rest) == expected_request
 
 
 @pytest.mark.parametrize(
@@ -95,9 +95,9 @@ def test_arbitrary_subject_is_parsed_or_rejected(text: str) -> None:
 
 def test_delivery_subject_round_trips_as_publish() -> None:
     for priority in Priority:
-        request = subjects.parse_publish_subject(subjects.message_subject("a.b", priority))
-        assert isinstance(request, RequestSubject)
-        assert (request.address, request.priority or Priority.NORMAL) == ("a.b", priority)
+        expected_request = subjects.parse_publish_subject(subjects.message_subject("a.b", priority))
+        assert isinstance(expected_request, RequestSubject)
+        assert (expected_request.address, expected_request.priority or Priority.NORMAL) == ("a.b", priority)
 
 
 @dataclass(eq=False)
