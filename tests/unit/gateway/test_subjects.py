@@ -95,9 +95,9 @@ def test_arbitrary_subject_is_parsed_or_rejected(text: str) -> None:
 
 def test_delivery_subject_round_trips_as_publish() -> None:
     for priority in Priority:
-        expected_request = subjects.parse_publish_subject(subjects.message_subject("a.b", priority))
-        assert isinstance(expected_request, RequestSubject)
-        assert (expected_request.address, expected_request.priority or Priority.NORMAL) == ("a.b", priority)
+        parsed = subjects.parse_publish_subject(subjects.message_subject("a.b", priority))
+        assert isinstance(parsed, RequestSubject)
+        assert (parsed.address, parsed.priority or Priority.NORMAL) == ("a.b", priority)
 
 
 @dataclass(eq=False)

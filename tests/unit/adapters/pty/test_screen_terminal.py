@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from datetime import timedelta
 from typing import Any, cast
 from unittest.mock import Mock
@@ -21,7 +20,7 @@ class Program:
 
     def __init__(self, monkeypatch: Any, *chunks: bytes | None) -> None:
         self.chunks = list(chunks)
-        self.now = time.monotonic()
+        self.now = 1024.0  # Whole seconds add up exactly, which those of the real clock do not.
         self.late = 0.0
         monkeypatch.setattr(screen_terminal.time, "monotonic", lambda: self.now)
 
