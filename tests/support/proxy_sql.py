@@ -12,6 +12,8 @@ from pathlib import Path
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+_COMMIT = b"COMMIT\0"
+
 
 class AtCommit(StrEnum):
     """What the proxy does with the next COMMIT."""
@@ -59,35 +61,38 @@ class CommitProxy:
                 server = socket.socket(socket.AF_UNIX)
                 server.connect(self._target)
                 self._open += [client, server]
-                threading.Thread(target=self._to_server, args=(client, server), daemon=True).start()
-                threading.Thread(target=_pump, args=(server, client), daemon=True).start()
+                cut_reply = threading.Event()
+                threading.Thread(target=self._to_server, args=(client, server, cut_reply), daemon=True).start()
+                threading.Thread(target=_to_client, args=(client, server, cut_reply), daemon=True).start()
 
-    def _to_server(self, client: socket.socket, server: socket.socket) -> None:
+    def _to_server(self, client: socket.socket, server: socket.socket, cut_reply: threading.Event) -> None:
         with suppress(OSError):
             while data := client.recv(65536):
-                if b"COMMIT\0" in data and self.at_commit is not AtCommit.PASS:
-                    self._meddle(data, client, server)
-                    return
+                if _COMMIT in data and self.at_commit is not AtCommit.PASS:
+                    action, self.at_commit = self.at_commit, AtCommit.PASS
+                    if action is not AtCommit.CUT_AFTER:
+                        self._withhold(data, client, server, action)
+                        return
+                    cut_reply.set()
                 server.sendall(data)
         _end(server)
 
-    def _meddle(self, data: bytes, client: socket.socket, server: socket.socket) -> None:
-        action, self.at_commit = self.at_commit, AtCommit.PASS
+    def _withhold(self, data: bytes, client: socket.socket, server: socket.socket, action: AtCommit) -> None:
         _end(client)
         if action is AtCommit.STALL:
             self._released.wait(30)
-        if action is not AtCommit.CUT_BEFORE:
             server.sendall(data)
             return  # The other thread discards the reply. The socket is closed later.
         _end(server)
 
 
-def _pump(source: socket.socket, target: socket.socket) -> None:
+def _to_client(client: socket.socket, server: socket.socket, cut_reply: threading.Event) -> None:
+    """Forward replies. After `cut_reply`, disconnect the client once the server has confirmed the COMMIT."""
     with suppress(OSError):
-        while data := source.recv(65536):
+        while (data := server.recv(65536)) and not (cut_reply.is_set() and _COMMIT in data):
             with suppress(OSError):
-                target.sendall(data)
-    _end(target)
+                client.sendall(data)
+    _end(client)
 
 
 def _end(end: socket.socket) -> None:
