@@ -1,14 +1,18 @@
 """Test that ordinary scripts end, return all of their output and do not affect the session's next run."""
 
+import os
+import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 
 from oah.adapters.pty.drivers import blocked_input
 from oah.adapters.pty.drivers.base import PtyAgent
-from oah.adapters.pty.terminal.io import BUFFER_BYTES
+from oah.adapters.pty.terminal.io import BUFFER_BYTES, PtyTerminal
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.ports.agent import TurnStatus
 from oah.testing.turns import HeldTurn
@@ -185,6 +189,24 @@ def test_prompt_for_any_key_is_not_answered(harness: Bench, monkeypatch: pytest.
     agent = open_impatient(harness, monkeypatch, "shell")
     script = "timeout --foreground 1 bash -c 'read -n1 key'; echo $?"
     assert harness.turn(agent, script, control=HeldTurn(), timeout=None).output == "124\n"
+
+
+@pytest.mark.parametrize(("output", "sent"), [(b"", 1), (b"end marker", 0)])
+def test_output_that_the_reader_thread_has_not_fetched_prevents_end_of_file(monkeypatch, output, sent):
+    monkeypatch.setattr(blocked_input, "POLL_SECONDS", 0.0)
+    master, slave = os.openpty()
+    with closing(PtyTerminal(master)) as terminal, subprocess.Popen(["cat"], stdin=slave) as program:
+        try:
+            watcher = blocked_input.BlockedInput(
+                terminal, Mock(), HeldTurn(), steer_session=None, eof_after=timedelta(0)
+            )
+            eventually(terminal.has_blocked_reader)
+            os.write(slave, output)
+            watcher.poll()
+            assert terminal.bytes_written == sent
+        finally:
+            program.kill()
+            os.close(slave)
 
 
 class AnnouncedWait(HeldTurn):

@@ -54,7 +54,7 @@ class BlockedInput:
         # back when the reader exits.
         reads_lines = self._terminal.is_canonical()
         # Output is compared last, because an interpreter prints its end marker before it reads the next command.
-        if not self._terminal.has_blocked_reader() or self._terminal.end != self._position:
+        if not self._terminal.has_blocked_reader() or self._terminal.has_output_after(self._position):
             self._position, self._blocked_at = self._terminal.position, now
             return
         waited, limit = now - self._blocked_at, self._eof_after

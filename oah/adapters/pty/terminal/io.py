@@ -319,6 +319,17 @@ class PtyTerminal:
                 return isinstance(error, BlockingIOError)
             return False
 
+    def has_output_after(self, offset: int) -> bool:
+        """Return whether there is output after `offset`, including any that the reader thread has yet to fetch."""
+        with self._lock:
+            if self._replay_buffer.end != offset:
+                return True
+            if self._closed:
+                return False
+            poller = select.poll()  # Unlike FIONREAD, this waits for output that the kernel is still passing on.
+            poller.register(self.fd, select.POLLIN)
+            return bool(poller.poll(0))
+
     def foreground_group(self) -> int:
         """Return the terminal's foreground process group, or 0 if there is none."""
         with self._lock:
