@@ -9,7 +9,6 @@ from unittest import mock
 import pytest
 from click.testing import CliRunner, Result
 
-from oah.cli.commands.serve import api_run
 from oah.cli.main import oah
 from oah.runtime.running_stack import publish_settings
 from oah.settings import Settings
@@ -127,7 +126,8 @@ def test_procfile_uses_the_platform_variables() -> None:
     os.environ.update(PORT="5000", DATABASE_URL="postgres://db/oah", REDIS_URL="redis://cache")
     commands = dict(line.split(": ") for line in (ROOT / "Procfile").read_text().splitlines())
     assert all("--platform-env" in command for command in commands.values())
-    api_run.make_context("oah-api", commands["api"].split()[1:])
+    api = oah.commands["api"]  # Loading a command adds its global options.
+    api.make_context("oah-api", commands["api"].split()[1:])
     settings = Settings()
     assert (settings.api_host, settings.api_port) == ("0.0.0.0", 5000)
     assert (settings.database, settings.broker) == ("postgres://db/oah", "redis://cache")
