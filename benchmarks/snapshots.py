@@ -18,6 +18,7 @@ from benchmarks.report import Report, describe_machine, progress, table
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
+from oah.adapters.homes.worktree import GitWorktrees
 from oah.core.model.home import HomeMode, HomeRules, SessionHome
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.lane import Lane
@@ -105,7 +106,9 @@ class _Turns:
         self._root, self._session = root, SESSION
         self._homes = {
             host: DirectoryHomes(
-                HomeDirectories(own=root / host / "homes", work=root / host / "work", work_limit=1 << 40),
+                HomeDirectories(
+                    own=root / host / "homes", work=root / host / "work", worktrees=GitWorktrees(), work_limit=1 << 40
+                ),
                 DirectoryBlobs(root / "blobs"),
             )
             for host in STEPS.values()

@@ -10,7 +10,6 @@ from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.diffs import GitChanges
 from oah.adapters.homes.workdir.local import HostDirectories
-from oah.adapters.homes.worktree import read_worktree_metadata
 from oah.adapters.websocket.files import RemoteDirectory
 from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.homes import build_home_directories
@@ -41,7 +40,7 @@ def build_change_tracker(settings: Settings, blobs: Blobs) -> GitChanges:
         work=roots.work,
         private=_private_directories(settings),
         limit=settings.limits.diff_bytes,
-        worktree_base=lambda top: found.base if (found := read_worktree_metadata(top)) else None,
+        worktree_base=lambda top: found.base if (found := roots.worktrees.read_metadata(top)) else None,
         user=AgentUser(roots.uid, roots.gid, roots.sandbox),
         search_path=agent_path(settings),
         timeout=timedelta(seconds=settings.worker.git_seconds),

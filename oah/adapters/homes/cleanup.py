@@ -7,23 +7,23 @@ import logging
 import os
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.homes.layout import (
     DELETION_PREFIX,
+    baseline_directory,
     discard,
     mark_for_deletion,
     remove_tree,
     sidecar,
     temporary_directory,
 )
-from oah.adapters.homes.workdir.diffs import baseline_directory
-from oah.adapters.homes.worktree import GitWorktrees, read_worktree_metadata
 from oah.core.model.ids import SessionId
 from oah.ports.homes import SessionDirectory
+from oah.ports.worktrees import Worktrees
 
 log = logging.getLogger(__name__)
 MAX_REMOVALS_PER_PASS = 20_000
@@ -39,7 +39,7 @@ class DirectoryCleanup:
 
     homes: Path
     work: Path
-    worktrees: GitWorktrees = field(default_factory=GitWorktrees)
+    worktrees: Worktrees
     _pending: list[SessionId] = field(default_factory=list)
     _homes: dict[SessionId, Path] = field(default_factory=dict)
     _kept: dict[SessionId, str] = field(default_factory=dict)
@@ -73,7 +73,7 @@ class DirectoryCleanup:
             return False
         work, home = self.work / session_id, self._homes.get(session_id)
         done = _try_mark_for_deletion(baseline_directory(self.work, session_id))
-        if read_worktree_metadata(work) is not None:
+        if self.worktrees.read_metadata(work) is not None:
             reason = self.worktrees.remove(work)
             if reason is not None:
                 if self._kept.get(session_id) != reason:
@@ -130,8 +130,7 @@ def _is_session(name: str) -> bool:
     return _SESSION.match(name) is not None
 
 
-def _iter_subdirectories(root: Path, wanted: object) -> Iterator[Path]:
-    assert callable(wanted)
+def _iter_subdirectories(root: Path, wanted: Callable[[str], bool]) -> Iterator[Path]:
     with contextlib.suppress(OSError), os.scandir(root) as entries:
         for name in [each.name for each in entries if each.is_dir(follow_symlinks=False) and wanted(each.name)]:
             yield root / name

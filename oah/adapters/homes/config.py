@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.homes.layout import temporary_directory
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.adapters.homes.worktree import GitWorktrees
 from oah.core.model.home import HomeMode
 from oah.errors import AgentError
 from oah.ports.sandbox import Sandbox
+from oah.ports.worktrees import Worktrees
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,17 +21,18 @@ class HomeDirectories:
     Attributes:
         own: Root of this host's homes.
         work: Root of working directories for sessions that do not specify one.
+        worktrees: Creates the working directories that are git worktrees.
         shared: Root of homes on the shared volume, if there is one.
         limit: Maximum size of a saved home, in bytes.
         work_limit: Maximum size of a saved working directory, in bytes. With 0, only homes are saved.
         work_exclude: Glob patterns of names left out of saved working directories.
         history: How long a snapshot is kept after the next one. None keeps all.
         hold: Whether a session is held instead of starting without its last run's files.
-        worktrees: Creates the working directories that are git worktrees.
     """
 
     own: Path
     work: Path
+    worktrees: Worktrees
     shared: Path | None = None
     limit: int = 64 * 1024 * 1024
     work_limit: int = 2 * 1024**3
@@ -40,7 +41,6 @@ class HomeDirectories:
     hold: bool = False
     uid: int | None = None
     gid: int | None = None
-    worktrees: GitWorktrees = field(default_factory=GitWorktrees)
     sandbox: Sandbox | None = None
 
     @property

@@ -24,6 +24,11 @@ def sidecar(directory: Path, purpose: str) -> Path:
     return directory.with_name(f".{directory.name.lstrip('.')}.{purpose}")
 
 
+def baseline_directory(work: Path, session_id: str) -> Path:
+    """Return the directory that holds the state of a session's files before a run, for the run's diff."""
+    return work / f".{session_id}.baseline"
+
+
 def temporary_directory(homes: Path, session_id: str) -> Path:
     """Return a session's TMPDIR. It is short, because the path of a socket in it must fit in 107 bytes."""
     return homes.with_name("tmp") / hashlib.sha256(session_id.encode()).hexdigest()[:16]

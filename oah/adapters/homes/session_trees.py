@@ -19,12 +19,12 @@ from oah.adapters.homes.snapshots.removal import SavedFiles
 from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.snapshots.writer import save_tree
-from oah.adapters.homes.worktree import git_state_directory, read_worktree_metadata
 from oah.core.model.home import FileWarning, FileWarningCode, HomeMode, HomeRules, Worktree
 from oah.core.model.session import Session, SessionState
 from oah.core.policy.snapshots import HOME_CACHES
 from oah.errors import AgentError
 from oah.ports.blobs import Blobs
+from oah.ports.worktrees import Worktrees
 
 log = logging.getLogger(__name__)
 DESCRIPTIONS = {HOME: "home", WORK: "working directory", GIT_STATE: "git state"}
@@ -53,11 +53,11 @@ class SessionTrees:
         self.worktree: Worktree | None = None
         if session.cwd is None:
             self.paths[WORK] = config.work_root(rules.mode) / session.id
-            self.worktree = session.worktree or _resolve_worktree(self.paths[WORK], rules.worktree)
+            self.worktree = session.worktree or _resolve_worktree(config.worktrees, self.paths[WORK], rules.worktree)
 
     def exists(self, name: str) -> bool:
         """Return whether a directory exists. A partly created worktree does not count."""
-        metadata = read_worktree_metadata(self.paths[name]) if name == WORK and self.worktree else None
+        metadata = self._config.worktrees.read_metadata(self.paths[name]) if name == WORK and self.worktree else None
         return self.paths[name].is_dir() and (metadata is None or metadata.made)
 
     def is_empty(self) -> bool:
@@ -221,7 +221,7 @@ class SessionTrees:
     def _with_git_state(self, names: Collection[str]) -> dict[str, Path]:
         paths = {name: path for name, path in self.paths.items() if name in names}
         if WORK in paths and self.worktree is not None:
-            paths[GIT_STATE] = git_state_directory(paths[WORK])
+            paths[GIT_STATE] = self._config.worktrees.state_directory(paths[WORK])
         return paths
 
     def _export_git_state(self) -> None:
@@ -246,9 +246,9 @@ def list_paths(trees: Mapping[str, Tree], select: Callable[[Tree], Sequence[str]
     return tuple(f"~/{path}" if name == HOME else path for name, tree in trees.items() for path in select(tree))
 
 
-def _resolve_worktree(at: Path, worktree: Worktree | None) -> Worktree | None:
+def _resolve_worktree(worktrees: Worktrees, at: Path, worktree: Worktree | None) -> Worktree | None:
     """Choose the worktree settings. An existing directory keeps its kind even if the profile has since changed."""
-    metadata = read_worktree_metadata(at)
+    metadata = worktrees.read_metadata(at)
     if metadata is not None:
         return Worktree(repo=metadata.repo) if worktree is None or metadata.made else worktree
     return None if at.exists() else worktree

@@ -21,6 +21,7 @@ from oah.adapters.homes.workdir.git import GIT, git_environment
 from oah.core.model.home import Worktree
 from oah.errors import AgentError
 from oah.ports.sandbox import Sandbox
+from oah.ports.worktrees import WorktreeMetadata
 
 log = logging.getLogger(__name__)
 BRANCH = "oah/{session}"
@@ -47,17 +48,6 @@ class _GitFailed(Exception):
     """A git command failed. The message holds its error output."""
 
 
-@dataclass(frozen=True, slots=True)
-class WorktreeMetadata:
-    """Contents of a worktree's metadata file. `made` means that creation finished, so an agent may have used it."""
-
-    repo: str
-    branch: str
-    made: bool
-    base: str | None = None
-    """The commit that the branch started at. Unknown for worktrees of releases up to 0.2.0."""
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GitWorktrees:
     """Manage worktrees of repositories under the `allowed` directories. `timeout` applies to each git command."""
@@ -69,18 +59,23 @@ class GitWorktrees:
     gid: int | None = None
     sandbox: Sandbox | None = None
 
+    def read_metadata(self, at: Path) -> WorktreeMetadata | None:
+        """See ports.worktrees.Worktrees."""
+        try:
+            found = json.loads(_metadata_path(at).read_text(encoding="utf-8"))
+            return WorktreeMetadata(str(found["repo"]), str(found["branch"]), bool(found["made"]), found.get("base"))
+        except (OSError, ValueError, KeyError, TypeError):
+            return None
+
+    def state_directory(self, at: Path) -> Path:
+        """See ports.worktrees.Worktrees."""
+        return sidecar(at, "git")
+
     def ensure(self, at: Path, session_id: str, worktree: Worktree) -> list[str]:
-        """Create the worktree unless it exists, and return any warnings. Call it only while no agent is alive.
-
-        A partial worktree is never used, and existing work is never discarded.
-
-        Raises:
-            AgentError: With code `repository_not_allowed`, `repository_missing`, `not_a_repository`, `ref_missing`,
-                `worktree_occupied` (the path holds something else) or `worktree_failed` (creation failed).
-        """
+        """See ports.worktrees.Worktrees."""
         repo = self._resolve_repository(worktree.repo)
         common = self._find_common_dir(repo)
-        metadata, branch = read_worktree_metadata(at), BRANCH.format(session=session_id)
+        metadata, branch = self.read_metadata(at), BRANCH.format(session=session_id)
         if metadata is not None and metadata.made and at.is_dir() and any(at.iterdir()):
             if self._find_common_dir(at, code="worktree_occupied") != common:
                 raise AgentError(f"{at} is a worktree of another repository", code="worktree_occupied")
@@ -106,8 +101,8 @@ class GitWorktrees:
         return warnings
 
     def export(self, at: Path, *, with_history: bool) -> None:
-        """Bring `git_state_directory` up to date. Raises AgentError `worktree_failed`, or OSError."""
-        metadata, state = read_worktree_metadata(at), git_state_directory(at)
+        """See ports.worktrees.Worktrees."""
+        metadata, state = self.read_metadata(at), self.state_directory(at)
         if metadata is None:
             raise AgentError(f"{at} is not a worktree", code="worktree_failed")
         AgentUser(self.uid, self.gid).make_directory(state)
@@ -115,11 +110,8 @@ class GitWorktrees:
         self._run_script(at, "export_git", str(state.resolve()), metadata.branch, metadata.base or "", history)
 
     def adopt(self, at: Path, files: Path, session_id: str, worktree: Worktree) -> list[str]:
-        """Move restored files to `at` and make them a worktree with the restored git state. Return any warnings.
-
-        Raises OSError, or the errors of `ensure`.
-        """
-        state = git_state_directory(at)
+        """See ports.worktrees.Worktrees."""
+        state = self.state_directory(at)
         if not state.is_dir():
             self.ensure(at, session_id, worktree)
             _swap_in(files, at)
@@ -143,18 +135,15 @@ class GitWorktrees:
         return warnings
 
     def is_committed(self, at: Path) -> bool:
-        """Return whether the repository holds all of a worktree's work."""
+        """See ports.worktrees.Worktrees."""
         try:
             return self._find_unsaved_work(at) is None
         except _GitFailed:
             return False
 
     def remove(self, at: Path) -> str | None:
-        """Remove the worktree unless it has unsaved work. Return the reason for keeping it, or None if it was removed.
-
-        Its branch is deleted only if another ref contains its commits. Files that git ignores do not count as work.
-        """
-        metadata = read_worktree_metadata(at)
+        """See ports.worktrees.Worktrees."""
+        metadata = self.read_metadata(at)
         if metadata is None or not metadata.made:
             return self._remove_partial(at, metadata)
         try:
@@ -294,7 +283,7 @@ class GitWorktrees:
         env = self._environment(at)
         worktree = creates or at
         resolved = worktree.parent.resolve() / worktree.name
-        own = () if read_worktree_metadata(worktree) is None else (resolved, git_state_directory(resolved))
+        own = () if self.read_metadata(worktree) is None else (resolved, self.state_directory(resolved))
         user = AgentUser(self.uid, self.gid, self.sandbox)
         try:
             result = user.run(argv, cwd=at, env=env, timeout=self.timeout, own=own)
@@ -306,11 +295,6 @@ class GitWorktrees:
             output = result.stderr.decode("utf-8", "replace").strip()
             raise _GitFailed(output[-_MAX_ERROR_CHARACTERS:] or f"exit status {result.returncode}")
         return result.stdout.decode("utf-8", "surrogateescape").strip()
-
-
-def git_state_directory(at: Path) -> Path:
-    """Return the directory that holds a worktree's exported git state."""
-    return sidecar(at, "git")
 
 
 def _swap_in(files: Path, at: Path) -> None:
@@ -325,15 +309,6 @@ def _swap_in(files: Path, at: Path) -> None:
 
 def _metadata_path(at: Path) -> Path:
     return sidecar(at, "worktree")
-
-
-def read_worktree_metadata(at: Path) -> WorktreeMetadata | None:
-    """Read the worktree's metadata file. Return None if it is missing or invalid."""
-    try:
-        found = json.loads(_metadata_path(at).read_text(encoding="utf-8"))
-        return WorktreeMetadata(str(found["repo"]), str(found["branch"]), bool(found["made"]), found.get("base"))
-    except (OSError, ValueError, KeyError, TypeError):
-        return None
 
 
 def _write_metadata(at: Path, note: WorktreeMetadata) -> None:

@@ -13,6 +13,7 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
+from oah.adapters.homes.worktree import GitWorktrees
 from oah.core.model.home import HomeMode, HomeRules, SessionHome, session_home_from_dict
 from oah.errors import AgentError, Unavailable
 from tests.support.home_sessions import session
@@ -32,7 +33,11 @@ class Hosts:
     def host(self, name: str, *, limit: int = 1 << 20, shared: bool = True) -> DirectoryHomes:
         at = self.root / name
         directories = HomeDirectories(
-            own=at / "homes", work=at / "work", shared=self.root / "shared" if shared else None, limit=limit
+            own=at / "homes",
+            work=at / "work",
+            worktrees=GitWorktrees(),
+            shared=self.root / "shared" if shared else None,
+            limit=limit,
         )
         return DirectoryHomes(directories, self.blobs, host=name)
 
@@ -155,7 +160,7 @@ def test_deeply_nested_home_does_not_crash_worker(hosts: Hosts) -> None:
         newer = other.save(there, session(), ARCHIVED)
         assert read(a.prepare(session(newer), ARCHIVED).home) == "another"
     finally:
-        leftovers = DirectoryCleanup(hosts.root / "a" / "homes", hosts.root / "a" / "work")
+        leftovers = DirectoryCleanup(hosts.root / "a" / "homes", hosts.root / "a" / "work", GitWorktrees())
         leftovers.remove(leftovers.next_batch(1)[0].session_id)
         for _ in range(50):  # each pass removes a limited number of levels
             leftovers.empty_trash()
@@ -185,7 +190,9 @@ def test_missing_archive_is_distinguished_from_blob_outage(hosts: Hosts) -> None
         def get(self, key: str, *, limit: int | None = None) -> bytes | None:
             raise Unavailable("away", code="blobs_unavailable")
 
-    directories = HomeDirectories(own=hosts.root / "c" / "homes", work=hosts.root / "c" / "work")
+    directories = HomeDirectories(
+        own=hosts.root / "c" / "homes", work=hosts.root / "c" / "work", worktrees=GitWorktrees()
+    )
     with pytest.raises(AgentError) as error:
         DirectoryHomes(directories, UnavailableBlobs(hosts.root / "blobs")).prepare(session(state), ARCHIVED)
     assert error.value.code == "home_unavailable"

@@ -16,7 +16,7 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
-from oah.adapters.homes.worktree import GitWorktrees, read_worktree_metadata
+from oah.adapters.homes.worktree import GitWorktrees
 from oah.core.model.home import HomeRules, Worktree, is_valid_git_ref
 from oah.core.model.ids import SessionId
 from oah.errors import AgentError
@@ -213,7 +213,7 @@ def test_cleanup_removes_only_session_directories(tmp_path: Path) -> None:
     (cache / "x").write_text("x")
     cache.chmod(0o500)
     (homes / "ws" / "ses_1" / "closed").mkdir(mode=0o000)
-    at = DirectoryCleanup(homes, work)
+    at = DirectoryCleanup(homes, work, GitWorktrees())
     assert scan_session_ids(at) == {"ses_1", "ses_2"}
     assert at.remove(SessionId("ses_1"))
     assert not at.remove(SessionId("ses_3")) and not at.remove(SessionId("../elsewhere"))
@@ -237,7 +237,7 @@ def test_large_tree_is_removed_in_bounded_passes(tmp_path: Path, monkeypatch: py
         os.chdir(before)
     for number in range(300):
         (home / str(number)).write_text("")
-    at = DirectoryCleanup(tmp_path / "homes", tmp_path / "work")
+    at = DirectoryCleanup(tmp_path / "homes", tmp_path / "work", GitWorktrees())
     scan_session_ids(at)
     assert at.remove(SessionId("ses_1"))
     at.empty_trash()
@@ -254,7 +254,7 @@ def test_cleanup_keeps_dirty_worktree(trees: GitWorktrees, repo: Path, tmp_path:
     at = DirectoryCleanup(tmp_path / "homes", work, trees)
     assert scan_session_ids(at) == {"ses_1"}
     assert not at.remove(SessionId("ses_1"))
-    assert (work / "ses_1" / "draft").exists() and read_worktree_metadata(work / "ses_1") is not None
+    assert (work / "ses_1" / "draft").exists() and trees.read_metadata(work / "ses_1") is not None
     (work / "ses_1" / "draft").unlink()
     assert at.remove(SessionId("ses_1"))
     at.empty_trash()
@@ -265,7 +265,7 @@ def test_leftover_age_uses_newest_directory(tmp_path: Path) -> None:
     for path in (tmp_path / "homes" / "ws" / "ses_1", tmp_path / "work" / "ses_1"):
         path.mkdir(parents=True)
     os.utime(tmp_path / "work" / "ses_1", (0, time.time() - 5_000))
-    at = DirectoryCleanup(tmp_path / "homes", tmp_path / "work")
+    at = DirectoryCleanup(tmp_path / "homes", tmp_path / "work", GitWorktrees())
     assert at.next_batch(9)[0].age < timedelta(seconds=600)
     os.utime(tmp_path / "homes" / "ws" / "ses_1", (0, time.time() - 4_000))
     assert timedelta(seconds=3_900) < at.next_batch(9)[0].age < timedelta(seconds=4_600)

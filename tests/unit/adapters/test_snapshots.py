@@ -18,6 +18,7 @@ from oah.adapters.homes.snapshots import writer
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.snapshots.format import Chunk, Node, Snapshot, Tree, hash_chunk
 from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.homes.worktree import GitWorktrees
 from oah.core.model.home import HomeMode, SessionHome
 from oah.core.model.session import SessionState
 from oah.core.policy.pressure import Usage
@@ -234,7 +235,7 @@ def test_closed_session_is_evicted_with_its_rebuildable_directories_and_cleaned_
     shell(moving.place.home, "echo bye > written-on-exit")
     moving.session = replace(moving.session, state=SessionState.CLOSED)
     assert moving.evict("a") and moving.set_aside("a") == {"written-on-exit": "bye\n"}
-    cleanup = DirectoryCleanup(tmp_path / "a" / "homes", tmp_path / "a" / "work")
+    cleanup = DirectoryCleanup(tmp_path / "a" / "homes", tmp_path / "a" / "work", GitWorktrees())
     cleanup.remove(cleanup.next_batch(1)[0].session_id)
     cleanup.empty_trash()
     assert list((tmp_path / "a").rglob("*ses_1*")) == []

@@ -13,6 +13,7 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.diffs import MAX_UNTRACKED_BYTES, GitChanges
+from oah.adapters.homes.worktree import GitWorktrees
 from oah.bootstrap.hardening import secure_data_dir
 from oah.core.parsing.patch import split_patch
 from oah.settings import Settings
@@ -95,7 +96,7 @@ def test_retry_includes_earlier_changes_but_a_requeue_does_not(tmp_path, continu
     summary = baseline.diff()
     assert (summary.files, summary.since_attempt) == (files, since)
 
-    cleanup = DirectoryCleanup(tmp_path / "homes", changes.work)
+    cleanup = DirectoryCleanup(tmp_path / "homes", changes.work, GitWorktrees())
     cleanup.remove("ses_1")
     cleanup.empty_trash()
     assert list(changes.work.iterdir()) == []

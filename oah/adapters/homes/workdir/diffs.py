@@ -22,6 +22,7 @@ from pathlib import Path
 from subprocess import CompletedProcess
 from typing import IO
 
+from oah.adapters.homes.layout import baseline_directory
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.git import BASE_REF, GIT, git_environment, shell_prelude
 from oah.adapters.homes.workdir.git_config import UserGitConfig, configure_home, format_config, read_user_config
@@ -39,11 +40,6 @@ _BLOCK_BYTES = 4096
 _HAS_UNTRACKED = 100
 _MAX_MESSAGE_CHARACTERS = 600
 _NESTED = re.compile(rb"^:(?:160000 \d+|\d+ 160000) [^\t]*\t(.*)", re.MULTILINE)
-
-
-def baseline_directory(work: Path, session_id: str) -> Path:
-    """Return where a session's baseline is kept."""
-    return work / f".{session_id}.baseline"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
