@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
-from oah.adapters.homes.repository.checkouts import GitCheckouts
+from oah.adapters.git.checkouts import GitCheckouts
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.repository import GitRepository
 from tests.support.git_repos import git

@@ -16,9 +16,9 @@ from pathlib import Path
 
 from benchmarks.report import Report, describe_machine, progress, table
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
-from oah.adapters.homes.worktree import GitWorktrees
 from oah.core.model.home import HomeMode, HomeRules, SessionHome
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.lane import Lane

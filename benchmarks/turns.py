@@ -14,7 +14,7 @@ from pathlib import Path
 
 from benchmarks.deployment import seconds
 from benchmarks.report import Report, describe_machine, progress, table
-from oah.adapters.pty.profiles import load_profiles
+from oah.adapters.agents.profiles import load_profiles
 from oah.testing.fleet import Fleet
 from tests.support import real_agents
 from tests.support.git_repos import create_repository

@@ -15,15 +15,15 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from oah.adapters.agents.drivers.base import DriverContext
+from oah.adapters.agents.drivers.screen import ScreenAgent
+from oah.adapters.agents.factory import PtyAgentFactory, PtyDriver
+from oah.adapters.agents.host_client.client import PtyHostClient
+from oah.adapters.agents.mock_provider import configure_mock_provider
+from oah.adapters.agents.terminal.recording import RecordingWriter
+from oah.adapters.agents.version_probe import ProgramInfo, VersionProbe
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.mock_model import MockModel, mock_model
-from oah.adapters.pty.drivers.base import DriverContext
-from oah.adapters.pty.drivers.factory import PtyAgentFactory, PtyDriver
-from oah.adapters.pty.drivers.screen import ScreenAgent
-from oah.adapters.pty.host.client import PtyHostClient
-from oah.adapters.pty.mock_provider import configure_mock_provider
-from oah.adapters.pty.terminal.recording import RecordingWriter
-from oah.adapters.pty.version_probe import ProgramInfo, VersionProbe
 from oah.adapters.system.clock import SystemClock
 from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.dialogue.screens.classify import ScreenState

@@ -2,7 +2,7 @@
 
 import os
 
-from oah.adapters.pty.host.spawn_request import DEFAULT_PATH
+from oah.adapters.agents.host_client.spawn_request import DEFAULT_PATH
 from oah.settings import Settings
 
 

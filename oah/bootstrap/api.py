@@ -8,9 +8,9 @@ from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from oah import __version__
+from oah.adapters.agents.profiles import load_profiles
+from oah.adapters.agents.terminal.transcript import render_transcript
 from oah.adapters.cron.times import CronSimTimes
-from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.terminal.transcript import render_transcript
 from oah.adapters.system.cipher import create_key_file
 from oah.adapters.websocket.client import WebSocketWorkerClient
 from oah.api.admin_key import ensure_admin_key

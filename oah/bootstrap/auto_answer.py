@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from oah.adapters.pty.terminal.matching import compile_re2
+from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.profile import Profile
 from oah.core.model.ids import WorkspaceId
 from oah.core.policy.answer_schema import parse_answer_rules

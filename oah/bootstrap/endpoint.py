@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from oah.adapters.pty.terminal.live_view import LiveViewRegistry
+from oah.adapters.agents.terminal.live_view import LiveViewRegistry
 from oah.adapters.websocket.server import open_server
 from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.workdir import build_host_directories

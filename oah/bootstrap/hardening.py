@@ -7,7 +7,7 @@ import os
 import sys
 from pathlib import Path
 
-from oah.adapters.pty.host.hardening import make_undumpable
+from oah.adapters.agents.host_client.hardening import make_undumpable
 from oah.adapters.system.secrets import pop_env_secrets
 from oah.settings import Settings
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import timedelta
 
+from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.config import HomeDirectories
-from oah.adapters.homes.worktree import GitWorktrees
 from oah.adapters.system.host_stats import read_disk_usage
 from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.resources import ProcessResources

@@ -13,9 +13,9 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
+from oah.adapters.agents.host_client.hardening import make_undumpable
 from oah.adapters.embedded.open import open_server
 from oah.adapters.inprocess.jobs import InlineJobQueue
-from oah.adapters.pty.host.hardening import make_undumpable
 from oah.adapters.redis.factory import open_client
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds

@@ -6,7 +6,7 @@ import tempfile
 from datetime import timedelta
 from pathlib import Path
 
-from oah.adapters.pty.host.client import PtyHostClient
+from oah.adapters.agents.host_client.client import PtyHostClient
 from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.blobs import open_blobs
 from oah.ports.blobs import Blobs

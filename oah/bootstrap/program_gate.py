@@ -9,7 +9,7 @@ import threading
 from datetime import timedelta
 from pathlib import Path
 
-from oah.adapters.pty.version_probe import ProgramInfo, VersionProbe
+from oah.adapters.agents.version_probe import ProgramInfo, VersionProbe
 from oah.core.dialogue.config.profile import Profile
 
 _CHECK_TIMEOUT = timedelta(seconds=45)

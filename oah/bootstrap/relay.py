@@ -7,7 +7,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from functools import cache
 
-from oah.adapters.pty.profiles import load_profiles
+from oah.adapters.agents.profiles import load_profiles
 from oah.bootstrap.bus_url import resolve_bus_url
 from oah.bootstrap.resources import (
     ProcessResources,

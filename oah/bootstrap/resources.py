@@ -11,9 +11,9 @@ from datetime import timedelta
 from pathlib import Path
 
 from oah import __version__
+from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.embedded.open import open_server
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
-from oah.adapters.pty.profiles import load_profiles
 from oah.adapters.redis.factory import open_broker as connect_broker
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher

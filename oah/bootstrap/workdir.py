@@ -5,10 +5,10 @@ from __future__ import annotations
 from datetime import timedelta
 from pathlib import Path
 
-from oah.adapters.homes.repository.checkouts import GitCheckouts
+from oah.adapters.git.checkouts import GitCheckouts
+from oah.adapters.git.diffs import GitChanges
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.adapters.homes.workdir.diffs import GitChanges
 from oah.adapters.homes.workdir.local import HostDirectories
 from oah.adapters.websocket.files import RemoteDirectory
 from oah.bootstrap.agent_path import agent_path

@@ -11,17 +11,17 @@ from datetime import timedelta
 from functools import partial
 
 from oah import __version__
+from oah.adapters.agents.drivers.base import DriverContext
+from oah.adapters.agents.factory import PtyAgentFactory
+from oah.adapters.agents.host_client.client import PtyHostClient
+from oah.adapters.agents.profiles import ProfileCatalogue, read_catalogue
+from oah.adapters.agents.terminal.live_view import LiveViewRegistry
+from oah.adapters.agents.terminal.recording import RecordingWriter
+from oah.adapters.agents.version_probe import VersionProbe
 from oah.adapters.forge.pull_requests import HttpForge
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
-from oah.adapters.pty.drivers.base import DriverContext
-from oah.adapters.pty.drivers.factory import PtyAgentFactory
-from oah.adapters.pty.host.client import PtyHostClient
-from oah.adapters.pty.profiles import ProfileCatalogue, read_catalogue
-from oah.adapters.pty.terminal.live_view import LiveViewRegistry
-from oah.adapters.pty.terminal.recording import RecordingWriter
-from oah.adapters.pty.version_probe import VersionProbe
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
 from oah.adapters.system.host_stats import HostStatsSampler
 from oah.adapters.system.process_stats import ProcessStatsSampler

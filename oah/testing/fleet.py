@@ -43,7 +43,7 @@ from oah.testing import processes
 
 __all__ = ["API", "CONTROLLER", "GATEWAY", "Fleet"]
 
-_HOST_MODULE = "oah.adapters.pty.hostside.main"
+_HOST_MODULE = "oah.adapters.agents.host.main"
 
 
 @dataclass(frozen=True, slots=True)

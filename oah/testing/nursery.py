@@ -26,7 +26,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
-from oah.adapters.pty.hostside.pidfd import open_pidfd
+from oah.adapters.agents.host.pidfd import open_pidfd
 from oah.cli.supervisor.process import ProcessHandle, spawn_child
 from oah.errors import Unavailable
 

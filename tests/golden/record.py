@@ -20,9 +20,9 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.pty.drivers import screen as screen_agent
-from oah.adapters.pty.terminal.emulator import ScreenEmulator
-from oah.adapters.pty.version_probe import VersionProbe
+from oah.adapters.agents.drivers import screen as screen_agent
+from oah.adapters.agents.terminal.emulator import ScreenEmulator
+from oah.adapters.agents.version_probe import VersionProbe
 from oah.ports.agent import TurnRequest, TurnStatus
 from oah.testing.turns import HeldTurn
 from tests.support.mock_llm import mock_model

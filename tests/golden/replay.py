@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
-from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.terminal.emulator import ScreenEmulator
-from oah.adapters.pty.terminal.matching import compile_re2
+from oah.adapters.agents.profiles import load_profiles
+from oah.adapters.agents.terminal.emulator import ScreenEmulator
+from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.screen_profile import ScreenProfile, parse_screen_profile
 from oah.core.dialogue.screens import turn
 from oah.core.dialogue.screens.classify import ScreenClassification, ScreenState, classify_screen

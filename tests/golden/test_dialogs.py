@@ -4,7 +4,7 @@ import tomllib
 
 import pytest
 
-from oah.adapters.pty.terminal.emulator import ScreenEmulator
+from oah.adapters.agents.terminal.emulator import ScreenEmulator
 from oah.core.dialogue.screens.classify import ScreenState, classify_screen
 from oah.core.model.question import DialogKind
 from tests.golden.replay import Replay, names, recording, rules_of

@@ -11,8 +11,8 @@ from functools import cache
 
 import pytest
 
-from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.terminal.emulator import ScreenEmulator
+from oah.adapters.agents.profiles import load_profiles
+from oah.adapters.agents.terminal.emulator import ScreenEmulator
 from oah.core.dialogue.screens import turn
 from oah.core.dialogue.screens.classify import ScreenClassification, ScreenState, classify_screen
 from oah.core.dialogue.terminal.screen import Screen

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.signals.expressions import compile_signal_rules
+from oah.adapters.agents.logs.expressions import compile_signal_rules
+from oah.adapters.agents.profiles import load_profiles
 from oah.core.dialogue.turn_log import TurnLog
 
 # Whether the turn ended, its reply, error code, tool outcomes and input tokens.

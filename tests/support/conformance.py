@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from oah.adapters.pty.profiles import load_profiles
+from oah.adapters.agents.profiles import load_profiles
 from oah.client import Client
 from tests.support.mock_llm import MockModel, ModelRequest
 from tests.support.real_agents import PACKAGES, PROGRAMS, chosen, environment, package_of, program_of

@@ -10,10 +10,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.homes.snapshots.access import BlobSnapshots
-from oah.adapters.homes.worktree import GitWorktrees
 from oah.core.model.home import HomeMode, HomeRules, Worktree, session_home_from_dict
 from oah.core.model.lane import Lane
 from oah.core.model.session import Session, SessionState

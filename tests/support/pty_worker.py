@@ -10,8 +10,8 @@ import threading
 from datetime import timedelta
 from pathlib import Path
 
-from oah.adapters.pty.host.client import PtyHostClient
-from oah.adapters.pty.host.connection import boottime
+from oah.adapters.agents.host_client.client import PtyHostClient
+from oah.adapters.agents.host_client.connection import boottime
 from tests.support.terminals import spec
 
 

@@ -21,9 +21,9 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from oah.adapters.agents.mock_provider import configure_mock_provider
+from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.mock_model import Response
-from oah.adapters.pty.mock_provider import configure_mock_provider
-from oah.adapters.pty.profiles import load_profiles
 
 CACHE = Path(os.environ.get("OAH_AGENTS_DIR") or Path.home() / ".cache" / "oah-agents")
 _SYSTEM = "/usr/local/bin:/usr/bin:/bin"

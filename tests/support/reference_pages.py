@@ -8,8 +8,8 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
+from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.prometheus.metrics import METRICS
-from oah.adapters.pty.profiles import load_profiles
 from oah.adapters.redis.keys import KEYS
 from oah.adapters.redis.scripts import load
 from oah.api.app import ROUTERS

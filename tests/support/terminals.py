@@ -11,14 +11,14 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
+from oah.adapters.agents.factory import PtyAgentFactory
+from oah.adapters.agents.host_client.client import PtyHostClient
+from oah.adapters.agents.host_client.connection import boottime
+from oah.adapters.agents.host_client.process import PtyProcess
+from oah.adapters.agents.profiles import load_profiles
+from oah.adapters.agents.terminal.recording import RecordingWriter
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.pty.drivers.base import DriverContext, PtyAgent
-from oah.adapters.pty.drivers.factory import PtyAgentFactory
-from oah.adapters.pty.host.client import PtyHostClient
-from oah.adapters.pty.host.connection import boottime
-from oah.adapters.pty.host.process import PtyProcess
-from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.terminal.recording import RecordingWriter
 from oah.ports.agent import AgentSpec, KillEscalation, TurnRequest, TurnResult
 from oah.ports.terminal import SpawnSpec
 from oah.testing import processes

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from oah.adapters.pty.terminal.emulator import ScreenEmulator
+from oah.adapters.agents.terminal.emulator import ScreenEmulator
 from oah.client.terminal import Terminal
 from oah.core.dialogue.frames import Frame, Note, Output, Snapshot
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from oah.adapters.pty.hostside import landlock
+from oah.adapters.agents.host.sandbox import landlock
 from oah.client import Client
 from tests.support.git_repos import create_repository
 from tests.support.privileges import AGENT_USER, CHART, NO_NAMESPACES, ORDINARY_USER, starter

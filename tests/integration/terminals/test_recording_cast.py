@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from oah.adapters.agents.terminal.recording import Recording, RecordingWriter
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.pty.terminal.recording import Recording, RecordingWriter
 from oah.errors import PayloadTooLarge, RequestError, Unavailable
 from oah.ports.agent import TurnStatus
 from tests.support import eventually

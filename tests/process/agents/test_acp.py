@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.drivers.acp import pipes
-from oah.adapters.pty.host.connection import boottime
-from oah.adapters.pty.signals.checkpoint import REPEAT_NOTE
+from oah.adapters.agents.acp import pipes
+from oah.adapters.agents.host_client.connection import boottime
+from oah.adapters.agents.logs.checkpoint import REPEAT_NOTE
 from oah.errors import AgentError, InvalidRequest, LeaseError
 from oah.ports.agent import TurnRequest
 from oah.ports.store.commands import InputDelivery

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.host.spawn_request import NONINTERACTIVE_ENV
+from oah.adapters.agents.host_client.spawn_request import NONINTERACTIVE_ENV
 from oah.ports.agent import TurnStatus
 from oah.testing import processes
 from tests.support.terminals import Bench, bench

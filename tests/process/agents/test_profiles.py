@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.host.connection import boottime
+from oah.adapters.agents.host_client.connection import boottime
 from oah.errors import AgentError, LeaseError, NotFound
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.testing import processes

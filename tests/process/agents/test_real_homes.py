@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.signals.checkpoint import REPEAT_NOTE
+from oah.adapters.agents.logs.checkpoint import REPEAT_NOTE
 from oah.core.dialogue.profiles import PROFILES_DIR
 from tests.support.arena import FleetHarness, Own, open_fleet_harness
 from tests.support.mock_llm import MockModel, ModelRequest, mock_model

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import oah.testing
-from oah.adapters.pty.drivers.resume import Conversation
+from oah.adapters.agents.drivers.resume import Conversation
 from oah.errors import AgentError
 from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec
 from tests.support.terminals import bench

@@ -10,9 +10,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from oah.adapters.pty.drivers import blocked_input
-from oah.adapters.pty.drivers.base import PtyAgent
-from oah.adapters.pty.terminal.io import BUFFER_BYTES, PtyTerminal
+from oah.adapters.agents.drivers import blocked_input
+from oah.adapters.agents.drivers.base import PtyAgent
+from oah.adapters.agents.terminal.io import BUFFER_BYTES, PtyTerminal
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.ports.agent import TurnStatus
 from oah.testing.turns import HeldTurn

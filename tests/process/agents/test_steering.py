@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.drivers import steering_queue
-from oah.adapters.pty.drivers.base import PtyAgent
+from oah.adapters.agents.drivers import steering_queue
+from oah.adapters.agents.drivers.base import PtyAgent
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.commands import InputDelivery
 from oah.testing.turns import HeldTurn

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from oah.adapters.pty.profiles import load_profiles
+from oah.adapters.agents.profiles import load_profiles
 from oah.cli.supervisor.stack import free_port
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.testing.fleet import Fleet

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from oah.adapters.pty.hostside import tree
+from oah.adapters.agents.host import tree
 from tests.support import eventually
 
 pytestmark = pytest.mark.process

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.host.client import PtyHostClient
-from oah.adapters.pty.host.connection import boottime
-from oah.adapters.pty.host.orphan_cleanup import ProcessJournal, sweep
-from oah.adapters.pty.hostside import tree
+from oah.adapters.agents.host import tree
+from oah.adapters.agents.host_client.client import PtyHostClient
+from oah.adapters.agents.host_client.connection import boottime
+from oah.adapters.agents.host_client.orphan_cleanup import ProcessJournal, sweep
 from oah.errors import AgentError, Unavailable
 from oah.ports.terminal import ExitCause
 from oah.testing import processes

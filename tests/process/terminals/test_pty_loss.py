@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from oah.adapters.pty.host.connection import boottime
+from oah.adapters.agents.host_client.connection import boottime
 from oah.errors import Unavailable
 from oah.ports.terminal import ExitCause, HostLost
 from oah.testing import processes

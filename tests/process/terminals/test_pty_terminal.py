@@ -6,8 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from oah.adapters.pty.host.client import PtyHostClient
-from oah.adapters.pty.terminal.matching import Match, Matcher, TerminalEof, compile_re2
+from oah.adapters.agents.host_client.client import PtyHostClient
+from oah.adapters.agents.terminal.matching import Match, Matcher, TerminalEof, compile_re2
 from oah.errors import AgentError, InvalidRequest
 from tests.support import eventually
 from tests.support.terminals import LONG, pty_host, read_all, read_until, spec

@@ -14,10 +14,10 @@ from typing import Any, cast
 
 import pytest
 
-from oah.adapters.pty.drivers.pending_question import MAX_UNPROMPTED_CHANGES
-from oah.adapters.pty.drivers.screen import ScreenAgent
-from oah.adapters.pty.drivers.screen_turn import summarize_screen
-from oah.adapters.pty.terminal.screen_terminal import ScreenTerminal
+from oah.adapters.agents.drivers.pending_question import MAX_UNPROMPTED_CHANGES
+from oah.adapters.agents.drivers.screen import ScreenAgent
+from oah.adapters.agents.drivers.screen_turn import summarize_screen
+from oah.adapters.agents.terminal.screen_terminal import ScreenTerminal
 from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import Choice

@@ -118,7 +118,7 @@ def test_spawning_with_busy_threads_leaks_nothing(harness: Bench) -> None:
 
 
 def _spec(harness: Bench, name: str):  # type: ignore[no-untyped-def]
-    from oah.adapters.pty.host.connection import boottime
+    from oah.adapters.agents.host_client.connection import boottime
     from oah.ports.agent import AgentSpec
 
     return AgentSpec(

@@ -12,7 +12,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.adapters.pty.host.connection import boottime
+from oah.adapters.agents.host_client.connection import boottime
 from oah.core.dialogue.terminal.escapes import EscapeFilter, Query
 from oah.core.dialogue.terminal.query_replies import TerminalState, reply_to_query
 from oah.errors import AgentError

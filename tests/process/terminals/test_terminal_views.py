@@ -10,8 +10,8 @@ from datetime import timedelta
 
 import pytest
 
-from oah.adapters.pty.terminal.emulator import ScreenEmulator
-from oah.adapters.pty.terminal.live_view import LiveView
+from oah.adapters.agents.terminal.emulator import ScreenEmulator
+from oah.adapters.agents.terminal.live_view import LiveView
 from oah.core.dialogue.terminal.ring_buffer import RING_BUFFER_BYTES
 from oah.core.model.ids import SessionId
 from oah.errors import AgentError
@@ -168,7 +168,7 @@ def test_input_waits_for_user_command(harness: Bench, pool: ThreadPoolExecutor, 
 
 
 def test_unfinished_user_command_is_not_disturbed(harness: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oah.adapters.pty.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
+    monkeypatch.setattr("oah.adapters.agents.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
     agent = harness.open("shell")
     live_of(harness).send_keys(b"for i in 1 2 3\r", SOON)  # The shell waits for more input.
     result = harness.turn(agent, "echo by queue")
@@ -182,7 +182,7 @@ def test_rejected_long_line_does_not_block_input(harness: Bench, monkeypatch: py
     with pytest.raises(AgentError) as refused:
         live_of(harness).send_keys(b"x" * 5000 + b"\r", SOON)
     assert refused.value.code == "line_too_long"
-    monkeypatch.setattr("oah.adapters.pty.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
+    monkeypatch.setattr("oah.adapters.agents.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
     assert harness.turn(agent, "echo by queue").output.strip() == "by queue"
 
 
@@ -248,7 +248,7 @@ def test_prompt_is_detected_despite_later_output(harness: Bench, monkeypatch: py
     live, begun = live_of(harness), live_of(harness).end_offset
     live.send_keys(f"(yes 0123456789 | head -c {3 * RING_BUFFER_BYTES}) &\r".encode(), SOON)
     eventually(lambda: live.end_offset - begun >= 3 * RING_BUFFER_BYTES, within=20, description="all output is written")
-    monkeypatch.setattr("oah.adapters.pty.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
+    monkeypatch.setattr("oah.adapters.agents.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
     assert harness.turn(agent, "echo by queue").output.strip().startswith("by queue")
 
 

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from oah.adapters.agents.logs.checkpoint import REPEAT_NOTE
 from oah.adapters.mock_model import Response
-from oah.adapters.pty.signals.checkpoint import REPEAT_NOTE
 from oah.core.dialogue.turn_log import REFUSAL_WARNING
 from tests.support.agent_stack import Stack, processes_in
 from tests.support.conformance import (

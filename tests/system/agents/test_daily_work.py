@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from oah.adapters.agents.drivers.coding_agent import BACKGROUND_WARNING
 from oah.adapters.mock_model import TOKENS, Response
-from oah.adapters.pty.drivers.coding_agent import BACKGROUND_WARNING
 from oah.core.dialogue.turn_log import REFUSAL_WARNING
 from tests.support import eventually, mcp_server
 from tests.support.agent_stack import processes_in

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
-from oah.adapters.homes.worktree import GitWorktrees
 from oah.core.model.home import HomeMode, HomeRules, SessionHome, session_home_from_dict
 from oah.errors import AgentError, Unavailable
 from tests.support.home_sessions import session

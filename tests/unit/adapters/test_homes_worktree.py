@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
-from oah.adapters.homes.worktree import GitWorktrees
 from oah.core.model.home import HomeRules, Worktree, is_valid_git_ref
 from oah.core.model.ids import SessionId
 from oah.errors import AgentError

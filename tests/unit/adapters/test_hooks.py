@@ -185,6 +185,6 @@ def test_http_hook_posts_json_and_reports_failures(answer: HttpResponse | HttpFa
 
 
 def test_builtin_profiles_define_no_hooks() -> None:
-    from oah.adapters.pty.profiles import load_profiles
+    from oah.adapters.agents.profiles import load_profiles
 
     assert all(profile.hooks == () for profile in load_profiles(Path("/nonesuch")).values())

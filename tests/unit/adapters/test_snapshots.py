@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.snapshots import writer
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.snapshots.format import Chunk, Node, Snapshot, Tree, hash_chunk
 from oah.adapters.homes.snapshots.store import SnapshotStore
-from oah.adapters.homes.worktree import GitWorktrees
 from oah.core.model.home import HomeMode, SessionHome
 from oah.core.model.session import SessionState
 from oah.core.policy.pressure import Usage

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.homes import worktree
+from oah.adapters.git import worktree
 from oah.errors import AgentError
 from tests.support.moving_session import MovingSession, shell
 

@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.git.diffs import MAX_UNTRACKED_BYTES, GitChanges
+from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.adapters.homes.workdir.diffs import MAX_UNTRACKED_BYTES, GitChanges
-from oah.adapters.homes.worktree import GitWorktrees
 from oah.bootstrap.hardening import secure_data_dir
 from oah.core.parsing.patch import split_patch
 from oah.settings import Settings

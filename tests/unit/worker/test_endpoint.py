@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from oah.adapters.pty.terminal.live_view import LiveViewRegistry
+from oah.adapters.agents.terminal.live_view import LiveViewRegistry
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.websocket.server import open_server
 from oah.errors import Unavailable

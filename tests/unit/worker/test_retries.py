@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from oah.adapters.pty.profiles import load_profiles
+from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
 from oah.bootstrap.worker import build_retry_rules
 from oah.core.model.ids import SessionId, WorkspaceId

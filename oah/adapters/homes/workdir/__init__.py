@@ -1,1 +1,1 @@
-"""Access to the working directories of sessions: git diffs and file transfer."""
+"""Read and write the files in the working directories of sessions."""

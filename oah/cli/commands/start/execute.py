@@ -168,7 +168,7 @@ def _open_session(
 
 
 def _choose_served_agent(client: Client) -> str:
-    from oah.adapters.pty.profiles import load_profiles
+    from oah.adapters.agents.profiles import load_profiles
 
     return choose_installed(load_profiles(), [each["name"] for each in client.agents() if each["workers"]])
 

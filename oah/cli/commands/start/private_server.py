@@ -59,7 +59,7 @@ def finds_server(connection: Connection) -> bool:
 
 def load_local_profiles(settings: Settings) -> dict[str, Profile]:
     """Return the built-in profiles and those of the data directory."""
-    from oah.adapters.pty.profiles import read_catalogue
+    from oah.adapters.agents.profiles import read_catalogue
 
     return read_catalogue(settings.data_dir / PROFILES_DIR).profiles
 
@@ -160,7 +160,7 @@ class PrivateServer:
         return {name: os.environ[name] for name in names if os.environ.get(name)}
 
     def _find_fault(self, agent: str) -> str | None:
-        from oah.adapters.pty.version_probe import VersionProbe
+        from oah.adapters.agents.version_probe import VersionProbe
         from oah.bootstrap.agent_path import agent_path
 
         profile = self._profiles.get(agent)

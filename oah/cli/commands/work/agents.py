@@ -144,7 +144,7 @@ def _run_agent_check(
 
 
 def _list_local_profiles(connection: Connection, *, as_json: bool) -> None:
-    from oah.adapters.pty.version_probe import VERSION_TIMEOUT, VersionProbe
+    from oah.adapters.agents.version_probe import VERSION_TIMEOUT, VersionProbe
     from oah.bootstrap.agent_path import agent_path
 
     settings = connection.settings
@@ -166,14 +166,14 @@ def _list_local_profiles(connection: Connection, *, as_json: bool) -> None:
 
 
 def _check_installed_profiles(directory: Path) -> list[dict[str, Any]]:
-    from oah.adapters.pty.profiles import load_profiles
+    from oah.adapters.agents.profiles import load_profiles
 
     found = [{**_profile_document(profile), "shipped": True} for profile in load_profiles().values()]
     return found + [_check_profile_file(path) for path in sorted(directory.glob("*.toml"))]
 
 
 def _load_profiles(directory: Path) -> dict[str, Profile]:
-    from oah.adapters.pty.profiles import read_catalogue
+    from oah.adapters.agents.profiles import read_catalogue
 
     catalogue = read_catalogue(directory)
     for warning in catalogue.warnings:
@@ -182,7 +182,7 @@ def _load_profiles(directory: Path) -> dict[str, Profile]:
 
 
 def _check_profile_file(path: Path) -> dict[str, Any]:
-    from oah.adapters.pty.profiles import describe_name_clash, load_profiles, read_profile
+    from oah.adapters.agents.profiles import describe_name_clash, load_profiles, read_profile
 
     try:
         profile = read_profile(path)

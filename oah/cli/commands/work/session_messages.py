@@ -94,7 +94,7 @@ def wake(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
 
 def _warn_if_undeliverable(connection: Connection, session_id: str) -> None:
     """Warn if this machine's profile of the agent refuses messages. The worker's profile has the final say."""
-    from oah.adapters.pty.profiles import load_profiles
+    from oah.adapters.agents.profiles import load_profiles
 
     with contextlib.suppress(OahError, OSError):  # The message has been sent, so the command must not fail now.
         agent = connection.client.session(session_id)["agent"]

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from oah.adapters.pty.profiles import load_profiles
+from oah.adapters.agents.profiles import load_profiles
 from oah.core.dialogue.acp.permissions import PermissionOption, PermissionPrompt
 from oah.core.dialogue.acp.rules import parse_acp_rules
 from oah.core.dialogue.acp.steps import StepLog

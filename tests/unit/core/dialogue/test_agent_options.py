@@ -7,10 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.signals.expressions import compile_signal_rules
-from oah.adapters.pty.signals.tool_hook import ToolHook
-from oah.adapters.pty.tool_guard import describe_call
+from oah.adapters.agents.logs.expressions import compile_signal_rules
+from oah.adapters.agents.logs.tool_hook import ToolHook
+from oah.adapters.agents.profiles import load_profiles
+from oah.adapters.agents.tool_guard import describe_call
 from oah.core.dialogue.acp.forms import FormPrompt
 from oah.core.dialogue.config.profile import list_recommended
 from oah.core.dialogue.launch import plan_launch

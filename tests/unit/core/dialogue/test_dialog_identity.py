@@ -12,8 +12,8 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from oah.adapters.pty.drivers.pending_question import PendingQuestion
-from oah.adapters.pty.terminal.matching import compile_re2
+from oah.adapters.agents.drivers.pending_question import PendingQuestion
+from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.screen_profile import parse_screen_profile
 from oah.core.dialogue.screens.classify import (
     Dialog,
@@ -199,7 +199,7 @@ class FakeDialogTerminal:
 
 def test_question_closes_when_identical_dialog_replaces_it(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = ManualClock()
-    monkeypatch.setattr("oah.adapters.pty.drivers.pending_question.time", clock)
+    monkeypatch.setattr("oah.adapters.agents.drivers.pending_question.time", clock)
     counted = [dialog(COMMAND, f"Continuing in {left} s…") for left in range(60)]
     shown = FakeDialogTerminal(counted[59])
     asked = PendingQuestion(shown)  # type: ignore[arg-type]

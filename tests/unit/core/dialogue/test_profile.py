@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.profiles import load_profiles
+from oah.adapters.agents.profiles import load_profiles
 from oah.core.dialogue.config.profile import Kind, parse_profile
 from oah.core.model.retry import RetryOptions
 from oah.core.model.run import RecoveryStrategy

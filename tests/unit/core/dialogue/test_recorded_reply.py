@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from oah.adapters.pty.drivers.resume import Conversation
+from oah.adapters.agents.drivers.resume import Conversation
 from oah.core.dialogue.config.conversation import parse_transcript_reply_rules
 from oah.core.dialogue.terminal.screen import fold_text
 from oah.core.dialogue.transcripts.json_paths import parse_selector

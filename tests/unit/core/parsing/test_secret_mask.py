@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.adapters.pty.terminal.secret_filter import compile_prefilter
+from oah.adapters.agents.terminal.secret_filter import compile_prefilter
 from oah.core.parsing.patch_scan import patch_contains_secret
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, MaskedStream, SecretMask
 from tests.support.git_repos import create_repository, git

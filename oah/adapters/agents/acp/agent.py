@@ -1,0 +1,294 @@
+"""Manage the process of an ACP agent and convert its turns to results."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from dataclasses import replace
+from datetime import timedelta
+
+from oah.adapters.agents.acp.client import AcpClient, Call, UserRequest
+from oah.adapters.agents.acp.handshake import Handshake
+from oah.adapters.agents.acp.pipes import redirect_command
+from oah.adapters.agents.acp.turn import DRAIN_SECONDS, MAX_DRAIN_POLLS, AcpTurn
+from oah.adapters.agents.drivers.agent_files import session_arguments, write_start_files
+from oah.adapters.agents.drivers.attachments import load_attachments
+from oah.adapters.agents.drivers.base import DriverContext
+from oah.adapters.agents.drivers.coding_agent import CodingAgent
+from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
+from oah.adapters.agents.logs.checkpoint import Checkpoint, Rewind
+from oah.adapters.agents.terminal.io import BUFFER_BYTES
+from oah.adapters.agents.terminal.matching import SLICE_SECONDS
+from oah.core.dialogue.acp.content import build_file_block
+from oah.core.dialogue.acp.fields import Json, get_object
+from oah.core.dialogue.acp.rules import parse_acp_rules
+from oah.core.dialogue.acp.turn import RpcError, TurnEnding, TurnState
+from oah.core.dialogue.acp.usage import UsageMeter
+from oah.core.dialogue.config.profile import Profile
+from oah.core.dialogue.config.program import parse_start_files
+from oah.core.dialogue.launch import merge_config
+from oah.core.dialogue.marker import find_input_error
+from oah.core.dialogue.outcome import TurnFacts
+from oah.core.dialogue.terminal.text import strip_escapes
+from oah.core.dialogue.turn_log import REFUSAL_WARNING
+from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.result_source import ResultSource
+from oah.core.model.step import StepOutcome
+from oah.core.model.usage import UNKNOWN_USAGE
+from oah.errors import AgentError, LeaseError, Unavailable
+from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
+from oah.ports.store.commands import InputDelivery
+from oah.ports.terminal import ExitCause
+
+_SLASH_COMMAND = re.compile(r"\s*(/[\w:-]+)(?:\s|\Z)")
+_COMMAND_NOT_FOUND = 127
+_STDERR_BYTES = 2_000
+_STEP_OUTCOMES = {TurnStatus.COMPLETED: StepOutcome.COMPLETED, TurnStatus.FAILED: StepOutcome.FAILED}
+
+
+class AcpAgent(CodingAgent):
+    """Agent for profiles of kind `acp`. Its terminal shows the program's standard error and a log of each turn."""
+
+    def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
+        # Cancelling and quitting go through the protocol, so no keys are typed.
+        super().__init__(spec, replace(profile, interrupt_key="", quit=""), context)
+        self._rules = parse_acp_rules(profile.tables.get("acp", {}), source=profile.source)
+        self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
+        self._checkpoint = Checkpoint(spec, self._rules.resume, None)
+        self._prompted = False
+        self._prompt_capabilities: Json = {}
+        self._opened_client: AcpClient | None = None
+        self._turn: AcpTurn | None = None
+
+    @property
+    def warm(self) -> bool:
+        """See ports.agent.Agent."""
+        return self._turn is None and self.is_alive()
+
+    @property
+    def _client(self) -> AcpClient:
+        assert self._opened_client is not None  # set by `start`
+        return self._opened_client
+
+    # Startup
+
+    def start(self) -> None:
+        """Spawn the program and open its session. Raises the errors documented on `AgentFactory.open`."""
+        self.prepare()
+        self.begin_recording()
+        try:
+            self._launch()
+        except BaseException:
+            if not self.close(timedelta(0)):
+                raise AgentError("processes survived a failed agent start", code="agent_unkillable") from None
+            raise
+
+    def _launch(self) -> None:
+        spec, arguments = self.spec, session_arguments(self.spec)
+        if arguments and self._rules.ignores_arguments:
+            reason = f"{self.profile.name} cannot apply OAH_AGENT_ARGS; use options such as --model and --permissions"
+            raise AgentError(reason, code="option_unsupported")
+        self.write_launch_files()
+        if spec.fresh_because is None and self._checkpoint.restore() is Rewind.START_OVER:
+            spec = replace(spec, fresh_because="rolled_back")
+        write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
+        try:
+            self._opened_client = AcpClient(self.scratch, uid=self.spec.uid)
+        except OSError as error:
+            raise AgentError(f"cannot create the ACP pipes: {error}", code="spawn_failed") from error
+        self.spawn(
+            redirect_command((*self.profile.argv, *self.launch.argv, *arguments), self.scratch), self._build_env()
+        )
+        deadline = time.monotonic() + self.profile.ready.total_seconds()
+        handshake = Handshake(self._client, self._rules, lambda call: self._await_startup(call, deadline))
+        launch = replace(self.launch, mcp_servers={}) if self.profile.options.mcp_servers else self.launch
+        self.conversation.opening = handshake.run(spec, launch)
+        self._prompt_capabilities = get_object(handshake.capabilities, "promptCapabilities")
+        self._skip_backlog()
+        if self.conversation.is_resuming:
+            self._meter.skip_history()
+
+    def _build_env(self) -> dict[str, str]:
+        """Return the options' variables. Their configuration extends any that the session or profile has."""
+        name = self._rules.config_env
+        if not name:
+            return self.launch.env
+        try:
+            own = dict(json.loads(self.spec.env.get(name) or self.profile.env.get(name) or "{}"))
+        except (ValueError, TypeError):
+            raise AgentError(f"{name} must be a JSON object", code="spawn_failed") from None
+        return {**self.launch.env, name: json.dumps(merge_config(own, self.launch.config), ensure_ascii=False)}
+
+    def _await_startup(self, call: Call, deadline: float) -> Json | RpcError:
+        while call.response is None:
+            self._raise_if_exited()
+            if time.monotonic() > deadline:
+                reason = f"no ACP response after {self.profile.ready.total_seconds():g} s"
+                raise AgentError(f"{reason}: {self._read_stderr()}", code="agent_not_ready")
+            self._skip_messages(SLICE_SECONDS)
+        return call.response
+
+    def _raise_if_exited(self) -> None:
+        notice = self.started_process.poll()
+        if notice is None:
+            return
+        if notice.cause in (ExitCause.DEADLINE, ExitCause.LATE):
+            raise LeaseError("the deadman timer killed the agent during startup", code="fenced")
+        if notice.cause is ExitCause.HOST_LOST:
+            raise Unavailable("the PTY host was lost during agent startup", code="host_lost")
+        raise AgentError(
+            f"the program exited with status {notice.exit_code} during startup: {self._read_stderr()}",
+            code="program_not_found" if notice.exit_code == _COMMAND_NOT_FOUND else "agent_not_ready",
+        )
+
+    def _read_stderr(self) -> str:
+        data = self.started_process.terminal.read(BUFFER_BYTES, timedelta(seconds=SLICE_SECONDS)) or b""
+        return strip_escapes(data[-_STDERR_BYTES:].decode(errors="replace")).strip() or "(no error output)"
+
+    def _skip_messages(self, seconds: float) -> bool:
+        """Discard messages that belong to no turn, and return whether there were any."""
+        messages = self._client.poll(seconds)
+        for message in messages:
+            if isinstance(message, UserRequest):
+                self._client.answer(message, None)
+            else:
+                self._meter.observe(message)
+        return bool(messages)
+
+    def _skip_backlog(self) -> None:
+        for _ in range(MAX_DRAIN_POLLS):
+            if not self._skip_messages(DRAIN_SECONDS):
+                return
+
+    # Turns
+
+    def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
+        """See ports.agent.Agent."""
+        if control.cancel_requested():
+            return self._skip_turn(TurnStatus.CANCELLED)
+        if fault := _validate_input(request):
+            return self._skip_turn(TurnStatus.FAILED, *fault)
+        try:
+            self.write_run_env(request.env)
+            files = load_attachments(self.spec, request)
+            self._skip_backlog()
+        except AgentError as error:
+            return self.fail_turn(error)
+        process = self.started_process
+        request = self.extend_prompt(self._checkpoint.mark_repeat(request))
+        blocks = [build_file_block(file.path.as_uri(), file.data, self._prompt_capabilities) for file in files]
+        first = not (self._prompted or self.conversation.is_resuming)
+        self._checkpoint.save(request.run_id, self.resume_info.session_ref, first=first)
+        self._checkpoint.set_answered(answered=False)
+        self._prompted = True
+        self.record_input(request.input)
+        process.terminal.display(f"\n> {request.input}\n\n")
+        monitor = self.create_monitor(process, request, control)
+        self._turn = AcpTurn(
+            self._client,
+            self._client.prompt(request.input, blocks),
+            TurnState(self._rules, command=request.command),
+            meter=self._meter,
+            checkpoint=self._checkpoint,
+            collector=self.create_collector(request, control, monitor),
+            terminal=process.terminal,
+            steering=self.steering,
+            signals=self.begin_logged_turn(request.input),
+            hook=self.tool_hook,
+        )
+        request.delivered(InjectionOutcome.CONFIRMED)
+        return self._drive(self._turn, monitor, control)
+
+    def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
+        """See ports.agent.Agent."""
+        if self._turn is None:
+            return super().resume(request, answer, control)
+        if answer is not None:
+            self._turn.answer(answer)
+        return self._drive(self._turn, self.create_monitor(self.started_process, request, control), control)
+
+    def _skip_turn(self, status: TurnStatus, code: str | None = None, message: str | None = None) -> TurnResult:
+        recording = self.finish_recording()
+        return TurnResult(
+            status=status, error_code=code, error_message=message, keep_warm=self.warm, recording=recording
+        )
+
+    def _drive(self, turn: AcpTurn, monitor: TurnMonitor, control: TurnControl) -> TurnResult:
+        fault = None
+        self.steering.begin()
+        try:
+            if (question := turn.run(monitor, control)) is not None:
+                return TurnResult(status=TurnStatus.WAITING, question=question)
+        except AgentError as error:
+            monitor.kill()
+            fault = error.code, error.message
+        finally:
+            self.steering.end()
+        if monitor.cancelled and (turn.state.steps.has_open_tools or control.kill_after() is not None):
+            monitor.kill()  # Some programs confirm a cancel and leave their commands running.
+        warnings = self.collect_warnings(turn.signals, used_tools=turn.state.steps.tool_count > 0)
+        result = self._end_turn(turn, monitor, fault)
+        if result.status is TurnStatus.COMPLETED and turn.state.stopped_at_refusal(turn.prompt.response):
+            warnings += (REFUSAL_WARNING,)
+        result = self.stop_leftovers(replace(result, warnings=warnings), turn.signals)
+        if outcome := _STEP_OUTCOMES.get(result.status):
+            turn.state.steps.end_model_call(outcome)
+        turn.report_steps(control)
+        self._turn = None
+        return result
+
+    def _end_turn(self, turn: AcpTurn, monitor: TurnMonitor, fault: tuple[str, str] | None) -> TurnResult:
+        response, facts = turn.prompt.response, self.collect_facts(monitor)
+        log = turn.signals.log if turn.signals else None
+        ending = TurnEnding(turn.state.reply) if response is None else turn.state.end(response, log)
+        if response is None:
+            facts = replace(facts, fault=fault or self._describe_exit(facts))
+        else:  # the response decides, even if the process has exited since
+            status = int(monitor.cancelled or ending.error_code is not None)
+            facts = replace(facts, status=status, message=ending.error_message, exited=False)
+        turn.collector.append_result(ending.reply)
+        result = self.finish_turn(monitor, turn.collector, facts)
+        return replace(
+            result,
+            error_code=ending.error_code if result.error_code == self.profile.failed_code else result.error_code,
+            exit_code=0 if result.status is TurnStatus.COMPLETED else facts.exit_code,
+            keep_warm=result.keep_warm and self.is_alive(),
+            dropped_bytes=0,  # only standard error goes through the terminal's buffer
+            session_ref=self.resume_info.session_ref,
+            usage=self._meter.take(get_object(response), log.usage if log else UNKNOWN_USAGE),
+            source=ResultSource.ACP,
+        )
+
+    def _describe_exit(self, facts: TurnFacts) -> tuple[str, str]:
+        return (
+            "agent_exited",
+            f"the program exited with status {facts.exit_code} during the turn: {self._read_stderr()}",
+        )
+
+    def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
+        """Send text if the profile enables steering. There is no other way to reach a running turn."""
+        return super().steer(text, timeout)
+
+    # Shutdown
+
+    def close(self, grace: timedelta) -> bool:
+        """See ports.agent.Agent."""
+        if self.warm and grace > timedelta(0):
+            self._client.close()
+            self.started_process.wait(grace)
+        return super().close(grace)
+
+    def release_resources(self) -> None:
+        """Close the connection as well as the terminal."""
+        if self._opened_client is not None:
+            self._opened_client.close()
+        super().release_resources()
+
+
+def _validate_input(request: TurnRequest) -> tuple[str, str] | None:
+    if not request.input.strip():
+        return "input_rejected", "the input is empty"
+    if not request.command and (found := _SLASH_COMMAND.match(request.input)):
+        return "command_refused", f"the program would run {found[1][:80]} as a command; pass --command to allow that"
+    return find_input_error(request.input, limit=MAX_RESULT_BYTES)

@@ -1,0 +1,84 @@
+"""Initialize an ACP connection, then resume the session's conversation or start a new one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from oah.adapters.agents.acp.client import PROTOCOL_VERSION, AcpClient, Call
+from oah.core.dialogue.acp.content import list_mcp_servers
+from oah.core.dialogue.acp.fields import Json, get_object, get_text, get_value
+from oah.core.dialogue.acp.rules import AcpRules
+from oah.core.dialogue.acp.turn import RpcError
+from oah.core.dialogue.launch import Launch
+from oah.core.model.provider_error import ProviderError, classify_provider_error
+from oah.errors import AgentError
+from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec, ResumeInfo
+
+_INTERNAL_ERROR = -32603
+
+
+class Handshake:
+    """Opens a session. `wait` returns the response to a call, or raises if the program exits or takes too long."""
+
+    def __init__(self, client: AcpClient, rules: AcpRules, wait: Callable[[Call], Json | RpcError]) -> None:
+        self.capabilities: Json = {}
+        self._client = client
+        self._rules = rules
+        self._wait = wait
+
+    def run(self, spec: AgentSpec, launch: Launch) -> ResumeInfo:
+        """Open the session. Raises AgentError `agent_not_ready`, `provider_*` or `resume_refused`."""
+        info = self._require(self._client.initialize(subagents=self._rules.subagents), "initialize")
+        if (version := info.get("protocolVersion")) != PROTOCOL_VERSION:
+            raise AgentError(f"unsupported ACP version {version}: expected {PROTOCOL_VERSION}", code="agent_not_ready")
+        if method := self._rules.auth_method:
+            self._require(self._client.authenticate(method), f"authenticate with {method!r}")
+        self.capabilities = get_object(info, "agentCapabilities")
+        settings = self._build_settings(spec, launch)
+        replay = self.capabilities.get("loadSession") is True
+        resumable = replay or get_value(self.capabilities, "sessionCapabilities", "resume") is not None
+        if resumable and spec.session_ref and spec.fresh_because is None:
+            opening = self._load(spec.session_ref, settings, replay=replay)
+        else:
+            opening = self._create(spec, settings, resumable=resumable)
+        if mode := launch.mode or self._rules.mode:
+            self._require(self._client.set_mode(mode), f"select mode {mode!r}")
+        return opening
+
+    def _build_settings(self, spec: AgentSpec, launch: Launch) -> Json:
+        servers = list_mcp_servers(launch.mcp_servers)
+        if any("url" in each for each in servers) and not get_value(self.capabilities, "mcpCapabilities", "http"):
+            raise AgentError("the program does not support MCP servers over HTTP", code="option_unsupported")
+        return {
+            "cwd": spec.cwd,
+            "mcpServers": servers,
+            "_meta": None if self._rules.config_env else launch.config or None,
+        }
+
+    def _load(self, session_id: str, settings: Json, *, replay: bool) -> ResumeInfo:
+        """Resume the conversation. A temporary error fails the attempt, because a refusal would discard it."""
+        self._client.session_id = session_id
+        call, code = self._client.load_session(settings, replay=replay), RESUME_REFUSED
+        if isinstance(error := self._wait(call), RpcError) and (error.code == _INTERNAL_ERROR or error.code > 0):
+            call = self._client.load_session(settings, replay=replay)
+            cause = classify_provider_error(str(error), status=error.code if error.code > 0 else None)
+            code = cause.value if cause.transient else code
+        self._require(call, f"resume {session_id}", code=code)
+        return ResumeInfo(kind=AgentKind.RESUMED, session_ref=session_id, resumable=True)
+
+    def _create(self, spec: AgentSpec, settings: Json, *, resumable: bool) -> ResumeInfo:
+        session_id = get_text(self._require(self._client.new_session(settings), "start a session"), "sessionId")
+        if not session_id:
+            raise AgentError("the program started a session without an ID", code="agent_not_ready")
+        self._client.session_id = session_id
+        if not resumable:
+            return ResumeInfo(reason=spec.fresh_because)
+        reason = spec.fresh_because or "first"
+        return ResumeInfo(reason=reason, session_ref=session_id, before=spec.session_ref, resumable=True)
+
+    def _require(self, call: Call, action: str, *, code: str = "agent_not_ready") -> Json:
+        response = self._wait(call)
+        if isinstance(response, RpcError):
+            code = ProviderError.AUTHENTICATION.value if response.needs_authentication else code
+            raise AgentError(f"the program could not {action}: {response}", code=code)
+        return response

@@ -1,0 +1,204 @@
+"""Drive one ACP prompt until its work has ended or it needs a user's answer."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+
+from oah.adapters.agents.acp.client import AcpClient, Call, UserRequest
+from oah.adapters.agents.drivers.output_collector import OutputCollector
+from oah.adapters.agents.drivers.steering_queue import SteeringMessage, SteeringQueue
+from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
+from oah.adapters.agents.logs.checkpoint import Checkpoint
+from oah.adapters.agents.logs.reader import SignalReader
+from oah.adapters.agents.logs.tool_hook import ToolHook
+from oah.adapters.agents.terminal.io import PtyTerminal
+from oah.adapters.agents.terminal.matching import SLICE_SECONDS
+from oah.core.dialogue.acp.fields import Json, get_object, get_text
+from oah.core.dialogue.acp.forms import FormPrompt
+from oah.core.dialogue.acp.permissions import PermissionPrompt
+from oah.core.dialogue.acp.turn import TurnState
+from oah.core.dialogue.acp.usage import UsageMeter
+from oah.core.model.question import Question
+from oah.ports.agent import TurnControl
+from oah.ports.store.commands import InputDelivery
+
+DRAIN_SECONDS = 0.01
+"""Poll interval for messages that are already in the pipe."""
+MAX_DRAIN_POLLS = 100
+_LOG_LAG_SECONDS = 2
+_ANSWER_DELIVERY_SECONDS = 30
+_FOLLOW_UP_SECONDS = 300
+"""Longest silence of a model that a background command or a late answer has woken after the response."""
+_PROGRESS_UPDATES = frozenset({"agent_thought_chunk", "tool_call", "tool_call_update", "plan"})
+
+
+class AcpTurn:
+    """One prompt. It may be continued by another slot thread after each question."""
+
+    def __init__(
+        self,
+        client: AcpClient,
+        prompt: Call,
+        state: TurnState,
+        *,
+        meter: UsageMeter,
+        checkpoint: Checkpoint,
+        collector: OutputCollector,
+        terminal: PtyTerminal,
+        steering: SteeringQueue,
+        signals: SignalReader | None,
+        hook: ToolHook,
+    ) -> None:
+        self.prompt = prompt
+        self.state = state
+        self.collector = collector
+        self.signals = signals
+        self._hook = hook
+        self._active_at = time.monotonic()
+        self._expected_prompts = 0
+        self._responded = self._extended = False
+        self._client = client
+        self._meter = meter
+        self._checkpoint = checkpoint
+        self._terminal = terminal
+        self._steering = steering
+        self._requests: deque[tuple[UserRequest, PermissionPrompt | FormPrompt]] = deque()
+        self._steered: dict[SteeringMessage, Call] = {}
+        self._cancel_sent = False
+
+    def run(self, monitor: TurnMonitor, control: TurnControl) -> Question | None:
+        """Return the next question for a user, or None once the turn or the process has ended. Raises AgentError."""
+        self.collector.set_progress_callback(control.on_output)
+        while not self._is_over(monitor) and not monitor.poll_finished():
+            if monitor.cancelled:
+                self._cancel()
+            else:
+                self._forward_steering()
+            self._receive(DRAIN_SECONDS if self._responded and not self._extended else SLICE_SECONDS, monitor)
+            question = None if monitor.cancelled else self._next_question(control)
+            self.report_steps(control)
+            if question is not None:
+                self.collector.publish_progress()
+                return question
+        for _ in range(MAX_DRAIN_POLLS):  # the program may have responded just before it exited
+            if self.prompt.response is not None or not self._receive(DRAIN_SECONDS, monitor):
+                break
+        self._dismiss_requests()
+        return None
+
+    def _is_over(self, monitor: TurnMonitor) -> bool:
+        """Return whether the prompt has its response, and the work that continues after it has ended."""
+        signals, responded = self.signals, self.prompt.response is not None
+        if signals is None:
+            return responded
+        if signals.read(force=responded and not self._extended) or responded != self._responded:
+            self._active_at, self._responded = time.monotonic(), responded
+            monitor.record_progress()
+        if not responded or monitor.cancelled:
+            return responded
+        if signals.holds_turn or self._awaits_async_answer(signals):
+            self._extended = True
+            return False
+        if self._extended and not signals.log.ended:
+            return not signals.log.awaits_tool and time.monotonic() - self._active_at > _FOLLOW_UP_SECONDS
+        return self.state.agrees_with(signals.log) or time.monotonic() - self._active_at > _LOG_LAG_SECONDS
+
+    def _awaits_async_answer(self, signals: SignalReader) -> bool:
+        """Return whether a question that did not block the model is open, or its answer is on the way."""
+        if any(isinstance(prompt, FormPrompt) and prompt.is_async for _, prompt in self._requests):
+            return True
+        undelivered = signals.log.prompt_count < self._expected_prompts
+        return undelivered and time.monotonic() - self._active_at < _ANSWER_DELIVERY_SECONDS
+
+    def answer(self, answer: str) -> None:
+        """Answer the oldest request. Raises InvalidRequest `answer_unfit`."""
+        request, prompt = self._requests[0]
+        if isinstance(prompt, FormPrompt):
+            response = prompt.answer(answer)
+            if prompt.is_async and self.signals is not None:
+                self._expected_prompts = max(self.signals.log.prompt_count, 1) + 1
+        else:
+            option = prompt.select(answer)
+            response, answer = {"outcome": {"outcome": "selected", "optionId": option.option_id}}, option.name
+            if option.denies:
+                self.state.steps.deny_tool(get_text(request.params, "toolCall", "toolCallId"))
+        self._terminal.display(f"[answer] {answer}\n")
+        self._active_at = time.monotonic()
+        if response is not None:
+            self._client.answer(self._requests.popleft()[0], response)
+
+    def report_steps(self, control: TurnControl) -> None:
+        """Pass new step reports to the worker."""
+        self._hook.report_denials(control)
+        for report in self.state.steps.take_reports():
+            control.on_step(report)
+
+    def _receive(self, seconds: float, monitor: TurnMonitor) -> bool:
+        messages = self._client.poll(seconds)
+        for message in messages:
+            if isinstance(message, UserRequest):
+                prompt = self._build_prompt(message)
+                self._requests.append((message, prompt))
+                self._terminal.display(f"\n[{prompt.question.kind}] {prompt.question.text}\n")
+            else:
+                self._apply(message, monitor)
+        if self.state.answered:
+            self._checkpoint.set_answered(answered=True)
+        self._settle_steering()
+        self.collector.tick()
+        return bool(messages)
+
+    def _build_prompt(self, request: UserRequest) -> PermissionPrompt | FormPrompt:
+        if request.options is None:
+            return FormPrompt(request.params)
+        return PermissionPrompt(self.state.steps.update_tool(get_object(request.params, "toolCall")), request.options)
+
+    def _apply(self, update: Json, monitor: TurnMonitor) -> None:
+        kind, text = get_text(update, "sessionUpdate"), self.state.apply(update)
+        self._meter.observe(update)
+        if text or kind in _PROGRESS_UPDATES:
+            self._active_at = time.monotonic()
+            monitor.record_progress()
+        if text:
+            self.collector.append_progress(text)
+            self._terminal.display(text)
+        elif kind in ("tool_call", "notice"):
+            self._terminal.display(f"\n[{kind}] {get_text(update, 'title')}\n")
+
+    def _next_question(self, control: TurnControl) -> Question | None:
+        """Apply the answer rules to the oldest request, and return its question if a user must answer it."""
+        if not self._requests or (self.prompt.response is not None and not self._extended):
+            return None
+        request, prompt = self._requests[0]
+        if request.response.done() or request.options == ():
+            self._client.answer(self._requests.popleft()[0], None)
+            return None
+        answer = control.answer(prompt.question)
+        if answer is None:
+            return prompt.question
+        self.answer(answer)
+        return None
+
+    def _cancel(self) -> None:
+        if not self._cancel_sent:
+            self._cancel_sent = True
+            self._client.cancel()
+        self._dismiss_requests()
+
+    def _dismiss_requests(self) -> None:
+        while self._requests:
+            self._client.answer(self._requests.popleft()[0], None)
+
+    def _forward_steering(self) -> None:
+        while (message := self._steering.pop()) is not None:
+            self._steered[message] = self._client.steer(message.text)
+            self._terminal.display(f"\n> {message.text}\n")
+
+    def _settle_steering(self) -> None:
+        for message, call in list(self._steered.items()):
+            if call.response is not None:
+                del self._steered[message]
+                injected = get_text(call.response, "outcome") == "injected"
+                if message.delivery is None:
+                    self._steering.settle(message, InputDelivery.DELIVERED if injected else InputDelivery.MISSED)

@@ -1,0 +1,94 @@
+"""Create an agent's home, working and scratch directories, and the files it needs at startup."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from oah.adapters.agents.confined_files import ConfinedFile
+from oah.core.dialogue.config.program import StartFile
+from oah.errors import AgentError
+from oah.ports.agent import AgentSpec
+
+_PLACEHOLDER = re.compile(r"\{(?:(?P<path>cwd|home)|env(?P<suffix>_suffix)?:(?P<name>\w+)(?::(?P<default>[^}]*))?)\}")
+_SUFFIX_LENGTH = 20
+_MAX_COPY_BYTES = 64 * 1024 * 1024
+
+
+def create_directories(spec: AgentSpec, scratch: Path) -> None:
+    """Create the agent's directories and assign them to its user. Raises OSError."""
+    home = Path(spec.home)
+    home.mkdir(parents=True, exist_ok=True)
+    cwd = (Path(spec.cwd),) if spec.own_cwd else ()
+    for directory in cwd:
+        directory.mkdir(parents=True, exist_ok=True)
+    scratch.mkdir(parents=True, mode=0o700)
+    if spec.uid is not None:
+        for directory in (home, scratch, *cwd):
+            directory.parent.chmod(0o711)  # allow traversal but not listing
+            os.chown(directory, spec.uid, -1 if spec.gid is None else spec.gid)
+
+
+def write_private_file(path: Path, text: str, *, uid: int | None) -> None:
+    """Write a file that only the agent's user can read. Raises AgentError `scratch_unwritable`."""
+    try:
+        ConfinedFile(path.parent, path.name, uid).replace(text.encode())
+    except OSError as error:
+        raise AgentError(f"cannot write {path}: {error.strerror}", code="scratch_unwritable") from error
+
+
+def remove_scratch_dir(scratch: Path) -> None:
+    """Remove the scratch directory if it exists."""
+    shutil.rmtree(scratch, ignore_errors=True)
+
+
+def write_start_files(spec: AgentSpec, files: Sequence[StartFile]) -> None:
+    """Create any missing home files that suppress first-run prompts. Raises AgentError `spawn_failed`."""
+    for file in files:
+        target = ConfinedFile(Path(spec.home), file.path, spec.uid, spec.gid)
+        if file.replaces:
+            _remove_if_unchanged(target, file.replaces.encode())
+        if os.path.lexists(target.path) or (file.if_env and not spec.env.get(file.if_env)):
+            continue
+        try:
+            target.create(_render(spec, file))
+        except NotADirectoryError:
+            continue  # A linked directory holds the user's own configuration.
+        except OSError as error:
+            raise AgentError(f"cannot write {target.path}: {error.strerror}", code="spawn_failed") from error
+
+
+def _remove_if_unchanged(target: ConfinedFile, content: bytes) -> None:
+    with suppress(OSError), target.open() as existing:
+        if existing.read(len(content) + 1) == content:
+            target.unlink()
+
+
+def _render(spec: AgentSpec, file: StartFile) -> bytes:
+    if file.resume_from and spec.session_ref:
+        with suppress(OSError), ConfinedFile(Path(spec.cwd), file.resume_from, spec.uid).open() as source:
+            return source.read(_MAX_COPY_BYTES)
+
+    def expand(match: re.Match[str]) -> str:
+        if match["path"]:
+            value = spec.cwd if match["path"] == "cwd" else spec.home
+        else:
+            value = spec.env.get(match["name"]) or match["default"] or ""
+            value = value[-_SUFFIX_LENGTH:] if match["suffix"] else value
+        return json.dumps(value, ensure_ascii=False)[1:-1] if file.path.endswith((".json", ".toml")) else value
+
+    return _PLACEHOLDER.sub(expand, file.text).encode()
+
+
+def session_arguments(spec: AgentSpec) -> list[str]:
+    """Return the program arguments in the session's `OAH_AGENT_ARGS`. Raises AgentError `spawn_failed`."""
+    try:
+        return shlex.split(spec.env.get("OAH_AGENT_ARGS", ""))
+    except ValueError as error:
+        raise AgentError(f"invalid OAH_AGENT_ARGS: {error}", code="spawn_failed") from None

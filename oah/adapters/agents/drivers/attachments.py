@@ -1,0 +1,51 @@
+"""Make a run's attachments available to its agent."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from dataclasses import dataclass
+from pathlib import Path
+
+from oah.adapters.agents.confined_files import ConfinedFile
+from oah.core.options import Attachment
+from oah.errors import AgentError
+from oah.ports.agent import AgentSpec, TurnRequest
+
+MAX_TOTAL_BYTES = 20 * 1024 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class AttachedFile:
+    """An attachment at a path that the agent can read."""
+
+    path: Path
+    data: bytes
+
+
+def load_attachments(spec: AgentSpec, request: TurnRequest) -> list[AttachedFile]:
+    """Write inline attachments to the home, and read the others. Raises AgentError `input_rejected`."""
+    files = []
+    for number, attachment in enumerate(request.options.get("attachments", ()), 1):
+        try:
+            files.append(_load(spec, attachment, f"attachments/{request.run_id}/{number}"))
+        except OSError as error:
+            name = attachment["name"] + ("" if "data" in attachment else f" from the working directory {spec.cwd}")
+            raise AgentError(f"cannot attach {name}: {error.strerror}", code="input_rejected") from None
+        if sum(len(file.data) for file in files) > MAX_TOTAL_BYTES:
+            raise AgentError(f"the attachments exceed {MAX_TOTAL_BYTES} bytes", code="input_rejected")
+        if (expected := attachment.get("sha256")) and expected != hashlib.sha256(files[-1].data).hexdigest():
+            reason = f"cannot attach {files[-1].path}: its content differs from the file that was given"
+            raise AgentError(f"{reason}; upload that file to the session first", code="input_rejected")
+    return files
+
+
+def _load(spec: AgentSpec, attachment: Attachment, directory: str) -> AttachedFile:
+    if "data" in attachment:
+        file = ConfinedFile(Path(spec.home), f"{directory}/{attachment['name']}", spec.uid, spec.gid)
+        data = base64.b64decode(attachment["data"])
+        file.replace(data)
+        return AttachedFile(file.path, data)
+    file = ConfinedFile(Path(spec.cwd), attachment["name"], spec.uid)
+    with file.open() as opened:
+        return AttachedFile(file.path, opened.read(MAX_TOTAL_BYTES + 1))

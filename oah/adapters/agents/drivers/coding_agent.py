@@ -1,0 +1,91 @@
+"""Behaviour that all drivers of coding agents share: portable options, deny rules and unfinished work."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from oah.adapters.agents.drivers.attachments import AttachedFile
+from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
+from oah.adapters.agents.logs.reader import SignalReader, parse_background_wait
+from oah.adapters.agents.logs.tool_hook import TOOL_LOG, UNENFORCED_WARNING, ToolHook
+from oah.core.dialogue.config.profile import Profile
+from oah.core.dialogue.launch import plan_launch
+from oah.core.parsing.structured_output import format_instruction
+from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
+
+_MCP_FILE = "mcp.json"
+BACKGROUND_WARNING = "a background command was still running when the run ended, and was stopped"
+
+
+class CodingAgent(PtyAgent):
+    """Base of the screen, headless and ACP drivers. `launch` holds what the session's options add to the program."""
+
+    def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
+        super().__init__(spec, profile, context)
+        parse_background_wait(spec)
+        self.launch = plan_launch(profile.options, spec.options, spec.env, mcp_file=str(self.scratch / _MCP_FILE))
+        self._mount_points: list[Path] = []
+        self.tool_hook = ToolHook(spec, self.scratch)
+        if spec.deny_patterns or (self.signal_rules and f"{{scratch}}/{TOOL_LOG}" in self.signal_rules.extra_files):
+            self.launch.add(profile.options.tool_hook)
+        if spec.deny_patterns:
+            self.launch.add(profile.options.deny_rules)
+
+    def write_launch_files(self) -> None:
+        """Write the scratch files to which the launch refers. Raises AgentError."""
+        files = self.tool_hook.build_files() if self.profile.options.tool_hook else {}
+        if self.launch.mcp_servers and self.profile.options.mcp_servers:
+            files[_MCP_FILE] = json.dumps({"mcpServers": self.launch.mcp_servers})
+        for name, text in files.items():
+            self.write_scratch_file(name, text)
+
+    def extend_prompt(self, request: TurnRequest, files: Sequence[AttachedFile] = ()) -> TurnRequest:
+        """Add references to the files, and the request for structured output."""
+        parts = [self.profile.options.attachments.replace("{value}", str(file.path)) for file in files]
+        if "output_schema" in request.options:
+            parts.append(format_instruction(request.options["output_schema"]))
+        return replace(request, input="\n\n".join([request.input, *parts]))
+
+    def begin_logged_turn(self, prompt: str) -> SignalReader | None:
+        """Save a checkpoint before the prompt is sent, and return a reader if the profile describes a log."""
+        self.conversation.save_checkpoint(self._run)
+        paths = (Path(self.spec.cwd, name) for name in self.profile.mount_points)
+        self._mount_points = [path for path in paths if not os.path.lexists(path)]
+        if self.signal_rules is None:
+            return None
+        ref = self.resume_info.session_ref
+        return SignalReader(self.signal_rules, self.spec, self.scratch, prompt, ref=ref, hook=self.tool_hook)
+
+    def collect_warnings(self, signals: SignalReader | None, *, used_tools: bool) -> tuple[str, ...]:
+        """Return the log's warnings, and one if calls may have escaped the deny rules. Call this before finishing."""
+        logged = tuple(signals.log.warnings) if signals else ()
+        return (UNENFORCED_WARNING, *logged) if used_tools and self.tool_hook.leaves_rules_unenforced else logged
+
+    def stop_leftovers(self, result: TurnResult, signals: SignalReader | None) -> TurnResult:
+        """Give up the process if the turn's commands or subagents may still be running. Closing it stops them."""
+        if signals is None:
+            return result
+        if result.status is TurnStatus.CANCELLED and signals.log.used_tools and self.resume_info.resumable:
+            return replace(result, keep_warm=False)
+        if not signals.has_unfinished_work:
+            self._mount_points = []
+            return result
+        result = replace(result, keep_warm=False)
+        if result.status is not TurnStatus.COMPLETED:
+            return result
+        if signals.log.awaits_subagent:
+            reason = "the program ended while a subagent was working; its ACP and screen profiles wait for subagents"
+            return replace(result, status=TurnStatus.FAILED, error_code="subagent_unfinished", error_message=reason)
+        return replace(result, warnings=(*result.warnings, BACKGROUND_WARNING))
+
+    def release_resources(self) -> None:
+        """Also remove the empty directories that the sandbox of a killed command has left."""
+        for path in self._mount_points:
+            with suppress(OSError):
+                path.rmdir()
+        super().release_resources()

@@ -1,0 +1,72 @@
+"""Select and start the PTY driver for a profile."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, TypeAlias
+
+from oah.adapters.agents.drivers.base import DriverContext
+from oah.adapters.agents.drivers.command import CommandAgent
+from oah.adapters.agents.drivers.headless import HeadlessAgent
+from oah.adapters.agents.drivers.marker import MarkerAgent
+from oah.core.dialogue.config.profile import Kind, Profile
+from oah.core.policy.agent_options import require_support
+from oah.errors import NotFound
+from oah.ports.agent import AgentSpec
+
+if TYPE_CHECKING:
+    from oah.adapters.agents.acp.agent import AcpAgent
+    from oah.adapters.agents.drivers.screen import ScreenAgent
+
+PtyDriver: TypeAlias = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent | AcpAgent"
+
+
+def _create_acp_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> AcpAgent:
+    from oah.adapters.agents.acp.agent import AcpAgent  # noqa: PLC0415 - the schema takes a second to import
+
+    return AcpAgent(spec, profile, context)
+
+
+def _create_screen_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> ScreenAgent:
+    from oah.adapters.agents.drivers.screen import ScreenAgent  # noqa: PLC0415 - loads the terminal emulator
+
+    return ScreenAgent(spec, profile, context)
+
+
+_DRIVERS: Mapping[Kind, Callable[[AgentSpec, Profile, DriverContext], PtyDriver]] = {
+    Kind.MARKER: MarkerAgent,
+    Kind.COMMAND: CommandAgent,
+    Kind.SCREEN: _create_screen_agent,
+    Kind.HEADLESS: HeadlessAgent,
+    Kind.ACP: _create_acp_agent,
+}
+
+
+class PtyAgentFactory:
+    """Agent factory for profiles that run in a terminal."""
+
+    def __init__(self, profiles: Mapping[str, Profile], context: DriverContext) -> None:
+        self._profiles = {name: profile for name, profile in profiles.items() if profile.kind is not Kind.NOOP}
+        self._context = context
+
+    def prepare(self) -> None:
+        """Remove scratch directories left by earlier worker processes. The caller must hold the worker name's lock."""
+        shutil.rmtree(self._context.scratch_root, ignore_errors=True)
+        self._context.scratch_root.mkdir(parents=True, mode=0o700)
+
+    def profiles(self) -> tuple[str, ...]:
+        """See ports.agent.AgentFactory."""
+        return tuple(sorted(self._profiles))
+
+    def open(self, spec: AgentSpec) -> PtyDriver:
+        """See ports.agent.AgentFactory."""
+        profile = self._profiles.get(spec.profile)
+        if profile is None:
+            raise NotFound(
+                f"unknown agent {spec.profile!r}", code="unknown_agent", hint=f"known: {', '.join(self.profiles())}"
+            )
+        require_support(profile.name, spec.options, profile.supported_options)
+        agent = _DRIVERS[profile.kind](spec, profile, self._context)
+        agent.start()
+        return agent

@@ -1,0 +1,171 @@
+"""Start a program in a new pseudo-terminal, reporting exec errors through a socket.
+
+Use this only in a single-threaded process: forking with threads is unsafe, and PDEATHSIG fires when the forking thread
+exits.
+
+The order of the child's setup matters. PDEATHSIG is set after setuid, which clears it. The parent is checked next,
+because it may have died before the prctl call. Ignored signals are reset, because they survive exec and the agent would
+ignore Ctrl-C.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import marshal
+import os
+import resource
+import struct
+import termios
+
+from oah.adapters.agents.host.lean import signal, socket
+from oah.adapters.agents.host.libc import PR_SET_PDEATHSIG, prctl
+from oah.adapters.agents.host.sandbox import seccomp
+from oah.adapters.agents.host.sandbox.confine import confine, execute
+from oah.adapters.agents.host.tree import RLIMIT_LOCKS
+
+TYPE_CHECKING = False  # not importing `typing` speeds up host startup
+if TYPE_CHECKING:
+    from typing import Any
+
+IGNORED_BY_HOST = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP)
+_ALSO_RESET = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGCHLD, signal.SIGTTIN, signal.SIGTTOU, signal.SIGQUIT)
+_SIGNALS_TO_RESET = (*IGNORED_BY_HOST, *_ALSO_RESET)
+_LISTENER = b"!"
+_DESCRIPTOR = struct.Struct("i")
+
+
+class ForkedChild:
+    """A forked child that may not have called exec yet.
+
+    The `errors` socket yields EOF if exec succeeded, or a marshalled (step, errno) tuple if setup failed. A
+    `namespaces.MAP_REQUEST` and a seccomp listener may come first.
+    """
+
+    __slots__ = ("errors", "master", "pid")
+
+    def __init__(self, pid: int, master: int, errors: int) -> None:
+        self.pid, self.master, self.errors = pid, master, errors
+
+    def receive(self) -> bytes | int:
+        """Return the next message on `errors`, or the listener that it carries. Raises BlockingIOError."""
+        channel = socket.socket(fileno=self.errors)
+        try:
+            message, rights, _, _ = channel.recvmsg(4096, socket.CMSG_LEN(_DESCRIPTOR.size), socket.MSG_CMSG_CLOEXEC)
+        except ConnectionResetError:  # killed before it read the reply to its map request
+            return b""
+        finally:
+            channel.detach()
+        if message != _LISTENER:
+            return message
+        return int(_DESCRIPTOR.unpack(rights[0][2])[0]) if rights else marshal.dumps(("sandbox", errno.EMFILE))
+
+
+def fork_in_terminal(spec: dict[str, Any], tag: int) -> ForkedChild:
+    """Fork a child without waiting for exec. Raises OSError if PTYs, descriptors or processes are exhausted."""
+    host = os.getpid()
+    master, slave = os.openpty()
+    try:
+        fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", spec["rows"], spec["cols"], 0, 0))
+        if spec["uid"] is not None:
+            os.fchmod(slave, 0o620)
+            os.fchown(slave, spec["uid"], spec["gid"] if spec["gid"] is not None else -1)
+        reader, writer = (end.detach() for end in socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+        os.set_blocking(reader, False)
+    except OSError:
+        os.close(master)
+        os.close(slave)
+        raise
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    try:
+        pid = os.fork()
+        if pid == 0:
+            _run_child(spec, tag, host, slave, reader, writer)
+    except OSError:
+        os.close(master)
+        os.close(reader)
+        raise
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
+        os.close(slave)
+        os.close(writer)
+    return ForkedChild(pid, master, reader)
+
+
+def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, reader: int, writer: int) -> None:
+    """Set up the child process and exec the program. Never returns."""
+    step = "terminal"
+    try:
+        os.close(reader)
+        os.setsid()
+        fcntl.ioctl(slave, termios.TIOCSCTTY, 0)
+        for number in (0, 1, 2):
+            os.dup2(slave, number, inheritable=True)
+        for signum in _SIGNALS_TO_RESET:
+            signal.signal(signum, signal.SIG_DFL)
+        _set_tag(tag)
+        os.umask(0o022)
+        step = "sandbox" if spec.get("sandbox") else "user"
+        confine(spec.get("sandbox"), spec.get("paths") or {}, spec["uid"], spec["gid"], writer)
+        if spec.get("cross_mount"):
+            _send_listener(writer)
+        step = "limits"
+        _apply_limits(spec.get("limits") or {})
+        prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+        if os.getppid() != host:
+            os._exit(127)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        step = "cwd"
+        os.chdir(spec["cwd"])
+        step = "exec"
+        execute(spec["argv"], spec["env"])
+    except OSError as error:
+        os.write(writer, marshal.dumps((step, error.errno or 0)))
+    except BaseException:  # noqa: BLE001 - the child must never return into the host's loop
+        os.write(writer, marshal.dumps((step, 0)))
+    finally:
+        os._exit(127)
+
+
+def _send_listener(writer: int) -> None:
+    listener = seccomp.create_listener()
+    if listener is not None:
+        channel = socket.socket(fileno=writer)
+        try:
+            channel.sendmsg([_LISTENER], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, _DESCRIPTOR.pack(listener))])
+        finally:
+            channel.detach()
+
+
+def _set_tag(tag: int) -> None:
+    """Store the tag in RLIMIT_LOCKS.
+
+    The limit cannot be raised when running inside another agent with a lower tag. The tree is then identified by
+    ancestry and environment only.
+    """
+    if tag:
+        try:
+            resource.setrlimit(RLIMIT_LOCKS, (tag, tag))
+        except (OSError, ValueError):
+            pass
+
+
+_LIMITS = {
+    "open_files": resource.RLIMIT_NOFILE,
+    "processes": resource.RLIMIT_NPROC,
+    "memory_bytes": resource.RLIMIT_AS,
+    "file_bytes": resource.RLIMIT_FSIZE,
+    "cpu_seconds": resource.RLIMIT_CPU,
+    "core_bytes": resource.RLIMIT_CORE,
+}
+
+
+def _apply_limits(limits: dict[str, int]) -> None:
+    """Set soft and hard resource limits, capped at the current hard limits, which only root could raise.
+
+    Raises OSError or ValueError.
+    """
+    for name, value in limits.items():
+        hard = resource.getrlimit(_LIMITS[name])[1]
+        capped = value if hard == resource.RLIM_INFINITY else min(value, hard)
+        resource.setrlimit(_LIMITS[name], (capped, capped))

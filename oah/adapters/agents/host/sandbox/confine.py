@@ -1,0 +1,76 @@
+"""Enter the sandbox and become the agents' user, between fork and exec.
+
+The PTY host calls `confine` directly. The worker has threads, so it starts helper programs through `main`.
+"""
+
+from __future__ import annotations
+
+import errno
+import marshal
+import os
+import sys
+
+from oah.adapters.agents.host.libc import PR_SET_NO_NEW_PRIVS, call, prctl
+from oah.adapters.agents.host.sandbox import landlock, namespaces
+
+_SIGPIPE = 13  # importing `signal` would double the start time of `main`
+
+
+def confine(
+    mechanism: str | None, rules: dict[str, str], uid: int | None, gid: int | None, parent: int | None = None
+) -> None:
+    """Apply a `ports.sandbox.Confinement` and change the user. Change directory afterwards. Raises OSError."""
+    if mechanism == "root namespaces":
+        namespaces.enter_as_root(rules, parent)
+        landlock.restrict_signals()
+    elif mechanism == "Landlock":
+        landlock.restrict_paths(rules)
+    change_user(uid, gid)
+    if mechanism == "user namespaces":
+        namespaces.enter_as_user(rules)
+        landlock.restrict_signals()
+
+
+def execute(argv: list[str], env: dict[str, str]) -> None:
+    """Search PATH and exec the program.
+
+    `os.execvpe` imports a module lazily, which fails if the agent's user cannot read the Python installation.
+    """
+    program = argv[0]
+    if "/" in program:
+        os.execve(program, argv, env)
+    failure: OSError = FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), program)
+    for directory in env.get("PATH", os.defpath).split(":"):
+        try:
+            os.execve(os.path.join(directory or ".", program), argv, env)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError as error:
+            failure = error
+    raise failure
+
+
+def main(encoded: str, cwd: str, *argv: str) -> None:
+    """Run a program in the sandbox. `encoded` holds the arguments of `confine`, marshalled, in hexadecimal."""
+    try:
+        os.umask(0o022)
+        call("signal", _SIGPIPE, None)
+        confine(*marshal.loads(bytes.fromhex(encoded)))
+        os.chdir(cwd)
+        execute(list(argv), dict(os.environ))
+    except OSError as error:
+        sys.stderr.write(f"{error}\n")
+        sys.exit(126)
+
+
+def change_user(uid: int | None, gid: int | None) -> None:
+    """Become the agents' user and group for good, if either is set. Raises OSError."""
+    if uid is None and gid is None:
+        return
+    if os.getuid() == 0:
+        os.setgroups([])
+    if gid is not None:
+        os.setresgid(gid, gid, gid)
+    if uid is not None:
+        os.setresuid(uid, uid, uid)
+    prctl(PR_SET_NO_NEW_PRIVS, 1)

@@ -1,0 +1,110 @@
+"""Find the isolation mechanism that works on this host, and prepare sandboxes with it."""
+
+from __future__ import annotations
+
+import functools
+import marshal
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import oah
+from oah.core.policy.sandbox import PathPolicy
+from oah.errors import AgentError, Unavailable
+from oah.ports.sandbox import Confinement, Mechanism
+
+_LAUNCHER = (
+    "import sys; sys.path.append(sys.argv[1]); "
+    "from oah.adapters.agents.host.sandbox.confine import main; main(*sys.argv[2:])"
+)
+_PROBE_SECONDS = 60
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KernelSandbox:
+    """Implements `Sandbox`. `homes` and `work` are the resolved roots of the sessions' directories.
+
+    `project` is a directory whose hidden paths the mechanism cannot hide from sessions that work in it.
+    """
+
+    mechanism: Mechanism | None
+    policy: PathPolicy
+    homes: tuple[Path, ...] = ()
+    work: tuple[Path, ...] = ()
+    project: Path | None = None
+    uid: int | None = None
+    gid: int | None = None
+    cross_mount: bool = True
+
+    def authorize_cwd(self, cwd: str, workspace_id: str, session_id: str) -> Path:
+        """See ports.sandbox.Sandbox."""
+        path = Path(os.path.realpath(cwd))
+        homes = [root / workspace_id for root in self.homes]
+        for root in (*self.work, *homes):
+            if root in path.parents:
+                owner = path.relative_to(root).parts[0]
+                # Only a worker can create a home, so its location proves which workspace a session belongs to.
+                if owner == session_id or any(os.path.isdir(each / owner) for each in homes):
+                    return root / owner
+        if self.policy.hides(str(path)):
+            raise AgentError(
+                f"the working directory {cwd} belongs to OAH or to another workspace",
+                code="cwd_forbidden",
+                hint="choose another directory, or share this one with all agents in OAH_WORKER__SHARED_PATHS",
+            )
+        if self.project and (self.project.is_relative_to(path) or path.is_relative_to(self.project)):
+            return self.project
+        return Path("/")  # already accessible, so nothing is added
+
+    def confinement(self, own: Sequence[Path]) -> Confinement | None:
+        """See ports.sandbox.Sandbox."""
+        policy = self.policy.exposing(str(self.project)) if self.project in own else self.policy
+        if self.mechanism is None:
+            return None
+        has_mounts = self.mechanism != "Landlock"
+        return Confinement(self.mechanism, policy.rules(map(str, own)), cross_mount=self.cross_mount and has_mounts)
+
+    def wrap(self, argv: Sequence[str], cwd: Path, own: Sequence[Path]) -> Sequence[str] | None:
+        """See ports.sandbox.Sandbox."""
+        confinement = self.confinement(own)
+        return None if confinement is None else (*_launcher(confinement, self.uid, self.gid), str(cwd), *argv)
+
+
+def find_mechanism(uid: int | None, gid: int | None) -> Mechanism | None:
+    """Return the best mechanism that works for agents of this user. Raises Unavailable."""
+    candidates: dict[Mechanism, bool] = {
+        "root namespaces": os.geteuid() == 0,
+        # Root would keep its capabilities in the namespace across exec, and could remove the mounts.
+        "user namespaces": (os.geteuid() if uid is None else uid) != 0,
+        "Landlock": True,
+    }
+    return next((each for each, applies in candidates.items() if applies and _works(each, uid, gid)), None)
+
+
+@functools.cache
+def _works(mechanism: Mechanism, uid: int | None, gid: int | None) -> bool:
+    """Try the mechanism, because seccomp, AppArmor and sysctls can each forbid what the kernel supports."""
+    if sys.platform != "linux":
+        return False
+    try:
+        with tempfile.TemporaryDirectory(prefix="oah-") as name:
+            directory = Path(name).resolve()
+            directory.chmod(0o755)
+            secret = directory / "secret"
+            secret.touch()
+            secret.chmod(0o644)
+            launcher = _launcher(Confinement(mechanism, {str(directory): "hidden"}), uid, gid)
+            argv = (*launcher, "/", "/bin/sh", "-c", '! true < "$0"', str(secret))
+            return not subprocess.run(argv, env={}, capture_output=True, timeout=_PROBE_SECONDS, check=False).returncode
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise Unavailable(f"cannot test isolation with {mechanism}: {error}", code="isolation_unavailable") from error
+
+
+def _launcher(confinement: Confinement, uid: int | None, gid: int | None) -> tuple[str, ...]:
+    encoded = marshal.dumps((confinement.mechanism, dict(confinement.rules), uid, gid)).hex()
+    package_root = str(Path(oah.__file__).resolve().parent.parent)
+    return (os.path.realpath(sys.executable), "-I", "-S", "-c", _LAUNCHER, package_root, encoded)

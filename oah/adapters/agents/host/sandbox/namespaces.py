@@ -1,0 +1,122 @@
+"""Hide paths from the calling process with mount and user namespaces. The process must be single-threaded.
+
+A hidden directory is covered with an empty read-only file system, and the permitted paths inside it are mounted back.
+The user namespace keeps the program from undoing the mounts and from reaching around them through /proc/PID.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+
+from oah.adapters.agents.host.libc import PR_SET_DUMPABLE, call, open_exact, prctl
+
+MAP_REQUEST, _MAPPED, _NOT_MAPPED = b"?", b"+", b"-"
+_CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
+_MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_REC, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x4000, 0x80000
+_LOCKED_FLAGS = 0x2 | 0x4 | 0x8
+"""nosuid, nodev and noexec, which a remount in a user namespace must preserve."""
+
+
+def enter_as_user(rules: dict[str, str]) -> None:
+    """Apply the rules without privileges. The capabilities gained here are lost at exec. Raises OSError."""
+    uid, gid = os.geteuid(), os.getegid()
+    call("unshare", _CLONE_NEWUSER | _CLONE_NEWNS)
+    prctl(PR_SET_DUMPABLE, 1)  # otherwise the files below belong to root
+    _write("/proc/self/setgroups", b"deny")
+    _write("/proc/self/uid_map", b"%d %d 1" % (uid, uid))
+    _write("/proc/self/gid_map", b"%d %d 1" % (gid, gid))
+    _apply(rules)
+
+
+def enter_as_root(rules: dict[str, str], parent: int | None) -> None:
+    """Apply the rules with CAP_SYS_ADMIN, then give up control of the mounts. Raises OSError.
+
+    All IDs stay mapped, so root keeps its access to other users' files. Only a process outside the new user namespace
+    can write such a map. `parent` is a socket on which to ask the PTY host for it. Without one, a short-lived child
+    writes the map.
+    """
+    call("unshare", _CLONE_NEWNS)
+    _apply(rules)
+    if parent is None:
+        mapped = _unshare_user_with_child()
+    else:
+        call("unshare", _CLONE_NEWUSER)
+        os.write(parent, MAP_REQUEST)
+        mapped = os.read(parent, 1) == _MAPPED
+    if not mapped:
+        raise OSError(errno.EPERM, "cannot map user IDs")
+
+
+def answer_map_request(pid: int, child: int) -> None:
+    """Map all IDs for a child that sent `MAP_REQUEST`, and reply on its socket. It must not have been reaped."""
+    reply = _MAPPED
+    try:
+        _map_all_ids(pid)
+    except OSError:
+        reply = _NOT_MAPPED
+    try:
+        os.write(child, reply)
+    except OSError:
+        pass  # The child was killed.
+
+
+def _unshare_user_with_child() -> bool:
+    reader, writer = os.pipe()
+    target = os.getpid()
+    mapper = os.fork()
+    if mapper == 0:
+        try:
+            os.close(writer)
+            os.read(reader, 1)
+            _map_all_ids(target)
+            os._exit(0)
+        finally:
+            os._exit(1)
+    try:
+        call("unshare", _CLONE_NEWUSER)
+    finally:
+        os.close(writer)
+        os.close(reader)
+        status = os.waitpid(mapper, 0)[1]
+    return status == 0
+
+
+def _map_all_ids(pid: int) -> None:
+    for name in ("uid_map", "gid_map"):
+        with open(f"/proc/self/{name}", "rb") as file:
+            ranges = [line.split() for line in file]
+        _write(f"/proc/{pid}/{name}", b"\n".join(b" ".join((first, first, count)) for first, _, count in ranges))
+
+
+def _apply(rules: dict[str, str]) -> None:
+    _mount("none", "/", _MS_REC | _MS_SLAVE)
+    originals = {path: descriptor for path in rules if (descriptor := open_exact(path)) is not None}
+    for path, descriptor in originals.items():
+        original = f"/proc/self/fd/{descriptor}"
+        if rules[path] != "hidden":
+            _create_mount_point(path, directory=os.path.isdir(original))
+            _mount(original, path, _MS_BIND | _MS_REC)
+        elif os.path.isdir(original):
+            call("mount", b"oah", os.fsencode(path), b"tmpfs", 0, b"mode=%o" % (os.stat(original).st_mode & 0o777))
+        else:
+            _mount(os.devnull, path, _MS_BIND)
+        os.close(descriptor)
+    for path in originals:
+        if rules[path] != "write":
+            _mount("none", path, _MS_REMOUNT | _MS_BIND | _MS_RDONLY | os.statvfs(path).f_flag & _LOCKED_FLAGS)
+
+
+def _create_mount_point(path: str, *, directory: bool) -> None:
+    os.makedirs(path if directory else os.path.dirname(path), exist_ok=True)
+    if not os.path.exists(path):
+        os.mknod(path)
+
+
+def _mount(source: str, target: str, flags: int) -> None:
+    call("mount", os.fsencode(source), os.fsencode(target), None, flags, None)
+
+
+def _write(path: str, content: bytes) -> None:
+    with open(path, "wb", buffering=0) as file:
+        file.write(content)

@@ -1,0 +1,14 @@
+"""Protect a process's secrets from other processes of the same user."""
+
+from __future__ import annotations
+
+from oah.adapters.agents.host import libc
+
+
+def make_undumpable() -> None:
+    """Disable core dumps and deny same-user access to /proc/PID/{environ,fd,mem}.
+
+    The flag is reset by exec, so each process must call this itself, right after reading its settings. The same user
+    can still send signals to the process.
+    """
+    libc.prctl(libc.PR_SET_DUMPABLE, 0)

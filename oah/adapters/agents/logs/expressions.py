@@ -1,0 +1,43 @@
+"""Compile the JMESPath expressions in a profile's `[signals]` table."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import jmespath
+from jmespath.functions import Functions
+
+from oah.adapters.agents.terminal.matching import compile_re2
+from oah.core.dialogue.config.profile import Profile
+from oah.core.dialogue.config.signals import Expression, SignalRules, parse_signal_rules
+
+
+class _LenientFunctions(Functions):
+    """Returns null for arguments of the wrong type, because one log holds records of many shapes."""
+
+    def call_function(self, function_name: str, resolved_args: Any) -> Any:
+        try:
+            return super().call_function(function_name, resolved_args)
+        except jmespath.exceptions.JMESPathTypeError:
+            return None
+
+
+_OPTIONS = jmespath.Options(custom_functions=_LenientFunctions())
+
+
+def compile_signal_rules(profile: Profile) -> SignalRules | None:
+    """Compile the profile's `[signals]` table, if any. Raises InvalidRequest `invalid_profile`."""
+    return parse_signal_rules(profile.tables, _compile, compile_re2, source=profile.source)
+
+
+def _compile(text: str) -> Expression:
+    expression = jmespath.compile(text)
+    expression.search({}, _OPTIONS)  # Unknown functions are only reported on evaluation.
+
+    def evaluate(record: Any) -> Any:
+        try:
+            return expression.search(record, _OPTIONS)
+        except (ValueError, TypeError, RecursionError):
+            return None
+
+    return evaluate

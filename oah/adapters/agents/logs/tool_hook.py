@@ -1,0 +1,51 @@
+"""Install the hook that logs a program's tool calls and applies deny rules, and report the calls that it refused."""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+import os
+import shlex
+import sys
+from pathlib import Path
+
+from oah.adapters.agents import tool_guard
+from oah.adapters.agents.confined_files import ConfinedFile
+from oah.adapters.agents.logs.files import FileTail
+from oah.core.model.question import MAX_QUESTION_CHARACTERS
+from oah.core.model.step import StepKind, StepOutcome, StepReport
+from oah.core.policy.auto_answer import describe_tool_call
+from oah.ports.agent import AgentSpec, TurnControl
+
+TOOL_LOG = "tools.jsonl"
+UNENFORCED_WARNING = "deny rules applied only to the calls that the agent asked about, because it ran no OAH tool hook"
+
+
+class ToolHook:
+    """The hook of one agent."""
+
+    def __init__(self, spec: AgentSpec, scratch: Path) -> None:
+        self._patterns, self._scratch = spec.deny_patterns, scratch
+        self._denials = FileTail(ConfinedFile(scratch, tool_guard.DENIALS_FILE, spec.uid), 0)
+
+    def build_files(self) -> dict[str, str]:
+        """Return the scratch files of the hook. Exit status 2 refuses a call, also if the check itself fails."""
+        script = f'call=$(cat)\nprintf "%s\\n" "$call" >> "$OAH_SCRATCH/{TOOL_LOG}"\n'
+        if self._patterns:
+            re2 = importlib.util.find_spec("re2")
+            assert re2 is not None and re2.origin is not None  # a dependency
+            command = (sys.executable, "-IS", tool_guard.__file__, self._scratch, Path(re2.origin).parents[1])
+            script += f'printf %s "$call" | {shlex.join(map(str, command))} || exit 2\n'
+        return {"guard": script, tool_guard.PATTERNS_FILE: json.dumps(self._patterns)}
+
+    @property
+    def leaves_rules_unenforced(self) -> bool:
+        """Whether there are deny rules, but the program has never run the hook."""
+        return bool(self._patterns) and not os.path.lexists(self._scratch / TOOL_LOG)
+
+    def report_denials(self, control: TurnControl) -> None:
+        """Record new refusals as steps and answers. Call this before reporting the program's own view of them."""
+        for record in self._denials.read() if self._patterns else ():
+            call_id, name, text = (str(record.get(key)) for key in ("id", "name", "text"))
+            control.on_step(StepReport(call_id, StepKind.TOOL, name, StepOutcome.DENIED, {"input": text}))
+            control.answer(describe_tool_call(text[:MAX_QUESTION_CHARACTERS]))

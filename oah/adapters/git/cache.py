@@ -1,0 +1,95 @@
+"""Keep a bare copy of each remote repository, per host and workspace."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import re
+import shutil
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from oah.adapters.git.transport import GitTransport
+from oah.errors import AgentError
+
+_UNUSED_SECONDS = 7 * 24 * 3600
+_ABANDONED_SECONDS = 24 * 3600
+
+
+@dataclass(frozen=True, slots=True)
+class RepositoryCache:
+    """A bare repository with the server's branches and tags. Clones copy its objects, so it can be deleted."""
+
+    path: Path
+    git: GitTransport
+
+    @contextlib.contextmanager
+    def locked(self) -> Iterator[None]:
+        """Exclude the host's other threads and workers."""
+        with self.path.with_suffix(".lock").open("w") as lock:
+            while True:
+                with contextlib.suppress(BlockingIOError):
+                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    break
+                self.git.progress.raise_if_stopped()
+                time.sleep(0.05)
+            yield
+
+    def update(self) -> None:
+        """Fetch from the server, which also proves that the session's credential may read the cached data."""
+        git, url = self.git, self.git.repository.url
+        head = git.remote(git.private, "ls-remote", "--symref", "--", url, "HEAD")
+        with self.locked():
+            try:
+                self._fetch(head)
+            except AgentError as error:
+                if error.code != "repository_failed":
+                    raise
+                shutil.rmtree(self.path)  # A crash may have damaged it.
+                self._fetch(head)
+
+    def resolve(self, ref: str) -> str | None:
+        """Return the commit that a ref names, or None."""
+        return self.git.query(self.path, "rev-parse", "-q", "--verify", "--end-of-options", f"{ref}^{{commit}}") or None
+
+    def resolve_or_fetch(self, ref: str) -> str:
+        """Resolve a ref that may be on no branch, such as `refs/pull/7/head`. Call with the lock."""
+        url = self.git.repository.url
+        if commit := self.resolve(f"refs/heads/{ref}") or self.resolve(ref):
+            return commit
+        try:
+            self.git.remote(self.path, "fetch", "--progress", "--", url, ref)
+        except AgentError as error:
+            if not re.search(r"find remote ref|not our ref|unadvertised|invalid refspec", error.message):
+                raise
+            missing = "commits on its default branch" if ref == "HEAD" else f"branch, tag or commit {ref}"
+            raise AgentError(f"{url} has no {missing}", code="repository_ref_not_found") from None
+        return self.git.local(self.path, "rev-parse", "FETCH_HEAD^{commit}")
+
+    def _fetch(self, head: str) -> None:
+        self.path.mkdir(exist_ok=True)
+        self.path.touch()
+        for leftover in (
+            *self.path.glob("*.lock"),
+            *self.path.glob("refs/**/*.lock"),
+            *self.path.glob("objects/pack/tmp_*"),
+        ):
+            leftover.unlink(missing_ok=True)
+        if not (self.path / "HEAD").exists():
+            algorithm = "sha256" if re.search(r"(?m)^[0-9a-f]{64}\t", head) else "sha1"
+            self.git.local(self.path, "init", "-q", "--bare", "--template=", f"--object-format={algorithm}")
+        refs = ("+refs/heads/*:refs/heads/*", "+refs/tags/*:refs/tags/*")
+        self.git.remote(self.path, "fetch", "--progress", "--prune", "--keep", "--", self.git.repository.url, *refs)
+        if default := re.match(r"ref: (refs/heads/\S+)", head):
+            self.git.local(self.path, "symbolic-ref", "HEAD", default[1])
+
+
+def prune_caches(root: Path) -> None:
+    """Delete the caches that were not used for a week, and the temporary files of killed workers. Never raises."""
+    for pattern, seconds in (("*/*.git", _UNUSED_SECONDS), ("*/tmp-*", _ABANDONED_SECONDS)):
+        with contextlib.suppress(OSError):
+            for path in root.glob(pattern):
+                if time.time() - path.stat().st_mtime > seconds:
+                    shutil.rmtree(path, ignore_errors=True)

@@ -1,0 +1,65 @@
+"""Open a session's clone and its remote."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+
+from oah.adapters.git.cache import RepositoryCache, prune_caches
+from oah.adapters.git.clone import GitClone
+from oah.adapters.git.remote import GitRemote, require_allowed
+from oah.adapters.git.transport import GitTransport
+from oah.adapters.git.user_config import configure_home, read_user_config
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.core.model.repository import GitRepository, session_branch
+from oah.core.model.session import Session
+from oah.ports.homes import PreparedHome
+from oah.ports.repositories import Progress
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GitCheckouts:
+    """Implements `Checkouts`. `caches` must be hidden from agents, and `allowed` holds URL prefixes."""
+
+    caches: Path
+    allowed: tuple[str, ...]
+    user: AgentUser
+    search_path: str
+    timeout: timedelta
+
+    def open(
+        self,
+        session: Session,
+        place: PreparedHome,
+        repository: GitRepository,
+        credential: Callable[[], str | None],
+        progress: Progress,
+    ) -> tuple[GitClone, GitRemote]:
+        """Return both ends. Raises `repository_forbidden` if the URL is not allowed."""
+        require_allowed(repository.url, self.allowed)
+        prune_caches(self.caches)
+        private = self.caches.resolve() / session.workspace_id
+        private.mkdir(mode=0o700, parents=True, exist_ok=True)
+        top, home = Path(place.cwd).resolve(), Path(place.home).resolve()
+        configure_home(home, read_user_config(self.search_path, Path("/")), self.user)
+        git = GitTransport(
+            repository=repository,
+            credential=credential,
+            progress=progress,
+            private=private,
+            search_path=self.search_path,
+            stall=self.timeout,
+        )
+        clone = GitClone(
+            top=top,
+            home=home,
+            branch=session_branch(session.id),
+            user=self.user,
+            search_path=self.search_path,
+            timeout=self.timeout,
+        )
+        cache = RepositoryCache(private / f"{hashlib.sha256(repository.url.encode()).hexdigest()[:32]}.git", git)
+        return clone, GitRemote(git=git, cache=cache, clone=clone, allowed=self.allowed)

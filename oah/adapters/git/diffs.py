@@ -1,0 +1,291 @@
+"""Capture a run's changes in a git working tree as a patch.
+
+Before the run, all files that git does not ignore are added to a private index and written as a tree. Afterwards they
+are added again and compared with that tree. New objects go to a private directory that borrows from the repository's,
+so the user's index, refs and objects stay as they are. Starting from a copy of the user's index saves hashing files
+that have not changed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import shlex
+import shutil
+import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from pathlib import Path
+from subprocess import CompletedProcess
+from typing import IO
+
+from oah.adapters.git.command import BASE_REF, GIT, git_environment, shell_prelude
+from oah.adapters.git.user_config import UserGitConfig, configure_home, format_config, read_user_config
+from oah.adapters.homes.layout import baseline_directory
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.core.model.artifact import diff_key, session_diff_key
+from oah.core.model.report import DiffSummary
+from oah.core.model.run import Run
+from oah.core.model.session import Session
+from oah.errors import OahError
+from oah.ports.blobs import Blobs
+from oah.ports.homes import PreparedHome
+
+MAX_UNTRACKED_BYTES = 256 * 1024 * 1024
+"""Untracked files are copied for each baseline. Beyond this size, that would noticeably delay every run."""
+_BLOCK_BYTES = 4096
+_HAS_UNTRACKED = 100
+_MAX_MESSAGE_CHARACTERS = 600
+_NESTED = re.compile(rb"^:(?:160000 \d+|\d+ 160000) [^\t]*\t(.*)", re.MULTILINE)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GitChanges:
+    """Implements `ChangeTracker`.
+
+    Attributes:
+        work: The root of this host's working directories, which also holds the baselines.
+        private: OAH's own directories. They are left out of a repository that contains them.
+        limit: Maximum size of a patch in bytes. With 0, nothing is captured.
+        timeout: Maximum duration of each git command.
+    """
+
+    blobs: Blobs
+    work: Path
+    private: tuple[Path, ...]
+    limit: int
+    worktree_base: Callable[[Path], str | None] = lambda _: None
+    user: AgentUser = field(default_factory=AgentUser)
+    search_path: str = os.defpath
+    timeout: timedelta = timedelta(minutes=2)
+
+    def begin(self, session: Session, run: Run, place: PreparedHome, *, continues: bool) -> GitBaseline | None:
+        """Record a baseline, and give the agent the user's git configuration."""
+        cwd = Path(place.cwd if session.cwd is None else os.path.realpath(place.cwd))
+        candidates = (cwd, *_only_subdirectory(cwd)) if session.cwd is None else (cwd, *cwd.parents)
+        top = next((each for each in candidates if _is_repository(each)), None)
+        if top is None:
+            return None
+        user_config = read_user_config(self.search_path, top)
+        configure_home(Path(place.home), user_config, self.user)
+        sandbox = self.user.sandbox
+        own = () if sandbox is None else (sandbox.authorize_cwd(place.cwd, session.workspace_id, session.id),)
+        baseline = GitBaseline(self, top.resolve(), run, own, user_config)
+        baseline.record(continues=continues)
+        return baseline
+
+
+class GitBaseline:
+    """Implements `Baseline`. Only the `git` subdirectory of its storage belongs to the agents' user."""
+
+    def __init__(self, config: GitChanges, top: Path, run: Run, own: tuple[Path, ...], user: UserGitConfig) -> None:
+        self._config, self._top, self._run = config, top, run
+        self._directory = baseline_directory(config.work.resolve(), run.session_id)
+        self._env = git_environment(top, config.search_path)
+        self._user = user
+        self._own = (*own, *(self._directory / name for name in ("git", "excludes", "config")))
+        self._tree = ""
+        self._branch: bytes | None = None
+        self._summary = DiffSummary(since_attempt=run.attempt)
+
+    def record(self, *, continues: bool) -> None:
+        """Record the current files. A failure is reported by `diff`."""
+        try:
+            if not self._config.limit:
+                raise OahError("diffs are disabled by OAH_LIMITS__DIFF_BYTES=0")
+            index = self._redirect_writes()
+            if not (continues and self._load()):
+                self._create(index)
+        except (OSError, OahError) as error:
+            self._summary = replace(self._summary, error=str(error))
+
+    def diff(self) -> DiffSummary:
+        """Store a patch from the baseline to the current files."""
+        return self._compare(self._tree, self._summary, diff_key(self._run.id, self._run.attempt))
+
+    def session_diff(self) -> DiffSummary:
+        """Store a patch from the session's base commit to the current files."""
+        summary = DiffSummary(error=self._summary.error)
+        return self._compare(self._session_base(), summary, session_diff_key(self._run.id, self._run.attempt))
+
+    def branch(self) -> str | None:
+        """Return the branch that was checked out at the last comparison, or else now."""
+        if self._branch is not None:
+            return _message(self._branch) or None
+        try:
+            result = self._execute((*GIT, "branch", "--show-current"), git_environment(self._top, self._env["PATH"]))
+        except OSError:
+            return None
+        return _message(result.stdout) or None
+
+    def discard(self) -> None:
+        """Delete the private index and objects."""
+        with contextlib.suppress(RecursionError):
+            shutil.rmtree(self._directory, ignore_errors=True)
+
+    def _session_base(self) -> str:
+        if not (self._top / ".git").is_file():
+            return BASE_REF
+        # Release 0.2.0 recorded no base, but a worktree's branch started where it meets the repository's own.
+        return self._config.worktree_base(self._top) or "main-worktree/HEAD...HEAD"
+
+    def _compare(self, base: str, summary: DiffSummary, key: str) -> DiffSummary:
+        self._branch = None
+        if summary.error is not None:
+            return summary
+        try:
+            if "..." in base:
+                base = _message(self._git("merge-base", *base.split("...")).stdout)
+            compare = (
+                "diff-index",
+                "--cached",
+                "--no-ext-diff",
+                "--no-textconv",
+                "--find-renames",
+                "--end-of-options",
+                base,
+            )
+            # After staging, only a nested repository can still differ from the index.
+            script = (
+                "printf '%s\\n' \"$(g branch --show-current)\"; "
+                f"g -c core.quotePath=false diff-files --ignore-submodules=none; expand_lfs {shlex.quote(base)}"
+                f" && g -c core.quotePath=false diff-index --raw --numstat {shlex.join(compare[1:])}"
+            )
+            output, warning = self._add_all(then=script)
+            self._branch, _, listing = output.partition(b"\n")
+            counts = [line.split(b"\t") for line in listing.splitlines() if not line.startswith(b":")]
+            blob = self._store_patch(key, compare[0], "--binary", *compare[1:]) if counts else None
+        except (OSError, OahError) as error:
+            return replace(summary, error=str(error))
+        if nested := _message(b", ".join(sorted(set(_NESTED.findall(listing))))):
+            warning = f"{warning or ''} changed files inside submodules or nested repositories: {nested}".strip()
+        added, removed = (sum(int(row[column]) for row in counts if row[column].isdigit()) for column in (0, 1))
+        return replace(summary, blob=blob, files=len(counts), insertions=added, deletions=removed, warning=warning)
+
+    def _redirect_writes(self) -> Path:
+        """Point git at the private index and objects, and return the path of the user's index."""
+        paths = self._git("rev-parse", "--git-path", "index", "--git-path", "objects").stdout
+        index, _, objects = os.fsdecode(paths).rstrip("\n").partition("\n")
+        self._env |= {
+            "GIT_CONFIG_GLOBAL": str(self._directory / "config"),
+            "GIT_WORK_TREE": str(self._top),
+            "GIT_INDEX_FILE": str(self._directory / "git" / "index"),
+            "GIT_OBJECT_DIRECTORY": str(self._directory / "git"),
+            # Quoted, because a colon would separate two paths.
+            "GIT_ALTERNATE_OBJECT_DIRECTORIES": json.dumps(str(self._top / objects), ensure_ascii=False),
+        }
+        return self._top / index
+
+    def _load(self) -> bool:
+        try:
+            run_id, attempt, tree = (self._directory / "tree").read_text(encoding="utf-8").split()
+        except (OSError, ValueError):
+            return False
+        if run_id == self._run.id:
+            self._tree, self._summary = tree, DiffSummary(since_attempt=int(attempt))
+        return run_id == self._run.id
+
+    def _create(self, index: Path) -> None:
+        self.discard()
+        self._config.user.make_directory(self._directory / "git")
+        if self._config.user.uid is not None:
+            self._config.work.chmod(0o711)
+        self._write_configuration()
+        # Git needs the original timestamp to notice files that changed in the same instant as the index.
+        copy = shlex.join(("cp", "-p", str(index), self._env["GIT_INDEX_FILE"])) if index.exists() else ":"
+        self._tree = _message(self._add_all(first=copy, then="g write-tree --missing-ok")[0])
+        (self._directory / "tree").write_text(f"{self._run.id} {self._run.attempt} {self._tree}", encoding="utf-8")
+
+    def _write_configuration(self) -> None:
+        private = [each.resolve() for each in self._config.private]
+        if self._top in private:
+            raise OahError("the repository is OAH's data directory")
+        inside = [os.fsencode(each.relative_to(self._top)) for each in private if each.is_relative_to(self._top)]
+        own = (b"\n/" + re.sub(rb"[*?\[\\]", rb"\\\g<0>", each) + b"/" for each in inside)
+        files = {
+            "excludes": b"".join((self._user.ignore_rules, *own, b"\n")),
+            "config": format_config(self._user.settings),
+        }
+        for name, content in files.items():
+            (self._directory / name).write_bytes(content)
+            (self._directory / name).chmod(0o644)
+
+    def _add_all(self, *, then: str, first: str = ":") -> tuple[bytes, str | None]:
+        """Run the shell command `first`, update the private index, and run the shell command `then`.
+
+        Returns the last output, and git's message if it had to skip files. Commands share a shell, because entering the
+        sandbox costs several times as much as they do.
+        """
+        script = f"stage; s=$?; [ $s -gt 1 ] || {{ {then}; }} || s=128; exit $s"
+        guard = f'{first} && list_untracked || exit 128; [ -z "$untracked" ] || exit {_HAS_UNTRACKED}'
+        result = self._shell(f"{guard}; {script}", tolerate=(1, _HAS_UNTRACKED))
+        if result.returncode == _HAS_UNTRACKED:
+            self._check_untracked_size(result.stdout.split(b"\0"))
+            result = self._shell(script, tolerate=(1,))
+        return result.stdout, _message(result.stderr) if result.returncode else None
+
+    def _check_untracked_size(self, names: list[bytes]) -> None:
+        size = 0
+        for name in names:
+            with contextlib.suppress(OSError):
+                size += max((self._top / os.fsdecode(name)).lstat().st_size, _BLOCK_BYTES)
+            if size > MAX_UNTRACKED_BYTES:
+                raise OahError(f"untracked files exceed {MAX_UNTRACKED_BYTES >> 20} MiB; list them in .gitignore")
+
+    def _store_patch(self, key: str, *arguments: str) -> str:
+        with tempfile.TemporaryFile(dir=self._directory) as file:
+            self._git(*arguments, stdout=file)
+            if file.seek(0, os.SEEK_END) > self._config.limit:
+                raise OahError(f"the patch is larger than OAH_LIMITS__DIFF_BYTES ({self._config.limit})")
+            file.seek(0)
+            self._config.blobs.put(key, file.read())
+        return key
+
+    def _git(self, *arguments: str, stdout: IO[bytes] | None = None) -> CompletedProcess[bytes]:
+        return self._shell(shlex.join(("g", *arguments)), stdout)
+
+    def _shell(
+        self, script: str, stdout: IO[bytes] | None = None, *, tolerate: tuple[int, ...] = ()
+    ) -> CompletedProcess[bytes]:
+        prelude = shell_prelude(f"core.excludesFile={self._directory / 'excludes'}")
+        try:
+            return _check(self._execute(("/bin/sh", "-c", prelude + script), self._env, stdout), tolerate)
+        except TimeoutError:
+            raise TimeoutError(f"git took more than {self._config.timeout.total_seconds():g} s") from None
+
+    def _execute(
+        self, argv: tuple[str, ...], env: dict[str, str], stdout: IO[bytes] | None = None
+    ) -> CompletedProcess[bytes]:
+        return self._config.user.run(
+            argv, cwd=self._top, env=env, timeout=self._config.timeout, own=self._own, stdout=stdout
+        )
+
+
+def _is_repository(directory: Path) -> bool:
+    """Like git, skip an empty `.git`, which a program's sandbox may have left as a mount point."""
+    try:
+        return bool(os.listdir(directory / ".git"))
+    except OSError:
+        return os.path.exists(directory / ".git")
+
+
+def _only_subdirectory(cwd: Path) -> list[Path]:
+    """Return the directory that a plain `git clone URL` leaves in a session's own directory."""
+    with contextlib.suppress(OSError), os.scandir(cwd) as entries:
+        found = [Path(each.path) for each in entries if each.is_dir(follow_symlinks=False) and each.name[0] != "."]
+        if len(found) == 1:
+            return found
+    return []
+
+
+def _check(result: CompletedProcess[bytes], tolerate: tuple[int, ...]) -> CompletedProcess[bytes]:
+    if result.returncode not in (0, *tolerate):
+        raise OahError(f"git exited with status {result.returncode}: {_message(result.stderr)}")
+    return result
+
+
+def _message(output: bytes) -> str:
+    return output.decode("utf-8", "replace").strip()[-_MAX_MESSAGE_CHARACTERS:]

@@ -1,0 +1,265 @@
+"""Move commits between a git server and a session's clone.
+
+The worker never runs git with a credential in the clone, because the agent controls its hooks and configuration. A new
+clone is built where the agent cannot reach it. Later, commits travel as packs through a temporary bare repository.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO
+
+from oah.adapters.git.cache import RepositoryCache
+from oah.adapters.git.clone import GitClone
+from oah.adapters.git.command import BASE_REF
+from oah.adapters.git.transport import GitTransport
+from oah.adapters.homes.layout import staging
+from oah.core.parsing.git_url import parse_git_url
+from oah.errors import AgentError
+from oah.ports.repositories import SecretScanner
+
+_LFS_POINTER = re.compile(r"\nversion https://git-lfs\S+\noid sha256:([0-9a-f]{64})\nsize \d+\n")
+_SUBMODULE_ENTRY = re.compile(r"(?:^|\0)160000 commit (\w+)\t([^\0]+)")
+_MAX_POINTER_BYTES = 200
+_MAX_SUBMODULE_DEPTH = 8
+
+
+def require_allowed(url: str, prefixes: tuple[str, ...]) -> None:
+    """Raise `repository_forbidden` unless the worker may contact the URL."""
+    with contextlib.suppress(ValueError):
+        if parse_git_url(url).is_below(prefixes):
+            return
+    raise AgentError(
+        f"this worker may not use the repository {url}",
+        code="repository_forbidden",
+        hint="add a prefix of its HTTPS, HTTP or SSH URL to OAH_WORKER__REPOSITORIES",
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GitRemote:
+    """Implements `Remote`. `allowed` holds the URL prefixes that submodules may have."""
+
+    git: GitTransport
+    cache: RepositoryCache
+    clone: GitClone
+    allowed: tuple[str, ...]
+
+    def fetch(self) -> str | None:
+        """Update the worker's cache, and return the head of the session's branch on the server."""
+        self.cache.update()
+        return self.cache.resolve(f"refs/heads/{self.clone.branch}")
+
+    def base_branch(self) -> str:
+        """Return the repository's ref if it is a branch, or the default branch."""
+        ref = (self.git.repository.ref or "").removeprefix("refs/heads/")
+        if ref and self.cache.resolve(f"refs/heads/{ref}"):
+            return ref
+        return self.git.local(self.cache.path, "symbolic-ref", "HEAD").removeprefix("refs/heads/")
+
+    def check_out(self, base: str | None) -> str:
+        """Create the clone at `base` or at the repository's ref, and return that commit."""
+        git, top = self.git, self.clone.top
+        self.cache.update()
+        self.clone.user.make_directory(top)
+        with staging(top) as directory:
+            with self.cache.locked():
+                commit = self.cache.resolve_or_fetch(base or git.repository.ref or "HEAD")
+                git.local(directory, "clone", "-qn", "--no-hardlinks", "--template=", str(self.cache.path), "tree")
+            tree = directory / "tree"
+            git.local(tree, "remote", "set-url", "origin", git.repository.url)
+            git.local(tree, "update-ref", BASE_REF, commit)
+            git.local(tree, "checkout", "-q", "-B", self.clone.branch, commit)
+            self._populate(tree, git.repository.url, _MAX_SUBMODULE_DEPTH)
+            self._hand_over(tree)
+        return commit
+
+    def find_dropped(self, head: str) -> str | None:
+        """Return the server's earlier head, if a forced push of `head` dropped it and the clone still builds on it."""
+        synced = self.clone.synced_commit()
+        if synced is None or self.git.query(self.cache.path, "merge-base", synced, head) == synced:
+            return None
+        merged_by_agent = self.clone.contains(head) and not self.clone.contains(head, synced)
+        return None if merged_by_agent else synced
+
+    def merge(self, commit: str, *, dropped: str | None = None) -> None:
+        """Merge a fetched commit into the clone, leaving out the history of `dropped`."""
+        with self._pack_for_clone(commit) as pack:
+            self.clone.merge(commit, pack, dropped=dropped)
+
+    def track_base(self) -> None:
+        """Bring the clone's copy of the fetched base branch up to date, because the agent cannot fetch it."""
+        branch = self.base_branch()
+        tip = self.cache.resolve(f"refs/heads/{branch}")
+        if tip and not self.clone.contains(tip, f"refs/remotes/origin/{branch}"):
+            with self._pack_for_clone(tip) as pack:
+                self.clone.track(branch, tip, pack)
+
+    def merge_base_if_squashed(self, published: str) -> None:
+        """Merge the fetched base branch if it has this commit's changes, as after a squash or rebase on the server."""
+        tip = self.cache.resolve(f"refs/heads/{self.base_branch()}")
+        if tip and not self.clone.contains(tip):
+            with self._pack_for_clone(tip) as pack:
+                self.clone.merge_if_squashed(published, tip, pack)
+
+    def push(self, commit: str, *, base: str, replaces: str | None, has_secret: SecretScanner) -> None:
+        """Set the session's branch to a commit of the clone, if the branch is still at `replaces`."""
+        git, ref = self.git, f"refs/heads/{self.clone.branch}"
+        with self._exchange() as exchange, tempfile.TemporaryFile(dir=exchange) as content:
+            path = exchange / "objects/pack/incoming.pack"
+            with path.open("wb") as pack:
+                self.clone.shell(
+                    "g pack-objects -q --revs --stdout", stdin=self._range(exchange, commit, [base]), into=pack
+                )
+            git.local(exchange, "index-pack", str(path))
+            # Every new object is scanned, because a secret that a later commit removes is still in the history.
+            on_server = git.local(self.cache.path, "rev-parse", "--all").split()
+            objects = self._list_objects(exchange, self._range(exchange, commit, [base, *on_server]))
+            git.local(exchange, "cat-file", "--batch", stdin=objects, into=content)
+            _refuse_secret(content, has_secret)
+            self._push_lfs(exchange, objects, has_secret)
+            lease = f"--force-with-lease={ref}:{replaces or ''}"
+            git.remote(exchange, "push", "--progress", lease, "origin", f"{commit}:{ref}")
+        self.clone.mark_synced(commit)
+
+    @contextlib.contextmanager
+    def _pack_for_clone(self, commit: str) -> Iterator[IO[bytes]]:
+        """Copy a fetched commit's LFS files and submodules to the clone, and yield a pack of its other new objects."""
+        with contextlib.suppress(AgentError):  # `publish_incomplete` reports a submodule that is needed and behind.
+            self._copy_submodules(commit)
+        recent = self.clone.shell(f"g rev-list -100 HEAD; g rev-parse --remotes {BASE_REF}")
+        with self._exchange() as exchange, tempfile.TemporaryFile(dir=exchange) as pack:
+            wanted = self._range(exchange, commit, re.findall(r"\b[0-9a-f]{40,64}\b", recent))
+            if objects := self._find_lfs_objects(exchange, self._list_objects(exchange, wanted)):
+                self._lfs(exchange, self.git.repository.url, "fetch", "origin", commit)
+            for path in filter(lambda each: (exchange / each).exists(), objects):
+                with (exchange / path).open("rb") as content:
+                    script = 'mkdir -p "${1%/*}" && cat > "$1.new" && mv "$1.new" "$1"'
+                    self.clone.shell(script, f".git/{path}", stdin=content)
+            self.git.local(exchange, "pack-objects", "-q", "--revs", "--stdout", stdin=wanted, into=pack)
+            pack.seek(0)
+            yield pack
+
+    def _copy_submodules(self, commit: str) -> None:
+        """Download the commit's submodules if the clone lacks one of their commits."""
+        git = self.git
+        links = _SUBMODULE_ENTRY.findall(git.local(self.cache.path, "ls-tree", "-rdz", commit))
+        if not any(self.clone.lacks_submodule_commit(path, wanted) for wanted, path in links):
+            return
+        with tempfile.TemporaryDirectory(dir=git.private, prefix="tmp-") as name:
+            tree = Path(name)
+            git.local(tree, "clone", "-qn", "--shared", "--template=", str(self.cache.path), ".")
+            git.local(tree, "remote", "set-url", "origin", git.repository.url)
+            git.local(tree, "checkout", "-q", "--detach", commit)
+            self._populate(tree, git.repository.url, _MAX_SUBMODULE_DEPTH)
+            listing = git.local(tree, "submodule", "foreach", "-q", "--recursive", 'echo "$sha1 $displaypath"')
+            for wanted, _, path in (line.partition(" ") for line in listing.splitlines()):
+                with tempfile.TemporaryFile(dir=tree) as pack:
+                    git.local(
+                        tree / path, "pack-objects", "-q", "--revs", "--stdout", stdin=f"{wanted}\n".encode(), into=pack
+                    )
+                    pack.seek(0)
+                    self.clone.store_submodule_commit(path, wanted, pack)
+
+    def _populate(self, tree: Path, url: str, depth: int) -> None:
+        """Download a working tree's LFS files and submodules."""
+        git = self.git
+        if git.local(tree, "ls-files", ":(attr:filter=lfs)"):
+            self._lfs(tree, url, "install", "--local", "--skip-repo")
+            self._lfs(tree, url, "pull")
+        if not (tree / ".gitmodules").exists():
+            return
+        if not depth:
+            raise AgentError(f"the submodules of {url} are nested too deeply", code="repository_failed")
+        git.local(tree, "submodule", "init")
+        for entry in filter(None, git.query(tree, "config", "-z", "--get-regexp", r"^submodule\..*\.url$").split("\0")):
+            name, _, declared = entry.partition("\n")
+            address = self._with_own_transport(declared)
+            require_allowed(address, self.allowed)
+            git.local(tree, "config", name, address)
+        git.remote(tree, "-c", "filter.lfs.process=", "submodule", "update", "--checkout", "--progress")
+        for path in git.local(tree, "submodule", "foreach", "-q", "pwd").splitlines():
+            self._populate(Path(path), git.local(Path(path), "remote", "get-url", "origin"), depth - 1)
+
+    def _with_own_transport(self, url: str) -> str:
+        """Reach a submodule on the same host in the way that the credential works for."""
+        repository = self.git.repository
+        with contextlib.suppress(ValueError):
+            own, other = repository.address, parse_git_url(url)
+            if own.host == other.host and own.is_ssh != other.is_ssh:
+                return other.path.join(repository.url.rsplit(own.path, 1))
+        return url
+
+    def _hand_over(self, tree: Path) -> None:
+        """Move a finished clone into place. Files that are already there are kept."""
+        user, top = self.clone.user, self.clone.top
+        if user.uid is not None:
+            for directory, subdirectories, files in os.walk(tree, topdown=False):
+                for name in (*subdirectories, *files):
+                    user.give_link(os.path.join(directory, name))
+        if any(top.iterdir()):
+            (tree / ".git").rename(top / ".git")
+            self.clone.shell("g ls-files -dz | g checkout-index -z --stdin")
+        else:
+            tree.chmod(0o700)
+            user.give(tree)
+            tree.rename(top)
+
+    @contextlib.contextmanager
+    def _exchange(self) -> Iterator[Path]:
+        """Create a bare repository that borrows the cache's objects, to keep unpublished work out of the cache."""
+        with tempfile.TemporaryDirectory(dir=self.git.private, prefix="tmp-") as name:
+            self.git.local(Path(name), "clone", "-q", "--bare", "--shared", "--template=", str(self.cache.path), ".")
+            self.git.local(Path(name), "remote", "set-url", "origin", self.git.repository.url)
+            yield Path(name)
+
+    def _range(self, exchange: Path, commit: str, excluded: list[str]) -> bytes:
+        """Return git's input for a commit without the history of those excluded commits that the worker has."""
+        found = self.git.local(exchange, "cat-file", "--batch-check=%(objectname)", stdin="\n".join(excluded).encode())
+        return "".join([f"{commit}\n", *(f"^{each}\n" for each in found.splitlines() if each.isalnum())]).encode()
+
+    def _list_objects(self, exchange: Path, wanted: bytes) -> bytes:
+        return self.git.local(exchange, "rev-list", "--objects", "--no-object-names", "--stdin", stdin=wanted).encode()
+
+    def _find_lfs_objects(self, exchange: Path, objects: bytes) -> list[str]:
+        """Return the storage paths of the LFS files that these objects point to."""
+        rows = map(str.split, self.git.local(exchange, "cat-file", "--batch-check", stdin=objects).splitlines())
+        small = "\n".join(name for name, kind, size in rows if kind == "blob" and int(size) <= _MAX_POINTER_BYTES)
+        pointers = self.git.local(exchange, "cat-file", "--batch", stdin=small.encode()) + "\n"
+        return [f"lfs/objects/{each[:2]}/{each[2:4]}/{each}" for each in set(_LFS_POINTER.findall(pointers))]
+
+    def _push_lfs(self, exchange: Path, objects: bytes, has_secret: SecretScanner) -> None:
+        names = []
+        for path in self._find_lfs_objects(exchange, objects):
+            (exchange / path).parent.mkdir(parents=True, exist_ok=True)
+            with (exchange / path).open("w+b") as content:
+                self.clone.shell('cat "$1"', f".git/{path}", into=content)
+                _refuse_secret(content, has_secret)
+            names.append(os.path.basename(path))
+        if names:
+            self._lfs(exchange, self.git.repository.url, "push", "--object-id", "origin", *names)
+
+    def _lfs(self, cwd: Path, url: str, *arguments: str) -> None:
+        """Run git-lfs against the repository's own server, whatever its `.lfsconfig` says."""
+        if not shutil.which("git-lfs", path=self.git.search_path):
+            raise AgentError(f"{url} uses Git LFS", code="repository_failed", hint="install git-lfs on the workers")
+        address = parse_git_url(url)
+        endpoint = url if address.is_ssh else f"{address}.git/info/lfs"
+        self.git.remote(cwd, "-c", f"lfs.url={endpoint}", "-c", f"lfs.pushurl={endpoint}", "lfs", *arguments)
+
+
+def _refuse_secret(content: IO[bytes], has_secret: SecretScanner) -> None:
+    content.seek(0)
+    if has_secret(iter(lambda: content.read(1 << 20), b"")):
+        raise AgentError(
+            "the change contains one of the session's secrets, so nothing was pushed",
+            code="publish_contains_secret",
+            hint="ask the agent to remove it from the files and from its own commits",
+        )

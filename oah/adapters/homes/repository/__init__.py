@@ -1,1 +1,0 @@
-"""Check out remote repositories into session directories and push their changes, without exposing credentials."""
