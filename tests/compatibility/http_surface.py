@@ -87,7 +87,8 @@ class Responses:
         self.ids[save] = items[0]["id"]
 
     def collect(self) -> set[str]:
-        for step in (self.runs, self.mail, self.schedules, self.webhooks, self.access, self.errors, self.operations):
+        resources = (self.runs, self.mail, self.schedules, self.webhooks, self.access, self.files, self.team_settings)
+        for step in (*resources, self.errors, self.operations):
             step()
         return self.facts
 
@@ -158,6 +159,29 @@ class Responses:
         self.call("POST /keys", {"name": "revoked", "workspace": "team"}, save="key", typed=True)
         self.get("/workspaces", "/workspaces/team", "/keys", "/audit")
         self.call("DELETE /keys/{key}")
+
+    def files(self) -> None:
+        self.ids["files"] = self.api.create("/v1/sessions", agent="shell")
+        self.api.finish(self.api.submit(self.ids["files"], "git init -q"))
+        self.ids["edit"] = self.api.finish(self.api.submit(self.ids["files"], "echo one > note"))
+        self.get("/runs/{edit}", "/runs/{edit}/diff/files", "/sessions/{files}/files")
+        self.call("POST /sessions/{files}/fork", {}, save="fork", typed=True)
+        self.call("PUT /sessions/{fork}/files/upload", "content", typed=True)
+        self.call("DELETE /sessions/{fork}/uploads")
+        delayed = self.api.submit(self.ids["files"], "true", delay_seconds=600)
+        self.call("POST /runs/cancel", {"run_ids": [delayed]})
+
+    def team_settings(self) -> None:
+        self.call("PUT /secrets/TOKEN", {"value": "dummy-value"}, typed=True)
+        repository = {"url": "https://git.example.com/shop.git", "secret": "TOKEN", "setup": "true", "check": "true"}
+        self.call("PUT /repositories/shop", repository, typed=True)
+        self.call("POST /sessions", {"agent": "shell", "repository": "shop", "auto_publish": "pull_request"})
+        self.call("POST /secrets:reencrypt", typed=True)
+        self.call("PUT /pools/reserved/reservation", {"workspaces": ["team"]}, typed=True)
+        self.get("/secrets", "/repositories", "/pools/reserved/reservation", "/identity", typed=True)
+        self.get("/workspaces/default/usage")
+        self.call("DELETE /repositories/shop")
+        self.call("DELETE /secrets/TOKEN")
 
     def errors(self) -> None:
         api, runs, once = self.api, f"/v1/sessions/{self.ids['session']}/runs", {"Idempotency-Key": "once"}

@@ -15,7 +15,10 @@ from tests.compatibility.deployment import SETTINGS, Api
 from tests.support.servers_redis import RealServer, valkey_binary
 
 HOME_MODES = ("local", "archived", "shared")
-RETAINED = ("EVENTS", "RECORDINGS", "HOMES", "RUNS", "DEAD_LETTERS", "AUDIT", "JOBS", "WEBHOOK_DELIVERIES", "WORKERS")
+RETAINED = (
+    *("EVENTS", "RECORDINGS", "SNAPSHOTS", "HOMES", "RUNS"),
+    *("DEAD_LETTERS", "AUDIT", "JOBS", "WEBHOOK_DELIVERIES", "WORKERS"),
+)
 IDEMPOTENT_REQUEST = {"body": {"input": "echo once"}, "headers": {"Idempotency-Key": "before-upgrade"}}
 
 

@@ -1,16 +1,12 @@
 """After `oah db upgrade`, current processes serve the data that each release wrote and finish its queued runs."""
 
-import json
-import tarfile
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from oah.testing.fleet import Fleet
-from tests.compatibility import stored_data
-from tests.compatibility.deployment import COMMITS, RELEASES, Api, bearer, run_cli, short_directory
-from tests.support.warm import warm
+from tests.compatibility import restored, stored_data
+from tests.compatibility.deployment import COMMITS, Api, bearer, short_directory
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
 
@@ -22,27 +18,11 @@ Upgraded = tuple[Api, dict[str, Any]]
 def upgraded(request: pytest.FixtureRequest) -> Iterator[Upgraded]:
     database, _, redis_lost = request.param.partition("-")
     with short_directory() as directory:
-        with tarfile.open(RELEASES / f"{database}.tar.gz") as archive:
-            archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # Filters are new in Python 3.11.4.
-            archive.extractall(directory)
+        manifest = restored.unpack(database, directory)
         if redis_lost:
             (directory / "dump.rdb").unlink()
-        url = f"sqlite:///{directory}/oah.db"
-        if database.endswith("postgresql"):
-            server = request.getfixturevalue("postgres_server")
-            name = server.create(template="template0")
-            with server.connect(name) as connection:
-                connection.execute((directory / "postgresql.sql").read_bytes())
-            url = server.url(name)
-        run_cli(directory, "db", "upgrade", OAH_DATA_DIR=str(directory), OAH_DATABASE_URL=url)
-        with stored_data.valkey(directory) as redis:
-            assert redis_lost or redis.client().dbsize(), "the Redis snapshot was not loaded"
-            env = stored_data.settings(directory)
-            fleet = Fleet(
-                directory, workers=1, database_url=url, redis_url=redis.url, env=env, lease_seconds=30, starter=warm()
-            )
-            with fleet, Api(fleet) as api:
-                yield api, json.loads((directory / "manifest.json").read_text())
+        with restored.upgrade(request, directory) as api:
+            yield api, manifest
 
 
 def differences(path: str, old: Any, new: Any) -> Iterator[str]:

@@ -32,13 +32,19 @@ def _retry(call: Callable[[], Any]) -> Any:
 
 
 class Traffic:
-    """Runs that each append their number to a file of their session."""
+    """Runs that each append their number to a file of their session in a common project directory.
 
-    def __init__(self, fleet: Fleet, sessions: int) -> None:
+    With `own_files`, sessions have no `cwd`, and runs also append their number to a file in the session's home and in
+    its working directory. Only OAH can carry those two files to another disk.
+    """
+
+    def __init__(self, fleet: Fleet, sessions: int, *, own_files: bool = False) -> None:
         self._client = Client(fleet.url, fleet.key)
         self._project = fleet.data_dir.parent / "project"
         self._project.mkdir(exist_ok=True)
-        created = [self._client.create_session("exec", cwd=str(self._project)) for _ in range(sessions)]
+        self._own_files = "numbers ~/numbers" if own_files else ""
+        cwd = None if own_files else str(self._project)
+        created = [self._client.create_session("exec", cwd=cwd) for _ in range(sessions)]
         self.runs: dict[str, list[str]] = {session["id"]: [] for session in created}
         self.stop = threading.Event()
 
@@ -63,9 +69,14 @@ class Traffic:
             for session, runs in self.runs.items():
                 assert {client.wait(run, timeout=120)["status"] for run in runs} == {"completed"}
                 assert self._executed(session) == list(range(len(runs)))
+                if self._own_files:
+                    last = client.wait(client.submit(session, f"sh -c 'cat {self._own_files}'")["id"], timeout=120)
+                    assert [int(number) for number in client.output(last["id"]).split()] == self._executed(session) * 2
+                    assert client.session(session)["file_warnings"] == []
 
     def _submit(self, session: str, number: int) -> str:
-        command, key = f"sh -c 'echo {number} >> {session}; sleep 0.5'", f"{session}-{number}"
+        files = f"{self._project / session} {self._own_files}"
+        command, key = f"sh -c 'echo {number} | tee -a {files}; sleep 0.5'", f"{session}-{number}"
         return str(_retry(lambda: self._client.submit(session, command, idempotency_key=key))["id"])
 
     def _executed(self, session: str) -> list[int]:
@@ -74,9 +85,9 @@ class Traffic:
 
 
 @contextmanager
-def under_load(fleet: Fleet, *, sessions: int = 4) -> Iterator[Traffic]:
+def under_load(fleet: Fleet, *, sessions: int = 4, own_files: bool = False) -> Iterator[Traffic]:
     """Submit runs before, during and after the block."""
-    traffic = Traffic(fleet, sessions)
+    traffic = Traffic(fleet, sessions, own_files=own_files)
     with ThreadPoolExecutor(1) as pool:
         submitting = pool.submit(traffic.submit_until_stopped)
         try:

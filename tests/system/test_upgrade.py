@@ -1,6 +1,7 @@
 """Upgrade from each release: the package, a running deployment, and the scripts that were written for it."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -13,7 +14,8 @@ from oah import __version__
 from oah.adapters.sql.migrate import list_revisions
 from oah.cli.supervisor.process import spawn_child
 from oah.testing.fleet import Fleet
-from tests.compatibility.deployment import COMMITS, RELEASES, run_cli, short_directory
+from tests.compatibility.deployment import COMMITS, PREVIOUS, RELEASES, run_cli, short_directory
+from tests.support.gitea import gitea_server
 from tests.support.traffic import under_load
 from tests.support.waiting import eventually
 from tests.support.warm import warm
@@ -21,6 +23,8 @@ from tests.support.warm import warm
 pytestmark = pytest.mark.timeout(600)
 
 ROOT = Path(__file__).parents[2]
+REPORTED_VERSIONS = {"0.2.0": "0.1.0"}
+"""Releases that report another version than their own."""
 
 
 @pytest.fixture(scope="module", params=COMMITS)
@@ -47,17 +51,22 @@ class Releases:
         return spawn_child(words, lifeline=lifeline, env=old_env, cwd=self._directory)
 
 
-def test_rolling_upgrade_and_rollback_lose_and_double_no_run(release, postgres_server, redis7_server, tmp_path):
+@pytest.mark.parametrize("disks", ["same", "fresh"])
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_rolling_upgrade_and_rollback_lose_no_run_or_file(release, disks, postgres_server, redis7_server, tmp_path):
+    """With fresh disks, each restarted worker starts with an empty data directory, like a pod of a Deployment."""
     redis7_server.reset()
     url = postgres_server.url(postgres_server.create(template="template0"))
     releases = Releases(release)
+    data_dirs = {name: tmp_path / name for name in ("worker-1", "worker-2")}
     fleet = Fleet(
         tmp_path / "d",
         slots=2,
         database_url=url,
         redis_url=redis7_server.url,
         lease_seconds=30,
-        env={"OAH_WORKER__DRAIN_GRACE_SECONDS": "60"},
+        env={"OAH_WORKER__DRAIN_GRACE_SECONDS": "60", "OAH_HOMES_MODE": "archived", "OAH_BLOBS_URL": "database://"},
+        own={name: {"OAH_DATA_DIR": str(path)} for name, path in data_dirs.items()},
         starter=releases,
         ready_within=180,
     )
@@ -68,16 +77,35 @@ def test_rolling_upgrade_and_rollback_lose_and_double_no_run(release, postgres_s
 
     def replace(name, *, old=False):
         fleet.kill(name, signal.SIGTERM, reap=90)
+        if disks == "fresh" and name in data_dirs:
+            shutil.rmtree(data_dirs[name])
         releases.old = old
         fleet.restart(name)
 
-    def both_workers_complete_runs():
+    def move_all_sessions(source, target):
+        fleet.client.cordon(source)
         [(now,)] = query("SELECT now()")
-        recent = "SELECT DISTINCT worker_id FROM run_attempts WHERE outcome = 'completed' AND started_at > %s"
-        eventually(lambda: len(query(recent, now)) == 2, within=40, every=0.5, description="both workers complete runs")
+        recent = (
+            "SELECT DISTINCT runs.session_id FROM run_attempts AS a JOIN runs ON runs.id = a.run_id"
+            " WHERE a.outcome = 'completed' AND a.started_at > %s AND a.worker_id LIKE %s"
+        )
+        eventually(
+            lambda: len(query(recent, now, f"{target}.%")) == len(traffic.runs),
+            within=60,
+            every=0.5,
+            description=f"every session completes a run on {target}",
+        )
+        fleet.client.uncordon(source)
 
-    with fleet, under_load(fleet) as traffic:
-        assert query("SELECT to_regclass('oah_schema_revision')") == [(None,)], "the release created the schema"
+    def both_workers_complete_runs():
+        """Sessions prefer the worker that has their files, so only a cordon makes them move."""
+        fleet.wait_workers(within=90)
+        move_all_sessions("worker-1", "worker-2")
+        move_all_sessions("worker-2", "worker-1")
+
+    with fleet, under_load(fleet, own_files=True) as traffic:
+        last_released = (RELEASES / release.name / "migrations.txt").read_text().splitlines()[-1].split()[0]
+        assert query("SELECT version_num FROM oah_schema_revision") == [(last_released,)]
         subprocess.run(
             [sys.executable, "-c", "from oah.cli.main import main; main()", "db", "upgrade"],
             env=fleet.plan.env,
@@ -100,7 +128,9 @@ def test_rolling_upgrade_and_rollback_lose_and_double_no_run(release, postgres_s
         both_workers_complete_runs()
 
 
+@pytest.mark.parametrize("release", ["0.1.0", "0.2.0"], indirect=True)
 def test_released_worker_never_starts_a_session_without_its_snapshot(release, postgres_server, redis7_server, tmp_path):
+    """These releases cannot read snapshots."""
     redis7_server.reset()
     releases = Releases(release)
     storage = {"OAH_HOMES_MODE": "archived", "OAH_BLOBS_DIR": str(tmp_path / "b"), "OAH_HOME_WAIT_SECONDS": "4"}
@@ -163,21 +193,32 @@ def test_pip_upgrade_replaces_the_released_code(release, wheel, tmp_path):
         "--no-compile",
         "--upgrade",
     ]
-    for source, version in ((release, "0.1.0"), (wheel, __version__)):
+    for source, version in ((release, REPORTED_VERSIONS.get(release.name, release.name)), (wheel, __version__)):
         subprocess.run([*install, source], check=True)
         assert (
             subprocess.check_output([python, "-Ic", "import oah; print(oah.__version__)"], text=True) == version + "\n"
         )
 
 
+@pytest.fixture(scope="module")
+def gitea():
+    with gitea_server() as server:
+        yield server
+
+
 @pytest.mark.parametrize("server", ["released", "current"])
-def test_script_for_a_release_keeps_working(release, server):
+def test_script_for_a_release_keeps_working(release, server, gitea):
     """The released server proves that the script is right. The current one serves both the old and the new client."""
     starter = Releases(release)
     starter.old = server == "released"
-    with short_directory() as directory, Fleet(directory, workers=1, lease_seconds=30, starter=starter) as fleet:
+    settings = {"OAH_SECRETS_KEY": "dummy-" * 8, "OAH_WORKER__REPOSITORIES": f'["{gitea.url}/"]'}
+    with (
+        short_directory() as directory,
+        Fleet(directory, workers=1, lease_seconds=30, env=settings, starter=starter) as fleet,
+    ):
         for client in (release,) if starter.old else (release, ROOT):
             env = {"PATH": os.environ["PATH"], "PYTHONPATH": client, "OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
+            env |= {"GIT_URL": gitea.create({"README": b"shop\n"}).url, "GIT_TOKEN": gitea.token}
             script = [sys.executable, RELEASES / release.name / "script.py"]
             with short_directory() as cwd:
                 done = subprocess.run(script, cwd=cwd, env=env, capture_output=True, text=True)
