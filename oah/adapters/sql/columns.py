@@ -17,6 +17,7 @@ from sqlalchemy.dialects.postgresql import JSONB, TIMESTAMP
 from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.sql.compiler import SQLCompiler
 from sqlalchemy.sql.expression import FunctionElement
+from sqlalchemy.sql.selectable import TableValuedAlias
 from sqlalchemy.types import TypeDecorator, TypeEngine
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -121,11 +122,16 @@ def _now_plus_sqlite(element: now_plus_us, compiler: SQLCompiler, **kw: Any) -> 
 
 def in_values(connection: Connection, column: ColumnElement[Any], values: Collection[Any]) -> ColumnElement[bool]:
     """Build an IN condition that uses one bind parameter for any number of values."""
-    wanted = sorted(values)
     if connection.dialect.name == "postgresql":
-        return column == any_(literal(wanted, ARRAY(column.type)))
-    each = func.json_each(json.dumps(wanted)).table_valued("value")
-    return column.in_(select(each.c.value))
+        return column == any_(literal(sorted(values), ARRAY(column.type)))
+    return column.in_(select(value_rows(connection, column, values).c.value))
+
+
+def value_rows(connection: Connection, column: ColumnElement[Any], values: Collection[Any]) -> TableValuedAlias:
+    """Build a table with one row per value, from one bind parameter. Its column `value` has the type of `column`."""
+    if connection.dialect.name == "postgresql":
+        return func.unnest(literal(sorted(values), ARRAY(column.type))).table_valued("value").render_derived()
+    return func.json_each(json.dumps(sorted(values))).table_valued("value")
 
 
 Moment = Timestamp

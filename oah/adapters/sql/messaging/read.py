@@ -126,11 +126,7 @@ class MessageReadRepository(Repository):
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             _require_mailbox(connection, mailbox_id)
-            row = connection.execute(
-                select(*MESSAGE_COLUMNS).where(
-                    messages.c.mailbox_id == mailbox_id, messages.c.seq == seq, IS_LIVE, MESSAGE_UNEXPIRED
-                )
-            ).first()
+            row = _find_live_message(connection, select(*MESSAGE_COLUMNS).where(MESSAGE_UNEXPIRED), mailbox_id, seq)
         if row is None:
             raise NotFound(f"message {seq} not found in this mailbox", code="message_not_found")
         return message_from_row(row)
@@ -147,11 +143,7 @@ class MessageReadRepository(Repository):
                 mailbox, at = lock_mailbox(connection, mailbox_id)
             except NotFound:
                 return False
-            row = connection.execute(
-                select(messages.c.id, messages.c.expires_at).where(
-                    messages.c.mailbox_id == mailbox_id, messages.c.seq == seq, IS_LIVE
-                )
-            ).first()
+            row = _find_live_message(connection, select(messages.c.id, messages.c.expires_at), mailbox_id, seq)
             if row is None or (row.expires_at is not None and row.expires_at <= at):
                 return False
             if mailbox.session_id is not None:
@@ -199,6 +191,17 @@ def _filter_live(statement: Select[Any], mailbox_id: str, priority: Priority, af
     return statement.where(
         messages.c.mailbox_id == mailbox_id, messages.c.priority == priority.value, messages.c.seq > after, IS_LIVE
     ).order_by(messages.c.seq)
+
+
+def _find_live_message(connection: Connection, query: Select[Any], mailbox_id: MailboxId, seq: int) -> Any:
+    """Run `query` for one message, and return its row unless it is missing or settled.
+
+    With `IS_LIVE` in the WHERE clause, PostgreSQL may choose the index of live messages when it has no statistics.
+    That index is ordered by priority, so versions before 18 would read the whole mailbox.
+    """
+    query = query.add_columns(messages.c.settled_at.is_(None).label("is_live"))
+    rows = connection.execute(query.where(messages.c.mailbox_id == mailbox_id, messages.c.seq == seq)).all()
+    return next((row for row in rows if row.is_live), None)
 
 
 def _require_mailbox(connection: Connection, mailbox_id: str) -> None:

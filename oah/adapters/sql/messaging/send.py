@@ -13,7 +13,7 @@ from typing import Any
 
 from sqlalchemy import Connection, insert, select, text, update
 
-from oah.adapters.sql.columns import in_values
+from oah.adapters.sql.columns import in_values, value_rows
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.text import is_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction
@@ -122,8 +122,7 @@ def _lock_target_mailboxes(
     ids: list[str] = []
     for workspace_id in sorted({name[0] for name in names}):
         addresses = {name[1] for name in names if name[0] == workspace_id}
-        conditions = (mailboxes.c.workspace_id == workspace_id, in_values(connection, mailboxes.c.address, addresses))
-        ids += connection.execute(select(mailboxes.c.id).where(*conditions)).scalars()
+        ids += _find_mailbox_ids(connection, workspace_id, addresses)
     found = lock_mailboxes(connection, ids).values()
     boxes: dict[MailboxKey, _LockedMailbox] = {}
     at = read_database_time(connection)
@@ -134,6 +133,15 @@ def _lock_target_mailboxes(
         else:
             refused[name] = mailbox_expired_error(name[1])
     return boxes, refused
+
+
+def _find_mailbox_ids(connection: Connection, workspace_id: str, addresses: set[str]) -> list[str]:
+    """Look up each address separately. For an IN list, PostgreSQL 13 and 14 may read all mailboxes of the workspace."""
+    wanted = value_rows(connection, mailboxes.c.address, addresses)
+    lookup = select(mailboxes.c.id).where(
+        mailboxes.c.workspace_id == workspace_id, mailboxes.c.address == wanted.c.value
+    )
+    return list(filter(None, connection.execute(select(lookup.scalar_subquery()).select_from(wanted)).scalars()))
 
 
 def _ensure_session_mailbox(transaction: Transaction, name: MailboxKey, session_messages: int) -> bool:
