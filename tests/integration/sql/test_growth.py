@@ -13,11 +13,19 @@ from oah.ports.store.protocol import RunFilter
 from tests.support import eventually
 from tests.support.store_driver import StoreDriver
 
-CLIENTS = """SELECT FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
+CLIENTS = """SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
     AND backend_type = 'client backend' AND application_name <> 'snapshot'"""
 PAGES = "SELECT heap_blks_hit + heap_blks_read FROM pg_statio_user_tables WHERE relname = 'workspace_counters'"
 ROWS = """SELECT seq_tup_read + (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes i WHERE i.relid = t.relid)
     FROM pg_stat_user_tables t WHERE relname = 'runs'"""
+
+
+def await_statistics(database):
+    """Wait until a marker is counted. Before version 15, a separate process collects statistics in order, but late."""
+    database.query("CREATE TABLE IF NOT EXISTS markers (); INSERT INTO markers DEFAULT VALUES")
+    counted = "SELECT 1 FROM pg_stat_user_tables WHERE relname = 'markers'"
+    counted += " AND n_tup_ins = (SELECT count(*) FROM markers)"
+    eventually(lambda: database.query(counted), within=60, every=0.1)
 
 
 @contextmanager
@@ -30,6 +38,7 @@ def measured(url, statistic, costs):
         [(before,)] = store_driver.behind.query(statistic)
         yield store_driver
     eventually(lambda: not store_driver.behind.query(CLIENTS), within=60)
+    await_statistics(store_driver.behind)
     costs.append(store_driver.behind.query(statistic)[0][0] - before)
 
 

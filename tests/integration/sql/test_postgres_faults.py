@@ -274,10 +274,9 @@ def test_an_unreachable_server_is_unavailable() -> None:
 
 def test_store_reconnects_after_connections_are_terminated(store_driver: StoreDriver) -> None:
     store_driver.submit(run_id="a")
-    store_driver.behind.query(
-        "SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity"
-        " WHERE datname = current_database() AND pid <> pg_backend_pid()"
-    )
+    others = "FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
+    store_driver.behind.query(f"SELECT pg_terminate_backend(pid) {others}")
+    eventually(lambda: not store_driver.behind.query(f"SELECT pid {others}"), description="the connections have ended")
     assert store_driver.start().run.id == "a"
 
 

@@ -110,7 +110,10 @@ def test_large_batch_behind_a_lock_does_not_count_as_a_stale_connection(database
 
     backend = write()
     admin.execute("SELECT pg_advisory_lock(1)")
-    overdue = f"SELECT 1 FROM pg_locks WHERE waitstart < now() - interval '{STALE_AFTER_SECONDS + 0.5} s' AND pid = %s"
+    overdue = (
+        "SELECT 1 FROM pg_stat_activity WHERE pid = %s AND wait_event_type = 'Lock'"
+        f" AND query_start < now() - interval '{STALE_AFTER_SECONDS + 0.5} s'"
+    )
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(write)
         eventually(lambda: admin.execute(overdue, backend[0]).fetchall(), within=30)
