@@ -1,4 +1,4 @@
-"""Fixtures are modules in tests/support; this file only lists them."""
+"""Load the plugins and fixtures in tests/support, and isolate tests from the developer's environment."""
 
 import os
 from collections.abc import Iterator
@@ -6,27 +6,17 @@ from collections.abc import Iterator
 import pytest
 
 from oah.runtime.credentials import credentials_path
-from tests.support.real_agents import summary_line
 
+pytest.register_assert_rewrite("tests.support")
 pytest_plugins = [
     "tests.support.ordering",
     "tests.support.suites",
     "tests.support.warm",
-    "tests.support.servers_redis",
-    "tests.support.servers_sql",
-    "tests.support.broker_driver",
-    "tests.support.worlds",
-    "tests.support.api",
-    "tests.support.fleets",
-    "tests.support.receiver",
-    "tests.support.mail_driver",
-    "tests.support.gateway",
+    "tests.support.fixtures.databases",
+    "tests.support.fixtures.brokers",
+    "tests.support.fixtures.servers",
+    "tests.support.fixtures.deployments",
 ]
-
-
-def pytest_report_header(config: pytest.Config) -> list[str]:
-    """Which real programs this run drives is said, not left to be found out."""
-    return [] if config.option.markexpr == "not system" else [summary_line()]
 
 
 @pytest.fixture(autouse=True, scope="session")
@@ -40,7 +30,7 @@ def no_stored_login(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def own_umask() -> Iterator[None]:
-    """What a test assembles in this process may close itself off, as the product does; the next test shall not care."""
+    """Restore the umask, which OAH's processes tighten when a test builds one inside pytest."""
     kept = os.umask(0o022)
     os.umask(kept)
     yield

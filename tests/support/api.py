@@ -1,21 +1,18 @@
-"""API fixtures with real stores and helpers that simulate a worker.
+"""Run the API on real stores, and simulate a worker.
 
 `Deployment` runs uvicorn on loopback. Its `store` and `broker` can simulate outages.
 """
 
 from __future__ import annotations
 
-import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import httpx
-import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.cron.times import CronSimTimes
@@ -44,7 +41,6 @@ from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.messaging.mailboxes import MailboxService, MailRules
 from tests.support import eventually
 from tests.support.response_checker import ResponseChecker
-from tests.support.servers_redis import FakeServer
 from tests.support.store_doubles import intercept
 
 EPOCH = EpochId("epoch-1")
@@ -251,53 +247,3 @@ def _stop(server: Server, broker: Any) -> None:
 
     server.stop(timedelta(seconds=2))
     eventually(has_stopped, description="the API server to stop")
-
-
-@pytest.fixture
-def api(sqlite_url: str, tmp_path: Path) -> Iterator[Deployment]:
-    """An API on SQLite and an in-process broker, fresh."""
-    broker = FakeServer().broker()
-    with deploy(sqlite_url, broker, tmp_path) as made:
-        yield made
-    broker.close()
-
-
-@pytest.fixture(params=["sqlite+memory", "postgresql+valkey"])
-def apis(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Deployment]:
-    """An API on the embedded default, and on real servers, fresh."""
-    embedded = request.param == "sqlite+memory"
-    server = FakeServer() if embedded else request.getfixturevalue("valkey_server")
-    server.reset()
-    broker = server.broker()
-    with deploy(request.getfixturevalue("sqlite_url" if embedded else "postgres_url"), broker, tmp_path) as made:
-        yield made
-    broker.close()
-
-
-@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
-def shared_api(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
-    """One API per module, for tests that do not interfere with each other."""
-    tmp = tmp_path_factory.mktemp("shared-api")
-    broker = FakeServer().broker()
-    if request.param == "sqlite":
-        shutil.copy(request.getfixturevalue("sqlite_template"), tmp / "oah.db")
-        drop: Callable[[], None]
-        url, drop = f"sqlite:///{tmp / 'oah.db'}", nothing
-    else:
-        postgres = request.getfixturevalue("postgres_server")
-        name = postgres.create()
-        url, drop = postgres.url(name), partial(postgres.drop, name)
-    with deploy(url, broker, tmp) as made:
-        yield made
-    broker.close()
-    drop()
-
-
-def nothing() -> None:
-    """Do nothing: the SQLite file is removed with its directory."""
-
-
-@pytest.fixture
-def client(api: Deployment) -> Client:
-    """A client with the admin key."""
-    return api.client()

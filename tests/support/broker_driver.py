@@ -6,8 +6,6 @@ import itertools
 from datetime import timedelta
 from typing import Any
 
-import pytest
-
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import READY_CLASS_ORDER, ReadyClass
@@ -141,11 +139,3 @@ class BrokerDriver:
 
     def audit(self) -> None:
         audit(self.client)
-
-
-@pytest.fixture
-def broker_driver(redis_server: Any, broker: Broker, epoch: EpochId) -> Any:
-    """A broker driver on each Redis backend. Invariants are checked at teardown."""
-    found = BrokerDriver(broker, epoch, redis_server.client())
-    yield found
-    found.audit()

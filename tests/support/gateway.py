@@ -1,19 +1,13 @@
-"""In-process gateway fixtures and a raw NATS client."""
+"""An in-process gateway and a raw NATS client."""
 
 from __future__ import annotations
 
 import json
-import shutil
 import socket
-import subprocess
-from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
-
-import pytest
 
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.sql.store import open_store
@@ -259,51 +253,3 @@ class MakeGateway:
         lease = MailRules(lease=chosen.lease) if mail is None else mail
         broker = self._stack.enter_context(closing(self._server.broker()))
         return self._stack.enter_context(Gateway(self._store, broker, chosen, lease))
-
-
-def _sqlite(template: Path, directory: Path) -> str:
-    path = directory / "oah.db"
-    shutil.copy(template, path)
-    return f"sqlite:///{path}"
-
-
-@pytest.fixture
-def make_gateway(sqlite_template: Path, tmp_path: Path) -> Iterator[MakeGateway]:
-    """Gateways on SQLite and the in-process broker, fresh."""
-    with ExitStack() as stack:
-        yield MakeGateway(_sqlite(sqlite_template, tmp_path), FakeServer(), stack)
-
-
-@pytest.fixture(scope="module")
-def shared_gateway(sqlite_template: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Gateway]:
-    """One gateway per module, for tests that create their own mailboxes."""
-    with ExitStack() as stack:
-        url = _sqlite(sqlite_template, tmp_path_factory.mktemp("gateway"))
-        yield MakeGateway(url, FakeServer(), stack)(mail=MailRules())
-
-
-@pytest.fixture
-def gateway(shared_gateway: Gateway) -> Gateway:
-    """The module's shared gateway."""
-    return shared_gateway
-
-
-@pytest.fixture(params=["sqlite+memory", "postgresql+valkey"])
-def gateways(request: pytest.FixtureRequest) -> Iterator[MakeGateway]:
-    """Gateways on the embedded default, and on real servers, fresh."""
-    embedded = request.param == "sqlite+memory"
-    server = FakeServer() if embedded else request.getfixturevalue("valkey_server")
-    server.reset()
-    with ExitStack() as stack:
-        yield MakeGateway(request.getfixturevalue("sqlite_url" if embedded else "postgres_url"), server, stack)
-
-
-@pytest.fixture(scope="session")
-def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    """A certificate for 127.0.0.1 and localhost, and its key."""
-    directory = tmp_path_factory.mktemp("tls")
-    found = directory / "certificate.pem", directory / "key.pem"
-    words = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=localhost"]
-    words += ["-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1", "-out", str(found[0]), "-keyout", str(found[1])]
-    subprocess.run(words, check=True, capture_output=True)
-    return found

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from datetime import timedelta
 from itertools import count
 from typing import Any
-
-import pytest
 
 from oah.adapters.sql.sqlite.connections import now_us
 from oah.core.model.ids import MailboxId, MessageId, WorkspaceId
@@ -130,11 +127,3 @@ class MailDriver:
 def priorities(*words: str) -> list[Priority]:
     """Convert initial letters to priorities."""
     return [{"n": Priority.NORMAL, "u": Priority.URGENT, "c": Priority.CRITICAL}[word] for word in words]
-
-
-@pytest.fixture
-def mail(store: Store, store_url: str) -> Iterator[MailDriver]:
-    """A mail driver on each database. Invariants are checked at teardown."""
-    store_driver = MailDriver(store, store_url)
-    yield store_driver
-    store_driver.audit()

@@ -8,10 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 from typing import Any
-
-import pytest
 
 from oah.client import verify_webhook
 
@@ -144,22 +141,3 @@ def receiving(tls: ssl.SSLContext | None = None) -> Iterator[Receiver]:
             made.released.set()
             server.shutdown()
             thread.join(60)
-
-
-@pytest.fixture
-def receiver() -> Iterator[Receiver]:
-    """A receiver over plain HTTP."""
-    with receiving() as made:
-        yield made
-
-
-@pytest.fixture
-def tls_receiver(tmp_path: Path) -> Iterator[tuple[Receiver, ssl.SSLContext]]:
-    """A receiver over TLS, named ``receiver.test``, and a context that trusts it."""
-    (tmp_path / "key.pem").write_text(KEY)
-    (tmp_path / "certificate.pem").write_text(CERTIFICATE)
-    served = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    served.load_cert_chain(tmp_path / "certificate.pem", tmp_path / "key.pem")
-    with receiving(served) as made:
-        served.sni_callback = lambda _socket, name, _context: made.names.append(name)
-        yield made, ssl.create_default_context(cadata=CERTIFICATE)

@@ -1,7 +1,4 @@
-"""Fixtures for the three Redis backends: fakeredis, Valkey and Debian's Redis 7.0.
-
-Real servers start once per test session on Unix sockets. A missing server fails the tests.
-"""
+"""Start the three Redis backends: fakeredis, Valkey and Debian's Redis 7.0."""
 
 from __future__ import annotations
 
@@ -10,12 +7,9 @@ import shutil
 import signal
 import subprocess
 import tempfile
-from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -114,76 +108,8 @@ def valkey_binary() -> str:
     return str(get_binary_path())
 
 
-@pytest.fixture(scope="session")
-def valkey_server() -> Iterator[RealServer]:
-    yield from _running(RealServer("valkey", valkey_binary()))
-
-
-@pytest.fixture(scope="session")
-def redis7_server() -> Iterator[RealServer]:
-    assert Path(REDIS_7).exists(), f"{REDIS_7} is missing: install Debian's redis-server"
-    yield from _running(RealServer("redis7", REDIS_7))
-
-
-@pytest.fixture(scope="session")
-def sentinel_server() -> Iterator[RealServer]:
-    from tests.support.replicated import SentinelGroup
-
-    with ExitStack() as stack:
-        yield SentinelGroup(stack, down_after_ms=600_000)
-
-
-@pytest.fixture(scope="session")
-def cluster_server() -> Iterator[RealServer]:
-    from tests.support.replicated import Cluster
-
-    with ExitStack() as stack:
-        yield Cluster(stack)
-
-
-@pytest.fixture(scope="session")
-def fake_server() -> FakeServer:
-    return FakeServer()
-
-
-@pytest.fixture(params=["fakeredis", "valkey", pytest.param("redis7", marks=pytest.mark.system)])
-def redis_server(request: pytest.FixtureRequest) -> Any:
-    """An empty server of each backend."""
-    fixture = "fake_server" if request.param == "fakeredis" else f"{request.param}_server"
-    server = request.getfixturevalue(fixture)
-    server.reset()
-    return server
-
-
-@pytest.fixture(params=["valkey", pytest.param("redis7", marks=pytest.mark.system)])
-def real_server(request: pytest.FixtureRequest) -> RealServer:
-    """An empty server of each real backend."""
-    server: RealServer = request.getfixturevalue(f"{request.param}_server")
-    server.reset()
-    return server
-
-
-@pytest.fixture
-def broker(redis_server: Any) -> Iterator[Broker]:
-    found = redis_server.broker()
-    yield found
-    found.close()
-
-
-@pytest.fixture
-def epoch(broker: Broker) -> EpochId:
-    """An open epoch."""
-    return open_epoch(broker)
-
-
 def open_epoch(broker: Broker, name: str = "epoch-1") -> EpochId:
     new = EpochId(name)
     assert broker.mint(new, seen=broker.read_epoch().id)
     assert broker.open(new)
     return new
-
-
-def _running(server: RealServer) -> Iterator[RealServer]:
-    server.start()
-    yield server
-    server.remove()

@@ -1,21 +1,48 @@
-"""Split the tests between `make test` and `make test-system`.
+"""Mark tests by the make target that runs them.
 
-A test is a system test if it needs root, a system package, the npm registry, a heavy server or a fleet of processes.
+A test is a `system` test if it needs root, a system package, the npm registry, a heavy server or a fleet of processes.
+All other tests run in `make test`. Of those, the unit and contract tests that need no server are `quick`, and also run
+in `make check`.
 """
+
+import os
 
 import pytest
 
 SYSTEM_FOLDERS = ("system", "chaos", "process/fleet")
 SYSTEM_FIXTURES = {"redis7", "redis7_server", "certificate"}
+AGENT_FOLDERS = ("system/agents", "process/agents")
+QUICK_FOLDERS = ("unit", "contract")
+POSTGRES = {"postgres_server", "postgres", "postgresql", "postgresql+valkey", "servers"}
+"""The fixture that starts PostgreSQL, and the parameters for which other fixtures request it."""
+REDIS = {"valkey_server", "valkey", "redis"}
+"""The same for a real Redis server."""
 
 
 def pytest_itemcollected(item):
-    in_folder = any(item.path.is_relative_to(item.config.rootpath / "tests" / name) for name in SYSTEM_FOLDERS)
-    if in_folder or SYSTEM_FIXTURES.intersection(item.fixturenames):
+    def is_in(folders):
+        return any(item.path.is_relative_to(item.config.rootpath / "tests" / name) for name in folders)
+
+    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    needs = {*item.fixturenames, *(value for value in parameters if isinstance(value, str))}
+    if needs & POSTGRES:
+        item.add_marker(pytest.mark.postgres)
+    if is_in(SYSTEM_FOLDERS) or SYSTEM_FIXTURES.intersection(item.fixturenames):
         item.add_marker(pytest.mark.system)
+    if item.get_closest_marker("system"):
+        if is_in(AGENT_FOLDERS):
+            item.add_marker(pytest.mark.agents)
+    elif is_in(QUICK_FOLDERS) and not needs & (POSTGRES | REDIS):
+        item.add_marker(pytest.mark.quick)
 
 
 def pytest_report_header(config):
-    if config.option.markexpr == "not system":
+    """Say which tests this run leaves out, or which real agent programs it drives."""
+    selection = config.option.markexpr
+    if selection == "not system":
         return "Tests that need root, system packages, a fleet or real agents run in `make test-system`."
+    if selection.startswith("system") or os.environ.get("OAH_TEST_AGENTS"):
+        from tests.support.real_agents import summary_line
+
+        return summary_line()
     return None

@@ -6,9 +6,6 @@ import os
 import sys
 from functools import cache
 
-from oah.cli.supervisor.process import ProcessStarter, spawn_child
-from oah.testing.nursery import Nursery
-
 _ENVIRONMENT: dict[str, str] = {}
 """The environment at session start, before any test changes it."""
 
@@ -18,12 +15,16 @@ def pytest_sessionstart() -> None:
 
 
 @cache
-def _nursery() -> Nursery:
+def _nursery():
+    from oah.testing.nursery import Nursery
+
     return Nursery(_ENVIRONMENT)
 
 
-def warm() -> ProcessStarter:
+def warm():
     """Return the fork server on Linux, or a starter of fresh processes elsewhere."""
+    from oah.cli.supervisor.process import spawn_child
+
     return _nursery() if sys.platform == "linux" else spawn_child
 
 

@@ -1,8 +1,7 @@
-"""Fixtures for simulated deployments on embedded and real stores."""
+"""Create simulated deployments on embedded and real stores."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from datetime import timedelta
 from pathlib import Path
@@ -38,19 +37,7 @@ def warm_up(world: World) -> World:
     return world
 
 
-@pytest.fixture(params=["memory", "servers"])
-def make_world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MakeWorld]:
-    """On SQLite and the in-process server, and on PostgreSQL and Valkey."""
-    with ExitStack() as stack:
-
-        def make(**kw: Any) -> World:
-            found = _on_memory if request.param == "memory" else _on_servers
-            return warm_up(found(request, stack, tmp_path, kw))
-
-        yield make
-
-
-def _on_memory(request: pytest.FixtureRequest, stack: ExitStack, tmp_path: Path, kw: dict[str, Any]) -> World:
+def on_memory(request: pytest.FixtureRequest, stack: ExitStack, tmp_path: Path, kw: dict[str, Any]) -> World:
     path = tmp_path / f"{len(list(tmp_path.iterdir()))}.db"
     path.write_bytes(request.getfixturevalue("sqlite_template").read_bytes())
     server = FakeServer()
@@ -59,7 +46,7 @@ def _on_memory(request: pytest.FixtureRequest, stack: ExitStack, tmp_path: Path,
     return World(store, broker, RawSqlite(path), RawRedis(server.client()), **kw)
 
 
-def _on_servers(request: pytest.FixtureRequest, stack: ExitStack, tmp_path: Path, kw: dict[str, Any]) -> World:
+def on_servers(request: pytest.FixtureRequest, stack: ExitStack, tmp_path: Path, kw: dict[str, Any]) -> World:
     server = request.getfixturevalue("valkey_server")
     server.reset()
     postgres = request.getfixturevalue("postgres_server")
