@@ -6,9 +6,13 @@ VENV   ?= .venv
 ARGS   ?=
 # Test files run in parallel. Many tests wait for leases to expire, so this can exceed the number of cores.
 JOBS   ?= 4
+CHECK_JOBS ?= 3
 # System tests start many processes each. Chaos tests also bound real time, so they run last, with a core each.
 SYSTEM_JOBS ?= 3
 CHAOS_JOBS  ?= 2
+# One part of the system suite: make test-system PART=servers, agents or chaos
+PART   ?=
+OLDEST_POSTGRES = 13
 DEMO   ?= $(VENV)/bin/python -m oah.cli.demo
 BENCH  ?= $(VENV)/bin/python -m benchmarks
 
@@ -20,9 +24,16 @@ KEEP    ?= /tmp/oah-chaos
 
 # Deferred variables: expanded only by the recipes that use them.
 PIP     = $(VENV)/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
-PYTEST  = $(VENV)/bin/python -m pytest --numprocesses $(JOBS) --dist loadfile
+# $(call PYTEST,JOBS). A single file needs no worker processes, which would only add their startup time.
+PYTEST  = $(VENV)/bin/python -m pytest $(if $(ONE_FILE),,--numprocesses $(1) --dist loadfile)
+PATHS   = $(filter tests/% ./tests/% /%,$(subst ::, ,$(subst --ignore ,--ignore=,$(subst --deselect ,--deselect=,$(ARGS)))))
+ONE_FILE = $(if $(word 2,$(PATHS)),,$(filter %.py,$(PATHS)))
 # ARGS may select no test in one part of a suite. pytest then exits with 5.
 OR_NONE = $(if $(ARGS),|| [ $$? = 5 ])
+SYSTEM_TESTS = $(call PYTEST,$(SYSTEM_JOBS)) -m "system and not chaos$(PART_$(PART))" $(ARGS) $(OR_NONE)
+CHAOS_TESTS  = $(call PYTEST,$(CHAOS_JOBS)) -m chaos -o testpaths=tests/chaos $(ARGS) $(OR_NONE)
+PART_servers = $() and not agents
+PART_agents  = $() and agents
 RUN_OK := $(VENV)/.installed-run
 DEV_OK := $(VENV)/.installed-dev
 
@@ -30,10 +41,10 @@ DEV_OK := $(VENV)/.installed-dev
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test system-packages test-system test-full test-image agents test-agents chaos lint format reference docs coverage hooks bench clean
+.PHONY: help setup demo check test test-oldest-postgres system-packages test-system test-full test-image agents test-agents chaos lint format reference docs coverage hooks bench clean
 
 help: ## List the targets
-	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 20
+	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 30
 
 $(VENV)/bin/python:
 	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(0 if v >= (3, 11) else "OAH needs Python 3.11 or newer, %s is %d.%d; try: make PYTHON=python3.12 ..." % (sys.executable, v[0], v[1]))'
@@ -61,19 +72,30 @@ setup: $(DEV_OK) ## Create the environment with everything that tests and lint n
 demo: $(RUN_OK) ## Run a local demo: queue runs, kill a worker and watch its run recover
 	@$(DEMO)
 
+check: $(DEV_OK) ## Run ruff and the tests that need no server, in about a minute
+	@$(VENV)/bin/ruff check
+	@$(VENV)/bin/ruff format --check
+	@$(call PYTEST,$(CHECK_JOBS)) -m quick -o testpaths="tests/unit tests/contract" $(ARGS)
+
 test: $(DEV_OK) ## Run the tests that need only Python (narrow them with ARGS="tests/unit -x")
-	@$(PYTEST) -m "not system" $(ARGS)
+	@$(call PYTEST,$(JOBS)) -m "not system" $(ARGS)
+
+test-oldest-postgres: $(DEV_OK) ## Run the PostgreSQL tests of `make test` on the oldest supported version (needs micromamba)
+	@OAH_TEST_POSTGRES=$(OLDEST_POSTGRES) $(call PYTEST,$(JOBS)) -m "postgres and not system" $(ARGS)
 
 system-packages: $(DEV_OK)
 	@tests/system/install.sh
 
 test-system: system-packages ## Install servers and agent programs, then run the system tests (needs root)
-	@$(VENV)/bin/python -m tests.support.real_agents quick
-	@$(PYTEST) --numprocesses $(SYSTEM_JOBS) -m "system and not chaos" $(ARGS) $(OR_NONE)
-	@$(PYTEST) --numprocesses $(CHAOS_JOBS) -m chaos -o testpaths=tests/chaos $(ARGS) $(OR_NONE)
+	$(if $(filter-out servers agents chaos,$(PART))$(word 2,$(PART)),$(error unknown PART '$(PART)': expected servers, agents or chaos))
+	@$(if $(filter chaos,$(PART)),:,$(VENV)/bin/python -m tests.support.real_agents quick)
+	@status=0; \
+	  $(if $(filter chaos,$(PART)),,$(SYSTEM_TESTS) || status=1;) \
+	  $(if $(filter-out chaos,$(PART)),,$(CHAOS_TESTS) || status=1;) \
+	  exit $$status
 
 test-full: system-packages ## Run all tests at full size: thousands of runs, 200 MB of output (about twice as long)
-	@OAH_TEST_FULL=1 $(PYTEST) $(ARGS)
+	@OAH_TEST_FULL=1 $(call PYTEST,$(JOBS)) $(ARGS)
 
 test-image: $(DEV_OK) ## Build both container images and complete a run in each (needs Docker, or root on Debian)
 	@tests/system/image.sh $(VENV)/bin/python
@@ -110,7 +132,7 @@ docs: $(VENV)/.installed-docs ## Build the searchable manual in build/site; a br
 
 coverage: $(DEV_OK) ## Run `make test` and write its coverage to htmlcov (child processes are not measured)
 	@$(PIP) pytest-cov
-	@$(PYTEST) -m "not system" --cov --cov-report=html --cov-report=term:skip-covered $(ARGS)
+	@$(call PYTEST,$(JOBS)) -m "not system" --cov --cov-report=html --cov-report=term:skip-covered $(ARGS)
 
 hooks: $(DEV_OK) ## Install the pre-commit hooks
 	@$(PIP) pre-commit

@@ -13,9 +13,14 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  all-checks:
+  checks:
+    name: ${{ matrix.group }}
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        group: [lint, main, servers, agents, chaos, oldest-postgres]
     container:
       image: python:3.11-bookworm
       # The sandbox tests create namespaces and mounts.
@@ -26,7 +31,7 @@ jobs:
           fetch-depth: 0 # The upgrade tests take the earlier releases from the history.
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.group }}
 
   other-pythons:
     runs-on: ubuntu-latest

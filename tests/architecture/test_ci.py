@@ -1,0 +1,124 @@
+"""Check that `.ci/run`, the Makefile and the workflow run every test and report every failure."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+import yaml
+
+from tests.support.source import ROOT
+
+
+def write_program(path, script):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{script}\n")
+    path.chmod(0o755)
+
+
+@pytest.fixture
+def ci(tmp_path):
+    """Run `.ci/run` with a `make` that prints its target, and fails for the targets in `failing`."""
+
+    def run(*groups, failing="none"):
+        write_program(tmp_path / "make", f'shift; echo "made $*"; case "$*" in {failing}) exit 2;; esac')
+        env = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+        done = subprocess.run([ROOT / ".ci/run", *groups], env=env, capture_output=True, text=True)
+        return done, re.findall(r"^made (.*)", done.stdout, re.MULTILINE)
+
+    return run
+
+
+@pytest.fixture
+def make(tmp_path):
+    """Run a target with a `python` that prints its arguments, and fails if they match `failing`."""
+
+    def run(*arguments, failing="none"):
+        write_program(tmp_path / "bin/python", f'echo "$*"; case "$*" in {failing}) exit 1;; esac')
+        installed = ["-o", "system-packages", "-o", f"{tmp_path}/.installed-dev", f"VENV={tmp_path}"]
+        env = {"PATH": os.environ["PATH"]}
+        done = subprocess.run(["make", *installed, *arguments], cwd=ROOT, env=env, capture_output=True, text=True)
+        return done, re.findall(r"^-m pytest (.*)", done.stdout, re.MULTILINE)
+
+    return run
+
+
+def test_failed_group_does_not_hide_the_others(ci):
+    done, targets = ci(failing="lint|test-system")
+    assert (done.returncode, targets) == (1, ["lint", "test", "test-system", "test-oldest-postgres"])
+    summary = [line.split()[:2] for line in done.stdout.partition("==> summary\n")[2].splitlines()]
+    assert summary == [["lint", "FAILED"], ["main", "ok"], ["system", "FAILED"], ["oldest-postgres", "ok"]]
+
+
+def test_unknown_group_runs_nothing(ci):
+    done, targets = ci("lint", "sytem")
+    assert (done.returncode, targets) == (2, [])
+    assert "'sytem'" in done.stderr and " system" in done.stderr
+
+
+def test_workflow_runs_everything_that_the_script_runs(ci):
+    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
+    done, targets = ci(*workflow["jobs"]["checks"]["strategy"]["matrix"]["group"])
+    parts = {f"test-system PART={part}" for part in ("servers", "agents", "chaos")}
+    assert (done.returncode, set(targets)) == (0, set(ci()[1]) - {"test-system"} | parts)
+
+
+@pytest.mark.parametrize(
+    ("part", "selections"),
+    [
+        ("", ["system and not chaos", "chaos"]),
+        ("servers", ["system and not chaos and not agents"]),
+        ("agents", ["system and not chaos and agents"]),
+        ("chaos", ["chaos"]),
+    ],
+)
+@pytest.mark.parametrize("failing", ["none", "*pytest*"])
+def test_system_suite_runs_each_selected_part_and_reports_failure(make, part, selections, failing):
+    done, commands = make("test-system", f"PART={part}", failing=failing)
+    assert [re.search(r"-m ([a-z ]+)", command)[1].strip() for command in commands] == selections
+    assert (done.returncode == 0) == (failing == "none")
+
+
+def test_passing_chaos_tests_do_not_hide_an_earlier_failure(make):
+    done, commands = make("test-system", "ARGS=-x", failing="*not?chaos*")
+    assert done.returncode != 0 and len(commands) == 2
+
+
+def test_unknown_part_runs_nothing(make):
+    done, commands = make("test-system", "PART=agent")
+    assert done.returncode != 0 and "'agent'" in done.stderr and not commands
+
+
+@pytest.mark.parametrize(
+    ("arguments", "parallel"),
+    [
+        ("", True),
+        ("tests/unit -x", True),
+        ("tests/unit/a.py tests/unit/b.py", True),
+        ("tests/unit/a.py tests/contract", True),
+        ("--ignore tests/unit/a.py", True),
+        ("-x tests/unit/a.py", False),
+        ("./tests/unit/a.py -k tests", False),
+        ("tests/unit/a.py::test_one", False),
+    ],
+)
+def test_single_file_runs_without_worker_processes(make, arguments, parallel):
+    _, [command] = make("test", f"ARGS={arguments}")
+    assert ("--numprocesses" in command) == parallel
+
+
+def test_oldest_tested_postgres_is_the_oldest_promised():
+    [promised] = re.findall(r"PostgreSQL (\d+) or later", (ROOT / "docs/how-to/postgresql.md").read_text())
+    assert f"\nOLDEST_POSTGRES = {promised}\n" in (ROOT / "Makefile").read_text()
+
+
+def test_fixtures_import_no_server_or_large_library():
+    """Every run of pytest pays for these imports."""
+    code = (
+        "import importlib, sys, tests.conftest as conftest\n"
+        "for name in conftest.pytest_plugins: importlib.import_module(name)\n"
+        "print(*sys.modules)"
+    )
+    loaded = set(subprocess.check_output([sys.executable, "-c", code], cwd=ROOT, text=True).split())
+    assert not loaded & {"fastapi", "httpx", "psycopg", "pydantic", "redis", "sqlalchemy", "oah.adapters"}
