@@ -60,7 +60,8 @@ def error_codes() -> set[str]:
     codes.update(fact.split()[-1] for fact in surface.metrics() if fact.startswith("oah_retries_total reason ="))
     retries = (PACKAGE.parent / "docs" / "explanation" / "retries.md").read_text()
     codes.update(re.findall(r"`(\w+_\w+)`", retries.partition("| error code |")[2].partition("\n\n")[0]))
-    return (codes - {"other", "failed_code"}) & surface.string_literals()
+    not_codes = {"other", "failed_code", "landlock_restrict_self"}  # The last is system call 446, not an HTTP status.
+    return (codes - not_codes) & surface.string_literals()
 
 
 def record_surface() -> None:

@@ -1,6 +1,7 @@
 """Secrets, snapshots, forks and open pull requests of each release stay usable after an upgrade."""
 
 import hashlib
+import shutil
 
 import pytest
 
@@ -11,14 +12,19 @@ from tests.support.git_repos import git
 pytestmark = [pytest.mark.process, pytest.mark.system]
 
 VERSIONS = [version for version in COMMITS if version not in ("0.1.0", "0.2.0")]
+CASES = ("sqlite", "postgresql", "sqlite-without-the-checkout")
 SHOW_FILES = "cat link ~/kept; ./tool; ls -d empty; sha256sum < large"
 OTHER_FILES = ["home", "ran", "empty", hashlib.sha256(b"oah\n" * 375_000).hexdigest(), "-"]
 
 
-@pytest.fixture(scope="module", params=[f"{each}/{name}" for each in VERSIONS for name in ("sqlite", "postgresql")])
+@pytest.fixture(scope="module", params=[f"{version}/{case}" for version in VERSIONS for case in CASES])
 def upgraded(request):
+    archive, _, checkout_lost = request.param.partition("-")
     with short_directory() as directory, stored_work.forge() as server:
-        work = restored.unpack(request.param, directory)["work"]
+        work = restored.unpack(archive, directory)["work"]
+        if checkout_lost:
+            stored_work.remove_local_files(directory, work["shop"])
+            shutil.rmtree(directory / "repositories")
         stored_work.restore_forge(server, directory, work["shop"])
         with restored.upgrade(request, directory, **stored_work.settings(server)) as api:
             yield api, work, server
