@@ -11,7 +11,10 @@ CHECK_JOBS ?= 3
 SYSTEM_JOBS ?= 3
 CHAOS_JOBS  ?= 2
 # One part of the system suite: make test-system PART=servers, agents or chaos
-PART   ?=
+PART   =
+ifneq ($(filter-out servers agents chaos,$(PART))$(word 2,$(PART)),)
+$(error unknown PART '$(PART)': expected servers, agents or chaos)
+endif
 OLDEST_POSTGRES = 13
 DEMO   ?= $(VENV)/bin/python -m oah.cli.demo
 BENCH  ?= $(VENV)/bin/python -m benchmarks
@@ -27,7 +30,7 @@ PIP     = $(VENV)/bin/python -m pip install --quiet --disable-pip-version-check 
 # $(call PYTEST,JOBS). A single file needs no worker processes, which would only add their startup time.
 PYTEST  = $(VENV)/bin/python -m pytest $(if $(ONE_FILE),,--numprocesses $(1) --dist loadfile)
 PATHS   = $(filter tests/% ./tests/% /%,$(subst ::, ,$(subst --ignore ,--ignore=,$(subst --deselect ,--deselect=,$(ARGS)))))
-ONE_FILE = $(if $(word 2,$(PATHS)),,$(filter %.py,$(PATHS)))
+ONE_FILE = $(if $(word 2,$(PATHS)),,$(if $(findstring *,$(PATHS)),,$(filter %.py,$(PATHS))))
 # ARGS may select no test in one part of a suite. pytest then exits with 5.
 OR_NONE = $(if $(ARGS),|| [ $$? = 5 ])
 SYSTEM_TESTS = $(call PYTEST,$(SYSTEM_JOBS)) -m "system and not chaos$(PART_$(PART))" $(ARGS) $(OR_NONE)
@@ -87,7 +90,6 @@ system-packages: $(DEV_OK)
 	@tests/system/install.sh
 
 test-system: system-packages ## Install servers and agent programs, then run the system tests (needs root)
-	$(if $(filter-out servers agents chaos,$(PART))$(word 2,$(PART)),$(error unknown PART '$(PART)': expected servers, agents or chaos))
 	@$(if $(filter chaos,$(PART)),:,$(VENV)/bin/python -m tests.support.real_agents quick)
 	@status=0; \
 	  $(if $(filter chaos,$(PART)),,$(SYSTEM_TESTS) || status=1;) \

@@ -98,6 +98,7 @@ def test_unknown_part_runs_nothing(make):
         ("tests/unit/a.py tests/unit/b.py", True),
         ("tests/unit/a.py tests/contract", True),
         ("--ignore tests/unit/a.py", True),
+        ("tests/unit/test_*.py", True),
         ("-x tests/unit/a.py", False),
         ("./tests/unit/a.py -k tests", False),
         ("tests/unit/a.py::test_one", False),
@@ -108,9 +109,10 @@ def test_single_file_runs_without_worker_processes(make, arguments, parallel):
     assert ("--numprocesses" in command) == parallel
 
 
-def test_oldest_tested_postgres_is_the_oldest_promised():
+def test_oldest_tested_postgres_is_the_oldest_promised(make):
     [promised] = re.findall(r"PostgreSQL (\d+) or later", (ROOT / "docs/how-to/postgresql.md").read_text())
-    assert f"\nOLDEST_POSTGRES = {promised}\n" in (ROOT / "Makefile").read_text()
+    done, _ = make("--dry-run", "test-oldest-postgres")
+    assert done.stdout.startswith(f"OAH_TEST_POSTGRES={promised} ")
 
 
 def test_fixtures_import_no_server_or_large_library():

@@ -55,6 +55,8 @@ class PostgresServer:
             configuration.write(CONFIGURATION)
         self.start()
         with self.connect("postgres") as connection:
+            major = str(connection.info.server_version // 10000)
+            assert os.environ.get("OAH_TEST_POSTGRES", major) == major, f"OAH_TEST_POSTGRES does not name {major}"
             connection.execute("CREATE DATABASE oah_template")
         with closing(open_store(self.url("oah_template"))) as store:
             store.migrate()

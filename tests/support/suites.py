@@ -19,12 +19,22 @@ REDIS = {"valkey_server", "valkey", "redis"}
 """The same for a real Redis server."""
 
 
+def _fixture_parameters(item):
+    """Return the strings with which the test's fixtures are parametrized, without the test's own arguments."""
+    parameters = dict(item.callspec.params) if hasattr(item, "callspec") else {}
+    for marker in item.iter_markers("parametrize"):
+        if not marker.kwargs.get("indirect"):
+            names = marker.args[0]
+            for name in names.split(",") if isinstance(names, str) else names:
+                parameters.pop(name.strip(), None)
+    return [value for value in parameters.values() if isinstance(value, str)]
+
+
 def pytest_itemcollected(item):
     def is_in(folders):
         return any(item.path.is_relative_to(item.config.rootpath / "tests" / name) for name in folders)
 
-    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
-    needs = {*item.fixturenames, *(value for value in parameters if isinstance(value, str))}
+    needs = {*item.fixturenames, *_fixture_parameters(item)}
     if needs & POSTGRES:
         item.add_marker(pytest.mark.postgres)
     if is_in(SYSTEM_FOLDERS) or SYSTEM_FIXTURES.intersection(item.fixturenames):
