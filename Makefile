@@ -75,7 +75,7 @@ setup: $(DEV_OK) ## Create the environment with everything that tests and lint n
 demo: $(RUN_OK) ## Run a local demo: queue runs, kill a worker and watch its run recover
 	@$(DEMO)
 
-check: $(DEV_OK) ## Run ruff and the tests that need no server, in about a minute
+check: $(DEV_OK) ## Run ruff and the tests that need no server, in about 90 seconds
 	@$(VENV)/bin/ruff check
 	@$(VENV)/bin/ruff format --check
 	@$(call PYTEST,$(CHECK_JOBS)) -m quick -o testpaths="tests/unit tests/contract" $(ARGS)
