@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import delete, select, update
@@ -47,7 +47,7 @@ def queue_retry(transaction: Transaction, fence: RunFence, row: SettleRow, plan:
         return None
     strict = run.order_mode is OrderMode.STRICT
     number = _requeue_run(transaction, run, row, plan, due_us)
-    _end_attempt(transaction, row)
+    _end_attempt(transaction, row, from_us(queue_state.now_us))  # the timestamp from which the delay counts
     if strict:
         transaction.hot.set_holds(run.session_id, {**queue_state.holds, HoldReason.BACKOFF.value: due_us})
     return QueuedRetry(number, None if strict else find_deferred_run(transaction, row.session_id, row.run_id))
@@ -105,11 +105,11 @@ def _requeue_run(transaction: Transaction, run: Run, row: SettleRow, plan: Retry
     return transitions.requeue(transaction, [change], StartReason.RETRIED, **columns)[0]
 
 
-def _end_attempt(transaction: Transaction, row: SettleRow) -> None:
+def _end_attempt(transaction: Transaction, row: SettleRow, ended_at: datetime) -> None:
     connection = transaction.connection
     attempt = (run_attempts.c.run_id == row.run_id, run_attempts.c.attempt == row.attempt)
     ended: dict[str, Any] = {
-        "ended_at": now(),
+        "ended_at": ended_at,
         "outcome": row.status,
         "agent": row.agent,
         "recording_blob": row.recording_blob,

@@ -97,6 +97,14 @@ def test_skip_failed_lets_later_runs_proceed(store_driver: StoreDriver) -> None:
     store_driver.audit()
 
 
+@pytest.mark.parametrize("order", [OrderMode.STRICT, OrderMode.SKIP_FAILED])
+def test_delay_counts_from_the_recorded_end_of_the_attempt(store_driver: StoreDriver, order: OrderMode) -> None:
+    store_driver.submit(run_id="a", order_mode=order)
+    fail(store_driver, store_driver.start())
+    (attempt,) = store_driver.store.runs.list_attempts(RunId("a"))
+    assert store_driver.run("a").due_at - attempt.ended_at == MINUTE
+
+
 def test_retry_records_failed_attempt(store_driver: StoreDriver) -> None:
     store_driver.submit(run_id="a", start_timeout=timedelta(hours=1))
     after = fail(store_driver, store_driver.start())
