@@ -1,7 +1,8 @@
 """Measure memory, CPU and disk usage for the worker's pressure checks.
 
 Under a cgroup memory limit, such as a container's, usage is measured against that limit instead of the machine's
-memory. Inactive file pages do not count, because the kernel reclaims them first.
+memory. The page cache and reclaimable kernel caches do not count, because the kernel frees them before it kills a
+process. An idle worker causes no reclaim, so these caches could otherwise block it for ever.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import psutil
@@ -19,11 +21,12 @@ from oah.core.policy.pressure import Usage
 CGROUPS = Path("/sys/fs/cgroup")
 MEMBERSHIP = Path("/proc/self/cgroup")
 _UNREADABLE = (OSError, ValueError, psutil.Error)
-# Limit file, usage file, and the memory.stat entry for reclaimable pages. Above memory.high a cgroup is throttled.
+_RECLAIMABLE = ("inactive_file", "active_file", "slab_reclaimable")
+# Limit file, usage file, and the memory.stat entries for reclaimable memory. Above memory.high a cgroup is throttled.
 _MEMORY_FILES = (
-    ("memory.max", "memory.current", "inactive_file"),
-    ("memory.high", "memory.current", "inactive_file"),
-    ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_inactive_file"),
+    ("memory.max", "memory.current", _RECLAIMABLE),
+    ("memory.high", "memory.current", _RECLAIMABLE),
+    ("memory.limit_in_bytes", "memory.usage_in_bytes", ("total_inactive_file", "total_active_file")),
 )
 
 
@@ -45,20 +48,23 @@ class HostStatsSampler:
 
     def read(self) -> Usage:
         """Return the current usage, with None for anything that cannot be measured."""
-        memory = memory_free = load = None
+        memory, load = Usage(), None
         with contextlib.suppress(*_UNREADABLE):
-            memory, memory_free = self._memory()
+            memory = self._memory()
         with contextlib.suppress(*_UNREADABLE):
             load = self._load() / self._cpus
         disk = read_disk_usage(self._directory)
-        return Usage(memory=memory, load=load, disk=disk.disk, memory_free=memory_free, disk_free=disk.disk_free)
+        return replace(memory, load=load, disk=disk.disk, disk_free=disk.disk_free)
 
-    def _memory(self) -> tuple[float, int | None]:
+    def _memory(self) -> Usage:
         machine = psutil.virtual_memory()
         ratios = [ratio for cgroup in self._memory_cgroups for ratio in _memory_ratios(cgroup, machine.total)]
         if ratios:
-            return max(ratios), None
-        return 1 - machine.available / machine.total, machine.available
+            ratio, limit = max(ratios)
+            return Usage(memory=ratio, memory_total=limit)
+        return Usage(
+            memory=1 - machine.available / machine.total, memory_free=machine.available, memory_total=machine.total
+        )
 
 
 def read_disk_usage(directory: Path) -> Usage:
@@ -88,11 +94,12 @@ def _cgroups(mount: Path, membership: Path, controller: str) -> Iterator[Path]:
         yield from (each for each in (own, *own.parents) if each.is_relative_to(root) and each.is_dir())
 
 
-def _memory_ratios(cgroup: Path, machine_bytes: int) -> Iterator[float]:
-    """Yield the usage of each limit below the machine's memory. Limits can change, so they are read each time."""
+def _memory_ratios(cgroup: Path, machine_bytes: int) -> Iterator[tuple[float, int]]:
+    """Yield the used fraction and size of each limit below the machine's memory. Limits can change at any time."""
     for limit_file, usage_file, reclaimable in _MEMORY_FILES:
         with contextlib.suppress(OSError, ValueError):  # the other cgroup version, or "max"
             limit = int((cgroup / limit_file).read_text())
             if 0 < limit < machine_bytes:
                 stats = dict(line.split() for line in (cgroup / "memory.stat").read_text().splitlines())
-                yield max(int((cgroup / usage_file).read_text()) - int(stats.get(reclaimable, 0)), 0) / limit
+                cached = sum(int(stats.get(name, 0)) for name in reclaimable)
+                yield max(int((cgroup / usage_file).read_text()) - cached, 0) / limit, limit

@@ -27,7 +27,8 @@ class Usage:
     """Current resource usage. None means that a value cannot be measured.
 
     `memory` and `disk` are fractions from 0 to 1. `load` is runnable agent threads per usable CPU. The `_free` values
-    are bytes, and None when a container's memory limit or the number of inodes is the constraint.
+    are bytes, and None when a container's memory limit or the number of inodes is the constraint. `memory_total` is the
+    number of bytes of which `memory` is a fraction.
     """
 
     memory: float | None = None
@@ -35,6 +36,7 @@ class Usage:
     disk: float | None = None
     memory_free: int | None = None
     disk_free: int | None = None
+    memory_total: int | None = None
 
     def get(self, resource: Resource) -> float | None:
         """Return the usage of one resource."""

@@ -47,6 +47,21 @@ def test_cgroup_usage_excludes_inactive_file_cache(tmp_path: Path, version: int,
     assert gauge(tmp_path, line).read().memory == pytest.approx(1.0, abs=0.01)
 
 
+@pytest.mark.parametrize(
+    ("version", "top", "line", "caches"),
+    [
+        (2, "groups", "0::/\n", {"active_file": 1600, "slab_reclaimable": 200}),
+        (1, "groups/memory", "4:memory:/\n", {"total_active_file": 1800}),
+    ],
+)
+def test_cgroup_usage_excludes_active_caches(tmp_path, version, top, line, caches):
+    group(tmp_path / top, limit=str(2 * GIB), used=1950 << 20, cached=0, version=version)
+    with (tmp_path / top / "memory.stat").open("a") as stat:
+        stat.writelines(f"{name} {mib << 20}\n" for name, mib in caches.items())
+    usage = gauge(tmp_path, line).read()
+    assert (usage.memory, usage.memory_total) == (150 / 2048, 2 * GIB)
+
+
 def test_parent_cgroup_limit_applies(tmp_path: Path) -> None:
     group(tmp_path / "groups" / "a" / "b", limit="max", used=GIB, cached=0, version=2)
     group(tmp_path / "groups" / "a", limit=str(GIB), used=GIB * 99 // 100, cached=0, version=2)
