@@ -194,6 +194,8 @@ class Autoscaler:
             self._continue_decision(observation, observation.open)
         elif size != self._recorder.recorded_size:
             self._recorder.record_external_resize(size)
+        elif decision.reason is scaling.Reason.STEADY:
+            self._recorder.record_recovery(size, decision_inputs)
 
     def _select_departing(self, observation: PoolObservation, surplus: int) -> set[str]:
         """Choose the workers to remove, possibly keeping or replacing some that are already draining."""

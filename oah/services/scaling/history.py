@@ -113,6 +113,7 @@ class ScalingRecorder:
         self.recorded_size: int | None = None
         """The last target size checked against the stored decisions."""
         self._size = 0
+        self._may_show_failure = True
 
     def clear(self) -> None:
         """Remove the gauges after losing leadership."""
@@ -134,6 +135,7 @@ class ScalingRecorder:
 
     def record_outcome(self, row: ScaleDecision, outcome: ScaleOutcome, detail: Mapping[str, Any]) -> None:
         """Store a decision's outcome and count it."""
+        self._may_show_failure = outcome is ScaleOutcome.FAILED
         self._store.update_decision(row, outcome=outcome, detail=detail, going=row.going, by=self._holder)
         self._telemetry.count("oah_scale_decisions_total", pool=self._pool, reason=row.reason, outcome=str(outcome))
 
@@ -164,8 +166,19 @@ class ScalingRecorder:
             )
         self.recorded_size = size
 
+    def record_recovery(self, size: int, decision_inputs: Mapping[str, Any]) -> None:
+        """Record that the target works and has the right size, if the last decision says that it failed."""
+        if not self._may_show_failure:
+            return
+        rows = self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
+        if rows and rows[0].outcome is ScaleOutcome.FAILED:
+            row = self.build_decision(size, size, Reason.STEADY, ScaleOutcome.SCALED)
+            self._store.add_decision(replace(row, inputs=decision_inputs))
+        self._may_show_failure = False
+
     def record_failure(self, error: OahError) -> None:
         """Count a target failure. Log and store it only if it differs from the ongoing failure."""
+        self._may_show_failure = True
         self._telemetry.count("oah_scale_target_failures_total", pool=self._pool, target=self._target)
         if error.message == self.failure:
             return

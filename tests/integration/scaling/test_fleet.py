@@ -495,6 +495,18 @@ def test_target_failure_is_recorded_once(world: ScaleWorld) -> None:
     assert world.decisions()[-1].outcome is ScaleOutcome.SCALED
 
 
+@pytest.mark.parametrize("holder", ["one", "two"], ids=["same leader", "next leader"])
+def test_end_of_a_target_failure_is_recorded_without_a_resize(world: ScaleWorld, holder: str) -> None:
+    world.have(busy=1)
+    leader = world.leader(QUICK)
+    world.passes(leader, 2)
+    world.target.fails = Broken("no supervisor")
+    world.passes(leader, 2)
+    world.target.fails = None
+    world.passes(leader if holder == "one" else world.leader(QUICK, holder), 4)
+    assert world.outcomes() == [(1, 1, ScaleOutcome.FAILED), (1, 1, ScaleOutcome.SCALED)]
+
+
 def test_rejected_resize_is_recorded_once_and_retried(world: ScaleWorld) -> None:
     world.have(busy=1)
     world.ready = 1
