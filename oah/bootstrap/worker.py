@@ -153,6 +153,7 @@ def build_worker(
         machine=HostStatsSampler(settings.data_dir).read,
         pressure=build_pressure_rules(section.pressure),
         slot_weight=resources.slot_weights(),
+        declared_memory=lambda profile: catalogue[profile].memory_mib * 2**20,
         data_dir=settings.data_dir,
         homes=homes,
         directories=build_host_directories(settings),

@@ -139,6 +139,8 @@ class WorkerContext:
     pressure: pressure.Rules = field(default_factory=pressure.Rules)
     slot_weight: Callable[[str], int] = lambda profile: 1
     """Returns the number of slots that a profile's agent occupies."""
+    declared_memory: Callable[[str], int] = lambda profile: 0
+    """Returns the bytes of memory that a profile says its agent needs, or 0."""
     pid: int
     data_dir: Path
     homes: Homes

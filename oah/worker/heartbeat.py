@@ -6,6 +6,7 @@ from datetime import datetime
 
 from oah.core.model.cordon import Cordon
 from oah.core.model.worker import WorkerReport, WorkerState
+from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.capacity.slot_scaler import SlotScaler
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.wait_stats import LONG_WINDOW, SHORT_WINDOW, WaitStats
@@ -15,7 +16,9 @@ def send_heartbeat(
     context: WorkerContext,
     state: WorkerState,
     scaler: SlotScaler,
+    room: RoomMeter,
     *,
+    suspects: int,
     parked: int,
     cordoned: bool,
     cordon: Cordon | None,
@@ -74,6 +77,10 @@ def send_heartbeat(
         load_ratio=usage.load or 0.0,
         disk_ratio=usage.disk or 0.0,
         cordon=cordon,
+        waiting=room.waiting_count,
+        limits=room.find_limits(),
+        reserved=context.claim_rules.subagent_reserve,
+        suspects=suspects,
     )
     # Sessions whose files are on this host keep waiting during a drain, since the worker is usually about to restart.
     leaving = state is WorkerState.STOPPING or (draining and bool(working or parked))

@@ -21,6 +21,8 @@ from oah.ports.terminal import HostLost
 from oah.runtime.component import Component, ThreadComponent
 from oah.runtime.loop import Backoff, Loop
 from oah.worker.capacity.lane_shares import LaneShares
+from oah.worker.capacity.memory_forecast import MemoryForecast
+from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.capacity.slot_scaler import SLOT_SCALE_INTERVAL, SlotScaler
 from oah.worker.context import WorkerContext
 from oah.worker.control.child_waits import ChildWaitHandler
@@ -28,6 +30,7 @@ from oah.worker.control.commands import CommandHandler
 from oah.worker.control.cordons import CordonState
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.control.shutdown import TICK_SECONDS, WorkerShutdown
+from oah.worker.dispatch.balancer import Balancer
 from oah.worker.dispatch.claim_gate import ClaimGate
 from oah.worker.dispatch.claimer import Claimer
 from oah.worker.dispatch.listener import DispatchListener
@@ -96,9 +99,11 @@ class Worker(ThreadComponent):
         shares = LaneShares(
             context.all_lanes, context.slot_weight, slots=rules.slots, max_idle_slots=self._max_idle_slots
         )
+        self._memory = MemoryForecast(context)
         self.slot_scaler: SlotScaler = SlotScaler(
             context,
             shares=shares,
+            memory=self._memory,
             execute=self._execute,
             freed=self._on_slot_freed,
             crashed=self._on_slot_crash,
@@ -109,7 +114,8 @@ class Worker(ThreadComponent):
             on_slots_opened=self._on_slots_opened,
         )
         self._slots = self.slot_scaler.slots
-        self._scaler_loop = self._build_loop("elastic", self.slot_scaler, SLOT_SCALE_INTERVAL)
+        self._room = RoomMeter(context, self._slots, waiting=self._waiting, shares=shares, memory=self._memory)
+        self._scaler_loop = self._build_loop("elastic", self._update_capacity, SLOT_SCALE_INTERVAL)
 
     def _build_dispatch(self) -> None:
         context = self._context
@@ -126,6 +132,13 @@ class Worker(ThreadComponent):
             on_parked=self._on_parked,
             on_batch_settled=self._on_batch_settled,
         )
+        self._balancer = Balancer(
+            context,
+            self._room,
+            is_accepting=lambda: self._claimer.accepting and not self._claimer.backing_off,
+            wake=claim_loop.wake,
+            retry_claim=self._notify_work,
+        )
         self._claimer: Claimer = Claimer(
             context,
             self.table,
@@ -133,6 +146,7 @@ class Worker(ThreadComponent):
             wake=claim_loop.wake,
             waiting=self._waiting,
             shares=self.slot_scaler.shares,
+            balancer=self._balancer,
             on_full=self._scaler_loop.wake,
             on_due=self._on_due,
             on_caught_up=self._on_caught_up,
@@ -245,10 +259,10 @@ class Worker(ThreadComponent):
     def _configure_dispatch_loops(self) -> None:
         self.liveness = LivenessCheck(self._context.clock, self._dispatch_loops, limit=self._context.rules.stuck)
         if self._context.single_dispatch_loop:
-            self._dispatch_loops[0].set_tasks(self._settler, self._claimer)
+            self._dispatch_loops[0].set_tasks(self._settler, self._claimer, self._balancer)
         else:
             self._dispatch_loops[0].set_tasks(self._settler)
-            self._dispatch_loops[1].set_tasks(self._claimer)
+            self._dispatch_loops[1].set_tasks(self._claimer, self._balancer)
 
     # --- status ---
 
@@ -292,6 +306,8 @@ class Worker(ThreadComponent):
             self._context,
             self.state,
             self.slot_scaler,
+            self._room,
+            suspects=self.table.suspects,
             parked=len(self._warm_agents) + len(self._waiting),
             cordoned=self._claim_gate.cordoned,
             cordon=self._cordons.stored,
@@ -381,6 +397,10 @@ class Worker(ThreadComponent):
             finally:
                 self._cordons()
 
+    def _update_capacity(self) -> None:
+        self.slot_scaler()
+        self._balancer.mark_changed()
+
     def _update_pressure(self, *, under: bool = False) -> None:
         """Stop claiming while a resource is under pressure or a check fails. Two threads report these."""
         with self._pressure_lock:
@@ -398,6 +418,7 @@ class Worker(ThreadComponent):
 
     def _execute(self, assignment: Assignment) -> None:
         self._executor(assignment)
+        self._memory.record_peak(assignment)
         self._waiting.remove_child_wait(assignment)
 
     def _finish_waiting(self, assignment: Assignment) -> None:
@@ -427,9 +448,11 @@ class Worker(ThreadComponent):
 
     def _on_slot_freed(self) -> None:
         self._claim_gate.on_slot_freed()
+        self._balancer.mark_changed()
 
     def _request_heartbeat(self) -> None:
         self._heartbeat_loop.wake()
+        self._balancer.mark_changed()
 
     def _refresh_deadlines(self) -> None:
         self._mark_loop.wake()

@@ -29,6 +29,7 @@ BOUNDED = {
     "key_capped": "workspaces at their cap; read for people and for scaling, not on the hot path",
     "key_caps": "caps of profiles and pools that somebody has set",
     "key_full": "lanes, like key_lanes",
+    "key_offered": "workers of one pool that have room; read only while sessions are ready",
     "key_workers": "workers of the fleet; read for people, not on the hot path",
 }
 

@@ -3,7 +3,10 @@
 import inspect
 
 from oah.worker.capacity.lane_shares import LaneShares
+from oah.worker.capacity.memory_forecast import MemoryForecast
+from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.control.run_commands import RunCommandHandler
+from oah.worker.dispatch.balancer import Balancer
 from oah.worker.dispatch.claimer import Claimer
 from oah.worker.execution.message_delivery import MessageDeliverer
 from oah.worker.state.waiting_runs import WaitingRuns
@@ -26,6 +29,14 @@ def build(component, *args, **given):
                 return list if component is RunCommandHandler else build(WaitingRuns, *args[:2])
             case "shares":
                 return build(LaneShares, args[0].all_lanes, args[0].slot_weight, slots=args[0].rules.slots)
+            case "memory":
+                return MemoryForecast(args[0])
+            case "balancer":
+                return build(
+                    Balancer,
+                    args[0],
+                    build(RoomMeter, args[0], args[2], waiting=given["waiting"], shares=given["shares"]),
+                )
             case "max_idle_slots":
                 return lambda: given["slots"]
             case "messages":

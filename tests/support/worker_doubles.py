@@ -15,6 +15,7 @@ from oah.core.model.session import Session, SessionState
 from oah.core.policy import claim_order
 from oah.errors import OahError
 from oah.ports.agent import Agent, ResumeInfo, TurnControl, TurnRequest, TurnResult
+from oah.ports.broker.offers import Demand
 from oah.ports.store.protocol import RunFence, RunTransitionResult, Settlement, StartedRun
 from oah.ports.telemetry import NullTelemetry
 from oah.worker.context import WorkerContext, WorkerRules
@@ -29,6 +30,7 @@ class Scripted:
     """Stub that records calls and returns scripted results in order, repeating the last."""
 
     def __init__(self, **answers: Any) -> None:
+        answers = {"exchange_offer": [Demand()], **answers}  # a scripted broker has no other workers
         self.answers: dict[str, list[Any]] = {name: list(given) for name, given in answers.items()}
         self.calls: list[tuple[str, tuple[Any, ...], dict[str, Any]]] = []
 

@@ -64,7 +64,7 @@ QUANTILE = of("0.5", "0.95")
 POOLS = (
     gauge(
         "oah_pool_load",
-        "Slots in use plus slots needed by ready sessions, at least 1 while an agent waits. Scale on this (leader)",
+        "Slots in use, blocked or needed by ready sessions, at least 1 while an agent waits. Scale on this (leader)",
         pool=None,
     ),
     gauge("oah_pool_ready", "Slots needed by ready sessions, excluding sessions blocked by a cap (leader)", pool=None),

@@ -10,6 +10,7 @@ from oah.adapters.redis.codec import chunks, encode_group, maybe_from_ms, split_
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.epochs import RedisEpochs
 from oah.adapters.redis.notifications import RedisNotifications
+from oah.adapters.redis.offers import RedisOffers
 from oah.adapters.redis.ready import RedisReady
 from oah.adapters.redis.registry import RedisRegistry
 from oah.core.model.group import Group
@@ -39,7 +40,7 @@ _INFO_FIELDS = (
 )
 
 
-class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
+class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry, RedisOffers):
     """Thread-safe Redis broker."""
 
     def __init__(self, connection: RedisConnection) -> None:

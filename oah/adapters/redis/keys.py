@@ -100,6 +100,8 @@ CAPPED = Key("capped", "capped", "set", "workspaces removed from their rings bec
 CAPPED_RINGS = Key("capped_rings", "capped:{ws}", "set", "the rings that a capped workspace was removed from", "tick")
 LANES = Key("lanes", "lanes", "set", "lanes that have ready sessions", "ensure; tick drops empty ones")
 WAKE = Key("wake", "wake:{lane}", "list", "wake tokens, at most 64", "tick adds tokens again")
+OFFERS = Key("offers", "offers:{pool}", "hash", "worker → its load and room for new runs; expires", "the worker")
+OFFERED = Key("offered", "offered:{pool}", "zset", "worker → expiry of its offer; expires", "the worker")
 PROBE = Key("probe", "probe", "any", "scratch key of the readiness check", "deleted by the same script")
 POISON = Key(
     "poison",

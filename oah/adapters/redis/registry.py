@@ -11,6 +11,7 @@ from oah.adapters.redis import keys
 from oah.adapters.redis.codec import as_ms, maybe_from_ms
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.scripts import Value
+from oah.core.model.capacity import Limit, Room
 from oah.core.model.cordon import Cordon
 from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
@@ -123,6 +124,10 @@ def _encode(worker: WorkerReport) -> dict[str, Any]:
         "memory_ratio": worker.memory_ratio,
         "load_ratio": worker.load_ratio,
         "disk_ratio": worker.disk_ratio,
+        "waiting": worker.waiting,
+        "limits": {profile: (room.runs, room.limit) for profile, room in worker.limits.items()},
+        "reserved": worker.reserved,
+        "suspects": worker.suspects,
         **({} if worker.cordon is None else {"cordon": _encode_cordon(worker.cordon)}),
     }
 
@@ -168,7 +173,16 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         load_ratio=float(data.get("load_ratio", 0.0)),
         disk_ratio=float(data.get("disk_ratio", 0.0)),
         cordon=_decode_cordon(data),
+        waiting=int(data.get("waiting", 0)),
+        limits={str(profile): _decode_room(*room[:2]) for profile, room in data.get("limits", {}).items()},
+        reserved=int(data.get("reserved", 0)),
+        suspects=int(data.get("suspects", 0)),
     )
+
+
+def _decode_room(runs: Any, limit: Any) -> Room:
+    """Decode a profile's room. A later release may name a limit that this one does not know."""
+    return Room(int(runs), next((each for each in Limit if each == limit), None))
 
 
 def _decode_cordon(data: dict[str, Any]) -> Cordon | None:

@@ -99,6 +99,7 @@ def pool_document(snapshot: PoolSnapshot) -> documents.Pool:
         "pressed": sum(1 for worker in workers if worker.pressure),
         "slots": signals.slots,
         "idle_slots": signals.idle_slots,
+        "blocked": signals.blocked,
         "desired": snapshot.desired,
         "oldest_wait_seconds": signals.oldest_wait.total_seconds(),
         "wait_p50_seconds": to_seconds(snapshot.wait_p50),

@@ -112,7 +112,7 @@ class PoolMetric(PoolLoad):
 class Pool(PoolLoad):
     """A group of workers that scale together."""
 
-    load: Annotated[int, "Ready plus running work."]
+    load: Annotated[int, "Ready plus running work, plus blocked slots."]
     subagent_ready: Annotated[int, "Ready work from child runs."]
     capped: Annotated[int, "Work held back by a cap or pause."]
     unserved: Annotated[int, "Work for profiles that no worker serves."]
@@ -121,6 +121,7 @@ class Pool(PoolLoad):
     cordoned: Annotated[int, "Workers that are cordoned or draining."]
     pressed: Annotated[int, "Workers under resource pressure."]
     idle_slots: Annotated[int, "Free slots."]
+    blocked: Annotated[int, "Idle slots that their workers cannot fill, such as for lack of memory."]
     desired: Annotated[int | None, "Number of workers that the scaler wants."]
     oldest_wait_seconds: Annotated[float, "Longest current wait."]
     wait_p50_seconds: Annotated[float | None, "Median recent wait."]

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 
+from oah.core.model.capacity import Room
 from oah.core.model.cordon import Cordon
 from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
@@ -93,6 +94,14 @@ class WorkerReport:
     """The memory and processes of each session, warm ones included."""
     storage_id: str | None = None
     """Identifies the disk with the worker's session directories. None if the worker cannot serve files."""
+    waiting: int = 0
+    """Runs that wait for an answer or for their children. `parked` includes them."""
+    limits: Mapping[str, Room] = field(default_factory=dict)
+    """The room of each profile that cannot fill the idle slots."""
+    reserved: int = 0
+    """Idle slots that only subagents and resuming runs may use."""
+    suspects: int = 0
+    """Suspect runs on the worker. While it has one, it accepts no other."""
 
     @property
     def capacity(self) -> int:
@@ -111,12 +120,27 @@ class WorkerReport:
 
     @property
     def free_slots(self) -> int:
-        """Slots available for new runs, including those not yet opened."""
-        return max(self.capacity - self.used_slots, 0) if self.accepts_runs else 0
+        """Slots that new runs of at least one profile could fill, including those not yet opened."""
+        return max(map(self.free_slots_for, self.profiles), default=self._idle_slots)
 
-    def free_capacity_for(self, profile: str) -> int:
-        """Return how many more runs of a profile the worker can accept now."""
-        return self.free_slots // self.weights.get(profile, 1)
+    @property
+    def holds_runs(self) -> bool:
+        """Whether a run is executing or waiting on the worker."""
+        return bool(self.busy or self.waiting)
+
+    def free_slots_for(self, profile: str) -> int:
+        """Return the slots that new runs of a profile could fill."""
+        room = self.limits.get(profile)
+        return self._idle_slots if room is None else min(self._idle_slots, room.runs * self.weights.get(profile, 1))
+
+    def free_capacity_for(self, profile: str, *, subagent: bool = True) -> int:
+        """Return how many more runs of a profile the worker can accept now. Only subagents may use reserved slots."""
+        unreserved = max(self._idle_slots - (0 if subagent else self.reserved), 0)
+        return min(self.free_slots_for(profile), unreserved) // self.weights.get(profile, 1)
+
+    @property
+    def _idle_slots(self) -> int:
+        return max(self.capacity - self.used_slots, 0) if self.accepts_runs else 0
 
     @property
     def lanes(self) -> tuple[Lane, ...]:

@@ -49,8 +49,8 @@ class Member:
 
     @property
     def idle(self) -> bool:
-        """Whether the worker reports no busy slots."""
-        return self.report is not None and not self.report.busy
+        """Whether the worker reports neither a running nor a waiting run."""
+        return self.report is not None and not self.report.holds_runs
 
 
 class _Rank(IntEnum):
@@ -64,6 +64,8 @@ class _Rank(IntEnum):
     IDLE = 4
     STUCK = 5
     BUSY = 6
+    WAITING = 7
+    """Has a waiting run, so its drain may last until a person answers."""
 
 
 def rank_for_removal(members: Sequence[Member], rules: Rules) -> list[str]:
@@ -95,6 +97,8 @@ def _rank(member: Member, rules: Rules) -> _Rank | None:
         return _Rank.SICK if member.silent >= rules.missing else None
     if member.is_unschedulable:
         return _Rank.OUT
+    if member.report.waiting:
+        return _Rank.WAITING
     return _Rank.IDLE if member.idle else _Rank.BUSY
 
 

@@ -1,7 +1,8 @@
 """Compute the desired capacity of a pool, in units of either worker slots or replicas.
 
 The decision depends only on the signals, the current size and the history returned by the previous call. Demand is
-queued plus running work, so an empty queue does not shrink a busy pool.
+queued plus running work, so an empty queue does not shrink a busy pool. Idle slots that their worker cannot fill count
+as running work.
 
 When the signals are unreliable, run counts can still cause a scale-up, but wait times are ignored and the pool never
 shrinks. A size that proved too small is not retried at the same load for `Rules.memory`.
@@ -40,6 +41,8 @@ class Signals:
     Attributes:
         running: Runs that hold a slot.
         waiting: Runs that have a live agent but no slot.
+        blocked: Idle slots that workers cannot fill, such as for lack of memory. `slots` excludes them.
+        stalled: Further such slots, on workers without runs. They suggest that more workers would not help.
         starting: Units that were requested but are not yet reporting.
         sure: False if the registry or a store did not respond, or reported an unexplained drop.
     """
@@ -48,12 +51,19 @@ class Signals:
     subagent_ready: int = 0
     running: int = 0
     waiting: int = 0
+    blocked: int = 0
+    stalled: int = 0
     slots: int = 0
     idle_slots: int = 0
     starting: int = 0
     oldest_wait: timedelta = timedelta(0)
     wait_p95: timedelta | None = None
     sure: bool = True
+
+    @property
+    def occupied(self) -> int:
+        """Slots that a new run cannot have."""
+        return self.running + self.blocked
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -161,20 +171,20 @@ def _clamp_timestamps(history: History, now: float) -> History:
 
 def _compute_pressures(signals: Signals, rules: Rules, *, current: int, history: History, now: float) -> dict[str, int]:
     """Return the number of units required by each signal."""
-    demand = signals.ready + signals.running
+    demand = signals.ready + signals.occupied
     units = {
         "queue": math.ceil(signals.ready / rules.per_unit),
         "saturation": math.ceil(demand / rules.per_unit),
-        "running": math.ceil(signals.running / rules.slots_per_unit),
+        "running": math.ceil(signals.occupied / rules.slots_per_unit),
         "alive": 1 if demand or signals.waiting or signals.subagent_ready else 0,
     }
     if signals.subagent_ready > 0:
-        units["subagent"] = math.ceil((signals.running + rules.subagent_reserve) / rules.slots_per_unit)
+        units["subagent"] = math.ceil((signals.occupied + rules.subagent_reserve) / rules.slots_per_unit)
     unserved = signals.ready - signals.starting * rules.slots_per_unit  # starting units will take the rest
     if signals.sure and unserved > 0 and _busy_ratio(signals, rules) >= rules.busy_ratio:
         units |= _compute_wait_pressures(signals, rules, current)
     if not _has_elapsed(history.last_overload, rules.memory, now) and rules.busy_ratio > 0:
-        with_headroom = math.ceil(signals.running / (rules.slots_per_unit * rules.busy_ratio))
+        with_headroom = math.ceil(signals.occupied / (rules.slots_per_unit * rules.busy_ratio))
         units["memory"] = min(current, with_headroom)
     return units
 
@@ -190,15 +200,16 @@ def _compute_wait_pressures(signals: Signals, rules: Rules, current: int) -> dic
     target = rules.target_wait
     if target and signals.wait_p95 is not None and signals.wait_p95 > target and signals.oldest_wait > target:
         more = math.ceil(current * min(signals.wait_p95 / target - 1, MAX_WAIT_GROWTH_RATIO))
-        max_useful = math.ceil((signals.ready + signals.running) / rules.slots_per_unit)  # more slots would be idle
+        max_useful = math.ceil((signals.ready + signals.occupied) / rules.slots_per_unit)  # more would be idle
         units["wait"] = current + max(1, min(more, max_useful - current))
     return units
 
 
 def _busy_ratio(signals: Signals, rules: Rules) -> float:
-    """Return the busy fraction of existing and starting slots, or 0 if there are none."""
-    capacity = signals.slots + signals.starting * rules.slots_per_unit
-    return min(signals.running, signals.slots - signals.idle_slots) / capacity if capacity > 0 else 0.0
+    """Return the busy or blocked fraction of existing and starting slots, or 0 if there are none."""
+    capacity = signals.slots + signals.blocked + signals.stalled + signals.starting * rules.slots_per_unit
+    busy = min(signals.running, signals.slots - signals.idle_slots) + signals.blocked
+    return busy / capacity if capacity > 0 else 0.0
 
 
 def _has_elapsed(since: float | None, duration: timedelta, now: float) -> bool:

@@ -13,6 +13,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
+from oah.core.model.capacity import Limit
 from oah.core.model.group import GroupKind, Pause
 from oah.core.model.ids import RunId
 from oah.core.model.lane import Lane
@@ -63,7 +64,8 @@ class WaitCode(StrEnum):
     NO_FREE_SLOT = "no_free_slot"
     """No slot is available.
 
-    Data: `workers`, `slots`, `suspect` (the run was recovered, and a worker accepts only one such run at a time).
+    Data: `workers`, `slots`, `suspect` (the run has lost several workers, and a worker accepts only one such run at a
+    time), `limited_by` (why idle slots stay empty: `waiting`, `memory`, `pressure`, `reserve` or `suspect`).
     """
     NO_LEADER = "no_leader"
     """A slot is free, but there is no leader to repair queues or promote runs."""
@@ -108,6 +110,7 @@ class View:
     retried: bool = False
     failed_attempts: int = 0
     recovery_attempts: int = 0
+    subagent: bool = False
     holds: Mapping[HoldReason, datetime | None] = field(default_factory=dict)
     before: BlockingRun | None = None
     pause: Pause | None = None
@@ -209,7 +212,37 @@ def _build_pressure_reason(workers: Sequence[WorkerReport], lane: Lane) -> WaitR
     resources = sorted({resource for worker in workers for resource in worker.pressure})
     data = {"lane": str(lane), "workers": len(workers), "resources": resources}
     text = f"every worker of lane {lane} is under pressure ({describe_pressure(resources)})"
+    if "memory" in resources and (waiting := sum(worker.waiting for worker in workers)):
+        text += f"; {waiting} waiting run(s) keep their agents in memory"
     return WaitReason(WaitCode.PRESSURE, text, data)
+
+
+_LIMIT_TEXTS: dict[str, str] = {
+    Limit.WAITING: "too many runs wait for an answer or for their children",
+    Limit.MEMORY: "another agent would not fit in memory",
+    "pressure": "the worker is under pressure",
+    "reserve": "the idle slots are reserved for subagents",
+    "suspect": "the worker has another run that lost several workers",
+}
+
+
+def _find_limit(worker: WorkerReport, view: View) -> str | None:
+    """Return why a worker that does not take the run leaves slots idle, or None if it has too few idle slots."""
+    profile = view.lane.profile
+    if worker.capacity - worker.used_slots < worker.weights.get(profile, 1):
+        return None
+    if worker.pressure:
+        return "pressure"
+    if not worker.free_capacity_for(profile):
+        return worker.limits[profile].limit if profile in worker.limits else None
+    return "suspect" if worker.free_capacity_for(profile, subagent=view.subagent) else "reserve"
+
+
+def _build_slot_reason(workers: Sequence[WorkerReport], view: View, *, suspect: bool) -> WaitReason:
+    limits = Counter(str(limit) for worker in workers if (limit := _find_limit(worker, view)))
+    causes = "".join(f"; on {count} worker(s), {_LIMIT_TEXTS[limit]}" for limit, count in sorted(limits.items()))
+    data = {"workers": len(workers), "slots": sum(w.capacity for w in workers), "suspect": suspect}
+    return WaitReason(WaitCode.NO_FREE_SLOT, f"waiting for a free slot{causes}", {**data, "limited_by": sorted(limits)})
 
 
 def _check_workers(view: View) -> WaitReason:
@@ -231,10 +264,9 @@ def _check_workers(view: View) -> WaitReason:
     if not healthy:
         return _build_pressure_reason(accepting, view.lane)
     suspect = view.recovery_attempts > 0
-    if suspect or all(w.free_capacity_for(view.lane.profile) == 0 for w in healthy):
-        text = "waiting for a worker that has no other recovered run" if suspect else "waiting for a free slot"
-        data = {"workers": len(accepting), "slots": sum(w.capacity for w in accepting), "suspect": suspect}
-        return WaitReason(WaitCode.NO_FREE_SLOT, text, data)
+    with_room = [w for w in healthy if w.free_capacity_for(view.lane.profile, subagent=view.subagent)]
+    if all(suspect and w.suspects for w in with_room):
+        return _build_slot_reason(accepting, view, suspect=suspect)
     if not view.leader:
         return WaitReason(
             WaitCode.NO_LEADER, "no controller is leader; the run can still start if it is queued in Redis"

@@ -21,6 +21,7 @@ from oah.core.model.ids import ClaimToken, EpochId, MailboxId, RunId, SessionId,
 from oah.core.model.lane import Lane
 from oah.core.model.session import Placement
 from oah.core.model.worker import WorkerReport
+from oah.ports.broker.offers import WorkerOffers
 from oah.ports.broker.ready_sets import ReadySets
 from oah.ports.broker.types import (
     BindRequest,
@@ -293,7 +294,7 @@ class WorkerRegistry(Protocol):
     def leader(self) -> str | None: ...
 
 
-class Broker(BrokerDispatch, BrokerEpochs, BrokerNotifications, WorkerRegistry, ReadySets, Protocol):
+class Broker(BrokerDispatch, BrokerEpochs, BrokerNotifications, WorkerRegistry, WorkerOffers, ReadySets, Protocol):
     """The complete broker interface. One thread-safe instance is shared within a process."""
 
     def queue_stats(self) -> BrokerQueueStats: ...

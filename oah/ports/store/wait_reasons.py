@@ -31,6 +31,7 @@ class WaitDetails:
     pause: Pause | None = None
     """The broadest pause that applies to the run."""
     over_budget_until: datetime | None = None
+    subagent: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.core.model.worker import WorkerReport, WorkerState
+from oah.core.policy.pool_capacity import Needs, count_missing_suspect_slots, sum_capacity
 from oah.core.policy.quantiles import merge_histograms, quantile
 from oah.core.policy.scaling import Signals
 from oah.errors import Unavailable
@@ -46,15 +47,17 @@ class PoolView:
     """Slots needed by host-bound sessions beyond the host's free capacity, by host."""
     doubts: tuple[str, ...] = ()
     """Reasons why the signals are unreliable."""
+    needs: Needs = field(default_factory=Needs)
+    """The work for which the capacity in the signals was counted."""
 
     @property
     def load(self) -> int:
-        """Slots needed by ready and running work, for external autoscalers.
+        """Slots needed by ready and running work, plus blocked slots, for external autoscalers.
 
         The value is at least 1 while an agent waits, so zero means that scaling down interrupts nothing.
         """
         signals = self.signals
-        return max(signals.ready + signals.running, 1 if signals.waiting else 0)
+        return max(signals.ready + signals.occupied, 1 if signals.waiting else 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,7 +212,7 @@ def build_pool_view(
     doubts: tuple[str, ...] = (),
     weigh: Callable[[str], int] = lambda profile: 1,
 ) -> PoolView:
-    """Aggregate a pool's load by slot weight. Only workers that accept runs contribute capacity."""
+    """Aggregate a pool's load by slot weight. Capacity is the room that the workers report."""
     weights = _Weights(workers, weigh)
     unserved = [depth for depth in ready if workers and not _is_served(depth.lane, workers)]
     bound: dict[str, int] = {}
@@ -227,13 +230,21 @@ def build_pool_view(
         waiting[ReadyClass.INTERACTIVE] = 1  # keep one worker to report what the pool serves
     waits = merge_histograms(buckets for worker in workers for buckets in worker.waits_now.values())
     scalable = [depth for depth in ready if depth not in unserved and depth.lane.host not in bound]
+    claimable = [depth for depth in scalable if depth.sessions > depth.capped]
+    profiles = {lane.profile for lane in runs} | {depth.lane.profile for depth in claimable}
+    needs = Needs(profiles=profiles, any_ready=bool(claimable))
+    capacity = sum_capacity(workers, needs)
+    suspects = sum(depth.sessions - depth.capped for depth in claimable if depth.ready_class is ReadyClass.SUSPECT)
+    demand = sum(waiting.values()) + running + capacity.blocked
     signals = Signals(
         ready=sum(waiting.values()),
+        blocked=capacity.blocked + count_missing_suspect_slots(workers, ready=suspects, demand=demand),
+        stalled=capacity.stalled,
         subagent_ready=waiting[ReadyClass.SUBAGENT],
         running=running,
         waiting=sum(each.waiting for each in runs.values()),
-        slots=sum(usable_slots(worker) for worker in workers),
-        idle_slots=sum(worker.free_slots for worker in workers),
+        slots=capacity.usable,
+        idle_slots=capacity.free,
         oldest_wait=max((depth.oldest for depth in scalable if depth.oldest is not None), default=timedelta(0)),
         wait_p95=quantile(waits, 0.95),
         sure=not doubts,
@@ -246,6 +257,7 @@ def build_pool_view(
         unserved=unserved_count,
         bound=bound,
         doubts=doubts,
+        needs=needs,
     )
 
 
@@ -282,11 +294,4 @@ def _is_served(lane: Lane, workers: Sequence[WorkerReport]) -> bool:
 def _host_shortfall(lane: Lane, slots: int, workers: Sequence[WorkerReport]) -> int:
     """Return how many of a host lane's requested slots exceed that host's free capacity."""
     host_workers = [worker for worker in workers if worker.host == lane.host]
-    return max(0, slots - sum(worker.free_slots for worker in host_workers)) if host_workers else 0
-
-
-def usable_slots(worker: WorkerReport) -> int:
-    """Return a worker's capacity: zero if cordoned or draining, and only occupied slots under pressure."""
-    if worker.cordoned or worker.draining:
-        return 0
-    return worker.capacity if worker.accepts_runs else worker.used_slots
+    return max(0, slots - sum(worker.free_slots_for(lane.profile) for worker in host_workers)) if host_workers else 0

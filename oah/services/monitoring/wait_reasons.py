@@ -115,6 +115,7 @@ def _explain_wait(facts: WaitDetails, at: DispatchState) -> WaitReason:
             retried=facts.retried,
             failed_attempts=facts.failed_attempts,
             recovery_attempts=facts.recovery_attempts,
+            subagent=facts.subagent,
             holds=facts.holds,
             before=facts.before,
             pause=facts.pause,

@@ -9,12 +9,13 @@ from datetime import UTC, datetime, timedelta
 
 from oah.core.model.scaling import PendingRemoval
 from oah.core.model.worker import WorkerReport
+from oah.core.policy.pool_capacity import sum_capacity
 from oah.core.policy.scale_down import Member
 from oah.errors import Broken, Conflict, OahError, Unavailable
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import Store
 from oah.ports.store.scaling import NO_SCALE_TARGET, ScaleDecision, ScaleTarget, TargetState
-from oah.services.monitoring.pool_load import PoolLoadReader, PoolView, usable_slots
+from oah.services.monitoring.pool_load import PoolLoadReader, PoolView
 
 RETRY_INTERVAL = timedelta(seconds=15)
 """Time after which an ignored drain command is resent, or an unconfirmed removal is treated as failed."""
@@ -182,10 +183,14 @@ def _restrict_to_target(view: PoolView, state: TargetState) -> PoolView:
     signals = view.signals
     if state.host is not None:
         signals = replace(signals, ready=signals.ready + view.bound.get(state.host, 0))
+    whole = sum_capacity(view.workers, view.needs)
+    managed = sum_capacity([each for each in view.workers if each not in others], view.needs)
     signals = replace(
         signals,
         running=max(0, signals.running - sum(each.used_slots for each in others)),
-        slots=max(0, signals.slots - sum(usable_slots(each) for each in others)),
-        idle_slots=max(0, signals.idle_slots - sum(each.free_slots for each in others)),
+        slots=max(0, signals.slots - whole.usable + managed.usable),
+        idle_slots=max(0, signals.idle_slots - whole.free + managed.free),
+        blocked=max(0, signals.blocked - whole.blocked + managed.blocked),
+        stalled=managed.stalled,
     )
     return replace(view, signals=signals)

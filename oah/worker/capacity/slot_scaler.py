@@ -18,6 +18,7 @@ from oah.core.policy.pressure import Pressure, Resource, Usage, evaluate_pressur
 from oah.core.policy.scaling import Decision, History, Rules, Signals, decide
 from oah.errors import LeaseError, Unavailable
 from oah.worker.capacity.lane_shares import LaneShares
+from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment
@@ -46,6 +47,7 @@ class SlotScaler:
         context: WorkerContext,
         *,
         shares: LaneShares,
+        memory: MemoryForecast,
         execute: Callable[[Assignment], None],
         freed: Callable[[], None],
         crashed: Callable[[BaseException], None],
@@ -56,6 +58,7 @@ class SlotScaler:
         on_slots_opened: Callable[[], None],
     ) -> None:
         self._context = context
+        self._memory = memory
         rules = context.rules
         self._shares = self.shares = shares
         self._slots = self.slots = Slots(
@@ -101,7 +104,7 @@ class SlotScaler:
     @property
     def short_of_memory(self) -> bool:
         """Whether idle warm agents should be evicted to free memory."""
-        return Resource.MEMORY in self.pressure.since
+        return Resource.MEMORY in self.pressure.since or self._memory.short
 
     def view(self) -> dict[str, Any]:
         """Return the status shown on the worker's `/pool` page."""
@@ -124,6 +127,7 @@ class SlotScaler:
     def _update_pressure(self, now: float) -> None:
         before, telemetry = self.pressure, self._context.telemetry
         self.usage = self._context.machine()
+        self._memory.update(self.usage, self._slots.working)
         self.pressure = evaluate_pressure(
             self.usage, self._context.pressure, before, now=now, idle=not self._slots.busy
         )

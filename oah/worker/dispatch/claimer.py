@@ -14,6 +14,7 @@ from datetime import timedelta
 
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.lane import Lane
+from oah.core.policy.capacity import count_excess_waiting
 from oah.core.policy.claim_order import Rules, View, build_claim_order
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, ClaimRequest
@@ -22,6 +23,7 @@ from oah.services.dispatch.claim import ClaimSessions
 from oah.worker.capacity.lane_shares import LaneShare, LaneShares
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
+from oah.worker.dispatch.balancer import Balancer
 from oah.worker.dispatch.run_starter import RunStarter
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
@@ -56,6 +58,7 @@ class Claimer:
         wake: Callable[[], None],
         waiting: WaitingRuns,
         shares: LaneShares,
+        balancer: Balancer,
         on_full: Callable[[], None],
         on_due: Callable[[timedelta], None],
         on_caught_up: Callable[[], None],
@@ -65,6 +68,7 @@ class Claimer:
         on_started: Callable[[Sequence[tuple[SessionId, int]]], None],
     ) -> None:
         self._shares = shares
+        self._balancer = balancer
         self._waiting = waiting
         self._context = context
         self._table = table
@@ -164,7 +168,7 @@ class Claimer:
 
     @property
     def _excess_waiting(self) -> int:
-        return max(len(self._waiting) - self._context.rules.waiting, 0)
+        return count_excess_waiting(len(self._waiting), self._context.rules.waiting)
 
     @property
     def _parents_wait(self) -> bool:
@@ -228,20 +232,24 @@ class Claimer:
             want = self.claim_capacity()
             if want <= 0:
                 return None
-            token = ClaimToken(self._context.ids.nonce())
-            counter = self._table.register_claim(token)
             self._claim_count += 1
             can_take_suspect = self._table.suspects == 0
             resumes_only = self.new_run_capacity() <= 0
             share = LaneShare((), want) if resumes_only else self._shares.next(want)
             sessions, idle, rules = self._plan_claim(share, want)
+            order = build_claim_order(View(share.lanes, idle, can_take_suspect), rules, counter=self._claim_count)
+            if order:
+                order, sessions = self._balancer.limit(order, sessions)
+                self._more = self._more and bool(order)
+            token = ClaimToken(self._context.ids.nonce())
+            counter = self._table.register_claim(token)
             request = ClaimRequest(
                 worker_id=self._context.worker_id,
                 request=token,
                 lease=self._context.rules.lease,
                 counter=counter,
                 want=sessions,
-                order=build_claim_order(View(share.lanes, idle, can_take_suspect), rules, counter=self._claim_count),
+                order=order,
                 suspect_place=can_take_suspect,
                 resumes_only=resumes_only,
             )
@@ -277,6 +285,9 @@ class Claimer:
         self.tick_stale = reply.tick_age is None or reply.tick_age > stale_after
         if owned:
             self.starter(owned, in_flight.first_sent)
+            self._balancer.mark_changed()
+        if not self._more:
+            self._balancer.on_caught_up()
         if due_in is not None:
             self._on_due(due_in)
         self._schedule_next_claim(reply, self.claim_capacity())

@@ -6,6 +6,9 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import pytest
+
+from oah.core.model.capacity import Limit, Room
 from oah.core.model.epoch import EpochState, EpochView
 from oah.core.model.ids import EpochId, WorkerId
 from oah.core.model.lane import Lane
@@ -277,3 +280,45 @@ def test_all_pools_share_one_query() -> None:
     views = scene.signals.views(["kept"])
     assert [view.pool for view in views] == ["kept", "p", "q", "unserved"]
     assert scene.store.called("count_runs_by_lane") == 1
+
+
+def suggest(workers, *, ready=0, cls=INTERACTIVE, running=0, per_unit=4):
+    """Return the load of a pool with four slots per worker, and the size that the policy suggests for it."""
+    scene = SignalsHarness()
+    scene.workers = workers
+    scene.runs = {Lane("p", "shell"): LaneRunCounts(running, sum(each.waiting for each in workers))}
+    scene.depth(ready, cls, oldest=timedelta(minutes=1) if ready else None)
+    view, rules = scene.signals.view("p"), scaling.Rules(maximum=50, per_unit=per_unit, slots_per_unit=4)
+    decision = scaling.decide(view.signals, rules, current=len(workers), history=scaling.History(), now=0)
+    return view.load, decision.suggested
+
+
+@pytest.mark.parametrize(
+    "state",
+    [{"pressure": ("memory",)}, *({"limits": {"shell": Room(0, limit)}} for limit in Limit)],
+    ids=["pressure", *Limit],
+)
+def test_pool_that_is_full_of_waiting_runs_grows_and_keeps_its_workers(state):
+    full = [worker(name, busy=0, waiting=9, **state) for name in "abc"]
+    assert suggest(full, ready=1) == (13, 4)
+    assert suggest(full, ready=1, per_unit=20)[1] == 4
+    assert suggest([*full, worker("new")], running=1) == (13, 4)
+    assert suggest([*full, worker("new", busy=0)]) == (12, 3)
+
+
+def test_limit_on_a_profile_without_work_blocks_nothing():
+    one = worker("a", profiles=("shell", "large"), limits={"large": Room(0, Limit.MEMORY)})
+    assert suggest([one], running=1) == (1, 1)
+
+
+def test_pool_tries_one_more_worker_when_empty_workers_accept_nothing():
+    sick = [worker(name, busy=0, pressure=("blobs",)) for name in "abc"]
+    assert [suggest(sick[:count], ready=1) for count in (1, 2, 3)] == [(5, 2)] * 3
+    assert suggest(sick)[0] == 0
+
+
+def test_each_suspect_needs_its_own_worker():
+    first, second, third = (worker(name, suspects=1) for name in "abc")
+    assert suggest([first], running=1, ready=2, cls=ReadyClass.SUSPECT) == (9, 3)
+    assert suggest([first, second, third], running=3) == (9, 3)
+    assert suggest([worker("a")], running=1, ready=1, cls=ReadyClass.SUSPECT) == (2, 1)

@@ -178,7 +178,7 @@ def test_the_reserve_goes_to_subagents_alone(idle: int, want: int, *, all_classe
         return ClaimReply((), False, None, timedelta(0))
 
     made = context(ScriptedStore(check=[None]), Scripted(claim=[claim]), claim_rules=Rules(subagent_reserve=1))
-    slots: Any = SimpleNamespace(idle=idle, size=4, wait_picked_up=lambda timeout: None)
+    slots: Any = SimpleNamespace(idle=idle, used=4 - idle, size=4, wait_picked_up=lambda timeout: None)
     claimer = build(
         Claimer, made, LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5)), slots, wake=lambda: None
     )
@@ -204,7 +204,7 @@ class OverLimitHarness:
         made = context(ScriptedStore(check=[None]), Scripted(claim=[self._claim]), lanes=(LIGHT, HEAVY))
         made = replace(made, rules=replace(made.rules, slots=4, waiting=1))
         self.shares = build(LaneShares, (LIGHT, HEAVY), {"light": 1, "heavy": 4}.__getitem__, slots=4)
-        slots = SimpleNamespace(idle=4, size=4, wait_picked_up=lambda timeout: None)
+        slots = SimpleNamespace(idle=4, used=0, size=4, wait_picked_up=lambda timeout: None)
         waiting, table = self, LeaseTable(lease=LEASE, margin=LEASE / 6)
         parts: Any = {"waiting": waiting, "shares": self.shares, "wake": lambda: None}
         self.claimer = build(Claimer, made, table, slots, **parts)  # type: ignore[arg-type]

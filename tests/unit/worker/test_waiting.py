@@ -77,7 +77,7 @@ class WaitingHarness:
         self.waiting.finish = self.finished.append
         self.waiting.on_work_ready = self.hint
         self.assigned: list[Assignment] = []
-        slots: Any = SimpleNamespace(idle=2, assign=self.assigned.append, wait_picked_up=lambda timeout: None)
+        slots: Any = SimpleNamespace(idle=2, used=0, assign=self.assigned.append, wait_picked_up=lambda timeout: None)
         self.claimer = build(Claimer, self.context, self.table, slots, wake=lambda: None, waiting=self.waiting)
 
     def hint(self) -> None:

@@ -97,8 +97,8 @@ def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
 def metric(connection: Connection, /, name: str, *, as_json: bool) -> None:
     """Print a pool's load for an autoscaler.
 
-    The load is ready plus running work, in slots. Divide it by the slots per replica. Exits with 5 if the value might
-    be too low.
+    The load is the number of needed, used and blocked slots. Divide it by the slots per replica. Exits with 5 if the
+    value might be too low.
     """
     found = connection.client.pool_metric(name)
     if as_json:

@@ -69,6 +69,7 @@ class Profile:
     answers: tuple[Mapping[str, Any], ...] = ()
     wait: timedelta | None = None
     slot_weight: int = 1
+    memory_mib: int = 0
     mount_points: tuple[str, ...] = ()
     recommended: bool = False
     fallback: str = ""
@@ -178,6 +179,8 @@ class ProfileTable(Schema):
     """It receives messages. Off for `marker` and `command`, which would execute them."""
     slot_weight: int = Field(default=1, gt=0, description="a whole number greater than 0")
     """Worker slots per agent."""
+    memory_mib: int = Field(default=0, ge=0, description="a whole number of mebibytes")
+    """Memory that a worker reserves for a new agent. It reserves more if the profile's recent runs needed more."""
     recovery: RecoveryTable = Field(default_factory=RecoveryTable)
     retry: RetryTable = Field(default_factory=RetryTable)
     home: HomeTable | None = None
@@ -240,6 +243,7 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
         steer=parsed.steer,
         messages=parsed.messages,
         slot_weight=parsed.slot_weight,
+        memory_mib=parsed.memory_mib,
         argv=tuple(parsed.argv),
         rows=int(parsed.rows),
         cols=int(parsed.cols),

@@ -79,3 +79,13 @@ def test_empty_draining_worker_is_not_stuck() -> None:
 )
 def test_only_confirmed_empty_worker_is_removable(candidate: Member, owns: bool, works: bool, expected: bool) -> None:
     assert can_remove(candidate, RULES, owns=owns, has_run=works) is expected
+
+
+def test_worker_with_a_waiting_run_is_removed_last():
+    members = [member("asking", parked=1, waiting=1), member("busy", busy=3), member("shells", parked=2)]
+    assert rank_for_removal(members, RULES) == ["shells", "busy", "asking"]
+
+
+def test_idle_worker_replaces_a_selected_one_that_waits_for_an_answer():
+    members = [going("asking", chosen=LONG, waiting=1, cordoned=True), member("idle")]
+    assert rank_for_removal(members, RULES) == ["idle", "asking"]

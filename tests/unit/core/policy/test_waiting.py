@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from oah.core.model.capacity import Limit, Room
 from oah.core.model.group import ALL, Group, GroupKind, Pause
 from oah.core.model.ids import RunId, WorkerId
 from oah.core.model.lane import Lane
@@ -119,10 +120,21 @@ BUSY = worker(busy=2, state=WorkerState.BUSY)
         (
             {"workers": (worker(slots_max=8, weight=4, weights={"shell": 5}),)},
             WaitCode.NO_FREE_SLOT,
-            {"workers": 1, "slots": 8, "suspect": False},
+            {"workers": 1, "slots": 8, "suspect": False, "limited_by": []},
         ),
-        ({"workers": (BUSY, BUSY)}, WaitCode.NO_FREE_SLOT, {"workers": 2, "slots": 4, "suspect": False}),
-        ({"recovery_attempts": 1}, WaitCode.NO_FREE_SLOT, {"workers": 1, "slots": 2, "suspect": True}),
+        (
+            {"workers": (BUSY, BUSY)},
+            WaitCode.NO_FREE_SLOT,
+            {"workers": 2, "slots": 4, "suspect": False, "limited_by": []},
+        ),
+        ({"recovery_attempts": 1}, WaitCode.DISPATCHING, {}),
+        (
+            {"recovery_attempts": 1, "workers": (worker(suspects=1),)},
+            WaitCode.NO_FREE_SLOT,
+            {"workers": 1, "slots": 2, "suspect": True, "limited_by": ["suspect"]},
+        ),
+        ({"subagent": True, "workers": (worker(reserved=1),)}, WaitCode.DISPATCHING, {}),
+        ({"workers": (worker(limits={"other": Room(0, Limit.MEMORY)}),)}, WaitCode.DISPATCHING, {}),
         ({"leader": False}, WaitCode.NO_LEADER, {}),
         ({}, WaitCode.DISPATCHING, {}),
     ],
@@ -181,3 +193,23 @@ def test_highest_precedence_reason_is_reported(views: list[dict[str, Any]], code
 def test_reason_exists_exactly_for_waiting_runs(view: View) -> None:
     waits = view.status in (RunStatus.QUEUED, RunStatus.WAITING_TOOL)
     assert (find_wait_reason(view) is not None) == waits
+
+
+@pytest.mark.parametrize(
+    ("state", "limit", "words"),
+    [
+        ({"limits": {"shell": Room(0, Limit.WAITING)}}, "waiting", "too many runs wait for an answer"),
+        ({"limits": {"shell": Room(0, Limit.MEMORY)}}, "memory", "would not fit in memory"),
+        ({"reserved": 1}, "reserve", "reserved for subagents"),
+        ({"pressure": ("disk",)}, "pressure", "under pressure"),
+    ],
+)
+def test_reason_names_what_keeps_a_slot_idle(state, limit, words):
+    reason = find_wait_reason(replace(FREE, workers=(BUSY, worker(**state))))
+    assert (reason.code, reason.data["limited_by"]) == (WaitCode.NO_FREE_SLOT, [limit])
+    assert "on 1 worker(s)" in reason.message and words in reason.message
+
+
+def test_memory_pressure_mentions_waiting_runs():
+    reason = find_wait_reason(replace(FREE, workers=(worker(pressure=("memory",), waiting=9),)))
+    assert reason.code is WaitCode.PRESSURE and "9 waiting run(s)" in reason.message

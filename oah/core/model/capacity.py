@@ -1,0 +1,42 @@
+"""A worker's room for new runs, as it is shared with the controller and with other workers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+
+from oah.core.model.ids import WorkerId
+
+
+class Limit(StrEnum):
+    """What keeps a worker from filling its idle slots."""
+
+    WAITING = "waiting"
+    """More runs wait for an answer or for their children than the worker allows."""
+    MEMORY = "memory"
+    """The expected memory of another agent does not fit."""
+
+
+@dataclass(frozen=True, slots=True)
+class Room:
+    """How many more runs of one profile a worker accepts. `limit` is None if only its slots limit them."""
+
+    runs: int
+    limit: Limit | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Offer:
+    """What a worker tells the others in its pool, so that they can share ready runs."""
+
+    worker_id: WorkerId
+    slots: int
+    load: int
+    """Slots in use, plus one for each waiting run."""
+    room: Mapping[str, int]
+    """The number of runs that it would accept now, by profile. Profiles without room are omitted."""
+
+    def room_for(self, profiles: Iterable[str]) -> int:
+        """Return how many runs fit, whichever of the profiles they have."""
+        return min((self.room.get(profile, 0) for profile in profiles), default=0)

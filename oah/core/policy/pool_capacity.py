@@ -1,0 +1,65 @@
+"""Add up the capacity that a pool's workers report, for the autoscaler and the pool load.
+
+An idle slot is blocked if its worker cannot fill it: the worker is under pressure, has too many waiting runs or lacks
+the memory for another agent. Blocked slots count as occupied, so a pool grows when they keep a ready run waiting.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+
+from oah.core.model.worker import WorkerReport
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Needs:
+    """The work of a pool. `profiles` are those of its ready, running and waiting runs."""
+
+    profiles: Collection[str] = ()
+    any_ready: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Capacity:
+    """Slot counts. `usable` includes `free`. `stalled` slots are like `blocked`, but do not count as occupied."""
+
+    usable: int = 0
+    free: int = 0
+    blocked: int = 0
+    stalled: int = 0
+
+
+def sum_capacity(workers: Iterable[WorkerReport], needs: Needs) -> Capacity:
+    """Return the capacity of the workers that are neither cordoned nor draining.
+
+    A worker without runs can only be blocked by its machine or by a failed check, and a new worker may share the cause.
+    Only one such worker counts as blocked, and only while a run is ready, so that the pool tries one more and stops.
+    """
+    serving = [(worker, _count_free(worker, needs)) for worker in workers if not (worker.cordoned or worker.draining)]
+    unfilled = [(worker, max(worker.capacity - worker.used_slots - free, 0)) for worker, free in serving]
+    on_empty = [count for worker, count in unfilled if not worker.holds_runs]
+    trial = max(on_empty, default=0) if needs.any_ready else 0
+    return Capacity(
+        usable=sum(min(worker.used_slots, worker.capacity) + free for worker, free in serving),
+        free=sum(free for _, free in serving),
+        blocked=sum(count for worker, count in unfilled if worker.holds_runs) + trial,
+        stalled=sum(on_empty) - trial,
+    )
+
+
+def count_missing_suspect_slots(workers: Sequence[WorkerReport], *, ready: int, demand: int) -> int:
+    """Return the demand to add so that each suspect can have a worker without another suspect.
+
+    `ready` is the number of ready suspects, and `demand` the slots that the pool's work needs otherwise.
+    """
+    serving = [worker for worker in workers if not (worker.cordoned or worker.draining)]
+    needed = ready + sum(1 for worker in serving if worker.suspects)
+    size = max((worker.capacity for worker in workers), default=1)
+    return max((needed - 1) * size + 1 - demand, 0)
+
+
+def _count_free(worker: WorkerReport, needs: Needs) -> int:
+    """Return the slots that a run of any needed profile could fill."""
+    served = (profile for profile in worker.profiles if profile in needs.profiles)
+    return min(map(worker.free_slots_for, served), default=worker.free_slots)

@@ -1,0 +1,44 @@
+"""Interface through which the workers of a pool share their load, in order to divide ready runs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Protocol
+
+from oah.core.model.capacity import Offer
+from oah.core.model.lane import Lane
+from oah.core.model.run import ReadyClass
+
+
+@dataclass(frozen=True, slots=True)
+class PeerOffer:
+    """Another worker's offer. `version` changes whenever that worker publishes it, even without a change."""
+
+    offer: Offer
+    version: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Demand:
+    """The ready work and the competing workers at one instant."""
+
+    ready: Mapping[tuple[Lane, ReadyClass], int] = field(default_factory=dict)
+    """Sessions that the caps allow to start, for each requested lane and class that has any."""
+    parked: int = 0
+    """The worker's own parked sessions that have new work."""
+    alone: bool = True
+    """Whether no other worker of the pool has an offer."""
+    peers: Sequence[PeerOffer] = ()
+    """The other offers. They are read only if a session is ready."""
+
+
+class WorkerOffers(Protocol):
+    """Advisory load data. Losing it only makes placement less even."""
+
+    def exchange_offer(
+        self, pool: str, offer: Offer, picks: Sequence[tuple[Lane, ReadyClass]] = (), *, ttl: timedelta
+    ) -> Demand:
+        """Publish an offer for `ttl`, or withdraw it if it has no room, and return the demand for `picks`."""
+        ...

@@ -1,0 +1,105 @@
+"""Predict how much memory a worker's new agents will need, from their profiles and from recent runs."""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections import defaultdict, deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import timedelta
+
+from oah.core.model.resources import SessionLoad
+from oah.core.policy import capacity
+from oah.core.policy.pressure import Usage
+from oah.worker.context import WorkerContext
+from oah.worker.state.assignments import Assignment
+
+SHORTAGE_SECONDS = 2.0
+"""How long a report that a ready run does not fit stays valid. The claimer repeats it every second."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Sample:
+    """Measurements from one instant. Memory that an agent allocates later is still part of its reservation."""
+
+    headroom: int
+    free: int
+    loads: Mapping[str, SessionLoad] = field(default_factory=dict)
+    expected: Mapping[str, int] = field(default_factory=dict)
+
+
+class MemoryForecast:
+    """Thread-safe estimates of memory per profile, and of the memory left for new agents."""
+
+    def __init__(self, context: WorkerContext) -> None:
+        self._context = context
+        self._lock = threading.Lock()
+        self._peaks: defaultdict[str, deque[int]] = defaultdict(lambda: deque(maxlen=capacity.RECENT_PEAKS))
+        self._sample: _Sample | None = None
+        self._short_at = -math.inf
+        self.plentiful = True
+        """Whether every slot could start the largest agent, so that claims need no memory check."""
+
+    def record_peak(self, assignment: Assignment) -> None:
+        """Remember the peak memory of a run that has left its slot."""
+        if assignment.meter is not None and assignment.meter.peak_memory_bytes:
+            with self._lock:
+                self._peaks[_profile(assignment)].append(assignment.meter.peak_memory_bytes)
+
+    def update(self, usage: Usage, working: Sequence[Assignment]) -> None:
+        """Take a new sample, given the machine's current usage and the runs in the slots."""
+        context, threshold = self._context, self._context.pressure.memory
+        if usage.memory is None or usage.memory_total is None or threshold <= 0:
+            self._sample, self.plentiful = None, True
+            return
+        expected = {lane.profile: self._estimate(lane.profile, working) for lane in context.lanes}
+        self._sample = sample = _Sample(
+            headroom=int((threshold - usage.memory) * usage.memory_total),
+            free=int((1 - usage.memory) * usage.memory_total),
+            loads=context.resources.loads(),
+            expected=expected,
+        )
+        self.plentiful = sample.headroom >= 2 * context.rules.slots * max(expected.values(), default=0)
+
+    def expected_bytes(self, profile: str) -> int:
+        """Return the memory that the profile's next agent is expected to need, or 0 if that is unknown."""
+        sample = self._sample
+        return 0 if sample is None else sample.expected.get(profile, 0)
+
+    def read(self, working: Sequence[Assignment]) -> capacity.Memory | None:
+        """Return the last sample, with reservations for the runs that are in the slots now."""
+        sample, now = self._sample, self._context.clock.boottime()
+        if sample is None:
+            return None
+        agents = (
+            capacity.StartedAgent(
+                age=timedelta(seconds=now - each.begun_at),
+                expected=sample.expected.get(_profile(each), 0),
+                current=load.memory_bytes if (load := sample.loads.get(each.fence.session_id)) else 0,
+            )
+            for each in working
+            if each.begun_at is not None
+        )
+        return capacity.Memory(
+            headroom=sample.headroom, free=sample.free, reserved=capacity.compute_reservation(agents)
+        )
+
+    def report_shortage(self) -> None:
+        """Record that a ready run does not fit, and that no other worker can take it."""
+        self._short_at = self._context.clock.monotonic()
+
+    @property
+    def short(self) -> bool:
+        """Whether a ready run is waiting for this worker's memory."""
+        return self._context.clock.monotonic() - self._short_at < SHORTAGE_SECONDS
+
+    def _estimate(self, profile: str, working: Sequence[Assignment]) -> int:
+        meters = (each.meter for each in working if _profile(each) == profile)
+        running = [meter.peak_memory_bytes for meter in meters if meter is not None and meter.peak_memory_bytes]
+        with self._lock:
+            return capacity.estimate_memory(self._context.declared_memory(profile), self._peaks[profile], running)
+
+
+def _profile(assignment: Assignment) -> str:
+    return assignment.started.session.lane.profile

@@ -1,0 +1,76 @@
+"""Apply the capacity policy to a worker's current state."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from oah.core.model.capacity import Offer, Room
+from oah.core.policy import capacity
+from oah.worker.capacity.lane_shares import LaneShares
+from oah.worker.capacity.memory_forecast import MemoryForecast
+from oah.worker.capacity.slots import Slots
+from oah.worker.context import WorkerContext
+from oah.worker.state.waiting_runs import WaitingRuns
+
+
+class RoomMeter:
+    """Computes the room for new runs, for the claimer and the heartbeat. Thread-safe."""
+
+    def __init__(
+        self, context: WorkerContext, slots: Slots, *, waiting: WaitingRuns, shares: LaneShares, memory: MemoryForecast
+    ) -> None:
+        self._context = context
+        self._slots = slots
+        self._waiting = waiting
+        self._shares = shares
+        self.memory = memory
+
+    @property
+    def waiting_count(self) -> int:
+        """The number of runs that wait for an answer or for their children."""
+        return len(self._waiting)
+
+    def find_limits(self) -> dict[str, Room]:
+        """Return the room of each profile that cannot fill the idle slots."""
+        return {profile: room for profile, room in self._compute_rooms(self._read_view()).items() if room.limit}
+
+    def count_fitting_agents(self, profiles: Iterable[str]) -> dict[str, int]:
+        """Return how many more agents fit in memory, for those of the profiles whose needs are known."""
+        view = self._read_view()
+        counts = {each: capacity.count_fitting_agents(view, self.memory.expected_bytes(each)) for each in profiles}
+        return {profile: count for profile, count in counts.items() if count is not None}
+
+    def build_offer(self, *, accepting: bool) -> Offer:
+        """Describe the load, and the room outside the slots that are reserved for subagents."""
+        context, view = self._context, self._read_view()
+        rooms = self._compute_rooms(view) if accepting else {}
+        unreserved = view.slots - view.used - context.claim_rules.subagent_reserve
+        runs = {profile: min(room.runs, unreserved // self.weight(profile)) for profile, room in rooms.items()}
+        return Offer(
+            worker_id=context.worker_id,
+            slots=view.slots,
+            load=view.used + view.waiting,
+            room={profile: count for profile, count in runs.items() if count > 0},
+        )
+
+    def weight(self, profile: str) -> int:
+        """Return the number of slots that a run of the profile occupies."""
+        return self._shares.weight(profile)
+
+    def _compute_rooms(self, view: capacity.View) -> dict[str, Room]:
+        profiles = (lane.profile for lane in self._context.served_lanes)
+        return {
+            each: capacity.compute_room(view, weight=self.weight(each), expected_bytes=self.memory.expected_bytes(each))
+            for each in profiles
+        }
+
+    def _read_view(self) -> capacity.View:
+        rules, waiting = self._context.rules, len(self._waiting)
+        return capacity.View(
+            slots=rules.slots,
+            used=self._slots.used,
+            waiting=waiting,
+            questions=max(waiting - self._waiting.child_wait_count, 0),
+            waiting_limit=rules.waiting,
+            memory=None if self.memory.plentiful else self.memory.read(self._slots.working),
+        )

@@ -1,0 +1,194 @@
+"""Limit each claim to the worker's share of the ready runs, and to the agents that fit in its memory.
+
+Only runs that any worker could take are shared. Parked sessions, sessions bound to this host and suspects are not.
+Balance never stalls a run for long: a worker ignores peers that do not react, and in the end it ignores all of them.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
+
+from oah.core.model.capacity import Offer
+from oah.core.model.ids import WorkerId
+from oah.core.model.lane import Lane
+from oah.core.model.run import ReadyClass
+from oah.core.policy.balance import compute_share, rank_peers
+from oah.core.policy.claim_order import Order
+from oah.errors import Unavailable
+from oah.ports.broker.offers import Demand, PeerOffer
+from oah.worker.capacity.room_meter import RoomMeter
+from oah.worker.context import WorkerContext
+
+log = logging.getLogger(__name__)
+
+PUBLISH_INTERVAL_SECONDS = 0.1
+"""Minimum time between offers that only announce a change, and between checks of runs that were left to others."""
+UNCONTESTED_SECONDS = 0.25
+"""How long claims skip the exchange after it showed no other worker, or a backlog that fills all of them."""
+PATIENCE_SECONDS = 2.0
+"""How long a peer has to react to a notification. After twice this time, the worker claims regardless of balance."""
+MAX_NOTIFIED_PEERS = 4
+"""Peers that one worker notifies at a time. Their claims wake the rest."""
+
+
+class Balancer:
+    """Dispatch task that keeps the worker's offer current. Only `mark_changed` may be called from other threads."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        meter: RoomMeter,
+        *,
+        is_accepting: Callable[[], bool],
+        wake: Callable[[], None],
+        retry_claim: Callable[[], None],
+    ) -> None:
+        self._context = context
+        self._meter = meter
+        self._is_accepting = is_accepting
+        self._wake = wake
+        self._retry_claim = retry_claim
+        self._patience = min(PATIENCE_SECONDS, context.rules.period.total_seconds())
+        self._published: Offer | None = None
+        self._changed = False
+        self._next_step_at = self._alone_until = self._backlog_until = -math.inf
+        self._left_to_peers = self._left_for_memory = False
+        self._deferred_since: dict[int, float] = {}
+        """When the worker began to leave ready runs to others, by slot weight."""
+        self._notified: dict[WorkerId, tuple[int, float]] = {}
+        """The version of each notified peer's offer, and the time of the notification."""
+
+    def mark_changed(self) -> None:
+        """Signal that the worker's load or room may have changed."""
+        if not self._changed:
+            self._changed = True
+            self._wake()
+
+    def pending(self) -> float | None:
+        """Return the seconds until `step` is due, or None if there is no work."""
+        if not (self._changed or self._left_to_peers):
+            return None
+        return max(self._next_step_at - self._context.clock.monotonic(), 0.0)
+
+    def step(self) -> None:
+        """Publish a changed offer, and claim again if the last claim left ready runs."""
+        self._changed = False
+        self._next_step_at = self._context.clock.monotonic() + PUBLISH_INTERVAL_SECONDS
+        if self._left_to_peers or self._left_for_memory:
+            self._left_to_peers = self._left_for_memory = False
+            self._retry_claim()
+        offer = self._meter.build_offer(accepting=self._is_accepting())
+        if not offer.room:
+            self._deferred_since.clear()
+        if offer != self._published:
+            try:
+                self._exchange(offer, ())
+            except Unavailable as error:
+                self._published = offer  # the next claim or change publishes it
+                log.debug("cannot publish the worker's offer: %s", error)
+
+    def on_caught_up(self) -> None:
+        """Record that the backlog is gone, so that the next burst is shared again."""
+        self._backlog_until = -math.inf
+
+    def limit(self, order: Order, want: int) -> tuple[Order, int]:
+        """Return the lanes and classes to search, and the number of sessions to claim. Raises `Unavailable`.
+
+        All lanes in `order` must have the same slot weight.
+        """
+        now, plentiful = self._context.clock.monotonic(), self._meter.memory.plentiful
+        if plentiful and now < max(self._alone_until, self._backlog_until):
+            return order, want
+        offer = self._meter.build_offer(accepting=True)
+        demand = self._exchange(offer, order)
+        if demand.alone:
+            self._alone_until = now + UNCONTESTED_SECONDS
+        peers = self._select_responsive(demand.peers, now)
+        ready, most = demand.ready, want
+        if not plentiful:
+            order, most = self._limit_by_memory(order, want, demand, peers)
+            ready = {pick: count for pick, count in ready.items() if pick in order}
+        shared = {pick: count for pick, count in ready.items() if _is_shared(*pick)}
+        weight = self._meter.weight(order[0][0].profile) if order else 1
+        if not shared:
+            self._deferred_since.pop(weight, None)
+            share = most if demand.alone else 1  # a burst may arrive before the claim does
+        elif not (share := self._compute_share(offer, peers, shared, most=most, weight=weight)):
+            order = tuple(pick for pick in order if not _is_shared(*pick))
+        unshared = sum(ready.values()) - sum(shared.values())
+        return order, max(min(min(share + unshared, most) + demand.parked, want), 1)
+
+    def _exchange(self, offer: Offer, order: Order) -> Demand:
+        context = self._context
+        # A worker with room claims at least once per renewal period, which publishes its offer again.
+        demand = context.broker.exchange_offer(context.pool, offer, order, ttl=3 * context.rules.period)
+        self._published = offer
+        return demand
+
+    def _limit_by_memory(
+        self, order: Order, want: int, demand: Demand, peers: Sequence[PeerOffer]
+    ) -> tuple[Order, int]:
+        """Drop the lanes whose agents do not fit, and return how many agents of the other lanes do."""
+        fitting = self._meter.count_fitting_agents({lane.profile for lane, _ in order})
+        too_large = {pick: count for pick, count in demand.ready.items() if fitting.get(pick[0].profile) == 0}
+        for (lane, ready_class), count in too_large.items():
+            self._left_for_memory = True
+            if not (_is_shared(lane, ready_class) and self._notify(peers, [lane.profile], count)):
+                self._meter.memory.report_shortage()
+        kept = tuple(pick for pick in order if fitting.get(pick[0].profile) != 0)
+        expected = [pick for pick in kept if pick in demand.ready] or kept
+        return kept, min((min(fitting.get(lane.profile, want), want) for lane, _ in expected), default=0)
+
+    def _compute_share(
+        self,
+        offer: Offer,
+        peers: Sequence[PeerOffer],
+        shared: Mapping[tuple[Lane, ReadyClass], int],
+        *,
+        most: int,
+        weight: int,
+    ) -> int:
+        """Return the worker's share of the runs. If it is zero, notify the workers that should take them."""
+        now, ready = self._context.clock.monotonic(), sum(shared.values())
+        profiles = {lane.profile for lane, _ in shared}
+        # The claim may use slots that are not on offer, such as those reserved for subagents.
+        own = replace(offer, room=dict.fromkeys(profiles, max(offer.room_for(profiles), most)))
+        others = [peer.offer for peer in peers]
+        if ready >= own.slots + sum(other.slots for other in others):
+            self._backlog_until = now + UNCONTESTED_SECONDS
+        share = compute_share(own, others, profiles, ready=ready, weight=weight)
+        if share or now - self._deferred_since.setdefault(weight, now) >= 2 * self._patience:
+            self._deferred_since.pop(weight, None)
+            return share or most
+        self._notify(peers, profiles, ready)
+        self._left_to_peers = True
+        return 0
+
+    def _select_responsive(self, peers: Sequence[PeerOffer], now: float) -> list[PeerOffer]:
+        """Omit the peers that have not published their offer again since they were notified some time ago."""
+        if not peers:
+            return []
+        versions = {peer.offer.worker_id: peer.version for peer in peers}
+        self._notified = {each: seen for each, seen in self._notified.items() if versions.get(each) == seen[0]}
+        silent = {each for each, (_, at) in self._notified.items() if now - at >= self._patience}
+        return [peer for peer in peers if peer.offer.worker_id not in silent]
+
+    def _notify(self, peers: Sequence[PeerOffer], profiles: Collection[str], ready: int) -> bool:
+        """Wake the least loaded peers with room, and return whether there are any.
+
+        This worker may have consumed the only wake token for the runs.
+        """
+        best = rank_peers([peer.offer for peer in peers], profiles)[: min(ready, MAX_NOTIFIED_PEERS)]
+        new = [offer.worker_id for offer in best if offer.worker_id not in self._notified]
+        if new:
+            self._context.broker.notify_workers(new)
+            now, versions = self._context.clock.monotonic(), {peer.offer.worker_id: peer.version for peer in peers}
+            self._notified.update({worker_id: (versions[worker_id], now) for worker_id in new})
+        return bool(best)
+
+
+def _is_shared(lane: Lane, ready_class: ReadyClass) -> bool:
+    return not lane.host and ready_class not in (ReadyClass.RESUME, ReadyClass.SUSPECT)
