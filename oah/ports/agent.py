@@ -296,6 +296,13 @@ class Agent(Protocol):
         A user may have answered at the terminal. Callable from any thread, and cheap while the screen is unchanged.
         """
 
+    def is_question_untouched(self) -> bool:
+        """Return whether the question is pending and no attached user has just pressed a key.
+
+        The screen shows an answer only after a delay, in which the tool may already act. Callable from any thread, also
+        after `close`.
+        """
+
     def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
         """Type text into the running turn at most once. Call from a thread other than the slot thread.
 

@@ -167,15 +167,15 @@ class Worker(ThreadComponent):
             hooks=self._hooks,
             messages=MessageDeliverer(context, on_events=self._notifier.notify_events),
         )
-        child_waits = ChildWaitHandler(context, self.table, self._slots, self._waiting, freed=self._on_slot_freed)
-        self._waiting_loop = self._build_loop("waiting", child_waits, timedelta(seconds=1))
+        self._child_waits = ChildWaitHandler(context, self.table, self._slots, self._waiting, freed=self._on_slot_freed)
+        self._waiting_loop = self._build_loop("waiting", self._poll_waiting, timedelta(seconds=1))
         self._run_commands = RunCommandHandler(
             context,
             self.table,
             self._slots,
             self._evictor,
             waiting=self._waiting.all,
-            lend=child_waits.lend,
+            lend=self._child_waits.lend,
             on_events=self._notifier.notify_events,
         )
 
@@ -400,7 +400,12 @@ class Worker(ThreadComponent):
         self._executor(assignment)
         self._waiting.remove_child_wait(assignment)
 
+    def _poll_waiting(self) -> None:
+        self._shutdown.questions()
+        self._child_waits()
+
     def _finish_waiting(self, assignment: Assignment) -> None:
+        self._shutdown.questions.kill_agent(assignment)
         self._executor(assignment)
 
     def _notify_work(self) -> None:

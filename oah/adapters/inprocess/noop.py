@@ -66,6 +66,10 @@ class NoopAgent:
         """See ports.agent.Agent."""
         return True
 
+    def is_question_untouched(self) -> bool:
+        """See ports.agent.Agent."""
+        return True
+
     def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
         """Report steering as unsupported, since turns finish immediately."""
         return InputDelivery.UNSUPPORTED

@@ -17,7 +17,8 @@ class AtDeadline(StrEnum):
     REQUEUE = "requeue"
     """Stop the agents and return the runs to the head of their queues, without counting against their limits.
 
-    If requested explicitly rather than through settings, this includes runs waiting for a user.
+    A run that waits for a user follows the recovery policy instead if its strategy is `fail` or its question was
+    answered at the terminal. An explicit request requeues those runs too.
     """
     FAIL = "fail"
     """Stop the agents and fail the runs with `worker_drained`."""

@@ -29,7 +29,11 @@ class EventType(StrEnum):
     RUN_RECOVERED = "run.recovered"
     """The run lost its worker and was queued again."""
     RUN_RELEASED = "run.released"
-    """The worker returned the run to the queue, for example during a drain."""
+    """The worker returned the run to the queue, for example during a drain.
+
+    `question` is the number of a question that was still open. `undelivered_answer_by` names the author of an answer
+    that the agent did not receive.
+    """
     RUN_COMPLETED = "run.completed"
     """The run succeeded."""
     RUN_FAILED = "run.failed"

@@ -70,6 +70,13 @@ class QuestionStore(Protocol):
         """
         ...
 
+    def withdraw_question(self, fence: RunFence, number: int) -> bool:
+        """Refuse further answers to an open question, except from the terminal. Idempotent.
+
+        Returns False if the question has an answer, is closed or belongs to another attempt.
+        """
+        ...
+
     def resume_answered(self, worker_id: WorkerId, waits: Sequence[tuple[RunFence, int]]) -> list[ResumedAnswer | None]:
         """Move answered runs back to `running`, unpark their owner rows and emit `run.resumed`.
 

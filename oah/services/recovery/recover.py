@@ -86,14 +86,21 @@ class RecoverOwners:
             return []
         return self(self.owner_store.list_owners_by_worker(workers), cause="worker_restarted", by=by)
 
-    def _decide(self, owner: OwnerRow, *, cause: str, by: str) -> RecoveryWrite:
-        view = recovery.View(owner.run_status, owner.recovery_attempts, owner.cancel_requested)
-        resolved = recovery.resolve(
+    def fails_lost_runs(self, owner: OwnerRow) -> bool:
+        """Return whether the strategy of the owner's run is `fail`."""
+        return self._resolve_rules(owner).rules.strategy is recovery.Strategy.FAIL
+
+    def _resolve_rules(self, owner: OwnerRow) -> recovery.ResolvedRecoveryRules:
+        return recovery.resolve(
             self.rules,
             run=owner.run_policy,
             profile=self.profiles.get(owner.lane.profile, recovery.NO_OVERRIDE),
             workspace=owner.workspace_policy,
         )
+
+    def _decide(self, owner: OwnerRow, *, cause: str, by: str) -> RecoveryWrite:
+        view = recovery.View(owner.run_status, owner.recovery_attempts, owner.cancel_requested)
+        resolved = self._resolve_rules(owner)
         decision = recovery.decide(view, resolved.rules)
         return RecoveryWrite(
             owner=owner,

@@ -55,13 +55,19 @@ class DrainController:
     def deadline_action(self) -> AtDeadline | None:
         """The explicit action for unfinished runs.
 
-        If None, running attempts are released, and those waiting for an answer go to the recovery policy.
+        If None, attempts are released. A run that waits for an answer goes to the recovery policy instead if its
+        strategy is `fail` or its tool may have acted.
         """
         request, default_action = self._request, self._context.rules.drain_then
         action = None if request is None else request.then
         if action is None and default_action is AtDeadline.FAIL:
             return default_action
         return None if action is AtDeadline.WAIT else action
+
+    @property
+    def requeues_on_signal(self) -> bool:
+        """Whether a shutdown would requeue the runs that outlast its grace period."""
+        return self._context.rules.drain_then is AtDeadline.REQUEUE and self.deadline_action is not AtDeadline.FAIL
 
     def _waits_indefinitely(self, order: DrainOptions) -> bool:
         return (self._context.rules.drain_then if order.then is None else order.then) is AtDeadline.WAIT

@@ -1,7 +1,8 @@
 """Shut down a worker gracefully.
 
 The worker stops claiming, lets runs finish within the grace period, and by default releases the rest without penalty.
-It then closes all agents. Drain commands reuse these steps while the worker keeps running.
+Runs that wait for an answer are released within seconds. It then closes all agents. Drain commands reuse these steps
+while the worker keeps running.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from oah.runtime.component import Component
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
 from oah.worker.control.drain import DrainController, interrupt_assignments
+from oah.worker.control.open_questions import OpenQuestions
 from oah.worker.dispatch.claimer import Claimer
 from oah.worker.dispatch.settler import Settler
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
@@ -88,10 +90,12 @@ class WorkerShutdown:
             end_parked=self._close_warm_agents,
             end_waiting=self._end_waiting,
         )
+        self.questions = OpenQuestions(context, waiting, may_release=lambda: self.drains.requeues_on_signal)
 
     def __call__(self, components: Sequence[Component]) -> None:
         """Drain the worker, record the outcomes, then stop the components in the given order."""
         self._claimer.draining = True
+        self.questions.begin_shutdown()
         log.info("worker %s drains", self._context.worker_id)
         # An in-flight start may still produce an assignment.
         self._wait_until(lambda: not self._claimer.busy, CLAIM_TIMEOUT_SECONDS)
@@ -141,10 +145,11 @@ class WorkerShutdown:
         self._claimer.stopped = True
 
     def _end_waiting(self, at_deadline: AtDeadline | None) -> None:
-        """End waiting runs, which cannot move mid-turn. Without an explicit action, the recovery policy decides."""
+        """End waiting runs, which cannot move mid-turn."""
         for assignment in self._waiting.all():
-            assignment.drained = at_deadline
-            assignment.requeue = True
+            if not assignment.requeue:
+                assignment.drained = at_deadline
+                assignment.requeue = True
             self._waiting.end(assignment)
 
     def _close_warm_agents(self) -> None:

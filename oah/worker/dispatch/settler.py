@@ -35,6 +35,7 @@ from oah.worker.state.assignments import (
     OrphanedAttempt,
     ReleasedAttempt,
     SuspendedAttempt,
+    UnansweredAttempt,
 )
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
@@ -250,12 +251,14 @@ class Settler:
     def _commit(self, batch: Sequence[ExecutionResult]) -> None:
         finished = [item for item in batch if isinstance(item, FinishedAttempt)]
         returned = [item for item in batch if isinstance(item, ReleasedAttempt)]
+        unanswered = [item for item in batch if isinstance(item, UnansweredAttempt)]
         orphaned = [item for item in batch if isinstance(item, OrphanedAttempt)]
         unparked = [item for item in batch if isinstance(item, EvictedAgent)]
         questions = [item for item in batch if isinstance(item, SuspendedAttempt)]
         groups: list[tuple[Sequence[ExecutionResult], Callable[[], None]]] = [
             (finished, lambda: self._finish(finished)),
             (returned, lambda: self._release(returned)),
+            (unanswered, lambda: self._route_unanswered(unanswered)),
             (orphaned, lambda: self._recover_orphans(orphaned)),
             (unparked, lambda: self._unpark(unparked)),
             (questions, lambda: self._record_questions(questions)),
@@ -325,6 +328,16 @@ class Settler:
                 self._unplaced.append(SettledSession(item.fence.session_id, item.fence.token, after))
             else:
                 self._table.drop(item.fence.session_id, item.fence.token)
+
+    def _route_unanswered(self, items: Sequence[UnansweredAttempt]) -> None:
+        """Queue each run for release, or for recovery if its strategy is `fail`."""
+        rows = self._load_owned_rows({item.fence.session_id: item.fence.token for item in items})
+        failing = {row.session_id for row in rows if self._context.recover.fails_lost_runs(row)}
+        for item in items:
+            if item.fence.session_id in failing:
+                self.queue_results(OrphanedAttempt(item.fence, "worker_drained"))
+            else:
+                self.queue_results(ReleasedAttempt(item.fence, item.ready_class))
 
     def _recover_orphans(self, items: Sequence[OrphanedAttempt]) -> None:
         """Recover this worker's orphaned runs immediately, since their process trees are verified empty.

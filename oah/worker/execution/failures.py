@@ -15,7 +15,14 @@ from oah.ports.agent import Agent
 from oah.ports.homes import FILES_MISSING
 from oah.ports.store.protocol import Settlement
 from oah.worker.context import WorkerContext
-from oah.worker.state.assignments import Assignment, ExecutionResult, FinishedAttempt, OrphanedAttempt, ReleasedAttempt
+from oah.worker.state.assignments import (
+    Assignment,
+    ExecutionResult,
+    FinishedAttempt,
+    OrphanedAttempt,
+    ReleasedAttempt,
+    UnansweredAttempt,
+)
 from oah.worker.state.warm_agents import WarmAgents
 
 CLOSE_GRACE = timedelta(seconds=2)
@@ -90,8 +97,8 @@ class FailureHandler:
     ) -> ExecutionResult:
         """Build the result for a turn interrupted by a drain.
 
-        An open question cannot move to another worker. The recovery policy then decides,
-        unless the drain specifies an action.
+        Unless the drain specifies an action, the recovery policy decides about a waiting run whose agent may have
+        received an answer. A run that has resumed with an answer counts as running.
         """
         self.count_kill("drain")
         if assignment.drained is AtDeadline.FAIL:
@@ -100,7 +107,9 @@ class FailureHandler:
             return FinishedAttempt(
                 Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(started_at)
             )
-        if question_open and assignment.drained is None:
+        if question_open and assignment.drained is None and assignment.answer is None:
+            if assignment.unanswered:
+                return UnansweredAttempt(assignment.fence, assignment.ready_class)
             return OrphanedAttempt(assignment.fence, "worker_drained")
         return ReleasedAttempt(assignment.fence, assignment.ready_class)
 

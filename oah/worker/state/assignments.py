@@ -54,7 +54,11 @@ class Assignment:
     """CLOCK_BOOTTIME just before the start was sent to SQL."""
     requeue: bool = False
     drained: AtDeadline | None = None
-    """The drain's explicit action. None releases the run, or applies the recovery policy if a question is open."""
+    """The drain's explicit action. None releases the run, unless its question may have been answered."""
+    unanswered: bool = False
+    """Whether a drain killed the agent before it received an answer to its question."""
+    answered_at_terminal: int | None = None
+    """The step number of the latest question that was answered at the terminal."""
     lost: bool = False
     output_bytes: int = field(default=0)
     """Bytes of `run.output` text queued so far."""
@@ -135,6 +139,17 @@ class ReleasedAttempt:
 
 
 @dataclass(frozen=True, slots=True)
+class UnansweredAttempt:
+    """A run that a drain stopped before its question was answered. Its process tree is verified empty.
+
+    It is released, unless its recovery strategy forbids a second execution.
+    """
+
+    fence: RunFence
+    ready_class: ReadyClass
+
+
+@dataclass(frozen=True, slots=True)
 class OrphanedAttempt:
     """A run for the recovery policy, e.g. after PTY host loss or a deadman kill. Its tree is verified empty."""
 
@@ -175,4 +190,6 @@ class AutoAnswer:
     how: str
 
 
-ExecutionResult = FinishedAttempt | ReleasedAttempt | OrphanedAttempt | EvictedAgent | SuspendedAttempt
+ExecutionResult = (
+    FinishedAttempt | ReleasedAttempt | UnansweredAttempt | OrphanedAttempt | EvictedAgent | SuspendedAttempt
+)

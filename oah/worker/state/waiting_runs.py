@@ -163,7 +163,10 @@ class WaitingRuns:
     def _record_terminal_answer(self, assignment: Assignment) -> None:
         """Record that the question was answered at the terminal, so the run can resume. Raises `Unavailable`."""
         fence, suspended = assignment.fence, assignment.waited
-        if suspended is None or fence.session_id in self._enqueued_at:
+        if suspended is None:
+            return
+        assignment.answered_at_terminal = suspended.number
+        if fence.session_id in self._enqueued_at:
             return
         self._off_screen.discard(fence.session_id)
         try:

@@ -44,7 +44,7 @@ def _own(directory: Path, url: str, redis: Any) -> dict[str, dict[str, str]]:
     return {
         "worker-1": {"OAH_WORKER__SLOTS": "8"},
         "worker-2": {**one, "OAH_WORKER__POOL": "killed"},
-        "worker-3": {**one, "OAH_WORKER__POOL": "drained", "OAH_WORKER__DRAIN_GRACE_SECONDS": "8"},
+        "worker-3": {**one, "OAH_WORKER__POOL": "drained", "OAH_WORKER__DRAIN_GRACE_SECONDS": "600"},
     }
 
 
@@ -290,32 +290,36 @@ def test_waiting_run_is_recovered_after_worker_loss(arena: FleetHarness, client:
     assert row["status"] == "completed"
 
 
-def test_drain_requeues_waiting_run(arena: FleetHarness, client: Client) -> None:
-    if "worker-3" not in arena.fleet.pids:
-        arena.fleet.restart("worker-3")
-        arena.fleet.wait_workers()
-    run = ask(arena, pool="drained")
-    wait_asked(arena, run)
-    client.drain("worker-3", deadline_seconds=0, then="requeue")
+def test_drain_requeues_waiting_run_unless_its_strategy_is_fail(arena: FleetHarness, client: Client) -> None:
+    run, once = ask(arena, pool="drained"), ask(arena, pool="drained", recovery={"strategy": "fail"})
+    wait_asked(arena, run, once)
+    client.drain("worker-3", deadline_seconds=0)
     assert arena.fleet.wait_exit("worker-3", within=30) == 0
+    row = arena.run(once)
+    assert (row["status"], row["error_code"], row["recovery_state"]) == ("failed", "worker_lost", "failed")
+    _answer_after_restart(arena, client, run)
+
+
+def test_sigterm_requeues_waiting_run_before_the_grace_period_ends(arena: FleetHarness, client: Client) -> None:
+    """The grace period is ten minutes. The run with the `fail` strategy keeps it, and can still be answered."""
+    silent, answered = ask(arena, pool="drained"), ask(arena, pool="drained", recovery={"strategy": "fail"})
+    wait_asked(arena, silent, answered)
+    arena.fleet.signal("worker-3", signal.SIGTERM)
+    arena.wait(lambda: arena.run(silent)["status"] == "queued", silent, within=30, description="is requeued")
+    client.send_input(answered, "1")
+    (row,) = arena.wait_done(answered, within=20)
+    assert (row["status"], row["attempt"]) == ("completed", 1)
+    assert arena.fleet.wait_exit("worker-3", within=30) == 0
+    _answer_after_restart(arena, client, silent)
+
+
+def _answer_after_restart(arena: FleetHarness, client: Client, run: str) -> None:
     arena.fleet.restart("worker-3")
     arena.wait(lambda: client.run(run)["question"], run, within=40, description="asks again")
+    with pytest.raises(Conflict) as caught:
+        client.send_input(run, "1", question=1)
+    assert caught.value.code == "question_over"
     client.send_input(run, "1")
     (row,) = arena.wait_done(run, within=20)
     assert (row["status"], row["attempt"], row["recovery_attempts"]) == ("completed", 2, 0), arena.story(run)
     assert [each["outcome"] for each in arena.attempts(run)] == ["released", "completed"]
-
-
-def test_drain_accepts_answers_then_applies_recovery_policy(arena: FleetHarness, client: Client) -> None:
-    answered, silent = ask(arena, pool="drained"), ask(arena, pool="drained")
-    wait_asked(arena, answered, silent)
-    arena.fleet.signal("worker-3", signal.SIGTERM)
-    worker = str(arena.run(answered)["worker_id"])
-    eventually(lambda: client.worker(worker)["state"] == "stopping", within=10, description="it drains")
-    client.send_input(answered, "1")
-    (row,) = arena.wait_done(answered, within=20)
-    assert row["status"] == "completed"
-    arena.fleet.wait_exit("worker-3", within=30)
-    row = arena.run(silent)
-    assert (row["status"], row["recovery_state"]) == ("failed", "quarantined")
-    assert row["recovery"]["reason"] == "waiting_tool_manual_resume_required"

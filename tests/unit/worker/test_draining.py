@@ -94,6 +94,15 @@ def test_later_drain_replaces_earlier_one() -> None:
     assert place.messages == ["over"]
 
 
+@pytest.mark.parametrize("setting", AtDeadline)
+@pytest.mark.parametrize("command", [None, *AtDeadline])
+def test_signal_requeues_only_if_no_option_says_otherwise(setting: AtDeadline, command: AtDeadline | None) -> None:
+    place = DrainHarness(settings=setting)
+    if command is not None:
+        place.drains.begin(DrainOptions(then=command))
+    assert place.drains.requeues_on_signal is (setting is AtDeadline.REQUEUE and command is not AtDeadline.FAIL)
+
+
 def test_cancelled_drain_releases_no_runs() -> None:
     place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=1)))

@@ -151,6 +151,7 @@ def test_dismissed_dialog_counts_as_terminal_answer() -> None:
     harness.waiting()
     assert harness.store.called("answer_question") == 0
     harness.waiting()
+    assert harness.assignment.answered_at_terminal == 1
     ((inside, number, text),) = [args for name, args, _ in harness.store.calls if name == "answer_question"]
     assert (inside.fence, inside.by, number, text) == (harness.fence, "terminal", 1, "")
     assert harness.broker.called("ensure") == 0

@@ -374,6 +374,10 @@ class PtyAgent:
         """See ports.agent.Agent."""
         return True
 
+    def is_question_untouched(self) -> bool:
+        """See ports.agent.Agent."""
+        return True
+
     def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
         """See ports.agent.Agent."""
         return self.steering.send(text, timeout) if self.profile.steer or is_answer else InputDelivery.UNSUPPORTED

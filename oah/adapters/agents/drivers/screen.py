@@ -40,6 +40,8 @@ from oah.ports.terminal import ExitCause
 _EXIT_TIMEOUT = timedelta(seconds=2)
 _INTERRUPTED = 130
 """Status of an interrupted turn after which the program is ready again. Shells use the same value for SIGINT."""
+_REPAINT_SECONDS = 2.0
+"""Time within which a program is expected to close a dialog that was answered."""
 
 
 class ScreenAgent(CodingAgent):
@@ -69,6 +71,10 @@ class ScreenAgent(CodingAgent):
         """See ports.agent.Agent."""
         screen_turn = self._current_turn
         return screen_turn is None or screen_turn.is_question_pending()
+
+    def is_question_untouched(self) -> bool:
+        """See ports.agent.Agent."""
+        return self.has_pending_question() and time.monotonic() - self.screen.terminal.pressed_at >= _REPAINT_SECONDS
 
     @property
     def screen(self) -> ScreenTerminal:

@@ -30,12 +30,13 @@ from oah.adapters.sql.pauses import find_paused_sessions
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.retries import QueuedRetry, find_deferred_run, queue_retry
 from oah.adapters.sql.runs.runs import find_fenced_run
+from oah.adapters.sql.runs.steps import find_open_question
 from oah.adapters.sql.runs.uploads import delete_written_uploads
 from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS, run_attempts, run_events, runs, session_owners
 from oah.adapters.sql.usage import record_reports
 from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
-from oah.core.model.run import RunStatus, StartReason, StopReason
+from oah.core.model.run import Run, RunStatus, StartReason, StopReason
 from oah.errors import InvalidRequest, RequestError
 from oah.ports.store.pauses import SessionPaused
 from oah.ports.store.protocol import (
@@ -54,6 +55,7 @@ from oah.ports.store.protocol import (
     StartReply,
     StopRequest,
 )
+from oah.ports.store.questions import TERMINAL_ACTOR
 
 log = logging.getLogger(__name__)
 HOLDS_INDEX = SESSION_COLUMNS.index("holds")
@@ -339,9 +341,8 @@ def _release(transaction: Transaction, fence: RunFence) -> FencedRow:
         return FencedRow(None, 0)
     if run.cancel_requested_at is None or run.stop_reason in ATTEMPT_TIMEOUT_REASONS:
         status, outcome = RunStatus.QUEUED, "released"
-        [number] = transitions.requeue(
-            transaction, [transitions.Change(run, {})], StartReason.RELEASED, dispatched_epoch=""
-        )
+        change = transitions.Change(run, _describe_open_question(transaction, run))
+        [number] = transitions.requeue(transaction, [change], StartReason.RELEASED, dispatched_epoch="")
     else:
         status, outcome = RunStatus.CANCELLED, "cancelled"
         request = {"by": run.cancel_requested_by, "reason": run.stop_reason}
@@ -351,6 +352,15 @@ def _release(transaction: Transaction, fence: RunFence) -> FencedRow:
     transaction.connection.execute(attempt.values(ended_at=now(), outcome=outcome))
     transaction.connection.execute(delete(session_owners).filter_by(session_id=run.session_id, claim_token=fence.token))
     return FencedRow(status, number, run.voided)
+
+
+def _describe_open_question(transaction: Transaction, run: Run) -> dict[str, Any]:
+    """Return event data that names the question of a released run, and the author of an answer that it never got."""
+    step = find_open_question(transaction, run) if run.status is RunStatus.WAITING_TOOL else None
+    if step is None:
+        return {}
+    by = step.data.get("answer", {}).get("by", TERMINAL_ACTOR)
+    return {"question": step.number} | ({} if by == TERMINAL_ACTOR else {"undelivered_answer_by": by})
 
 
 def _stop_from_signal(signal: RunSignal) -> StopRequest:

@@ -1,6 +1,7 @@
 """Store agent questions. The run waits without a slot until its question is answered, which can happen only once.
 
 A question is a wait step with `data.question`, an idempotency key in `data.key` and, later, `data.answer`.
+A worker that is about to release the run sets `data.withdrawn`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from oah.adapters.sql.runs.runs import find_fenced_run
 from oah.adapters.sql.runs.steps import (
     StepRepository,
     append_run_event,
+    find_open_question,
     insert_step,
     record_activity,
     set_parked,
@@ -76,7 +78,7 @@ class QuestionRepository(StepRepository):
         """
         require_storable(answer=answer)
         with self._fenced_run(caller, active=False) as (transaction, run):
-            step = _find_open_question(transaction, run)
+            step = find_open_question(transaction, run)
             if run.status is not RunStatus.WAITING_TOOL or step is None:
                 raise Conflict(f"the run is {run.status} and is not waiting for an answer", code="run_not_waiting")
             if step.number != number:
@@ -85,11 +87,27 @@ class QuestionRepository(StepRepository):
                 )
             if "answer" in step.data:
                 raise Conflict(_format_already_answered(number, step.data["answer"]), code="already_answered")
+            if "withdrawn" in step.data and caller.by != TERMINAL_ACTOR:
+                raise Conflict(
+                    f"question {number} was withdrawn because the run's worker is stopping",
+                    code="question_over",
+                    hint="if the run starts again, answer its new question",
+                )
             answer_data = {"text": answer, "by": caller.by, "at": transaction.now_iso()}
             update_step(
                 transaction, run.id, number, {"data": {**step.data, "answer": answer_data}, "deadline_at": None}
             )
             return run.worker_id
+
+    def withdraw_question(self, fence: RunFence, number: int) -> bool:
+        """Mark an open question as withdrawn, unless it has an answer."""
+        with self._transaction([fence.session_id]) as transaction:
+            run = find_fenced_run(transaction, fence)
+            step = None if run is None else find_open_question(transaction, run)
+            if step is None or step.number != number or "answer" in step.data:
+                return False
+            update_step(transaction, fence.run_id, number, {"data": {**step.data, "withdrawn": True}})
+            return True
 
     def resume_answered(self, worker_id: WorkerId, waits: Sequence[tuple[RunFence, int]]) -> list[ResumedAnswer | None]:
         """Resume runs whose waits have been satisfied, in one transaction."""
@@ -126,7 +144,7 @@ class QuestionRepository(StepRepository):
 
 def _open_question(transaction: Transaction, run: Run, request: NewQuestion) -> tuple[int, int]:
     """Record a question and return its step and event numbers. The event number is 0 for a duplicate."""
-    before = _find_open_question(transaction, run)
+    before = find_open_question(transaction, run)
     if before is not None and before.data.get("key") == request.key:
         return before.number, 0
     question = dict(request.question)
@@ -138,16 +156,6 @@ def _open_question(transaction: Transaction, run: Run, request: NewQuestion) -> 
     deadline = None if step.deadline_at is None else step.deadline_at.isoformat()
     data = {"reason": reason, "question": {**question, "number": step.number, "deadline": deadline}}
     return step.number, transitions.wait(transaction, run, data)
-
-
-def _find_open_question(transaction: Transaction, run: Run) -> Step | None:
-    """Return the attempt's latest open wait step if it is a question."""
-    c = run_steps.c
-    waits = (c.run_id == run.id, c.attempt == run.attempt, c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
-    statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(*waits).order_by(c.number.desc()).limit(1)
-    row = transaction.connection.execute(statement).first()
-    step = None if row is None else step_from_row(row)
-    return step if step is not None and "question" in step.data else None
 
 
 def _find_step(transaction: Transaction, run: Run, number: int) -> Step | None:

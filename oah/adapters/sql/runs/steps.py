@@ -308,6 +308,16 @@ def insert_step(
     return _get_step(transaction, run.id, number)
 
 
+def find_open_question(transaction: Transaction, run: Run) -> Step | None:
+    """Return the attempt's latest open wait step if it is a question."""
+    c = run_steps.c
+    waits = (c.run_id == run.id, c.attempt == run.attempt, c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
+    statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(*waits).order_by(c.number.desc()).limit(1)
+    row = transaction.connection.execute(statement).first()
+    step = None if row is None else step_from_row(row)
+    return step if step is not None and "question" in step.data else None
+
+
 def _get_step(transaction: Transaction, run_id: RunId, number: int) -> Step:
     statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(
         run_steps.c.run_id == run_id, run_steps.c.number == number

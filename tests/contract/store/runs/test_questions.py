@@ -238,3 +238,49 @@ def test_policy_answer_event_is_fenced(store_driver: StoreDriver) -> None:
     assert (event.number, event.type, event.data["rule"]) == (number, "run.answered", "ls")
     store_driver.settle(fence)
     assert store_driver.store.questions.record_auto_answer(fence, {}) == 0
+
+
+def released_data(store_driver: StoreDriver, fence: RunFence) -> dict[str, object]:
+    assert store_driver.store.attempts.release([fence])[0].applied
+    event = store_driver.store.events.list_events(SessionId("s1"), after=0, limit=99)[-1]
+    assert event.type == "run.released"
+    return dict(event.data)
+
+
+def test_withdrawn_question_refuses_answers_also_in_the_next_attempt(store_driver: StoreDriver) -> None:
+    questions = store_driver.store.questions
+    fence, _ = ask(store_driver)
+    assert not questions.withdraw_question(fence, 2)
+    assert questions.withdraw_question(fence, 1) and questions.withdraw_question(fence, 1)
+    with pytest.raises(Conflict, match="withdrawn") as caught:
+        questions.answer_question(inside(), 1, "1")
+    assert caught.value.code == "question_over"
+    assert released_data(store_driver, fence) == {"question": 1}
+
+    second = fence_of(store_driver.start())
+    number = questions.record_questions([new_question(second, "k2")])[0].number
+    assert not questions.withdraw_question(fence, number)
+    with pytest.raises(Conflict) as caught:
+        questions.answer_question(inside(), 1, "1")
+    assert caught.value.code == "question_over"
+    assert questions.answer_question(inside(), number, "1") == W
+
+
+def test_answer_prevents_withdrawal_and_is_reported_if_never_delivered(store_driver: StoreDriver) -> None:
+    questions = store_driver.store.questions
+    fence, _ = ask(store_driver)
+    questions.answer_question(inside(), 1, "1")
+    assert not questions.withdraw_question(fence, 1)
+    assert released_data(store_driver, fence) == {"question": 1, "undelivered_answer_by": "ann"}
+
+    second = fence_of(store_driver.start())
+    number = questions.record_questions([new_question(second, "k2")])[0].number
+    assert questions.resume_answered(W, [(second, 1), (second, number)]) == [None, None]
+    assert "answer" not in store_driver.store.steps.get_open_waits([second.run_id])[second.run_id].data
+
+
+def test_withdrawn_question_can_still_be_answered_at_the_terminal(store_driver: StoreDriver) -> None:
+    fence, _ = ask(store_driver)
+    assert store_driver.store.questions.withdraw_question(fence, 1)
+    assert store_driver.store.questions.answer_question(inside(by=TERMINAL_ACTOR), 1, "") == W
+    assert released_data(store_driver, fence) == {"question": 1}

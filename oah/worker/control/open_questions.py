@@ -1,0 +1,80 @@
+"""Stop the runs that wait for an answer when their worker stops in an orderly way.
+
+A suspended turn cannot move to another worker. If its question has no answer, the tool has not acted, so the run is
+released and its agent asks again elsewhere. The question is first withdrawn under the session's lock. An answer is
+therefore either stored before that and delivered, or refused with an error.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from datetime import timedelta
+
+from oah.errors import Unavailable
+from oah.worker.context import WorkerContext
+from oah.worker.state.assignments import Assignment, SuspendedTurn
+from oah.worker.state.waiting_runs import WaitingRuns
+
+ANSWER_WINDOW_SECONDS = 4.0
+"""Seconds for which a question can still be answered after a shutdown signal, or after it was asked during one."""
+
+
+class OpenQuestions:
+    """Releases unanswered runs early in a shutdown, because the machine may not outlast the grace period.
+
+    `may_release` returns whether the drain's action for unfinished runs is to requeue them.
+    """
+
+    def __init__(self, context: WorkerContext, waiting: WaitingRuns, *, may_release: Callable[[], bool]) -> None:
+        self._context = context
+        self._waiting = waiting
+        self._may_release = may_release
+        self._stopping_since: float | None = None
+
+    def begin_shutdown(self) -> None:
+        """Start the answer window of every open question."""
+        self._stopping_since = self._context.clock.monotonic()
+
+    def __call__(self) -> None:
+        """End the runs whose answer window has passed. The loop retries on `Unavailable`."""
+        if self._stopping_since is None or not self._may_release():
+            return
+        asked_by = self._context.clock.monotonic() - ANSWER_WINDOW_SECONDS
+        due = {
+            assignment.fence.session_id: (assignment, turn.number)
+            for assignment in self._waiting.all()
+            if (turn := assignment.waited) is not None
+            and not assignment.is_withdrawn()
+            and max(turn.since, self._stopping_since) <= asked_by
+            and _is_untouched(assignment, turn)
+        }
+        if not due:
+            return
+        for owner in self._context.store.owners.get_owners(list(due)):
+            assignment, number = due[owner.session_id]
+            if self._context.recover.fails_lost_runs(owner):
+                continue  # The run can only fail, so it keeps the whole grace period to get its answer.
+            if self._context.store.questions.withdraw_question(assignment.fence, number):
+                assignment.requeue = True
+                self._waiting.end(assignment)
+
+    def kill_agent(self, assignment: Assignment) -> None:
+        """Kill the agent of a waiting run that a drain ends, and record whether its tool may have acted.
+
+        The agent gets no quit command, because those keys could answer the question.
+        """
+        turn = assignment.waited
+        if turn is None or not assignment.requeue:
+            return
+        untouched = _is_untouched(assignment, turn)
+        turn.agent.close(timedelta(0))
+        assignment.agent = turn.agent
+        assignment.unanswered = untouched and _is_untouched(assignment, turn)
+        with contextlib.suppress(Unavailable):  # The release reports an answer that is stored nevertheless.
+            self._context.store.questions.withdraw_question(assignment.fence, turn.number)
+
+
+def _is_untouched(assignment: Assignment, turn: SuspendedTurn) -> bool:
+    """Return whether the agent has received no answer at its terminal."""
+    return assignment.answered_at_terminal != turn.number and turn.agent.is_question_untouched()

@@ -1,0 +1,135 @@
+"""Tests for the runs that wait for an answer while their worker stops."""
+
+from dataclasses import replace
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+
+from oah.core.model.drain import AtDeadline
+from oah.core.model.question import DialogKind, Question
+from oah.core.model.run import ReadyClass
+from oah.errors import Unavailable
+from oah.worker.control.open_questions import ANSWER_WINDOW_SECONDS, OpenQuestions
+from oah.worker.dispatch.settler import Settler
+from oah.worker.execution.failures import FailureHandler
+from oah.worker.state.assignments import (
+    Assignment,
+    FinishedAttempt,
+    OrphanedAttempt,
+    ReleasedAttempt,
+    SuspendedTurn,
+    UnansweredAttempt,
+)
+from oah.worker.state.lease_table import LeaseTable
+from tests.support.clock import ManualClock
+from tests.support.worker_components import build
+from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, refused, started
+
+F = fence()
+QUESTION = Question(name="permission", kind=DialogKind.PERMISSION, text="may I?")
+
+
+class StoppingWorker:
+    """A worker whose only run asked question 1 a minute ago."""
+
+    def __init__(self, *, untouched=(True,), withdrawn=True, fails=False, may_release=True):
+        self.clock = ManualClock()
+        self.agent = Scripted(is_question_untouched=untouched, close=[True])
+        self.run = Assignment(started(F.session_id, F.token), F, ReadyClass.INTERACTIVE)
+        self.run.waited = SuspendedTurn(self.agent, "fresh", QUESTION, "key", 1, self.clock.monotonic() - 60)
+        owner = SimpleNamespace(session_id=F.session_id, token=F.token)
+        self.store = ScriptedStore(get_owners=[[owner]], withdraw_question=[withdrawn], release=[[refused()]])
+        self.recovered = []
+
+        def recover(rows, *, cause, by):
+            self.recovered.append(cause)
+            return []
+
+        recover.fails_lost_runs = lambda owner: fails
+        self.context = context(self.store, Scripted(), clock=self.clock, recover=recover)
+        self.waiting = Scripted(all=[[self.run]], end=[None])
+        self.questions = OpenQuestions(self.context, self.waiting, may_release=lambda: may_release)
+
+    def has_ended_run_after(self, seconds):
+        self.clock.seconds += seconds
+        self.questions()
+        assert self.run.requeue is bool(self.waiting.called("end"))
+        return self.run.requeue
+
+    def result_at_deadline(self, action=None):
+        self.run.requeue, self.run.drained = True, action
+        self.questions.kill_agent(self.run)
+        failures = FailureHandler(self.context, parked=None, cordon=lambda reason: None)
+        return failures.handle_drain(self.run, 0.0, "fresh", question_open=True)
+
+
+def test_run_ends_once_after_the_answer_window_of_a_shutdown():
+    worker = StoppingWorker()
+    assert not worker.has_ended_run_after(3600)
+    worker.questions.begin_shutdown()
+    assert not worker.has_ended_run_after(ANSWER_WINDOW_SECONDS - 0.5)
+    assert worker.has_ended_run_after(1) and worker.has_ended_run_after(1)
+    assert worker.waiting.called("end") == worker.store.called("withdraw_question") == 1
+
+
+def test_question_asked_during_a_shutdown_gets_its_own_window():
+    worker = StoppingWorker()
+    worker.questions.begin_shutdown()
+    worker.clock.seconds += 20
+    worker.run.waited = replace(worker.run.waited, since=worker.clock.monotonic())
+    assert not worker.has_ended_run_after(ANSWER_WINDOW_SECONDS - 0.5)
+    assert worker.has_ended_run_after(1)
+
+
+@pytest.mark.parametrize(
+    "state",
+    [{"withdrawn": False}, {"untouched": [False]}, {"fails": True}, {"may_release": False}],
+    ids=["answer stored first", "key pressed", "fail strategy", "drain waits or fails"],
+)
+def test_run_keeps_the_grace_period(state):
+    worker = StoppingWorker(**state)
+    worker.questions.begin_shutdown()
+    assert not worker.has_ended_run_after(30)
+
+
+@pytest.mark.parametrize("withdrawn", [True, False, Unavailable("down")])
+def test_agent_is_killed_without_keys_and_its_run_is_unanswered(withdrawn):
+    worker = StoppingWorker(withdrawn=withdrawn)
+    assert isinstance(worker.result_at_deadline(), UnansweredAttempt)
+    assert [args for name, args, _ in worker.agent.calls if name == "close"] == [(timedelta(0),)]
+
+
+@pytest.mark.parametrize("untouched", [[False, True], [True, False]], ids=["before the kill", "during the kill"])
+def test_key_press_sends_the_run_to_the_recovery_policy(untouched):
+    assert isinstance(StoppingWorker(untouched=untouched).result_at_deadline(), OrphanedAttempt)
+
+
+def test_terminal_answer_counts_although_the_same_dialog_is_shown_again():
+    worker = StoppingWorker()
+    worker.run.answered_at_terminal = 1
+    assert isinstance(worker.result_at_deadline(), OrphanedAttempt)
+
+
+def test_run_that_resumed_with_an_answer_is_released_like_a_running_one():
+    worker = StoppingWorker(untouched=[False])
+    worker.run.answer = "1"
+    assert isinstance(worker.result_at_deadline(), ReleasedAttempt)
+
+
+@pytest.mark.parametrize(
+    ("action", "result"), [(AtDeadline.REQUEUE, ReleasedAttempt), (AtDeadline.FAIL, FinishedAttempt)]
+)
+def test_explicit_drain_action_wins(action, result):
+    assert isinstance(StoppingWorker(fails=True).result_at_deadline(action), result)
+
+
+@pytest.mark.parametrize(("fails", "released", "recovered"), [(False, 1, []), (True, 0, ["worker_drained"])])
+def test_unanswered_run_is_released_unless_its_strategy_is_fail(fails, released, recovered):
+    worker = StoppingWorker(fails=fails)
+    table = LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
+    settler = build(Settler, worker.context, table, None)
+    settler.queue_results(worker.result_at_deadline())
+    while not settler.idle:
+        settler.step()
+    assert (worker.store.called("release"), worker.recovered) == (released, recovered)
