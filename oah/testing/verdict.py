@@ -239,14 +239,18 @@ def _check_attempt_reasons(facts: Facts) -> Iterator[Violation]:
 
 
 def _check_recovery_counts(facts: Facts) -> Iterator[Violation]:
-    """Check `recovery_attempts` against the attempts that lost their worker. A manual requeue resets the counter."""
+    """Check the counted and uncounted recoveries against the attempts that lost their worker.
+
+    A manual requeue resets the counters.
+    """
     lost = Counter(row["run_id"] for row in facts.attempts if row["outcome"] == "worker_lost")
     for row in facts.runs:
         counted = row["recovery_attempts"] + int((row["recovery"] or {}).get("total", {}).get("recovered", 0) or 0)
+        uncounted = int((row["recovery"] or {}).get("uncounted_losses", 0))
         if _was_manually_requeued(row) or row["status"] == "cancelled":
-            wrong = row["recovery_attempts"] > lost[row["id"]]
+            wrong = row["recovery_attempts"] + uncounted > lost[row["id"]]
         else:
-            wrong = counted != lost[row["id"]]
+            wrong = counted + uncounted != lost[row["id"]]
         if wrong:
             detail = f"{row['id']} counts {row['recovery_attempts']} recoveries for {lost[row['id']]} lost attempts"
             yield Violation("recoveries", row["session_id"], detail)

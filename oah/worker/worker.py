@@ -61,6 +61,7 @@ class Worker(ThreadComponent):
         self._started_at: datetime = context.clock.now()
         self._phase = WorkerState.STARTING
         self._crash: BaseException | None = None
+        self._shutdown_recorded = False
         self._pressure_lock = threading.Lock()
         self.table = LeaseTable(lease=rules.lease, margin=rules.margin)
         self._dispatch_loops = (
@@ -369,17 +370,19 @@ class Worker(ThreadComponent):
         self._context.cleanup()
 
     def _heartbeat(self) -> None:
-        """Send a heartbeat, then poll commands and cordons in case a notification was lost.
+        """Record a shutdown and send a heartbeat, then poll commands and cordons in case a notification was lost.
 
         Each step runs even if an earlier one fails.
         """
-        try:
-            self.report()
-        finally:
-            try:
-                self._commands()
-            finally:
-                self._cordons()
+        with contextlib.ExitStack() as steps:
+            for step in reversed((self._record_shutdown, self.report, self._commands, self._cordons)):
+                steps.callback(step)
+
+    def _record_shutdown(self) -> None:
+        """Record an orderly shutdown in SQL, so that the runs pay no recovery attempt if the machine vanishes."""
+        if self._phase is WorkerState.STOPPING and self._crash is None and not self._shutdown_recorded:
+            self._context.store.recovery.record_shutdown(self.id)
+            self._shutdown_recorded = True
 
     def _update_pressure(self, *, under: bool = False) -> None:
         """Stop claiming while a resource is under pressure or a check fails. Two threads report these."""

@@ -119,7 +119,7 @@ class ModelSession:
         eligible = self.eligible
         if not eligible:
             return None
-        if eligible[0].recoveries:
+        if eligible[0].recoveries >= 2:
             return ReadyClass.SUSPECT
         return ReadyClass(min((run.run_class for run in eligible), key=CLASSES.index).value)
 
@@ -235,7 +235,7 @@ class StoreMachine(RuleBasedStateMachine):
             assert isinstance(reply, SessionHeld)
         elif first is None:
             assert isinstance(reply, NothingEligible)
-        elif first.recoveries and no_place:
+        elif first.recoveries >= 2 and no_place:
             assert isinstance(reply, SessionSuspect)
         else:
             assert isinstance(reply, StartedRun)

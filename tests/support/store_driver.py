@@ -20,6 +20,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.run import Outcome, Run, RunClass, RunError, RunStatus
 from oah.core.model.session import Session, SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.policy.recovery import SUSPECT_AFTER_LOSSES
 from oah.errors import RequestError
 from oah.ports.store.protocol import (
     AcceptedRun,
@@ -135,6 +136,7 @@ class StoreDriver:
     ) -> RunTransitionResult:
         """Apply a recovery."""
         words = {"strategy": "requeue_running", "max_attempts": 3, "reason": "worker_lost", "by": "controller", **more}
+        words.setdefault("suspect", owner.recovery_attempts + 1 >= SUSPECT_AFTER_LOSSES)
         return self.store.recovery.apply_recovery([RecoveryWrite(owner, action, **words)])[0]
 
     def run(self, run_id: str) -> Run:

@@ -50,8 +50,10 @@ class RunRecovery(TypedDict):
     """The recovery and requeue history of a run."""
 
     state: Annotated[Literal["requeued", "failed", "quarantined"] | None, "The latest recovery decision."]
-    attempts: Annotated[int, "Recoveries since the last manual requeue."]
+    attempts: Annotated[int, "Counted recoveries since the last manual requeue."]
     total: Annotated[dict[str, int], "Lifetime `recovery_attempts` and `failed_attempts`."]
+    uncounted_losses: NotRequired[Annotated[int, "Recoveries from draining workers since the last manual requeue."]]
+    suspect: NotRequired[Annotated[bool, "Whether the run is kept apart from others that may crash their worker."]]
     strategy: NotRequired[Annotated[str, "Strategy that was applied, or `manual`."]]
     max_attempts: NotRequired[Annotated[int, "Recovery limit that was applied."]]
     policy_from: NotRequired[Annotated[dict[str, str], "Source of each recovery setting."]]

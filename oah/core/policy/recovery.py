@@ -3,6 +3,12 @@
 A pending cancellation always wins. A run is requeued at most `max_attempts` times and is then quarantined. A run
 waiting for a tool is requeued only under `requeue_all`, because the tool may already have had effects;
 `requeue_running` quarantines it. An owner row without an active run is simply deleted.
+
+The loss of a worker that had announced a drain is not the run's fault, so its requeue is not counted, up to a cap.
+
+Runs that are lost together resume together. One of them may have crashed the worker, so a run becomes a *suspect* at
+its second counted loss, and a worker executes one suspect at a time. If a loss takes the last attempt of any run, all
+runs of that worker become suspects at once. The run with no attempts left then cannot meet the culprit again.
 """
 
 from __future__ import annotations
@@ -10,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Any
 
 from oah.core.model.run import RecoveryStrategy, RunStatus
 
@@ -17,6 +24,10 @@ Strategy = RecoveryStrategy
 
 FAIL_CLOSED = "fail_closed"
 """Reason recorded when a run fails because the strategy is `fail`."""
+SUSPECT_AFTER_LOSSES = 2
+"""Number of counted losses at which every run becomes a suspect."""
+MAX_UNCOUNTED_LOSSES = 20
+"""Number of a run's losses to draining workers that are not counted. The cap ends a run that provokes such losses."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,13 +108,17 @@ class View:
     status: RunStatus | None
     recovery_attempts: int = 0
     cancel_requested: bool = False
+    announced: bool = False
+    """Whether the worker had announced a drain or shutdown before it was lost."""
+    uncounted_losses: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Requeue:
-    """Requeue the run at its original position and count one recovery attempt."""
+    """Requeue the run at its original position. If `counted`, this uses one recovery attempt."""
 
     reason: str
+    counted: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,6 +162,32 @@ def decide(view: View, rules: Rules) -> Decision:
         return Fail(FAIL_CLOSED)
     if view.status is RunStatus.WAITING_TOOL and rules.strategy is not Strategy.REQUEUE_ALL:
         return Quarantine("waiting_tool_manual_resume_required")
+    if view.announced and view.uncounted_losses < MAX_UNCOUNTED_LOSSES:
+        return Requeue("automatic_requeue", counted=False)
     if view.recovery_attempts >= rules.max_attempts:
         return Quarantine("max_attempts_exhausted")
     return Requeue("automatic_requeue")
+
+
+def takes_last_attempt(view: View, rules: Rules) -> bool:
+    """Return whether this loss requeues the run, but the next one would quarantine it."""
+    decision = decide(view, rules)
+    return isinstance(decision, Requeue) and decision.counted and view.recovery_attempts + 1 >= rules.max_attempts
+
+
+def becomes_suspect(recovery_attempts: int, *, last_attempt_taken: bool) -> bool:
+    """Return whether a run is a suspect after a counted loss, which `recovery_attempts` includes.
+
+    `last_attempt_taken` says whether the loss of the worker left any of its runs without attempts.
+    """
+    return last_attempt_taken or recovery_attempts >= SUSPECT_AFTER_LOSSES
+
+
+def is_suspect(recovery_attempts: int, record: Mapping[str, Any] | None) -> bool:
+    """Return whether a stored run is a suspect. The start statements repeat this rule in SQL.
+
+    Releases up to 0.3.0 do not write `suspect` to the recovery record, and treat every recovered run as one.
+    """
+    if not 0 < recovery_attempts < SUSPECT_AFTER_LOSSES:
+        return recovery_attempts > 0
+    return (record or {}).get("suspect") is not False

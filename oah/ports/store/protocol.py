@@ -249,6 +249,18 @@ class RecoveryStore(Protocol):
         """Apply each recovery decision in its own savepoint. `applied` is False if its compare-and-set failed."""
         ...
 
+    def record_shutdown(self, worker_id: WorkerId) -> None:
+        """Record that a worker has begun an orderly shutdown."""
+        ...
+
+    def filter_draining_workers(self, workers: Collection[WorkerId]) -> set[WorkerId]:
+        """Return the given workers that have begun a shutdown, or a drain that was not cancelled."""
+        ...
+
+    def filter_workers_that_took_last_attempts(self, workers: Collection[WorkerId]) -> set[WorkerId]:
+        """Return the given workers that lost a run which is unfinished and has no recovery attempts left."""
+        ...
+
     def deployment_id(self) -> str:
         """Return a name that distinguishes this database from others and survives a switchover."""
         ...

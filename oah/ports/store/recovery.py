@@ -39,6 +39,8 @@ class OwnerRow:
     cancel_requested: bool = False
     run_policy: Override = NO_OVERRIDE
     workspace_policy: Override = NO_OVERRIDE
+    uncounted_losses: int = 0
+    """Number of the run's losses that used no recovery attempt."""
 
 
 class RecoveryAction(StrEnum):
@@ -65,6 +67,10 @@ class RecoveryWrite:
     by: str
     policy_from: Mapping[str, str] = field(default_factory=dict)
     """The configuration sources that supplied `strategy` and `max_attempts`."""
+    counted: bool = True
+    """Whether the loss uses a recovery attempt."""
+    suspect: bool = False
+    """Whether a counted loss makes the run a suspect. An uncounted loss leaves that unchanged."""
 
 
 @dataclass(frozen=True, slots=True)

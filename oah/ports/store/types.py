@@ -112,7 +112,7 @@ class SubmitLimits:
 class StartClaim:
     """A claimed session to start.
 
-    `suspect_place` allows a previously recovered run to start. `place` is the ID of this host's home location, or None
+    `suspect_place` allows a run that is a suspect to start. `place` is the ID of this host's home location, or None
     to skip the host-affinity check.
     """
 

@@ -6,7 +6,7 @@ killing its leftover processes. An error for one run does not stop the rest of t
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from oah.core.model.ids import WorkerId
@@ -74,7 +74,15 @@ class RecoverOwners:
         """Recover the sessions and release their leases. `cause` is a reason such as `worker_lost`."""
         if not orphans:
             return []
-        writes = [self._decide(owner, cause=cause, by=by) for owner in orphans]
+        workers = {owner.worker_id for owner in orphans if owner.run_id is not None}
+        draining = self.recovery_store.filter_draining_workers(workers) if workers else set()
+        isolated = self._find_workers_to_isolate(workers, draining)
+        writes = [
+            self._decide(
+                owner, cause=cause, by=by, announced=owner.worker_id in draining, isolate=owner.worker_id in isolated
+            )
+            for owner in orphans
+        ]
         results = [self._record_result(write, reply) for write, reply in zip(writes, self._apply(writes), strict=True)]
         applied = [DeadLease(each.owner.session_id, each.owner.token) for each in results if each.applied]
         self._release_leases(applied)
@@ -98,10 +106,25 @@ class RecoverOwners:
             workspace=owner.workspace_policy,
         )
 
-    def _decide(self, owner: OwnerRow, *, cause: str, by: str) -> RecoveryWrite:
-        view = recovery.View(owner.run_status, owner.recovery_attempts, owner.cancel_requested)
+    def _find_workers_to_isolate(self, workers: Collection[WorkerId], draining: Collection[WorkerId]) -> set[WorkerId]:
+        """Return the workers whose loss takes the last attempt of a run.
+
+        A worker's leases can expire in different passes, so this reads its remaining runs and then its recovered ones.
+        """
+        if not workers:
+            return set()
+        found = {
+            owner.worker_id
+            for owner in self.owner_store.list_owners_by_worker(list(workers))
+            if recovery.takes_last_attempt(
+                _build_view(owner, announced=owner.worker_id in draining), self._resolve_rules(owner).rules
+            )
+        }
+        return found | self.recovery_store.filter_workers_that_took_last_attempts(workers)
+
+    def _decide(self, owner: OwnerRow, *, cause: str, by: str, announced: bool, isolate: bool) -> RecoveryWrite:
         resolved = self._resolve_rules(owner)
-        decision = recovery.decide(view, resolved.rules)
+        decision = recovery.decide(_build_view(owner, announced=announced), resolved.rules)
         return RecoveryWrite(
             owner=owner,
             action=_ACTIONS[type(decision)],
@@ -110,6 +133,8 @@ class RecoverOwners:
             reason=_reason(decision, cause),
             by=by,
             policy_from=resolved.sources,
+            counted=not isinstance(decision, Requeue) or decision.counted,
+            suspect=recovery.becomes_suspect(owner.recovery_attempts + 1, last_attempt_taken=isolate),
         )
 
     def _apply(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult | OahError]:
@@ -158,6 +183,12 @@ class RecoverOwners:
                 self.places.release_unowned(self.epochs.refresh(), dead)
         except (Unavailable, LeaseError):
             self.telemetry.count("oah_redis_errors_total", kind="other")
+
+
+def _build_view(owner: OwnerRow, *, announced: bool) -> recovery.View:
+    return recovery.View(
+        owner.run_status, owner.recovery_attempts, owner.cancel_requested, announced, owner.uncounted_losses
+    )
 
 
 def _reason(decision: recovery.Decision, cause: str) -> str:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 
 from oah.core.model.ids import SessionId
 from oah.core.model.run import ReadyClass
+from oah.core.policy.recovery import is_suspect
 from oah.errors import EpochMismatch, InDoubt, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, FreeRequest, TargetPlacement
 from oah.ports.store.protocol import RunFence, StartClaim, StartedRun, StartReply
@@ -73,8 +74,8 @@ class RunResumer:
         assignment = self._waiting.take(claim.session_id)
         if assignment is None or assignment.fence != fence:
             return True  # another thread is ending the run
-        suspect = assignment.started.run.recovery_attempts > 0
-        if self._table.set_running(fence, suspect=suspect) is None:
+        run = assignment.started.run
+        if self._table.set_running(fence, suspect=is_suspect(run.recovery_attempts, run.recovery)) is None:
             assignment.lost = True
         if assignment.lent is not None:  # the turn is still running and only needs its slot back
             assignment.lent = None

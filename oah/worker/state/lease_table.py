@@ -17,6 +17,7 @@ from operator import attrgetter
 from oah.core.model.ids import ClaimToken, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass, StopReason
+from oah.core.policy.recovery import is_suspect
 from oah.ports.broker.protocol import ClaimedSession, HeldLease
 from oah.ports.store.protocol import RunFence, StartedRun, StopRequest
 
@@ -130,7 +131,7 @@ class LeaseTable:
             entry.sql_at = max(entry.sql_at, begun_at)
             entry.lane = started.session.lane
             entry.workspace_id = run.workspace_id
-            entry.suspect = run.recovery_attempts > 0
+            entry.suspect = is_suspect(run.recovery_attempts, run.recovery)
             entry.fence = RunFence(run.session_id, run.id, run.attempt, token)
             entry.cancel_requested = run.cancel_requested_at is not None
             entry.stop_reason, entry.last_activity_at, entry.kill_after = run.stop_reason, None, None

@@ -40,7 +40,7 @@ fail            | claimed      | spent    | no     | queued    | -           | -
 fail            | claimed      | -        | yes    | cancelled | -           | -           | -                                   | -                       | interactive
 fail            | none         | -        | no     | completed | -           | -           | -                                   | -                       | interactive
 fail            | none         | -        | yes    | completed | -           | -           | -                                   | -                       | interactive
-requeue_running | running      | left     | no     | queued    | -           | requeued    | worker_lost                         | recovered queued        | suspect
+requeue_running | running      | left     | no     | queued    | -           | requeued    | worker_lost                         | recovered queued        | interactive
 requeue_running | running      | spent    | no     | failed    | worker_lost | quarantined | max_attempts_exhausted              | quarantined failed      | interactive
 requeue_running | running      | -        | yes    | cancelled | -           | -           | -                                   | cancelled               | interactive
 requeue_running | waiting_tool | -        | no     | failed    | worker_lost | quarantined | waiting_tool_manual_resume_required | quarantined failed      | interactive
@@ -50,10 +50,10 @@ requeue_running | claimed      | spent    | no     | queued    | -           | -
 requeue_running | claimed      | -        | yes    | cancelled | -           | -           | -                                   | -                       | interactive
 requeue_running | none         | -        | no     | completed | -           | -           | -                                   | -                       | interactive
 requeue_running | none         | -        | yes    | completed | -           | -           | -                                   | -                       | interactive
-requeue_all     | running      | left     | no     | queued    | -           | requeued    | worker_lost                         | recovered queued        | suspect
+requeue_all     | running      | left     | no     | queued    | -           | requeued    | worker_lost                         | recovered queued        | interactive
 requeue_all     | running      | spent    | no     | failed    | worker_lost | quarantined | max_attempts_exhausted              | quarantined failed      | interactive
 requeue_all     | running      | -        | yes    | cancelled | -           | -           | -                                   | cancelled               | interactive
-requeue_all     | waiting_tool | left     | no     | queued    | -           | requeued    | worker_lost                         | recovered queued        | suspect
+requeue_all     | waiting_tool | left     | no     | queued    | -           | requeued    | worker_lost                         | recovered queued        | interactive
 requeue_all     | waiting_tool | spent    | no     | failed    | worker_lost | quarantined | max_attempts_exhausted              | quarantined failed      | interactive
 requeue_all     | waiting_tool | -        | yes    | cancelled | -           | -           | -                                   | cancelled               | interactive
 requeue_all     | claimed      | left     | no     | queued    | -           | -           | -                                   | -                       | interactive
@@ -309,6 +309,7 @@ def test_recovery_stops_at_max_attempts(make_world: MakeWorld) -> None:
                 if isinstance(one, AcceptedRun)
             ],
         )
+    # The first loss takes the last attempt of some runs, which makes all of them suspects.
     while not all(world.store.runs.get_run(run, None).status.terminal for run in runs):
         world.workers["w1"].claim(want=100)  # A worker claims at most one suspect.
         world.workers["w1"].start()

@@ -1,6 +1,6 @@
 """Test that a run that kills its worker or PTY host is quarantined while 15 harmless runs are not.
 
-Runs lost with it become suspects. A worker holds one suspect at a time, which isolates them from then on.
+Runs lost twice become suspects. A worker holds one suspect at a time, which isolates them from then on.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def test_only_worker_killing_run_is_quarantined(arena: FleetHarness, victim: str
     for run in innocents:
         row = rows[run]
         assert row["status"] == "completed", arena.story(run)
-        assert row["recovery_attempts"] <= 1, f"lost with the killer once, never again\n{arena.story(run)}"
+        assert row["recovery_attempts"] <= 2, f"lost with the killer at most twice\n{arena.story(run)}"
         lost = [each["worker_id"] for each in arena.attempts(run) if each["outcome"] == "worker_lost"]
         assert set(lost) <= set(hit)
     assert any(rows[run]["recovery_attempts"] for run in innocents), "the run must have shared a worker with other runs"
@@ -87,10 +87,11 @@ def test_only_worker_killing_run_is_quarantined(arena: FleetHarness, victim: str
 
 
 def _check_suspects(arena: FleetHarness, *runs: str) -> None:
-    """Assert that recovered attempts never overlap on one worker."""
+    """Assert that attempts after a second loss never overlap on one worker."""
     rows = arena.sql(
-        "SELECT worker_id, run_id, started_at, ended_at FROM run_attempts WHERE run_id = ANY(%s)"
-        " AND reason = 'recovered' ORDER BY worker_id, started_at",
+        "SELECT worker_id, run_id, started_at, ended_at FROM run_attempts a WHERE run_id = ANY(%s) AND 2 <= ("
+        "SELECT count(*) FROM run_attempts WHERE run_id = a.run_id AND attempt < a.attempt AND outcome = 'worker_lost')"
+        " ORDER BY worker_id, started_at",
         list(runs),
     )
     assert rows

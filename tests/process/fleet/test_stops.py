@@ -94,6 +94,22 @@ def test_the_second_sigterm_does_not_wait(arena: FleetHarness) -> None:
     assert (row["status"], row["attempt"], row["recovery_attempts"]) == ("completed", 2, 0), arena.story(run)
 
 
+def test_kill_after_sigterm_costs_no_recovery_attempt(arena: FleetHarness) -> None:
+    """The machine vanishes long before the ten-minute grace period ends, as a spot node does."""
+    arena.only("worker-2")
+    run = arena.submit(arena.session("shell"), first_long(60, then=0.1), recovery={"max_attempts": 0})
+    arena.wait_lives(run)
+    arena.fleet.signal("worker-2", signal.SIGTERM)
+    eventually(lambda: arena.fleet.client.worker("worker-2")["draining"], within=20, description="it drains")
+    arena.fleet.kill("worker-2")
+    arena.fleet.restart("worker-2")
+    arena.fleet.wait_workers()
+    arena.only("worker-1", "worker-2")
+    [row] = arena.wait_done(run, within=30)
+    assert (row["status"], row["attempt"], row["recovery_attempts"]) == ("completed", 2, 0), arena.story(run)
+    assert arena.fleet.client.run(run)["recovery"]["uncounted_losses"] == 1
+
+
 def test_drain_can_be_undone_or_fail_runs_at_deadline(arena: FleetHarness) -> None:
     """Each command takes effect within a second."""
     arena.only("worker-2")
@@ -158,7 +174,7 @@ def test_only_worker_killing_run_is_quarantined(arena: FleetHarness) -> None:
     assert (bad["attempt"], bad["recovery_attempts"]) == (4, 4)
     assert bad["recovery"]["reason"] == "max_attempts_exhausted"
     assert {row["status"] for row in good} == {"completed"}, arena.story(*neighbours)
-    assert max(row["recovery_attempts"] for row in good) <= 1
+    assert max(row["recovery_attempts"] for row in good) <= 2
     assert arena.fleet.client.recovery()["counts"]["quarantined"] == 1
 
 

@@ -171,6 +171,8 @@ def _build_recovery_record(run: Run, by: str) -> dict[str, Any]:
         state=RecoveryState.REQUEUED.value,
         strategy="manual",
         attempts=0,
+        uncounted_losses=0,
+        suspect=False,
         reason="manual_requeue",
         manual_requeue_count=recovery.get("manual_requeue_count", 0) + 1,
         last_manual_requeue_by=by,

@@ -28,6 +28,7 @@ from oah.adapters.sql.db.statements import (
     build_queue_state,
 )
 from oah.adapters.sql.postgres.cursor import BatchCursor
+from oah.core.policy.recovery import SUSPECT_AFTER_LOSSES
 
 LOCK_ONLY = "SELECT id FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE"
 _ANY_PAUSE = "EXISTS (SELECT FROM pauses) OR EXISTS (SELECT FROM budgets WHERE exhausted_until > now())"
@@ -40,7 +41,10 @@ SELECT kind, subject FROM pauses
 UNION ALL SELECT 'workspace', workspace_id FROM budgets WHERE exhausted_until > now()
 """
 
-_FIRST_ELIGIBLE = """(SELECT id, status, deferred, recovery_attempts FROM runs
+# See `oah.core.policy.recovery.is_suspect`.
+_SUSPECT = f"""(recovery_attempts >= {SUSPECT_AFTER_LOSSES}
+  OR recovery_attempts > 0 AND recovery ->> 'suspect' IS DISTINCT FROM 'false') AS suspect"""
+_FIRST_ELIGIBLE = f"""(SELECT id, status, deferred, {_SUSPECT} FROM runs
   WHERE session_id = c.session_id AND status = 'queued' AND NOT deferred ORDER BY position LIMIT 1)"""
 _ACTIVE_RUN = "FROM runs WHERE session_id = c.session_id AND status IN ('running', 'waiting_tool') LIMIT 1"
 
@@ -53,7 +57,7 @@ WITH c AS MATERIALIZED (SELECT c.*, s.event_seq + 1 AS number,
   CROSS JOIN LATERAL (SELECT event_seq, holds, home FROM sessions WHERE id = c.session_id LIMIT 1) s),
 p AS MATERIALIZED (SELECT c.token, c.number, q.id, q.status, q.deferred FROM c CROSS JOIN LATERAL {_FIRST_ELIGIBLE} q
   WHERE NOT EXISTS (SELECT FROM c WHERE needs_check) AND c.held IS NOT TRUE
-    AND (q.recovery_attempts = 0 OR c.suspect_place) AND (SELECT true {_ACTIVE_RUN}) IS NULL
+    AND (NOT q.suspect OR c.suspect_place) AND (SELECT true {_ACTIVE_RUN}) IS NULL
     AND coalesce((SELECT claim_token FROM session_owners WHERE session_id = c.session_id), c.token) = c.token),
 started AS (UPDATE runs r SET status = 'running', attempt = r.attempt + 1, worker_id = %(worker)s,
     claim_token = p.token, started_at = clock_timestamp(), ended_at = NULL, dispatched_epoch = %(epoch)s
@@ -92,13 +96,13 @@ _FENCE = """r.id = ANY(ARRAY[c.run_id]) AND r.status || '' IN ('running', 'waiti
 _FENCED = f"p AS MATERIALIZED (SELECT c.* FROM c JOIN runs r ON {_FENCE})"
 
 # The arguments of `build_queue_state` for session `s`.
-_QUEUE_COLUMNS = """CASE WHEN f.recovery_attempts >= 1 THEN 'suspect' WHEN f.class_rank = 0 THEN f.class
+_QUEUE_COLUMNS = """CASE WHEN f.suspect THEN 'suspect' WHEN f.class_rank = 0 THEN f.class
     WHEN f.class_rank > 0 THEN (SELECT class FROM runs WHERE session_id = s.id AND status = 'queued' AND NOT deferred
       ORDER BY class_rank LIMIT 1) END,
   s.held, s.holds, (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint), s.event_seq,
   coalesce(f.priority, 0)"""
-_QUEUE_HEAD = """LEFT JOIN LATERAL (SELECT recovery_attempts, priority, class, class_rank FROM runs
-  WHERE session_id = s.id AND status = 'queued' AND NOT deferred {} ORDER BY position LIMIT 1) f ON true"""
+_QUEUE_HEAD = f"""LEFT JOIN LATERAL (SELECT {_SUSPECT}, priority, class, class_rank FROM runs
+  WHERE session_id = s.id AND status = 'queued' AND NOT deferred {{}} ORDER BY position LIMIT 1) f ON true"""
 
 SETTLE = f"""
 WITH ended AS (UPDATE runs r SET status = c.status, ended_at = clock_timestamp(),

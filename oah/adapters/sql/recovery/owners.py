@@ -89,6 +89,12 @@ def parse_seen_at(text: str) -> datetime:
     return datetime.fromisoformat(text)
 
 
+def read_count(record: object, name: str) -> int:
+    """Return a counter of a recovery record, or 0 if it is missing or unreadable."""
+    count = record.get(name) if isinstance(record, dict) else None
+    return count if isinstance(count, int) else 0
+
+
 def _select_owners() -> Select[Any]:
     active = and_(runs.c.session_id == session_owners.c.session_id, runs.c.status.in_(ACTIVE))
     return (
@@ -106,6 +112,7 @@ def _select_owners() -> Select[Any]:
             runs.c.status,
             runs.c.attempt,
             runs.c.recovery_attempts,
+            runs.c.recovery,
             runs.c.cancel_requested_at,
             runs.c.stop_reason,
             runs.c["class"].label("run_class"),
@@ -142,4 +149,5 @@ def _owner_from_row(row: Any, waiting: ReadyClass | None) -> OwnerRow:
         cancel_requested=row.cancel_requested_at is not None and is_cancellation(row.stop_reason),
         run_policy=parse_override(row.recovery_strategy, row.recovery_max_attempts),
         workspace_policy=parse_override(row.workspace_strategy, row.workspace_max_attempts),
+        uncounted_losses=read_count(row.recovery, "uncounted_losses"),
     )

@@ -7,39 +7,45 @@ updated only if its status, attempt and token are unchanged. If either check fai
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
-from sqlalchemy import delete, exists, func, insert, literal, select, update
+from sqlalchemy import delete, exists, func, insert, literal, select, text, update
 from sqlalchemy.exc import IntegrityError
 
-from oah.adapters.sql.columns import now
+from oah.adapters.sql.columns import in_values, now
 from oah.adapters.sql.db.errors import translate_sql_error
 from oah.adapters.sql.db.rows import RUN_COLUMNS, run_from_row
 from oah.adapters.sql.db.statements import SessionQueueState
 from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.dead_letter_writer import dead_letter_run
-from oah.adapters.sql.recovery.owners import ACTIVE, is_cancellation, parse_seen_at
+from oah.adapters.sql.recovery.owners import ACTIVE, is_cancellation, parse_seen_at, read_count
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.steps import append_run_event
 from oah.adapters.sql.schema.runs import (
+    RECOVERED,
     WORKER_LOST,
     dispatch_epochs,
     run_attempts,
     runs,
     session_owners,
+    worker_commands,
     workers,
     workspaces,
 )
 from oah.core.model.event import EventType
 from oah.core.model.ids import EpochId, WorkerId
 from oah.core.model.run import RecoveryState, Run, RunStatus, StartReason
+from oah.core.policy.recovery import is_suspect
 from oah.errors import RequestError
+from oah.ports.store.commands import CommandKind
 from oah.ports.store.protocol import RecoveryAction, RecoveryWrite, RunTransitionResult
 
 log = logging.getLogger(__name__)
 MAX_HISTORY_ENTRIES = 10
 """Number of recent recoveries listed in a run's record. The counters include all recoveries."""
+_SHUTDOWN = "shutdown"
+"""Kind of the row in `worker_commands` that records a shutdown signal. It is inserted as already taken."""
 MISSING_SESSION_STATE = SessionQueueState(waiting=None, held=False, holds={}, now_us=0, number=0)
 
 
@@ -72,6 +78,33 @@ class RecoveryRepository(Repository):
         savepoint.commit()
         status, number = result
         return build_write_result(transaction.read_queue_state(session_id), applied=True, status=status, number=number)
+
+    def record_shutdown(self, worker_id: WorkerId) -> None:
+        """Record a shutdown beside the worker's drain commands."""
+        values = {"worker_id": worker_id, "kind": _SHUTDOWN, "given_by": worker_id}
+        with self._database.write() as connection:
+            connection.execute(insert(worker_commands).values(**values, at=now(), taken_at=now()))
+
+    def filter_draining_workers(self, workers: Collection[WorkerId]) -> set[WorkerId]:
+        """Replay the commands that each worker has taken. An uncordon cancels a drain, but not a shutdown."""
+        c = worker_commands.c
+        kinds = (_SHUTDOWN, CommandKind.DRAIN.value, CommandKind.UNCORDON.value)
+        statement = select(c.worker_id, c.kind).where(c.kind.in_(kinds), c.taken_at.is_not(None)).order_by(c.id)
+        with self._database.read() as connection:
+            rows = connection.execute(statement.where(in_values(connection, c.worker_id, list(workers)))).all()
+        latest = {row.worker_id: row.kind for row in rows}
+        stopping = {row.worker_id for row in rows if row.kind == _SHUTDOWN}
+        return {WorkerId(each) for each, kind in latest.items() if each in stopping or kind == CommandKind.DRAIN}
+
+    def filter_workers_that_took_last_attempts(self, workers: Collection[WorkerId]) -> set[WorkerId]:
+        """Read the recovery records of unfinished runs, which name the lost workers."""
+        statement = select(runs.c.recovery).where(
+            text(RECOVERED), runs.c.recovery_state == RecoveryState.REQUEUED, runs.c.ended_at.is_(None)
+        )
+        with self._database.read() as connection:
+            records = connection.execute(statement).scalars().all()
+        spent = [each for each in records if 0 < read_count(each, "max_attempts") <= read_count(each, "attempts")]
+        return {entry.get("worker") for each in spent for entry in (each.get("history") or ())[-1:]} & set(workers)
 
     def deployment_id(self) -> str:
         """Identify the database by its name and the time at which the first migration created the default workspace."""
@@ -180,13 +213,17 @@ def _build_recovery_record(run: Run, write: RecoveryWrite, action: RecoveryActio
         "decision": _STATE[action].value,
         "reason": write.reason,
     }
+    if not write.counted:
+        history_entry["counted"] = False
     return {
         "manual_requeue_count": 0,
         "first_recovered_at": timestamp,
         **before,
         "state": _STATE[action].value,
         "strategy": write.strategy,
-        "attempts": run.recovery_attempts + 1,
+        "attempts": run.recovery_attempts + int(write.counted),
+        "uncounted_losses": read_count(before, "uncounted_losses") + int(not write.counted),
+        "suspect": write.suspect if write.counted else is_suspect(run.recovery_attempts, before),
         "max_attempts": write.max_attempts,
         "policy_from": dict(write.policy_from),
         "reason": write.reason,

@@ -22,6 +22,7 @@ from oah.adapters.sql.db.statements import (
 )
 from oah.adapters.sql.sqlite.connections import now_us
 from oah.adapters.sql.sqlite.submit import COUNT_WORKSPACE
+from oah.core.policy.recovery import SUSPECT_AFTER_LOSSES
 
 SESSION = f"SELECT {join_columns(SESSION_COLUMNS)} FROM sessions WHERE id = ?"
 OWNER = "SELECT worker_id, claim_token, parked, now_us() - seen_at FROM session_owners WHERE session_id = ?"
@@ -29,8 +30,12 @@ ACTIVE = """
 SELECT worker_id, claim_token, now_us() - started_at FROM runs
 WHERE session_id = ? AND status IN ('running', 'waiting_tool')
 """
-FIRST_ELIGIBLE = """
-SELECT id, recovery_attempts, queued_reason, priority FROM runs
+# See `oah.core.policy.recovery.is_suspect`.
+_SUSPECT = f"""CASE WHEN recovery_attempts = 0 THEN 0
+  WHEN recovery_attempts < {SUSPECT_AFTER_LOSSES} AND json_valid(recovery)
+  THEN json_type(recovery, '$.suspect') IS NOT 'false' ELSE 1 END"""
+FIRST_ELIGIBLE = f"""
+SELECT id, {_SUSPECT}, queued_reason, priority FROM runs
 WHERE session_id = ? AND status = 'queued' AND NOT deferred ORDER BY position LIMIT 1
 """
 HIGHEST_CLASS = """
@@ -155,8 +160,8 @@ class SqliteExecution:
         )
         if claim.held or active is not None or first is None or (owner is not None and owner[1] != claim.token):
             return not_started
-        run_id, recoveries, reason, _ = first
-        if recoveries and not claim.suspect_place:
+        run_id, suspect, reason, _ = first
+        if suspect and not claim.suspect_place:
             return not_started
         now = now_us()
         run = self._cursor.execute(START, (worker, claim.token, now, epoch, run_id)).fetchall()[0]

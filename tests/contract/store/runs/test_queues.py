@@ -107,7 +107,7 @@ def test_start_marks_dispatched_and_release_clears_it(store_driver: StoreDriver)
 def test_relay_preserves_suspect_class(store_driver: StoreDriver) -> None:
     store_driver.submit()
     store_driver.start()
-    store_driver.recover(store_driver.owner())
+    store_driver.recover(store_driver.owner(), suspect=True)
     store_driver.submit()
     assert {a.ready_class for a in store_driver.store.queues.pending_enqueue(EPOCH, older_than=NOW, limit=10)} == {
         ReadyClass.SUSPECT

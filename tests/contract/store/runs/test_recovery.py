@@ -101,7 +101,7 @@ def test_requeue_keeps_the_place_and_writes_the_record(store_driver: StoreDriver
     store_driver.submit(run_id="b")
     store_driver.start()
     after = store_driver.recover(store_driver.owner(), reason="worker_lost", by="controller-1")
-    assert (after.applied, after.status, after.waiting) == (True, RunStatus.QUEUED, ReadyClass.SUSPECT)
+    assert (after.applied, after.status, after.waiting) == (True, RunStatus.QUEUED, ReadyClass.INTERACTIVE)
     run = store_driver.run("a")
     assert (run.position, run.attempt, run.recovery_attempts, run.failed_attempts) == (1, 1, 1, 0)
     assert (run.started_at, run.heartbeat_at, run.ended_at, run.error) == (None, None, None, None)
@@ -112,6 +112,8 @@ def test_requeue_keeps_the_place_and_writes_the_record(store_driver: StoreDriver
         "state": "requeued",
         "strategy": "requeue_running",
         "attempts": 1,
+        "uncounted_losses": 0,
+        "suspect": False,
         "max_attempts": 3,
         "reason": "worker_lost",
         "last_recovered_by": "controller-1",

@@ -128,7 +128,7 @@ def test_a_session_is_suspect_only_by_its_first_eligible_run(store_driver: Store
     store_driver.submit(run_id="a")
     store_driver.submit(run_id="b")
     store_driver.start()
-    after = store_driver.recover(store_driver.owner())
+    after = store_driver.recover(store_driver.owner(), suspect=True)
     assert after.waiting is ReadyClass.SUSPECT
     poisoned = store_driver.start()
     assert store_driver.settle(poisoned).waiting is ReadyClass.INTERACTIVE

@@ -13,6 +13,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.run import RunStatus, StartReason
 from oah.core.model.session import HoldReason
+from oah.core.policy.recovery import is_suspect
 from oah.ports.store.protocol import (
     AlreadyActive,
     CancelResult,
@@ -52,7 +53,7 @@ def test_every_session_of_a_batch_gets_its_own_answer(store_driver: StoreDriver)
     running = store_driver.start("active")
     store_driver.settle(store_driver.start("parked", worker="w.2"), keep=True)
     store_driver.start("suspect")
-    store_driver.recover(store_driver.owner("suspect"))
+    store_driver.recover(store_driver.owner("suspect"), suspect=True)
     store_driver.store.sessions.hold_session(
         SessionId("held"), None, HoldReason.BACKOFF, until_in=timedelta(seconds=30)
     )
@@ -72,10 +73,30 @@ def test_every_session_of_a_batch_gets_its_own_answer(store_driver: StoreDriver)
     store_driver.audit()
 
 
+@pytest.mark.parametrize(
+    ("losses", "record", "suspect"),
+    [
+        (0, '{"suspect": true}', False),  # requeued manually by 0.3.0
+        (1, '{"suspect": false}', False),
+        (1, '{"suspect": true}', True),
+        (1, '{"attempts": 1}', True),  # recovered by 0.3.0
+        (2, '{"suspect": false}', True),  # recovered again by 0.3.0
+    ],
+)
+def test_sql_and_policy_agree_on_suspects(store_driver: StoreDriver, losses: int, record: str, suspect: bool) -> None:
+    store_driver.submit(run_id="a")
+    store_driver.behind.query(f"UPDATE runs SET recovery_attempts = {losses}, recovery = '{record}'")
+    assert is_suspect(losses, store_driver.run("a").recovery) is suspect
+    [queued] = store_driver.store.queues.get_queued_sessions([SessionId("s1")], EPOCH)
+    assert (queued.ready_class == "suspect") is suspect
+    [reply] = store_driver.try_start(store_driver.claim(suspect=False))
+    assert isinstance(reply, SessionSuspect) is suspect
+
+
 def test_suspect_starts_when_allowed(store_driver: StoreDriver) -> None:
     store_driver.submit(run_id="a")
     store_driver.start()
-    store_driver.recover(store_driver.owner())
+    store_driver.recover(store_driver.owner(), suspect=True)
     reply = store_driver.start()
     assert (reply.run.attempt, reply.reason, reply.run.recovery_attempts) == (2, StartReason.RECOVERED, 1)
     store_driver.audit()

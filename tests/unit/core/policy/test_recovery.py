@@ -27,6 +27,7 @@ views = st.builds(View, st.none() | st.sampled_from(RunStatus), st.integers(0, 9
 rules = st.builds(Rules, st.sampled_from(Strategy), st.integers(0, 5))
 
 RUNNING, WAITING = RunStatus.RUNNING, RunStatus.WAITING_TOOL
+UNCOUNTED = Requeue("automatic_requeue", counted=False)
 
 
 @pytest.mark.parametrize(
@@ -42,6 +43,21 @@ RUNNING, WAITING = RunStatus.RUNNING, RunStatus.WAITING_TOOL
         (View(RUNNING), Rules(Strategy.REQUEUE_RUNNING, 0), Quarantine("max_attempts_exhausted")),
         (View(RUNNING, 9), Rules(Strategy.FAIL, 3), Fail("fail_closed")),
         (View(RUNNING, 9, cancel_requested=True), Rules(Strategy.REQUEUE_ALL), Cancel("cancel_requested")),
+        (View(RUNNING, 3, announced=True), Rules(Strategy.REQUEUE_RUNNING, 3), UNCOUNTED),
+        (View(RUNNING, announced=True), Rules(Strategy.REQUEUE_RUNNING, 0), UNCOUNTED),
+        (View(RUNNING, announced=True), Rules(Strategy.FAIL), Fail("fail_closed")),
+        (View(WAITING, announced=True), Rules(Strategy.REQUEUE_ALL), UNCOUNTED),
+        (
+            View(WAITING, announced=True),
+            Rules(Strategy.REQUEUE_RUNNING),
+            Quarantine("waiting_tool_manual_resume_required"),
+        ),
+        (View(RUNNING, announced=True, uncounted_losses=19), Rules(Strategy.REQUEUE_RUNNING), UNCOUNTED),
+        (
+            View(RUNNING, announced=True, uncounted_losses=20),
+            Rules(Strategy.REQUEUE_RUNNING),
+            Requeue("automatic_requeue"),
+        ),
         (View(None), Rules(Strategy.FAIL), DropOwner("no_active_run")),
         (View(RunStatus.COMPLETED, 9, cancel_requested=True), Rules(Strategy.FAIL), DropOwner("no_active_run")),
     ],

@@ -9,35 +9,48 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from oah.core.model.run import RunStatus
-from oah.core.policy.recovery import Quarantine, Requeue, Rules, Strategy, View, decide
+from oah.core.policy.recovery import (
+    Quarantine,
+    Requeue,
+    Rules,
+    Strategy,
+    View,
+    becomes_suspect,
+    decide,
+    takes_last_attempt,
+)
 
-WORKERS, SLOTS = 3, 4
+WORKERS, SLOTS, HARMLESS = 3, 4, 6
 Step = tuple[int, int]
 steps = st.lists(st.tuples(st.integers(0, WORKERS - 1), st.integers(0, 30)), max_size=120)
 
 
-@dataclass
+@dataclass(eq=False)
 class Run:
     """Model run. `recovered` corresponds to `recovery_attempts`."""
 
     kills: bool
+    max_attempts: int
     recovered: int = 0
+    suspect: bool = False
     quarantined: bool = False
-    hits: int = 0
+    interrupted_by: list[Run] = field(default_factory=list)
+
+    @property
+    def loss(self) -> tuple[View, Rules]:
+        return View(RunStatus.RUNNING, self.recovered), Rules(Strategy.REQUEUE_RUNNING, self.max_attempts)
 
 
 @dataclass
 class Fleet:
-    """Model workers that each accept at most one suspect when `rule` is true."""
+    """Model workers that each accept at most one suspect. `protect` enables the rule for last attempts."""
 
     runs: list[Run]
-    max_attempts: int
-    rule: bool = True
+    protect: bool = True
     workers: list[list[Run]] = field(default_factory=lambda: [[] for _ in range(WORKERS)])
 
     def step(self, worker: int, choice: int) -> None:
@@ -45,63 +58,65 @@ class Fleet:
         here = self.workers[worker]
         killers = [run for run in here if run.kills]
         if killers and choice % 3 == 0:
-            killers[0].hits += 1
-            self.workers[worker] = []
-            for run in here:
-                self._recover(run)
+            self.crash(worker, killers[0])
             return
         waiting = [run for run in self.runs if not run.quarantined and not any(run in each for each in self.workers)]
         if not waiting or len(here) >= SLOTS:
             return
         run = waiting[choice % len(waiting)]
-        if self.rule and run.recovered and any(each.recovered for each in here):
-            return  # the worker already has a suspect
-        here.append(run)
+        if not (run.suspect and any(each.suspect for each in here)):
+            here.append(run)
 
-    def _recover(self, run: Run) -> None:
-        match decide(View(RunStatus.RUNNING, run.recovered), Rules(Strategy.REQUEUE_RUNNING, self.max_attempts)):
-            case Requeue():
-                run.recovered += 1
-            case Quarantine():
-                run.quarantined = True
-            case other:
-                raise AssertionError(other)
+    def crash(self, worker: int, culprit: Run) -> None:
+        lost, self.workers[worker] = self.workers[worker], []
+        last_attempt_taken = self.protect and any(takes_last_attempt(*run.loss) for run in lost)
+        for run in lost:
+            run.interrupted_by.append(culprit)
+            match decide(*run.loss):
+                case Requeue():
+                    run.recovered += 1
+                    run.suspect = becomes_suspect(run.recovered, last_attempt_taken=last_attempt_taken)
+                case Quarantine():
+                    run.quarantined = True
+                case other:
+                    raise AssertionError(other)
 
 
-def _simulate(moves: list[Step], *, killers: int, max_attempts: int, rule: bool = True) -> Fleet:
-    fleet = Fleet([Run(kills=number < killers) for number in range(killers + 6)], max_attempts, rule)
+def _simulate(moves: list[Step], *, killers: list[int], harmless: list[int], protect: bool = True) -> Fleet:
+    """Simulate runs with the given values of `max_attempts`."""
+    fleet = Fleet([*(Run(True, each) for each in killers), *(Run(False, each) for each in harmless)], protect)
     for worker, choice in moves:
         fleet.step(worker, choice)
     return fleet
 
 
-@given(steps, st.integers(1, 4), st.integers(1, 4))
-@settings(max_examples=150)
-def test_healthy_run_is_lost_at_most_once_per_poison_run(moves: list[Step], killers: int, max_attempts: int) -> None:
-    fleet = _simulate(moves, killers=killers, max_attempts=max_attempts)
+def _check_bounds(fleet: Fleet) -> None:
     for run in fleet.runs:
         if run.kills:
-            assert run.hits <= max_attempts + 1
-        else:
-            assert run.recovered + run.quarantined <= killers
-            assert not run.quarantined or killers > max_attempts
+            assert run.interrupted_by.count(run) <= run.max_attempts + 1
+            continue
+        assert all(run.interrupted_by.count(culprit) <= 2 for culprit in run.interrupted_by)
+        assert not run.quarantined or len(set(run.interrupted_by)) >= (run.max_attempts + 1) // 2 + 1
 
 
-@given(steps, st.integers(1, 4))
-@settings(max_examples=100)
-def test_single_poison_run_never_interrupts_run_twice(moves: list[Step], max_attempts: int) -> None:
-    fleet = _simulate(moves, killers=1, max_attempts=max_attempts)
-    assert all(run.recovered <= 1 and not run.quarantined for run in fleet.runs if not run.kills)
+limits = st.integers(1, 5)
 
 
-@pytest.mark.parametrize("max_attempts", [1, 2])
-def test_healthy_runs_are_quarantined_without_isolation(max_attempts: int) -> None:
-    """Disable the suspect limit to show that the model detects the failure."""
-    chance = random.Random(max_attempts)
+@given(steps, st.lists(limits, min_size=1, max_size=4), st.lists(limits, min_size=HARMLESS, max_size=HARMLESS))
+@settings(max_examples=150)
+def test_poison_runs_stay_within_the_documented_bounds(
+    moves: list[Step], killers: list[int], harmless: list[int]
+) -> None:
+    _check_bounds(_simulate(moves, killers=killers, harmless=harmless))
 
-    def dragged() -> bool:
-        moves = [(chance.randrange(WORKERS), chance.randrange(31)) for _ in range(120)]
-        runs = _simulate(moves, killers=1, max_attempts=max_attempts, rule=False).runs
-        return any(run.quarantined for run in runs if not run.kills)
 
-    assert any(dragged() for _ in range(500))
+def test_one_poison_run_quarantines_others_only_without_the_rule_for_last_attempts() -> None:
+    """The poison run has attempts to spare, so its own count would not make it a suspect in time."""
+    chance = random.Random(1)
+    plans = [[(chance.randrange(WORKERS), chance.randrange(31)) for _ in range(120)] for _ in range(100)]
+
+    def count_dragged(*, protect: bool) -> int:
+        fleets = [_simulate(moves, killers=[3], harmless=[1, 1, 2, 2, 3, 3], protect=protect) for moves in plans]
+        return sum(run.quarantined for fleet in fleets for run in fleet.runs if not run.kills)
+
+    assert count_dragged(protect=True) == 0 < count_dragged(protect=False)

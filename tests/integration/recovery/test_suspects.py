@@ -1,0 +1,102 @@
+"""Test when recovered runs resume together, when they are kept apart, and which losses are not counted."""
+
+import pytest
+
+from oah.core.model.ids import RunId, SessionId
+from oah.core.model.run import RunStatus
+from oah.core.policy import recovery
+from oah.core.policy.recovery import Strategy
+from oah.ports.store.commands import CommandKind
+from tests.model.world import World
+from tests.support.worlds import MakeWorld
+
+RUNS = 4
+
+
+@pytest.fixture
+def world(make_world: MakeWorld) -> World:
+    return make_world(strategy=Strategy.REQUEUE_RUNNING, max_attempts=3, sessions=0)
+
+
+def submit(world: World, count: int = RUNS) -> list[RunId]:
+    sessions = [SessionId(f"s{number}") for number in range(count)]
+    for session in sessions:
+        world.open_session(session)
+    return [world.submit(session).run.id for session in sessions]
+
+
+def start(world: World) -> int:
+    """Let the worker take as many runs as it accepts, and return their number."""
+    worker = world.workers["w1"]
+    worker.claim(want=RUNS)
+    worker.start()
+    return len(worker.entries)
+
+
+def attempts_used(world: World, run: RunId) -> int:
+    return world.store.runs.get_run(run, None).recovery_attempts
+
+
+def test_runs_resume_together_after_one_loss_and_apart_after_two(world: World) -> None:
+    submit(world)
+    for expected in (RUNS, RUNS, 1):
+        assert start(world) == expected
+        world.kill("w1", known_dead=True)
+    world.check()
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["fragile run first", "fragile run last"])
+def test_loss_of_a_last_attempt_makes_all_runs_of_the_worker_suspects(world: World, order: int) -> None:
+    """The leases expire in separate passes."""
+    fragile, *_ = submit(world)
+    world.sql.execute(f"UPDATE runs SET recovery_max_attempts = 1 WHERE id = '{fragile}'")
+    assert start(world) == RUNS
+    owners = world.store.owners.list_owners()
+    world.kill("w1")
+    for owner in owners[::order]:
+        [result] = world.leaders[0].services.recover([owner], cause="worker_lost", by="leader")
+        assert result.applied
+    assert [world.store.runs.get_run(owner.run_id, None).recovery["suspect"] for owner in owners] == [True] * RUNS
+    assert start(world) == 1
+
+
+@pytest.mark.parametrize(
+    ("steps", "used"),
+    [
+        ("shutdown", 0),
+        ("drain take", 0),
+        ("drain", 1),
+        ("cordon take", 1),
+        ("drain uncordon take", 1),
+        ("drain uncordon drain take", 0),
+        ("shutdown uncordon take", 0),
+    ],
+)
+def test_loss_is_not_counted_while_the_worker_drains(world: World, steps: str, used: int) -> None:
+    [run] = submit(world, 1)
+    start(world)
+    worker = world.workers["w1"].id
+    world.store.recovery.record_shutdown(world.workers["w2"].id)
+    for step in steps.split():
+        if step == "shutdown":
+            world.store.recovery.record_shutdown(worker)
+        elif step == "take":
+            world.store.commands.take_commands(worker)
+        else:
+            world.store.commands.send_worker_command(worker, CommandKind(step), by="operator")
+    world.kill("w1", known_dead=True)
+    assert (world.store.runs.get_run(run, None).status, attempts_used(world, run)) == (RunStatus.QUEUED, used)
+    world.check()
+
+
+def test_uncounted_losses_make_no_suspects_and_are_capped(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recovery, "MAX_UNCOUNTED_LOSSES", 2)
+    run, _ = submit(world, 2)
+    start(world)
+    world.kill("w1", known_dead=True)
+    for _ in range(3):
+        assert (start(world), attempts_used(world, run)) == (2, 1)
+        world.store.recovery.record_shutdown(world.workers["w1"].id)
+        world.kill("w1", known_dead=True)
+    assert (start(world), attempts_used(world, run)) == (1, 2)
+    world.check()
