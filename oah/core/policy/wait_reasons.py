@@ -107,7 +107,7 @@ class View:
     due_at: datetime | None = None
     retried: bool = False
     failed_attempts: int = 0
-    recovery_attempts: int = 0
+    suspect: bool = False
     holds: Mapping[HoldReason, datetime | None] = field(default_factory=dict)
     before: BlockingRun | None = None
     pause: Pause | None = None
@@ -230,7 +230,7 @@ def _check_workers(view: View) -> WaitReason:
     healthy = [w for w in accepting if not w.pressure]
     if not healthy:
         return _build_pressure_reason(accepting, view.lane)
-    suspect = view.recovery_attempts > 0
+    suspect = view.suspect
     if suspect or all(w.free_capacity_for(view.lane.profile) == 0 for w in healthy):
         text = "waiting for a worker that has no other recovered run" if suspect else "waiting for a free slot"
         data = {"workers": len(accepting), "slots": sum(w.capacity for w in accepting), "suspect": suspect}

@@ -23,7 +23,7 @@ class WaitDetails:
     due_at: datetime | None
     retried: bool
     failed_attempts: int
-    recovery_attempts: int
+    suspect: bool
     holds: Mapping[HoldReason, datetime | None]
     before: BlockingRun | None
     caps: tuple[CapUsage, ...] = ()

@@ -114,7 +114,7 @@ def _explain_wait(facts: WaitDetails, at: DispatchState) -> WaitReason:
             due_at=facts.due_at,
             retried=facts.retried,
             failed_attempts=facts.failed_attempts,
-            recovery_attempts=facts.recovery_attempts,
+            suspect=facts.suspect,
             holds=facts.holds,
             before=facts.before,
             pause=facts.pause,

@@ -21,6 +21,7 @@ from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunStatus, StartReason
 from oah.core.model.session import HoldReason
+from oah.core.policy.recovery import is_suspect
 from oah.core.policy.wait_reasons import BlockingRun, CapUsage
 from oah.ports.store.wait_reasons import Diagnosis, StuckItem, WaitDetails
 
@@ -110,6 +111,7 @@ def _select_wait_state(ids: Sequence[RunId]) -> Any:
             runs.c.queued_reason,
             runs.c.failed_attempts,
             runs.c.recovery_attempts,
+            runs.c.recovery,
             sessions.c.pool,
             sessions.c.agent,
             sessions.c.holds,
@@ -155,7 +157,7 @@ def _wait_state_from_row(row: Any, active: dict[str, int], restrictions: PausesA
         due_at=to_optional_datetime(row.due_at),
         retried=row.queued_reason == StartReason.RETRIED,
         failed_attempts=row.failed_attempts,
-        recovery_attempts=row.recovery_attempts,
+        suspect=is_suspect(row.recovery_attempts, row.recovery),
         holds=decode_holds(row.holds),
         before=before,
         over_budget_until=to_optional_datetime(row.over_budget_until),

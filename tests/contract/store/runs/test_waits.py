@@ -57,8 +57,8 @@ def test_holds_caps_and_recoveries(store_driver: StoreDriver) -> None:
         CapUsage(0, 2),
     ), "a waiting run holds no slot"
     store_driver.behind.query("UPDATE runs SET status = 'running' WHERE id = 's2-run'")
-    store_driver.recover(store_driver.owner("s2"))
-    assert store_driver.store.wait_reasons.get_wait_details([RunId("s2-run")])[RunId("s2-run")].recovery_attempts == 1
+    store_driver.recover(store_driver.owner("s2"), suspect=True)
+    assert store_driver.store.wait_reasons.get_wait_details([RunId("s2-run")])[RunId("s2-run")].suspect
 
 
 def test_a_page_costs_three_statements(store_driver: StoreDriver) -> None:
