@@ -39,6 +39,8 @@ class View:
     lanes: tuple[Lane, ...]
     idle: int
     suspect_place: bool = True
+    takes_released: bool = True
+    """Whether the worker takes the runs that a rollout has released, which are ready in the class `resume`."""
 
 
 @cache
@@ -76,6 +78,8 @@ def build_claim_order(view: View, rules: Rules, *, counter: int) -> Order:
         classes.remove(ReadyClass.SUSPECT)
     if view.idle <= rules.subagent_reserve:
         classes = [ReadyClass.RESUME, ReadyClass.SUBAGENT]
+    if not view.takes_released:
+        classes.remove(ReadyClass.RESUME)
     lanes = _rotate(view.lanes, counter // len(cycle) + counter % len(cycle))
     return tuple((lane, ready_class) for ready_class in classes for lane in lanes)
 

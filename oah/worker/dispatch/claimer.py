@@ -94,6 +94,8 @@ class Claimer:
         """Blocks new runs, but lets waiting runs resume."""
         self.under_pressure = False
         """Whether the host is under resource pressure, which has the same effect as a cordon."""
+        self.takes_released = True
+        """Whether the worker claims the runs that a rollout has released."""
         self.on_full = on_full
         """Called when ready work may exceed the open slots."""
         self.may_open = may_open
@@ -235,13 +237,14 @@ class Claimer:
             resumes_only = self.new_run_capacity() <= 0
             share = LaneShare((), want) if resumes_only else self._shares.next(want)
             sessions, idle, rules = self._plan_claim(share, want)
+            view = View(share.lanes, idle, can_take_suspect, self.takes_released)
             request = ClaimRequest(
                 worker_id=self._context.worker_id,
                 request=token,
                 lease=self._context.rules.lease,
                 counter=counter,
                 want=sessions,
-                order=build_claim_order(View(share.lanes, idle, can_take_suspect), rules, counter=self._claim_count),
+                order=build_claim_order(view, rules, counter=self._claim_count),
                 suspect_place=can_take_suspect,
                 resumes_only=resumes_only,
             )
