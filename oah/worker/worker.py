@@ -26,6 +26,7 @@ from oah.worker.context import WorkerContext
 from oah.worker.control.child_waits import ChildWaitHandler
 from oah.worker.control.commands import CommandHandler
 from oah.worker.control.cordons import CordonState
+from oah.worker.control.rollout_membership import RolloutMembership
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.control.shutdown import TICK_SECONDS, WorkerShutdown
 from oah.worker.dispatch.claim_gate import ClaimGate
@@ -120,6 +121,7 @@ class Worker(ThreadComponent):
             self.table,
             self._warm_agents,
             wake=settle_loop.wake,
+            drains_for_rollout=lambda: self._rollout.is_member and self._draining,
             waiting=self._waiting,
             on_work_ready=self._notify_work,
             on_events=self._notifier.notify_events,
@@ -209,12 +211,14 @@ class Worker(ThreadComponent):
             grace=lambda: self.grace,
         )
         self._cordons = CordonState(self._context, on_change=self._claim_gate.cordon)
+        self._rollout: RolloutMembership = RolloutMembership(self._context, on_change=self._allow_released_runs)
         self._commands = CommandHandler(
             self._context,
             self._claimer,
             self._cordons,
             self._shutdown.drains,
             self._run_commands,
+            rollout=self._rollout,
             stopping=lambda: self._phase is WorkerState.STOPPING,
         )
 
@@ -375,7 +379,7 @@ class Worker(ThreadComponent):
         Each step runs even if an earlier one fails.
         """
         with contextlib.ExitStack() as steps:
-            for step in reversed((self._record_shutdown, self.report, self._commands, self._cordons)):
+            for step in reversed((self._record_shutdown, self.report, self._commands, self._cordons, self._rollout)):
                 steps.callback(step)
 
     def _record_shutdown(self) -> None:
@@ -412,6 +416,10 @@ class Worker(ThreadComponent):
         self._executor(assignment)
 
     def _notify_work(self) -> None:
+        self._claimer.notify_work()
+
+    def _allow_released_runs(self, *, takes_released: bool) -> None:
+        self._claimer.takes_released = takes_released
         self._claimer.notify_work()
 
     def _max_idle_slots(self) -> int:

@@ -415,13 +415,16 @@ class BrokerMachine(RuleBasedStateMachine):
         return self.model[name].token or "0" * 32
 
     def open_to(self, worker: WorkerId, *, suspect: bool) -> dict[str, str | None]:
-        """Sessions that a claim of this worker may take, with their class."""
+        """Sessions that a claim of this worker may take, with their class.
+
+        Only a parked session resumes. A ready one of that class was released, and caps apply to it.
+        """
         found = {}
         for name, s in self.model.sessions.items():
             called = s.place == "parked" and s.worker == worker and s.enqueued_class and not s.expired
             cls = s.enqueued_class if called else s.cls
             if (s.place == "ready" or called) and (suspect or cls != "suspect"):
-                found[name] = cls
+                found[name] = "released" if cls == "resume" and not called else cls
         return found
 
     def nothing_left(self, taken: list[str], open_to: dict[str, str | None], suspects: list[str]) -> None:

@@ -4,6 +4,8 @@ A batch starts only after every worker in the previous batch has a successor tha
 Disappearing from the registry does not count as a restart. The first failure ends the rollout, and the remaining
 workers keep serving.
 
+The first step announces the rollout to all members. They then leave the runs that it releases to restarted workers.
+
 Persistent operator cordons carry over to successors independently of the rollout. Other cordons end with their worker.
 """
 
@@ -29,7 +31,11 @@ A successor that has served may be missing for this long, or for the health time
 """
 DRAIN_RESEND_INTERVAL = timedelta(seconds=5)
 """Delay before resending the drain command to a worker that does not report draining."""
+RELEASED_RUN_WAIT = timedelta(seconds=30)
+"""How long a released run waits for a restarted worker before any worker may take it."""
 SERVING = (WorkerState.IDLE, WorkerState.BUSY)
+_BEFORE_RESTART = (Stage.PENDING, Stage.DRAINING, Stage.STARTING)
+"""Stages in which the old worker may still run. A gap in the registry can make it appear to have exited."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +46,7 @@ class RolloutStep:
     drain: tuple[WorkerId, ...] = ()
     cordon: tuple[WorkerId, ...] = ()
     uncordon: tuple[WorkerId, ...] = ()
+    announce: tuple[WorkerId, ...] = ()
 
 
 def build_members(reports: Iterable[WorkerReport]) -> tuple[Member, ...]:
@@ -82,7 +89,13 @@ def advance(rollout: Rollout, alive: Sequence[WorkerReport], now: datetime) -> R
     updated = replace(rollout, members=members)
     if all(member.stage in (Stage.DONE, Stage.SKIPPED) for member in members):
         updated = replace(updated, state=RolloutState.COMPLETED, ended_at=now)
-    return RolloutStep(updated, drain=tuple(planner.drain))
+    announce = () if rollout.revision else tuple(each.worker_id for each in members if each.stage in _BEFORE_RESTART)
+    return RolloutStep(updated, drain=tuple(planner.drain), announce=announce)
+
+
+def awaits_restart(rollout: Rollout, worker_id: WorkerId) -> bool:
+    """Return whether a running rollout has yet to see the worker replaced."""
+    return any(member.worker_id == worker_id and member.stage in _BEFORE_RESTART for member in rollout.members)
 
 
 def end(rollout: Rollout, state: RolloutState, error: str, alive: Sequence[WorkerReport], now: datetime) -> RolloutStep:

@@ -20,6 +20,8 @@ class CommandKind(StrEnum):
     CORDON = "cordon"
     UNCORDON = "uncordon"
     DRAIN = "drain"
+    ROLLOUT = "rollout"
+    """Expect a restart by the rollout that has just started."""
     STEER = "steer"
     """Type `data.text` into the run's active turn."""
     INPUT = "input"

@@ -108,9 +108,10 @@ class RolloutRunner:
 
 
 def _save(store: RolloutStore, broker: Broker, step: policy.RolloutStep, *, by: str) -> bool:
-    """Save a step and its commands, uncordons first. Return False after a concurrent update."""
+    """Save a step and its commands, drains last. Return False after a concurrent update."""
     drain = step.rollout.rules.drain
     commands = [
+        *(NewWorkerCommand(worker_id, CommandKind.ROLLOUT) for worker_id in step.announce),
         *(NewWorkerCommand(worker_id, CommandKind.UNCORDON) for worker_id in step.uncordon),
         *(NewWorkerCommand(worker_id, CommandKind.CORDON) for worker_id in step.cordon),
         *(NewWorkerCommand(worker_id, CommandKind.DRAIN, drain) for worker_id in step.drain),

@@ -12,6 +12,7 @@ from oah.ports.store.commands import CommandKind, WorkerCommand
 from oah.worker.context import WorkerContext
 from oah.worker.control.cordons import CordonState
 from oah.worker.control.drain import DrainController
+from oah.worker.control.rollout_membership import RolloutMembership
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.dispatch.claimer import Claimer
 
@@ -32,6 +33,7 @@ class CommandHandler:
         drains: DrainController,
         run_commands: RunCommandHandler,
         *,
+        rollout: RolloutMembership,
         stopping: Callable[[], bool],
     ) -> None:
         self._context = context
@@ -39,6 +41,7 @@ class CommandHandler:
         self._cordons = cordons
         self._drains = drains
         self._run_commands = run_commands
+        self._rollout = rollout
         self._stopping = stopping
         self._lock = threading.Lock()
 
@@ -71,5 +74,7 @@ class CommandHandler:
             case CommandKind.DRAIN:
                 self._drains.begin(parse_drain_options(command.data))
                 self._cordons.cordon_until_restart()
+            case CommandKind.ROLLOUT:
+                self._rollout.begin()
             case CommandKind.KILL | CommandKind.CLOSE | CommandKind.STEER | CommandKind.INPUT | CommandKind.LEND:
                 self._run_commands(command)

@@ -11,10 +11,11 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.model.run import RunStatus
+from oah.core.model.run import ReadyClass, RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.model.step import StepReport
 from oah.core.policy import retry
@@ -64,6 +65,7 @@ class Settler:
         parked: WarmAgents,
         *,
         wake: Callable[[], None],
+        drains_for_rollout: Callable[[], bool],
         waiting: WaitingRuns,
         on_work_ready: Callable[[], None],
         on_events: Callable[[Sequence[tuple[SessionId, int]]], None],
@@ -75,6 +77,7 @@ class Settler:
         self._table = table
         self._warm_agents = parked
         self._wake = wake
+        self._drains_for_rollout = drains_for_rollout
         self._service = SettleRuns(context.store, context.broker, context.epochs, context.telemetry)
         self._questions = QuestionRecorder(context, table, waiting, self._service)
         self._steps = StepRecorder(context.store.agent_steps, context.telemetry)
@@ -324,10 +327,12 @@ class Settler:
     def _release(self, items: Sequence[ReleasedAttempt]) -> None:
         replies = self._service.release([item.fence for item in items])
         for item, after in zip(items, replies, strict=True):
-            if after.applied:
-                self._unplaced.append(SettledSession(item.fence.session_id, item.fence.token, after))
-            else:
-                self._table.drop(item.fence.session_id, item.fence.token)
+            self._queue_placement(item.fence.session_id, item.fence.token, self._route_released(after))
+
+    def _route_released(self, after: RunTransitionResult) -> RunTransitionResult:
+        """Reserve a run that a rollout interrupted for restarted workers. A suspect keeps its class."""
+        requeued = after.status is RunStatus.QUEUED and after.waiting not in (None, ReadyClass.SUSPECT)
+        return replace(after, waiting=ReadyClass.RESUME) if requeued and self._drains_for_rollout() else after
 
     def _route_unanswered(self, items: Sequence[UnansweredAttempt]) -> None:
         """Queue each run for release, or for recovery if its strategy is `fail`."""

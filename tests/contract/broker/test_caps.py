@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+import pytest
+
 from oah.core.model.group import ALL, Group, group_for_pool, group_for_profile
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.lane import Lane
@@ -94,6 +96,21 @@ def test_resume_bypasses_caps_and_pauses(broker_driver: BrokerDriver) -> None:
     cap(broker_driver, all=0, profile_shell=0, pool_pool=0)
     broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WS, max_active=0)])
     broker_driver.ensure(S, cls=ReadyClass.RESUME)
+    assert names(broker_driver.claim(W1)) == [S]
+
+
+@pytest.mark.parametrize("level", ["all", "workspace"])
+def test_released_run_obeys_caps_and_pauses(broker_driver: BrokerDriver, level: str) -> None:
+    def set_limit(limit: int) -> None:
+        if level == "all":
+            cap(broker_driver, all=limit)
+        else:
+            broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WS, max_active=limit)])
+
+    set_limit(0)
+    broker_driver.ensure(S, cls=ReadyClass.RESUME)
+    assert names(broker_driver.claim(W1)) == []
+    set_limit(1)
     assert names(broker_driver.claim(W1)) == [S]
 
 

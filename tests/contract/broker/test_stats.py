@@ -98,10 +98,10 @@ def test_depth_reflects_profile_global_and_pool_caps(broker_driver: BrokerDriver
     assert {out for _, out in depths(broker_driver).values()} == {0}
 
 
-def test_resumes_are_never_counted_as_capped(broker_driver: BrokerDriver) -> None:
+def test_released_runs_are_counted_as_capped(broker_driver: BrokerDriver) -> None:
     cap(broker_driver, (ALL, 0))
     broker_driver.ensure("r", cls=ReadyClass.RESUME)
-    assert depths(broker_driver) == {(LANE, ReadyClass.RESUME): (1, 0)}
+    assert depths(broker_driver) == {(LANE, ReadyClass.RESUME): (1, 1)}
 
 
 @pytest.mark.parametrize("caps_of", ["workspaces", "profiles"])

@@ -25,6 +25,7 @@ class FakeWorkers:
     def __init__(self, api: Deployment, *names: str) -> None:
         self.api = api
         self.received: list[tuple[str, CommandKind, DrainOptions]] = []
+        self.announced: list[str] = []
         self.lives = dict.fromkeys(names, 0)
         self.alive = {name: self.born(name) for name in names}
 
@@ -39,6 +40,9 @@ class FakeWorkers:
         """Process each worker's pending commands."""
         for name, report in list(self.alive.items()):
             for command in self.api.store.commands.take_commands(report.id):
+                if command.kind is CommandKind.ROLLOUT:
+                    self.announced.append(name)
+                    continue
                 self.received.append((report.id.partition(".")[0], command.kind, parse_drain_options(command.data)))
                 drains = command.kind is CommandKind.DRAIN
                 if drains and ends:
@@ -73,6 +77,7 @@ def test_each_worker_drains_once_across_leader_changes(api: Deployment) -> None:
     ]
     options = DrainOptions(timedelta(seconds=9.5), AtDeadline.WAIT)
     assert crew.received == [(name, CommandKind.DRAIN, options) for name in "abc"]
+    assert crew.announced == list("abc")
     assert client.rollouts(pool="default")[0]["id"] == made["id"] and client.rollouts(pool="gpu") == []
     actions = {row["action"]: row["actor"] for row in client.audit(action="rollout.")}
     assert actions["rollout.completed"] == f"rollout:{made['id']}" and actions["rollout.started"].startswith("key:")

@@ -22,6 +22,29 @@ def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
         yield opened
 
 
+def test_rollout_interrupts_each_long_run_once(postgres_server: PostgresServer) -> None:
+    """The workers that restart later have idle slots, and would claim the released runs at once."""
+    env = {"OAH_CONTROLLER__TICK_SECONDS": "0.2", "OAH_WORKER__CHECK_PROFILES": "off"}
+    with open_fleet_harness(postgres_server, workers=3, slots=8, env=env) as arena:
+        client, runs = arena.fleet.client, []
+
+        def are_running() -> bool:
+            return all(arena.run(run)["status"] == "running" for run in runs)
+
+        for name in ("worker-1", "worker-2"):
+            arena.only(name)
+            runs += arena.submit_all([(arena.session("exec"), "sleep 600") for _ in range(2)])
+            arena.wait(are_running, *runs, within=30, description="the runs start")
+        arena.only("worker-1", "worker-2", "worker-3")
+        with arena.fleet.supervised():
+            rollout = client.restart_pool("default", deadline_seconds=1, settle_seconds=0.2)
+            assert client.wait_rollout(rollout["id"], timeout=120)["state"] == "completed"
+            arena.wait(are_running, *runs, within=30, description="the runs continue")
+        assert [arena.run(run)["attempt"] for run in runs] == [2] * 4, arena.story(*runs)
+        client.cancel_many(runs)
+        arena.wait_done(*runs, within=30)
+
+
 def test_rollout_under_load_preserves_runs_and_order(arena: FleetHarness) -> None:
     client = arena.fleet.client
     sessions = [arena.session("ledger" if number % 2 else "shell") for number in range(SESSIONS)]

@@ -69,7 +69,7 @@ local answer = {'OK', number(call('ZCARD', key_leases())), number(call('ZCARD', 
 for _, class in ipairs(CLASSES) do
   for _, lane in ipairs(call('SMEMBERS', key_lanes())) do
     local count = call('ZCARD', key_since(lane, class))
-    local out = class == 'resume' and 0 or count_capped(lane, class, count)
+    local out = count_capped(lane, class, count)
     local first = call('ZRANGE', key_since(lane, class), 0, 0, 'WITHSCORES')
     for _, word in ipairs({lane, class, number(count), number(out)}) do answer[#answer + 1] = word end
     answer[#answer + 1] = first[2] and number(math.max(0, now() - first[2])) or '-1'

@@ -73,3 +73,10 @@ def test_reserved_slots_take_only_subagents_and_resumes(counter: int) -> None:
 
 def test_order_is_empty_without_lanes() -> None:
     assert build_claim_order(View((), 3), Rules(), counter=1) == ()
+
+
+def test_worker_that_awaits_its_restart_skips_only_released_runs() -> None:
+    view = View((Lane("default", "shell"),), 4)
+    full = build_claim_order(view, Rules(), counter=0)
+    assert full[0][1] is ReadyClass.RESUME
+    assert build_claim_order(View(view.lanes, 4, takes_released=False), Rules(), counter=0) == full[1:]

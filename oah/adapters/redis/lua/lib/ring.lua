@@ -16,7 +16,7 @@ local function enter_ring(lane, class, ws)
   in_ring[ring .. ws] = true
   if call('ZSCORE', ring, ws) then return end
   call('SADD', key_lanes(), lane)
-  if class ~= 'resume' and call('SISMEMBER', key_capped(), ws) == 1 then
+  if call('SISMEMBER', key_capped(), ws) == 1 then
     call('SADD', key_capped_rings(ws), ring_field(lane, class))
     in_ring[ring .. ws] = nil
     return

@@ -28,7 +28,7 @@ end
 -- capped.
 local function take_next(lane, class, ws, at)
   local weight, cap = limits_of(ws)
-  if class ~= 'resume' and at_cap(ws, cap) then
+  if at_cap(ws, cap) then
     cap_out(lane, class, ws)
     return false
   end
@@ -56,7 +56,7 @@ local function take_ready(taken, lane, class, limit)
   while #taken < limit and attempts > 0 do
     local first = call('ZRANGE', key_ring(lane, class), 0, 0, 'WITHSCORES')
     if not first[1] then return true end
-    if class ~= 'resume' and full(lane) then
+    if full(lane) then
       wait_for_cap(lane)
       return true
     end

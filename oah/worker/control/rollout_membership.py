@@ -1,0 +1,59 @@
+"""Keep the runs that a rollout interrupts away from the workers that it has yet to restart.
+
+A draining member makes its released runs ready in the class `resume`. Members do not claim that class. Restarted
+workers are no longer members, and claim it before any other. If they leave a run waiting, members take it after all.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+from oah.core.model.run import ReadyClass
+from oah.core.policy.rollout import RELEASED_RUN_WAIT, awaits_restart
+from oah.worker.context import WorkerContext
+
+
+class RolloutMembership:
+    """Thread-safe state, refreshed on every heartbeat. `on_change` receives whether to claim released runs."""
+
+    def __init__(self, context: WorkerContext, *, on_change: Callable[..., None]) -> None:
+        self._context = context
+        self._on_change = on_change
+        self._lock = threading.Lock()
+        self._announcements = 0
+        """Counts the calls of `begin`, so that a read that began before one can be discarded."""
+        self._takes_released = True
+        self.is_member = False
+        """Whether an open rollout will restart this worker."""
+
+    def begin(self) -> None:
+        """Join a rollout that has just started."""
+        with self._lock:
+            self._announcements += 1
+            self._update(is_member=True, takes_released=False)
+
+    def __call__(self) -> None:
+        """Check whether the rollout has ended or released runs are overdue. Raises `Unavailable`."""
+        if not self.is_member:
+            return
+        context, announcements = self._context, self._announcements
+        is_member = any(awaits_restart(each, context.worker_id) for each in context.store.rollouts.list_open_rollouts())
+        takes_released = not is_member or self._has_overdue_runs()
+        with self._lock:
+            if announcements == self._announcements:
+                self._update(is_member=is_member, takes_released=takes_released)
+
+    def _has_overdue_runs(self) -> bool:
+        lanes = self._context.all_lanes
+        return any(
+            depth.oldest is not None and depth.oldest >= RELEASED_RUN_WAIT
+            for depth in self._context.broker.queue_stats().ready
+            if depth.ready_class is ReadyClass.RESUME and depth.lane in lanes
+        )
+
+    def _update(self, *, is_member: bool, takes_released: bool) -> None:
+        self.is_member = is_member
+        if takes_released is not self._takes_released:
+            self._takes_released = takes_released
+            self._on_change(takes_released=takes_released)
