@@ -28,6 +28,7 @@ from oah.worker.context import WorkerContext
 from oah.worker.control.child_waits import ChildWaitHandler
 from oah.worker.control.commands import CommandHandler
 from oah.worker.control.cordons import CordonState
+from oah.worker.control.rollout_membership import RolloutMembership
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.control.shutdown import TICK_SECONDS, WorkerShutdown
 from oah.worker.dispatch.balancer import Balancer
@@ -64,6 +65,7 @@ class Worker(ThreadComponent):
         self._started_at: datetime = context.clock.now()
         self._phase = WorkerState.STARTING
         self._crash: BaseException | None = None
+        self._shutdown_recorded = False
         self._pressure_lock = threading.Lock()
         self.table = LeaseTable(lease=rules.lease, margin=rules.margin)
         self._dispatch_loops = (
@@ -125,6 +127,7 @@ class Worker(ThreadComponent):
             self.table,
             self._warm_agents,
             wake=settle_loop.wake,
+            drains_for_rollout=lambda: self._rollout.is_member and self._draining,
             waiting=self._waiting,
             on_work_ready=self._notify_work,
             on_events=self._notifier.notify_events,
@@ -181,15 +184,15 @@ class Worker(ThreadComponent):
             hooks=self._hooks,
             messages=MessageDeliverer(context, on_events=self._notifier.notify_events),
         )
-        child_waits = ChildWaitHandler(context, self.table, self._slots, self._waiting, freed=self._on_slot_freed)
-        self._waiting_loop = self._build_loop("waiting", child_waits, timedelta(seconds=1))
+        self._child_waits = ChildWaitHandler(context, self.table, self._slots, self._waiting, freed=self._on_slot_freed)
+        self._waiting_loop = self._build_loop("waiting", self._poll_waiting, timedelta(seconds=1))
         self._run_commands = RunCommandHandler(
             context,
             self.table,
             self._slots,
             self._evictor,
             waiting=self._waiting.all,
-            lend=child_waits.lend,
+            lend=self._child_waits.lend,
             on_events=self._notifier.notify_events,
         )
 
@@ -222,12 +225,14 @@ class Worker(ThreadComponent):
             grace=lambda: self.grace,
         )
         self._cordons = CordonState(self._context, on_change=self._claim_gate.cordon)
+        self._rollout: RolloutMembership = RolloutMembership(self._context, on_change=self._allow_released_runs)
         self._commands = CommandHandler(
             self._context,
             self._claimer,
             self._cordons,
             self._shutdown.drains,
             self._run_commands,
+            rollout=self._rollout,
             stopping=lambda: self._phase is WorkerState.STOPPING,
         )
 
@@ -385,17 +390,19 @@ class Worker(ThreadComponent):
         self._context.cleanup()
 
     def _heartbeat(self) -> None:
-        """Send a heartbeat, then poll commands and cordons in case a notification was lost.
+        """Record a shutdown and send a heartbeat, then poll commands and cordons in case a notification was lost.
 
         Each step runs even if an earlier one fails.
         """
-        try:
-            self.report()
-        finally:
-            try:
-                self._commands()
-            finally:
-                self._cordons()
+        with contextlib.ExitStack() as steps:
+            for step in reversed((self._record_shutdown, self.report, self._commands, self._cordons, self._rollout)):
+                steps.callback(step)
+
+    def _record_shutdown(self) -> None:
+        """Record an orderly shutdown in SQL, so that the runs pay no recovery attempt if the machine vanishes."""
+        if self._phase is WorkerState.STOPPING and self._crash is None and not self._shutdown_recorded:
+            self._context.store.recovery.record_shutdown(self.id)
+            self._shutdown_recorded = True
 
     def _update_capacity(self) -> None:
         self.slot_scaler()
@@ -421,10 +428,19 @@ class Worker(ThreadComponent):
         self._memory.record_peak(assignment)
         self._waiting.remove_child_wait(assignment)
 
+    def _poll_waiting(self) -> None:
+        self._shutdown.questions()
+        self._child_waits()
+
     def _finish_waiting(self, assignment: Assignment) -> None:
+        self._shutdown.questions.kill_agent(assignment)
         self._executor(assignment)
 
     def _notify_work(self) -> None:
+        self._claimer.notify_work()
+
+    def _allow_released_runs(self, *, takes_released: bool) -> None:
+        self._claimer.takes_released = takes_released
         self._claimer.notify_work()
 
     def _max_idle_slots(self) -> int:

@@ -64,7 +64,7 @@ class WaitCode(StrEnum):
     NO_FREE_SLOT = "no_free_slot"
     """No slot is available.
 
-    Data: `workers`, `slots`, `suspect` (the run has lost several workers, and a worker accepts only one such run at a
+    Data: `workers`, `slots`, `suspect` (the run may have crashed a worker, and each accepts only one such run at a
     time), `limited_by` (why idle slots stay empty: `waiting`, `memory`, `pressure`, `reserve` or `suspect`).
     """
     NO_LEADER = "no_leader"
@@ -109,7 +109,7 @@ class View:
     due_at: datetime | None = None
     retried: bool = False
     failed_attempts: int = 0
-    recovery_attempts: int = 0
+    suspect: bool = False
     subagent: bool = False
     holds: Mapping[HoldReason, datetime | None] = field(default_factory=dict)
     before: BlockingRun | None = None
@@ -222,7 +222,7 @@ _LIMIT_TEXTS: dict[str, str] = {
     Limit.MEMORY: "another agent would not fit in memory",
     "pressure": "the worker is under pressure",
     "reserve": "the idle slots are reserved for subagents",
-    "suspect": "the worker has another run that lost several workers",
+    "suspect": "the worker has another run that may have crashed a worker",
 }
 
 
@@ -238,10 +238,10 @@ def _find_limit(worker: WorkerReport, view: View) -> str | None:
     return "suspect" if worker.free_capacity_for(profile, subagent=view.subagent) else "reserve"
 
 
-def _build_slot_reason(workers: Sequence[WorkerReport], view: View, *, suspect: bool) -> WaitReason:
+def _build_slot_reason(workers: Sequence[WorkerReport], view: View) -> WaitReason:
     limits = Counter(str(limit) for worker in workers if (limit := _find_limit(worker, view)))
     causes = "".join(f"; on {count} worker(s), {_LIMIT_TEXTS[limit]}" for limit, count in sorted(limits.items()))
-    data = {"workers": len(workers), "slots": sum(w.capacity for w in workers), "suspect": suspect}
+    data = {"workers": len(workers), "slots": sum(w.capacity for w in workers), "suspect": view.suspect}
     return WaitReason(WaitCode.NO_FREE_SLOT, f"waiting for a free slot{causes}", {**data, "limited_by": sorted(limits)})
 
 
@@ -263,10 +263,9 @@ def _check_workers(view: View) -> WaitReason:
     healthy = [w for w in accepting if not w.pressure]
     if not healthy:
         return _build_pressure_reason(accepting, view.lane)
-    suspect = view.recovery_attempts > 0
     with_room = [w for w in healthy if w.free_capacity_for(view.lane.profile, subagent=view.subagent)]
-    if all(suspect and w.suspects for w in with_room):
-        return _build_slot_reason(accepting, view, suspect=suspect)
+    if all(view.suspect and w.suspects for w in with_room):
+        return _build_slot_reason(accepting, view)
     if not view.leader:
         return WaitReason(
             WaitCode.NO_LEADER, "no controller is leader; the run can still start if it is queued in Redis"

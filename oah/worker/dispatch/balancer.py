@@ -1,6 +1,8 @@
 """Limit each claim to the worker's share of the ready runs, and to the agents that fit in its memory.
 
-Only runs that any worker could take are shared. Parked sessions, sessions bound to this host and suspects are not.
+Only runs that any worker could take are shared. Parked sessions, sessions bound to this host, suspects and runs that
+a rollout has released are not.
+
 Balance never stalls a run for long: a worker ignores peers that do not react, and in the end it ignores all of them.
 """
 

@@ -11,10 +11,11 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.model.run import RunStatus
+from oah.core.model.run import ReadyClass, RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.model.step import StepReport
 from oah.core.policy import retry
@@ -35,6 +36,7 @@ from oah.worker.state.assignments import (
     OrphanedAttempt,
     ReleasedAttempt,
     SuspendedAttempt,
+    UnansweredAttempt,
 )
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
@@ -63,6 +65,7 @@ class Settler:
         parked: WarmAgents,
         *,
         wake: Callable[[], None],
+        drains_for_rollout: Callable[[], bool],
         waiting: WaitingRuns,
         on_work_ready: Callable[[], None],
         on_events: Callable[[Sequence[tuple[SessionId, int]]], None],
@@ -74,6 +77,7 @@ class Settler:
         self._table = table
         self._warm_agents = parked
         self._wake = wake
+        self._drains_for_rollout = drains_for_rollout
         self._service = SettleRuns(context.store, context.broker, context.epochs, context.telemetry)
         self._questions = QuestionRecorder(context, table, waiting, self._service)
         self._steps = StepRecorder(context.store.agent_steps, context.telemetry)
@@ -250,12 +254,14 @@ class Settler:
     def _commit(self, batch: Sequence[ExecutionResult]) -> None:
         finished = [item for item in batch if isinstance(item, FinishedAttempt)]
         returned = [item for item in batch if isinstance(item, ReleasedAttempt)]
+        unanswered = [item for item in batch if isinstance(item, UnansweredAttempt)]
         orphaned = [item for item in batch if isinstance(item, OrphanedAttempt)]
         unparked = [item for item in batch if isinstance(item, EvictedAgent)]
         questions = [item for item in batch if isinstance(item, SuspendedAttempt)]
         groups: list[tuple[Sequence[ExecutionResult], Callable[[], None]]] = [
             (finished, lambda: self._finish(finished)),
             (returned, lambda: self._release(returned)),
+            (unanswered, lambda: self._route_unanswered(unanswered)),
             (orphaned, lambda: self._recover_orphans(orphaned)),
             (unparked, lambda: self._unpark(unparked)),
             (questions, lambda: self._record_questions(questions)),
@@ -321,10 +327,22 @@ class Settler:
     def _release(self, items: Sequence[ReleasedAttempt]) -> None:
         replies = self._service.release([item.fence for item in items])
         for item, after in zip(items, replies, strict=True):
-            if after.applied:
-                self._unplaced.append(SettledSession(item.fence.session_id, item.fence.token, after))
+            self._queue_placement(item.fence.session_id, item.fence.token, self._route_released(after))
+
+    def _route_released(self, after: RunTransitionResult) -> RunTransitionResult:
+        """Reserve a run that a rollout interrupted for restarted workers. A suspect keeps its class."""
+        requeued = after.status is RunStatus.QUEUED and after.waiting not in (None, ReadyClass.SUSPECT)
+        return replace(after, waiting=ReadyClass.RESUME) if requeued and self._drains_for_rollout() else after
+
+    def _route_unanswered(self, items: Sequence[UnansweredAttempt]) -> None:
+        """Queue each run for release, or for recovery if its strategy is `fail`."""
+        rows = self._load_owned_rows({item.fence.session_id: item.fence.token for item in items})
+        failing = {row.session_id for row in rows if self._context.recover.fails_lost_runs(row)}
+        for item in items:
+            if item.fence.session_id in failing:
+                self.queue_results(OrphanedAttempt(item.fence, "worker_drained"))
             else:
-                self._table.drop(item.fence.session_id, item.fence.token)
+                self.queue_results(ReleasedAttempt(item.fence, item.ready_class))
 
     def _recover_orphans(self, items: Sequence[OrphanedAttempt]) -> None:
         """Recover this worker's orphaned runs immediately, since their process trees are verified empty.
