@@ -79,6 +79,7 @@ def send_heartbeat(
         cordon=cordon,
         waiting=room.waiting_count,
         limits=room.find_limits(),
+        expected_memory=room.memory.estimates,
         reserved=context.claim_rules.subagent_reserve,
         suspects=suspects,
     )

@@ -362,6 +362,9 @@ class Worker(ThreadComponent):
             cordons=self._cordons,
         )
         with contextlib.suppress(Unavailable):
+            self._memory.inherit(self._context.broker.list_workers())
+        self._memory.update(self._context.machine(), ())  # the first claim may find a backlog
+        with contextlib.suppress(Unavailable):
             self.report()
 
     # --- component callbacks ---

@@ -126,6 +126,7 @@ def _encode(worker: WorkerReport) -> dict[str, Any]:
         "disk_ratio": worker.disk_ratio,
         "waiting": worker.waiting,
         "limits": {profile: (room.runs, room.limit) for profile, room in worker.limits.items()},
+        "expected_memory": dict(worker.expected_memory),
         "reserved": worker.reserved,
         "suspects": worker.suspects,
         **({} if worker.cordon is None else {"cordon": _encode_cordon(worker.cordon)}),
@@ -175,6 +176,7 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         cordon=_decode_cordon(data),
         waiting=int(data.get("waiting", 0)),
         limits={str(profile): _decode_room(*room[:2]) for profile, room in data.get("limits", {}).items()},
+        expected_memory={str(profile): int(size) for profile, size in data.get("expected_memory", {}).items()},
         reserved=int(data.get("reserved", 0)),
         suspects=int(data.get("suspects", 0)),
     )

@@ -98,6 +98,8 @@ class WorkerReport:
     """Runs that wait for an answer or for their children. `parked` includes them."""
     limits: Mapping[str, Room] = field(default_factory=dict)
     """The room of each profile that cannot fill the idle slots."""
+    expected_memory: Mapping[str, int] = field(default_factory=dict)
+    """The bytes that the worker expects a new agent to need, by profile. New workers start from these estimates."""
     reserved: int = 0
     """Idle slots that only subagents and resuming runs may use."""
     suspects: int = 0

@@ -3,7 +3,8 @@
 The worker claims by this rule and reports its result. The wait reasons, the autoscaler and the pool load use that
 report, so they agree with what the worker does.
 
-An agent reaches its usual memory some time after it starts. Until then, the difference is reserved for it.
+An agent reaches its usual memory some time after it starts. Until then, the difference is reserved for it. It keeps
+growing with its conversation, so a share of its current memory stays reserved while it runs.
 """
 
 from __future__ import annotations
@@ -11,11 +12,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
+from statistics import median_high
 
 from oah.core.model.capacity import Limit, Room
 
 STARTUP_PERIOD = timedelta(minutes=2)
 """How long memory stays reserved for a new run. This includes the checkout and setup before its agent starts."""
+GROWTH_SHARE = 0.25
+"""The share of a running agent's memory that is reserved for its growth."""
 RECENT_PEAKS = 16
 """The number of finished runs of a profile whose peak memory predicts that of the next."""
 
@@ -98,6 +102,18 @@ def estimate_memory(declared: int, finished: Collection[int], running: Collectio
     return max(declared, *(sum(peaks) // max(len(peaks), 1) for peaks in (finished, running)))
 
 
+def inherit_peaks(estimates: Iterable[int]) -> list[int]:
+    """Return the peaks that a new worker starts with, given the other workers' estimates for a profile.
+
+    A new worker often starts beside a backlog, and would otherwise fill all its slots before it has measured one run.
+    """
+    known = [each for each in estimates if each > 0]
+    return [median_high(known)] if known else []
+
+
 def compute_reservation(agents: Iterable[StartedAgent]) -> int:
-    """Return the bytes that recently started agents are still expected to allocate."""
-    return sum(max(agent.expected - agent.current, 0) for agent in agents if agent.age < STARTUP_PERIOD)
+    """Return the bytes that running agents are still expected to allocate."""
+    return sum(
+        max(agent.expected - agent.current if agent.age < STARTUP_PERIOD else 0, int(agent.current * GROWTH_SHARE))
+        for agent in agents
+    )

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from oah.core.model.resources import SessionLoad
+from oah.core.model.worker import WorkerReport
 from oah.core.policy import capacity
 from oah.core.policy.pressure import Usage
 from oah.worker.context import WorkerContext
@@ -41,6 +42,15 @@ class MemoryForecast:
         self.plentiful = True
         """Whether every slot could start the largest agent, so that claims need no memory check."""
 
+    def inherit(self, reports: Sequence[WorkerReport]) -> None:
+        """Start from the estimates of the other workers in the pool."""
+        peers = [each for each in reports if each.pool == self._context.pool]
+        with self._lock:
+            for profile in (lane.profile for lane in self._context.lanes):
+                self._peaks[profile].extend(
+                    capacity.inherit_peaks(each.expected_memory.get(profile, 0) for each in peers)
+                )
+
     def record_peak(self, assignment: Assignment) -> None:
         """Remember the peak memory of a run that has left its slot."""
         if assignment.meter is not None and assignment.meter.peak_memory_bytes:
@@ -61,6 +71,12 @@ class MemoryForecast:
             expected=expected,
         )
         self.plentiful = sample.headroom >= 2 * context.rules.slots * max(expected.values(), default=0)
+
+    @property
+    def estimates(self) -> dict[str, int]:
+        """The expected bytes of each profile whose needs are known."""
+        sample = self._sample
+        return {} if sample is None else {profile: size for profile, size in sample.expected.items() if size}
 
     def expected_bytes(self, profile: str) -> int:
         """Return the memory that the profile's next agent is expected to need, or 0 if that is unknown."""

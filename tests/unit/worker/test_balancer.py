@@ -1,6 +1,7 @@
 """Tests for limiting a worker's claims by the load of its peers and by its own memory."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -184,11 +185,11 @@ def test_memory_stays_reserved_until_new_agents_have_allocated_it():
     assert scene.claim() == (True, 4)
     scene.start(4)
     assert not scene.claim()[0], "before the next sample"
-    scene.loads = {f"s{number}": SessionLoad(150 * MIB, 1) for number in range(4)}
-    scene.sample(800)
+    scene.loads = {f"s{number}": SessionLoad(100 * MIB, 1) for number in range(4)}
+    scene.sample(600)
     assert not scene.claim()[0], "while they grow"
     assert scene.meter.find_limits() == {"noop": Room(0, Limit.MEMORY)}
-    assert scene.claim(after=STARTUP_PERIOD.total_seconds()) == (True, 1), "they needed less"
+    assert scene.claim(after=STARTUP_PERIOD.total_seconds()) == (True, 2), "they needed less"
 
 
 def test_recent_peaks_replace_a_missing_declaration():
@@ -199,6 +200,15 @@ def test_recent_peaks_replace_a_missing_declaration():
     run.meter, scene.ready = None, {SHARED: 8}
     scene.sample(100)
     assert scene.claim() == (True, 2)
+
+
+def test_new_worker_starts_from_the_estimates_of_its_pool():
+    scene = Scene()
+    known = [("default", {"noop": 300 * MIB}), ("default", {}), ("other", {"noop": 900 * MIB})]
+    scene.memory.inherit([SimpleNamespace(pool=pool, expected_memory=sizes) for pool, sizes in known])
+    scene.ready = {SHARED: 100}
+    scene.sample(100)
+    assert (scene.claim(), scene.memory.estimates) == ((True, 3), {"noop": 300 * MIB})
 
 
 def test_small_agents_and_warm_agents_start_when_a_large_one_does_not_fit():

@@ -55,11 +55,11 @@ def test_estimate_is_the_largest_source(declared, finished, running, expected):
     assert estimate_memory(declared, finished, running) == expected
 
 
-def test_reservation_covers_only_what_new_agents_still_lack():
+def test_reservation_covers_what_new_agents_lack_and_the_growth_of_all():
     agents = [
         StartedAgent(age=timedelta(0), expected=300, current=0),
-        StartedAgent(age=timedelta(seconds=5), expected=300, current=250),
+        StartedAgent(age=timedelta(seconds=5), expected=300, current=200),
         StartedAgent(age=timedelta(seconds=5), expected=300, current=900),
-        StartedAgent(age=STARTUP_PERIOD, expected=300, current=10),
+        StartedAgent(age=STARTUP_PERIOD, expected=300, current=40),
     ]
-    assert compute_reservation(agents) == 350
+    assert compute_reservation(agents) == 300 + 100 + 225 + 10
