@@ -96,7 +96,7 @@ class KubernetesSettings(Section):
     """Kubernetes API settings, used when `scale.target` or `controller.election` is `kubernetes`.
 
     Without `api_url` or `kubeconfig`, OAH tries the pod's service account, then $KUBECONFIG, then ~/.kube/config.
-    Requires `pip install 'oah[kubernetes]'`.
+    Requires the `kubernetes` extra.
     """
 
     namespace: str | None = None

@@ -45,7 +45,7 @@ class CheckTable(Schema):
     )
     """Configuration files."""
     compacts: bool = False
-    """The program recovers from an oversized prompt, so provoke a 401 instead."""
+    """The program compacts its conversation after a 400 error, so the check tests error reporting with a 401."""
 
 
 def parse_start_files(tables: Mapping[str, Any], *, source: str) -> tuple[StartFile, ...]:
