@@ -14,7 +14,7 @@ from itertools import accumulate, cycle
 from pathlib import Path
 from subprocess import Popen
 
-from benchmarks.deployment import TIMEOUT_SECONDS, Deployment, deploy, seconds, timestamp, wait_until
+from benchmarks.deployment import TIMEOUT_SECONDS, Deployment, deploy, timestamp, wait_until
 from benchmarks.report import Report, describe_machine, progress, table
 from benchmarks.world import cpu_seconds
 from oah.cli.probe_client import responds_ok
@@ -30,6 +30,9 @@ _ENDLESS = "86400"
 _SENT_AT = re.compile(r"^\d+\.\d+", re.MULTILINE)
 _SQL_BYTES = "SELECT pg_database_size(current_database()), pg_current_wal_lsn() - '0/0'"
 _CONNECTIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'"
+_RESTARTS = f"""SELECT run_id, extract(epoch FROM a.started_at) FROM run_attempts a JOIN runs ON id = run_id
+WHERE a.attempt = 2 AND input = '{_ENDLESS}'"""
+_WORKING_AGAIN = "SELECT DISTINCT run_id FROM run_steps WHERE attempt > 1"
 
 Measurements = dict[str, float]
 
@@ -142,33 +145,35 @@ def _peak_concurrency(runs: Sequence[ListedRun]) -> int:
 def _measure_recovery(
     deployment: Deployment, sessions: Sequence[str], workers: dict[str, Popen[bytes]]
 ) -> Measurements:
-    """Kill half of the workers while every session has an active run.
-
-    A worker executes one recovered run at a time, so the agent ends a recovered run at once.
-    """
+    """Kill half of the workers while every session has an active run. Recovered runs keep their slots to the end."""
     env = deployment.env
 
     def running() -> dict[str, str]:
         return dict(env.query("SELECT id, worker_id FROM runs WHERE status = 'running'"))
 
-    def repeated() -> int:
-        return int(env.query(f"SELECT count(*) FROM runs WHERE attempt > 1 AND input = '{_ENDLESS}'")[0][0])
+    def restarts() -> dict[str, float]:
+        return {run_id: float(at) for run_id, at in env.query(_RESTARTS)}
 
     deployment.submit(sessions, len(sessions), _ENDLESS)
     wait_until(lambda: len(running()) == len(sessions), interval=1)
     load = Counter(running().values())
     busiest_first = sorted(deployment.client.workers(), key=lambda worker: -load[worker["id"]])
     victims = {worker["id"]: workers[worker["name"]] for worker in busiest_first[::2]}
-    interrupted = sum(load[worker] for worker in victims)
+    lost = {run_id for run_id, worker in running().items() if worker in victims}
+    killed_at = float(env.query("SELECT extract(epoch FROM clock_timestamp())")[0][0])
     for process in victims.values():
         process.kill()
-    first = seconds(wait_until, lambda: repeated() >= min(interrupted, 1), interval=1)
-    rest = seconds(wait_until, lambda: repeated() >= interrupted, interval=1)
-    deployment.client.cancel_many(list(running()))
+    wait_until(lambda: lost <= restarts().keys(), interval=1)
+    wait_until(lambda: lost <= {run_id for (run_id,) in env.query(_WORKING_AGAIN)}, interval=1)
+    restarted, active = restarts(), running()
+    delays = [restarted[run_id] - killed_at for run_id in lost]
+    deployment.client.cancel_many(list(active))
     deployment.drain()
     return {
-        "Runs interrupted by the kill": interrupted,
-        "Other runs that lost their lease": repeated() - interrupted,
-        "Kill until the first run resumes, s": first,
-        "Kill until all runs have resumed, s": first + rest,
+        "Runs interrupted by the kill": len(lost),
+        "Recovered runs that execute at once": len(lost & active.keys()),
+        "Other runs that lost their lease": len(restarted.keys() - lost),
+        "Kill until the first run resumes, s": min(delays),
+        "Kill until all runs have resumed, s": max(delays),
+        "Last resume ÷ first resume": max(delays) / min(delays),
     }

@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
 # A small ACP agent. The prompt is a number of seconds. Each second it sends a line of text that starts with the current
-# time, and every five seconds it ends one tool call and starts another. It starts no processes. A recovered
-# run ends at once.
+# time, and every five seconds it ends one tool call and starts another. It starts no processes.
 respond() { printf '{"jsonrpc":"2.0","id":%s,"result":%s}\n' "$id" "$1"; }
 update() { printf '{"jsonrpc":"2.0","method":"session/update","params":{"sessionId":"s","update":{%s}}}\n' "$1"; }
 
 work() {
   local second tool=""
-  for ((second = 0; second < $1 && OAH_ATTEMPT < 2; second++)); do
+  for ((second = 0; second < $1; second++)); do
     if ((second % 5 == 0)); then
       tool='"toolCallId":"'$id-$second'"'
       update '"sessionUpdate":"tool_call",'"$tool"',"title":"make test","kind":"execute","status":"in_progress"'
