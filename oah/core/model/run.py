@@ -49,11 +49,12 @@ class ReadyClass(StrEnum):
     """The scheduling class of a ready session: that of its most urgent waiting run, or an internal class."""
 
     RESUME = "resume"
+    """A parked session whose wait is over, or a ready one whose run a rollout has released."""
     INTERACTIVE = "interactive"
     SUBAGENT = "subagent"
     BACKGROUND = "background"
     SUSPECT = "suspect"
-    """The first eligible run was previously recovered. Later runs do not promote the session out of this class."""
+    """The first eligible run may crash its worker. Later runs do not promote the session out of this class."""
 
 
 class RunKind(StrEnum):
