@@ -1,12 +1,17 @@
 """Piped input of `oah exec` is context or answers, and never both."""
 
 import os
+import select
 import sys
+from types import SimpleNamespace
 
+import click
 import pytest
 
 from oah.cli.commands.start import standard_input
+from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.standard_input import StandardInput
+from oah.cli.confirmation import confirm
 from oah.errors import InvalidRequest
 
 TABLE = "1\n2\ntotal\n"
@@ -94,3 +99,49 @@ def test_binary_input_is_refused(pipe):
     pipe.close()
     with pytest.raises(InvalidRequest, match="not UTF-8"):
         StandardInput(None).read_context(lambda: True)
+
+
+@pytest.fixture
+def type_text(monkeypatch):
+    """Make standard input a terminal, and return a function that types complete lines into it."""
+    keyboard, terminal = os.openpty()
+
+    def type_lines(text):
+        os.write(keyboard, text.encode())
+        assert select.select([terminal], [], [], 30)[0]
+
+    with open(terminal) as stdin:
+        monkeypatch.setattr(sys, "stdin", stdin)
+        yield type_lines
+    os.close(keyboard)
+
+
+def answer_one_question(stdin):
+    choices = [{"key": "1", "words": "Yes"}, {"key": "2", "words": "No"}]
+    question = {"number": 1, "kind": "permission", "name": "permission", "text": "rm -r keep", "choices": choices}
+    sent = []
+    client = SimpleNamespace(
+        stream=lambda run_id: [SimpleNamespace(type="run.waiting_tool", data={})],
+        run=lambda run_id: {"question": {**question, "answered": False, "free": False, "until": None}},
+        send_input=lambda run_id, answer, question: sent.append(answer),
+    )
+    RunFollower(client, "run_1", stdin, approve=False, quiet=False, shared=False).follow()
+    return sent
+
+
+def test_text_typed_before_a_question_does_not_answer_it(type_text, monkeypatch):
+    type_text("1\n")
+    monkeypatch.setattr(click, "echo", lambda text="", **_: "rm -r keep" in text and type_text("2\n"))
+    assert answer_one_question(StandardInput(None)) == ["2"]
+
+
+def test_piped_answers_are_kept_for_their_questions(pipe):
+    pipe.write("1\n2\n")
+    stdin = StandardInput(None)
+    assert [answer_one_question(stdin), answer_one_question(stdin)] == [["1"], ["2"]]
+
+
+def test_text_typed_before_a_confirmation_does_not_answer_it(type_text, monkeypatch):
+    type_text("y\n")
+    monkeypatch.setattr(click.termui, "visible_prompt_func", lambda _: type_text("n\n") or sys.stdin.readline())
+    assert confirm("Cancel 3 run(s)?") is False

@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 import click
 
 from oah.cli.arguments import PAST_TIME, limit_option, omit_unset, workspace_option
+from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error
 from oah.cli.output import Document, emit_json, field, format_age, format_cell, json_option, print_item, print_list
@@ -180,7 +181,7 @@ def _confirm(verb: str, preview: Document) -> None:
         click.echo(f"{verb} {format_cell(item['id'])} ({format_cell(item['kind'])})", err=True)
     if len(affected) > _MAX_PREVIEW_ITEMS:
         click.echo(f"… and {len(affected) - _MAX_PREVIEW_ITEMS} more", err=True)
-    click.confirm(f"{verb} {len(affected)} dead letter(s)?", abort=True, err=True)
+    confirm(f"{verb} {len(affected)} dead letter(s)?", abort=True)
 
 
 def _report(done: Document, *, as_json: bool) -> Exit:

@@ -9,6 +9,7 @@ import click
 
 from oah.cli.arguments import PAST_TIME, omit_unset, workspace_option
 from oah.cli.commands.failures.jobs import follow_job, job_progress_bar, report_job_result
+from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_option, direct_store
 from oah.cli.errors import Exit, print_error
@@ -143,7 +144,7 @@ def _confirm(found: Document) -> bool:
     for item in found["sample"][:5]:
         error = (item.get("error") or {}).get("code")
         click.echo(format_cell(f"  {item['id']} {item['status']} {error or ''}"), err=True)
-    return click.confirm(f"Requeue {found['total']} runs?", err=True)
+    return confirm(f"Requeue {found['total']} runs?")
 
 
 def _format_sample_note(found: Document) -> str:

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from oah.cli.arguments import DURATION, PAIR, limit_option, omit_unset, workspace_option
+from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit
 from oah.cli.output import (
@@ -343,7 +344,7 @@ def delete(
     else:
         if not yes:
             count = client.mailbox(address, **scope)["messages"]
-            click.confirm(f"delete {address} and its {count} message(s)?", abort=True, err=True)
+            confirm(f"delete {address} and its {count} message(s)?", abort=True)
         deleted = client.delete_mailbox(address, **scope)
     subject = address if seq is None else f"{address} {seq}"
     _print_result({"deleted": deleted}, f"{subject} {'deleted' if deleted else 'does not exist'}", as_json=as_json)
@@ -362,7 +363,7 @@ def purge(connection: Connection, /, address: str, *, yes: bool, workspace: str 
     client, scope = connection.client, omit_unset(workspace=workspace)
     if not yes:
         count = client.mailbox(address, **scope)["messages"]
-        click.confirm(f"delete {count} message(s) of {address}?", abort=True, err=True)
+        confirm(f"delete {count} message(s) of {address}?", abort=True)
     deleted = client.purge_mailbox(address, **scope)
     _print_result({"deleted": deleted}, f"{deleted} message(s) deleted", as_json=as_json)
 

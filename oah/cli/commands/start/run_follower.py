@@ -68,6 +68,7 @@ class RunFollower:
         decision = auto_answer.decide(parsed, _ALLOW)
         if self._approve and isinstance(decision, auto_answer.Approve) and self._send(decision.choice, question):
             return
+        self._answers.discard_typed()
         self._print_line("\n".join(format_question(question)) if question["number"] else format_cell(question["text"]))
         try:
             while True:

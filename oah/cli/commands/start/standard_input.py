@@ -15,6 +15,7 @@ from contextlib import suppress
 import click
 
 from oah.cli.arguments import MAX_INPUT_BYTES
+from oah.cli.confirmation import discard_typed_input
 from oah.cli.errors import print_warning
 from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest, PayloadTooLarge
@@ -87,6 +88,12 @@ class StandardInput:
         elif not self._at_end:
             print_warning(f"no standard input within {SILENCE_SECONDS:g} s; pass --stdin=prompt to wait for it")
         return False
+
+    def discard_typed(self) -> None:
+        """Discard the text typed in a terminal so far. Call this before showing a question."""
+        if self._descriptor is not None and self._is_terminal:
+            self._buffer = b""
+            discard_typed_input(self._descriptor)
 
     def read_answer(self, is_open: Callable[[], bool], *, approves: bool) -> str | None:
         """Return the next line, or None once the question is no longer open. Raises EOFError or OSError.

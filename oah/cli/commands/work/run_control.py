@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.arguments import DURATION, omit_unset, read_text, selection_options, workspace_option
+from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, exit_code, print_error
 from oah.cli.output import Document, emit_json, field, format_cell, json_option, print_list
@@ -90,7 +91,7 @@ def _confirm(runs: Sequence[Document], *, yes: bool) -> list[str]:
     elif not yes:
         for run in runs[:_MAX_PREVIEW_RUNS]:
             click.echo(format_cell(f"  {run['id']} {run['status']} {run['input']}", width=80), err=True)
-        if not click.confirm(f"Cancel {len(runs)} run(s)?", err=True):
+        if not confirm(f"Cancel {len(runs)} run(s)?"):
             raise OahError("nothing was cancelled")
     return [run["id"] for run in runs]
 

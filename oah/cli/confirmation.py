@@ -1,0 +1,26 @@
+"""Ask questions in a terminal so that only text typed after a question can answer it."""
+
+from __future__ import annotations
+
+import os
+import sys
+import termios
+from contextlib import suppress
+
+import click
+
+
+def discard_typed_input(descriptor: int) -> None:
+    """Discard a terminal's unread input, including an unfinished line. Pipes and files are left alone."""
+    with suppress(OSError):
+        if os.tcgetpgrp(descriptor) not in (0, os.getpgrp()):
+            return  # The input belongs to the foreground job, and flushing it would stop this process.
+    with suppress(termios.error):
+        termios.tcflush(descriptor, termios.TCIFLUSH)
+
+
+def confirm(question: str, *, abort: bool = False) -> bool:
+    """Ask for yes or no on standard error. With `abort`, a refusal raises click.Abort."""
+    with suppress(OSError, ValueError, AttributeError):  # Standard input may be closed.
+        discard_typed_input(sys.stdin.fileno())
+    return click.confirm(question, abort=abort, err=True)
