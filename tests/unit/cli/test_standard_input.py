@@ -145,3 +145,24 @@ def test_text_typed_before_a_confirmation_does_not_answer_it(type_text, monkeypa
     type_text("y\n")
     monkeypatch.setattr(click.termui, "visible_prompt_func", lambda _: type_text("n\n") or sys.stdin.readline())
     assert confirm("Cancel 3 run(s)?") is False
+
+
+@pytest.mark.parametrize(
+    ("mode", "position", "context", "left", "notice"),
+    [
+        (None, 0, "a.py\nyes\n", b"", "added 2 line(s) of standard input to the prompt; in a shell loop, pass --stdin"),
+        (None, 5, "", b"yes\n", "ignoring a partly read file on standard input; pass --stdin=prompt"),
+        (None, 9, "", b"", ""),
+        ("prompt", 5, "yes\n", b"", ""),
+    ],
+)
+def test_partly_read_file_is_left_to_the_loop(monkeypatch, tmp_path, capsys, mode, position, context, left, notice):
+    monkeypatch.setattr(standard_input, "_open_terminal", lambda: None)
+    (tmp_path / "list").write_text("a.py\nyes\n")
+    with open(tmp_path / "list", "rb", buffering=0) as file:
+        monkeypatch.setattr(sys, "stdin", file)
+        file.seek(position)
+        stdin = StandardInput(mode)
+        assert (stdin.read_context(lambda: True), first_answer(stdin), file.read()) == (context, None, left)
+    printed = capsys.readouterr().err
+    assert printed.startswith(notice) if notice else not printed

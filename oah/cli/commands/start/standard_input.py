@@ -56,9 +56,7 @@ class StandardInput:
         """Return the text to add to the prompt. A script would execute that text, so it gets none by default."""
         if self._descriptor is None or self._mode == "answers":
             return ""
-        if self._mode is None and (
-            self._is_terminal or self._is_empty() or not is_for_model() or not self._starts_with_context()
-        ):
+        if self._mode is None and not self._has_context(is_for_model):
             return ""
         while self._fill(SILENCE_SECONDS):
             pass
@@ -67,8 +65,24 @@ class StandardInput:
         while self._fill(None):
             pass
         text = _decode(self._buffer)
+        if self._mode is None:
+            added = f"added {len(text.splitlines())} line(s) of standard input to the prompt"
+            click.echo(f"{added}; in a shell loop, pass --stdin=ignore", err=True)
         self._buffer, self._at_end, self._descriptor = b"", False, _open_terminal()
         return text
+
+    def _has_context(self, is_for_model: Callable[[], bool]) -> bool:
+        """Decide whether the input is meant for the prompt. A partly read file belongs to a loop such as `read`'s."""
+        assert self._descriptor is not None
+        if self._is_terminal or self._is_empty() or not is_for_model():
+            return False
+        status = os.fstat(self._descriptor)
+        if stat.S_ISREG(status.st_mode) and (position := os.lseek(self._descriptor, 0, os.SEEK_CUR)):
+            if position < status.st_size:
+                click.echo("ignoring a partly read file on standard input; pass --stdin=prompt to send it", err=True)
+            self._descriptor = _open_terminal()
+            return False
+        return self._starts_with_context()
 
     def _is_empty(self) -> bool:
         """Detect /dev/null and a closed, empty pipe without reading, because the input may be the caller's."""
