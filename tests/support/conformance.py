@@ -80,7 +80,7 @@ DAILY_WORK = {
     "mcp_server": "`mcp_servers` adds a tool, with a variable from the session",
     "attachments": "An attached text and image reach the model",
     "output_schema": "Structured output is validated and returned as JSON",
-    "arguments": "`OAH_AGENT_ARGS` applies to every run, or is refused",
+    "arguments": "`OAH_AGENT_ARGS` applies to every run, or each run warns",
     "project_instructions": "`CLAUDE.md` or `AGENTS.md` is loaded",
     "skill": "A skill of the repository can be invoked",
     "custom_subagent": "A subagent that the repository defines is used",

@@ -421,7 +421,9 @@ def verify_output_schema(stack, agent):
 def verify_arguments(stack, agent):
     if agent.endswith("acp"):
         session = stack.new_session(agent, OAH_AGENT_ARGS="--model other")
-        assert failure(session, "hello")["error"]["code"] == "option_unsupported"
+        for _ in range(2):
+            (warning,) = session.complete(stack.model.plan("Hi."))["warnings"]
+            assert "ignores OAH_AGENT_ARGS" in warning
     elif agent == "claude-code-headless":
         session = stack.new_session(agent, OAH_AGENT_ARGS=shlex.join(["--json-schema", '{"type": "object"}']))
         prompt = stack.model.plan("I counted them.", Response(tool="StructuredOutput", arguments={"n": 3}))

@@ -57,6 +57,7 @@ class AcpAgent(CodingAgent):
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
         self._checkpoint = Checkpoint(spec, self._rules.resume, None)
         self._prompted = False
+        self._launch_warnings: tuple[str, ...] = ()
         self._prompt_capabilities: Json = {}
         self._opened_client: AcpClient | None = None
         self._turn: AcpTurn | None = None
@@ -87,8 +88,8 @@ class AcpAgent(CodingAgent):
     def _launch(self) -> None:
         spec, arguments = self.spec, session_arguments(self.spec)
         if arguments and self._rules.ignores_arguments:
-            reason = f"{self.profile.name} cannot apply OAH_AGENT_ARGS; use options such as --model and --permissions"
-            raise AgentError(reason, code="option_unsupported")
+            warning = f"{self.profile.name} ignores OAH_AGENT_ARGS; use options such as --model and --permissions"
+            arguments, self._launch_warnings = [], (warning,)
         self.write_launch_files()
         if spec.fresh_because is None and self._checkpoint.restore() is Rewind.START_OVER:
             spec = replace(spec, fresh_because="rolled_back")
@@ -227,7 +228,8 @@ class AcpAgent(CodingAgent):
             self.steering.end()
         if monitor.cancelled and (turn.state.steps.has_open_tools or control.kill_after() is not None):
             monitor.kill()  # Some programs confirm a cancel and leave their commands running.
-        warnings = self.collect_warnings(turn.signals, used_tools=turn.state.steps.tool_count > 0)
+        used_tools = turn.state.steps.tool_count > 0
+        warnings = self._launch_warnings + self.collect_warnings(turn.signals, used_tools=used_tools)
         result = self._end_turn(turn, monitor, fault)
         if result.status is TurnStatus.COMPLETED and turn.state.stopped_at_refusal(turn.prompt.response):
             warnings += (REFUSAL_WARNING,)

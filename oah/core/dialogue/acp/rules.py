@@ -24,7 +24,7 @@ class AcpRules(Schema):
     config_env: str = ""
     """Variable that takes the options' `config` as JSON."""
     ignores_arguments: bool = False
-    """Refuse `OAH_AGENT_ARGS`."""
+    """Leave out `OAH_AGENT_ARGS`, and add a warning to each run."""
     subagents: bool = False
     """Ask for the updates of subagent sessions."""
     cumulative_tokens: bool = False
