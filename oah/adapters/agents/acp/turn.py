@@ -20,6 +20,7 @@ from oah.core.dialogue.acp.permissions import PermissionPrompt
 from oah.core.dialogue.acp.turn import TurnState
 from oah.core.dialogue.acp.usage import UsageMeter
 from oah.core.model.question import Question
+from oah.errors import InvalidRequest
 from oah.ports.agent import TurnControl
 from oah.ports.store.commands import InputDelivery
 
@@ -115,8 +116,11 @@ class AcpTurn:
         """Answer the oldest request. Raises InvalidRequest `answer_unfit`."""
         request, prompt = self._requests[0]
         if isinstance(prompt, FormPrompt):
-            response = prompt.answer(answer)
-            if prompt.is_async and self.signals is not None:
+            try:
+                response = prompt.answer(answer)
+            except InvalidRequest:
+                return  # The form asks again, and gives the reason.
+            if prompt.is_async and self.signals is not None and get_object(response, "content"):
                 self._expected_prompts = max(self.signals.log.prompt_count, 1) + 1
         else:
             option = prompt.select(answer)

@@ -11,6 +11,7 @@ from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.commands.work.run_steps import format_question
 from oah.cli.errors import print_error
 from oah.cli.output import Document, format_cell
+from oah.core.dialogue.acp.forms import FORM_ACTIONS
 from oah.core.model.question import question_from_dict
 from oah.core.policy import auto_answer
 from oah.errors import Conflict, InvalidRequest
@@ -70,11 +71,10 @@ class RunFollower:
             return
         self._answers.discard_typed()
         self._print_line("\n".join(format_question(question)) if question["number"] else format_cell(question["text"]))
+        approves = any(choice.key not in FORM_ACTIONS for choice in parsed.choices)
         try:
             while True:
-                answer = self._answers.read_answer(
-                    lambda: self._open_question() == question, approves=bool(parsed.choices)
-                )
+                answer = self._answers.read_answer(lambda: self._open_question() == question, approves=approves)
                 if answer is None or self._send(answer, question):
                     return
         except (EOFError, OSError):

@@ -24,8 +24,8 @@ SILENCE_SECONDS = 3.0
 _POLL_SECONDS = 1.0
 _CHUNK_BYTES = 65_536
 _ANSWER = re.compile(
-    rb"(?i)|[1-9]|y|n|yes|no|always|never|allow( once| always)?|deny|reject|cancel|(<(up|down|enter|esc)> ?)+"
-    rb"|(yes|no), (proceed|allow|and|suggest)\b.*|(always|never): .*"
+    rb"(?i)|[1-9]|y|n|yes|no|always|never|allow( once| always)?|deny|reject|cancel|/skip|/decline"
+    rb"|(<(up|down|enter|esc)> ?)+|(yes|no), (proceed|allow|and|suggest)\b.*|(always|never): .*"
 )
 
 

@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+import json
 import math
+import re
 from typing import Any
 
 from oah.core.dialogue.acp.fields import Json, get_list, get_object, get_text, get_value, has_extension
 from oah.core.model.question import Choice, DialogKind, Question
+from oah.core.parsing.structured_output import compile_schema
 from oah.errors import InvalidRequest
 
-_FREE_TEXT_SUFFIXES = ("_custom", "_note")
-"""Programs pair each list of choices with a text field of such a name."""
+# Any unique prefix of a label selects its choice, so these labels must not begin like an ordinary answer.
+_SKIP = Choice("/skip", "(Skip this field)")
+_DECLINE = Choice("/decline", "(Decline to answer)")
+FORM_ACTIONS = (_SKIP.key, _DECLINE.key)
+"""The keys of the choices that are not values of a field."""
+
+_CLAUDE_TEXT_FIELD = re.compile(r"(question_\d+)_custom")
 _CONFIRMATION = {"type": "boolean"}
+_LIMITS = ("minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems", "pattern", "format")
 
 
 class FormPrompt:
@@ -22,11 +31,22 @@ class FormPrompt:
         """Whether the model does not wait, and gets the answer as a further prompt."""
         self._message = get_text(request, "message")
         self._fields = get_object(request, "requestedSchema", "properties")
+        self._required = get_list(request, "requestedSchema", "required")
         self._text_fields = {
-            key: key + end for key in self._fields for end in _FREE_TEXT_SUFFIXES if key + end in self._fields
+            owner: key
+            for key in self._fields
+            if key not in self._required and _list_options(get_object(self._fields, owner := self._find_owner(key)))
         }
         self._open = [key for key in self._fields if key not in self._text_fields.values()] or [""]
         self._content: dict[str, Any] = {}
+        self._rejection = ""
+
+    def _find_owner(self, key: str) -> str:
+        """Return the list of choices for which Claude Code or Codex offers this field as free text, if any."""
+        codex = get_object(self._fields, key, "_meta", "codex")
+        if codex.get("role") == "user_note":
+            return get_text(codex, "questionId")
+        return match[1] if (match := _CLAUDE_TEXT_FIELD.fullmatch(key)) else ""
 
     @property
     def _field(self) -> Json:
@@ -34,38 +54,67 @@ class FormPrompt:
 
     @property
     def question(self) -> Question:
-        """The question for the next field."""
-        field, options = self._field, _list_options(self._field)
+        """The question for the next field. It starts with the reason if the last answer was rejected."""
+        key, field, options = self._open[0], self._field, _list_options(self._field)
         details = [
             f"{choice.words}: {text}" for choice, each in options.items() if (text := get_text(each, "description"))
         ]
-        lines = [self._message, get_text(field, "title"), get_text(field, "description"), *details]
+        title = get_text(field, "title") or (key if len(self._fields) - len(self._text_fields) > 1 else "")
+        limits = ", ".join(f"{name}: {value}" for name, value in _get_limits(field).items())
+        lines = [self._rejection, self._message, title, get_text(field, "description"), limits, *details]
         multiple = field.get("type") == "array"
         return Question(
             name="ask-user",
             kind=DialogKind.QUESTION,
             text="\n".join(filter(None, lines)),
-            choices=tuple(options),
-            free=multiple or not options or self._open[0] in self._text_fields,
+            choices=(*options, *self._list_actions()),
+            free=multiple or not options or key in self._text_fields,
             multiple=multiple,
         )
 
+    def _list_actions(self) -> list[Choice]:
+        if not self._fields:
+            return []
+        if (default := self._field.get("default")) is not None:
+            return [Choice(_SKIP.key, f"(Use the default: {json.dumps(default, ensure_ascii=False)})"), _DECLINE]
+        return [_DECLINE] if self._open[0] in self._required else [_SKIP, _DECLINE]
+
     def answer(self, answer: str) -> Json | None:
         """Fill in the next field, and return the response after the last. Raises InvalidRequest `answer_unfit`."""
-        key, question, options = self._open[0], self.question, _list_options(self._field)
-        chosen, text = question.split_answer(answer)
-        if text and key in self._text_fields:
-            self._content[self._text_fields[key]] = text
-        elif text and not options:
-            self._content[key] = _convert(text, get_text(self._field, "type"))
-        elif text or not chosen:
-            raise InvalidRequest(f"{answer!r} does not identify a choice", code="answer_unfit")
-        if values := [get_value(options[choice], "const") for choice in chosen]:
-            self._content[key] = values if question.multiple else values[0]
+        chosen, text = self.question.split_answer(answer)
+        if _DECLINE in chosen:
+            return {"action": "decline"}
+        try:
+            self._content |= self._read_values(chosen, text)
+        except ValueError as error:
+            self._rejection = f"The answer was rejected: {error}"
+            raise InvalidRequest(str(error), code="answer_unfit") from None
+        self._rejection = ""
         del self._open[0]
         if self._open:
             return None
         return {"action": "accept", "content": self._content} if self._content.pop("", True) else {"action": "decline"}
+
+    def _read_values(self, chosen: list[Choice], text: str) -> dict[str, object]:
+        """Return the form's values for one answer. Raises ValueError."""
+        key, field, options = self._open[0], self._field, _list_options(self._field)
+        if text == _SKIP.key:
+            raise ValueError("this field is required")
+        if any(choice.key == _SKIP.key for choice in chosen):
+            if text or len(chosen) > 1:
+                raise ValueError(f"{_SKIP.key} cannot be combined with other answers")
+            return {} if field.get("default") is None else {key: field["default"]}
+        content: dict[str, object] = {}
+        if text and key in self._text_fields:
+            content[self._text_fields[key]] = text
+        elif text and not options:
+            content[key] = _convert(text, get_text(field, "type"))
+        elif text or not chosen:
+            raise ValueError(f"{text!r} does not identify a choice")
+        if values := [get_value(options[choice], "const") for choice in chosen]:
+            content[key] = values if field.get("type") == "array" else values[0]
+        _check_limits(content.get(key), field)
+        return content
 
 
 def _list_options(field: Json) -> dict[Choice, object]:
@@ -91,4 +140,19 @@ def _convert(text: str, kind: str) -> object:
             return int(text) if kind == "integer" else float(text)
     except ValueError:
         pass
-    raise InvalidRequest(f"{text!r} is not a valid {kind}", code="answer_unfit")
+    raise ValueError(f"{text!r} is not a valid {kind}")
+
+
+def _get_limits(field: Json) -> dict[str, object]:
+    return {name: field[name] for name in _LIMITS if field.get(name) is not None}
+
+
+def _check_limits(value: object, field: Json) -> None:
+    """Raise ValueError for a value outside the field's limits. A limit that is itself invalid is left to the server."""
+    for name, limit in _get_limits(field).items():
+        try:  # Draft 7 also validates `format`.
+            validator = compile_schema({"$schema": "http://json-schema.org/draft-07/schema#", name: limit})
+        except ValueError:
+            continue
+        for error in validator.iter_errors(value):
+            raise ValueError(error.message)
