@@ -87,6 +87,8 @@ class AgentSpec:
         fresh_because: Reason not to resume the conversation, reported as `ResumeInfo.reason`.
         options: The session's options, which the profile maps to the program.
         deny_patterns: The patterns of the deny rules, to be checked before every tool call.
+        user_rules: The permission settings of a private server's user, for the profile's `options.user_rules`.
+        home_files: Texts by path below the home, which are kept up to date. An empty text removes the file.
         own_cwd: Whether `cwd` belongs to the session and is created if missing.
     """
 
@@ -108,6 +110,8 @@ class AgentSpec:
     mask: SecretMask = RUN_KEY_MASK
     options: SessionOptions = field(default_factory=SessionOptions)
     deny_patterns: tuple[str, ...] = ()
+    user_rules: Mapping[str, object] = field(default_factory=dict)
+    home_files: Mapping[str, str] = field(default_factory=dict)
     own_cwd: bool = False
     uid: int | None = None
     gid: int | None = None

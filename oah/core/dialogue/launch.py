@@ -12,7 +12,7 @@ from oah.core.dialogue.config.options import LaunchTable, OptionsTable
 from oah.core.options import McpServer, SessionOptions
 from oah.errors import AgentError
 
-_PLACEHOLDER = re.compile(r"\{(value|toml)\}")
+_PLACEHOLDER = re.compile(r"\{(value|toml|json)\}")
 _VARIABLE = re.compile(r"\$\{(\w+)(?::-([^}]*))?\}")
 _AWAIT_SERVER = {"required": True, "startup_timeout_sec": 60}
 """Otherwise the program begins a turn without a slow server, and ignores one that fails."""
@@ -28,14 +28,15 @@ class Launch:
     mode: str = ""
     mcp_servers: dict[str, McpServer] = field(default_factory=dict)
 
-    def add(self, table: LaunchTable | None, value: str = "", *, toml: object = None) -> None:
-        """Add one option. `toml` is the data for `{toml}`, if it differs from `value`."""
+    def add(self, table: LaunchTable | None, value: str = "", *, data: object = None) -> None:
+        """Add one option. `data` is the content of `{toml}` and `{json}`, if it differs from `value`."""
         if table is not None:
-            values = {"value": value, "toml": _format_toml(toml or value)}
+            data = data or value
+            values = {"value": value, "toml": _format_toml(data), "json": json.dumps(data, ensure_ascii=False)}
             self.argv += _fill(list(table.argv), values)
             self.env |= _fill(table.env, values)
             config = {
-                key: (toml or value) if each == "{toml}" else _fill(each, values) for key, each in table.config.items()
+                key: data if each == "{toml}" else _fill(each, values, data=data) for key, each in table.config.items()
             }
             self.config = merge_config(self.config, config)
             self.mode = table.mode or self.mode
@@ -53,7 +54,7 @@ def plan_launch(table: OptionsTable, options: SessionOptions, env: Mapping[str, 
     if servers and table.mcp_servers is not None:
         variables: dict[str, str] = {}
         toml = {name: _move_values_to_env(each, variables) | _AWAIT_SERVER for name, each in launch.mcp_servers.items()}
-        launch.add(table.mcp_servers, mcp_file, toml=toml)
+        launch.add(table.mcp_servers, mcp_file, data=toml)
         launch.env |= variables
     return launch
 
@@ -96,11 +97,13 @@ def _move_values_to_env(server: McpServer, variables: dict[str, str]) -> dict[st
     return {"command": "sh", "args": arguments, "env_vars": list(names.values())}
 
 
-def _fill(template: Any, values: Mapping[str, str]) -> Any:
+def _fill(template: Any, values: Mapping[str, str], *, data: object = None) -> Any:
+    if template == "{json}" and data is not None:
+        return data
     if isinstance(template, Mapping):
-        return {key: _fill(each, values) for key, each in template.items()}
+        return {key: _fill(each, values, data=data) for key, each in template.items()}
     if isinstance(template, list):
-        return [_fill(each, values) for each in template]
+        return [_fill(each, values, data=data) for each in template]
     return _PLACEHOLDER.sub(lambda match: values[match[1]], template) if isinstance(template, str) else template
 
 

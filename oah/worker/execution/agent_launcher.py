@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import itertools
 import logging
+from dataclasses import replace
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from oah.core.model.ids import RunId
 from oah.core.model.session import Session
 from oah.core.policy import auto_answer
+from oah.core.policy.caller import CALLER_SECRET, POOL_PREFIX, Caller, combine_environment
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome
@@ -63,6 +65,9 @@ class AgentLauncher:
         patterns = self.answer_rules(session).deny_patterns
         agent = self._warm_agents.take(session.id)
         try:
+            if (caller := self._find_caller(session)) is not None:
+                session = replace(session, env=combine_environment(session, caller))
+                assignment.started = replace(assignment.started, session=session)
             env = self._secrets.resolve(assignment, agent)
             reused = agent is not None and self._reuse(assignment, entry, agent, env, patterns)
         except Exception:
@@ -86,6 +91,13 @@ class AgentLauncher:
         own = auto_answer.PERMISSION_RULES.get(session.options.get("permissions", "ask"), ())
         profile = self._context.answers(session.lane.profile)
         return auto_answer.Rules(self._context.workspace_answers(session.workspace_id), profile + own)
+
+    def _find_caller(self, session: Session) -> Caller | None:
+        """Return the user's environment, if this worker belongs to a private server."""
+        if not session.lane.pool.startswith(POOL_PREFIX):
+            return None
+        encoded = self._context.secrets.get_secret(CALLER_SECRET, session.workspace_id)
+        return None if encoded is None else Caller.decode(encoded)
 
     def _reuse(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]
@@ -154,6 +166,7 @@ class AgentLauncher:
         deadline = self._table.deadline(session.id, entry.token)
         if deadline is None:
             raise LeaseError("the session's lease was lost before its agent started")
+        caller = self._find_caller(session)
         return self._context.agents.open(
             AgentSpec(
                 agent_id=agent_id,
@@ -172,6 +185,8 @@ class AgentLauncher:
                 mask=assignment.mask,
                 options=session.options,
                 deny_patterns=self.answer_rules(session).deny_patterns,
+                user_rules=caller.rules if caller else {},
+                home_files=caller.home_files if caller and place else {},
                 session_ref=session.session_ref,
                 fresh_because=fresh_because,
                 uid=self._context.rules.agent_uid,

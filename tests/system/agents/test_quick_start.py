@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import time
 
 import pytest
@@ -99,3 +100,58 @@ def test_codex_login_needs_one_variable(laptop, model):
     laptop.env["CODEX_HOME"] = str(directory)
     assert laptop.exec("hello [[say:Hi.]]").stdout == "Hi.\n"
     assert model.requests_containing("hello")[0].key == "dummy-stored-login"
+
+
+def write_file(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
+def continue_session(laptop, done):
+    laptop.options = ["--session", re.search(r"--session (\w+)", done.stderr)[1]]
+
+
+@pytest.mark.parametrize("agent", ["claude-code-acp"])
+def test_second_prompt_gets_the_new_key_deny_rules_and_git_identity(laptop, model):
+    key = laptop.env.pop("ANTHROPIC_API_KEY")
+    failed = laptop.exec("hello", code=1)
+    assert "hint: export ANTHROPIC_API_KEY" in failed.stderr
+
+    laptop.env["ANTHROPIC_API_KEY"] = key
+    write_file(laptop.home / ".claude/settings.json", '{"permissions": {"deny": ["Read(./.env)", "Read(~/keys/**)"]}}')
+    write_file(laptop.home / ".gitconfig", "[user]\nname = Own Name\nemail = own@example.com\n")
+    files = [laptop.repository / ".env", laptop.home / "keys/one"]
+    for file in files:
+        write_file(file, "private-content")
+    reads = [Response(tool="Read", arguments={"file_path": str(file)}) for file in files]
+    identity = PROGRAMS["claude-code"].call_shell("git var GIT_AUTHOR_IDENT")
+    continue_session(laptop, failed)
+    laptop.exec("--yes", model.plan(*reads, identity, "Done."))
+    sent = json.dumps([request.body for request in model.requests])
+    assert "Own Name <own@example.com>" in sent and "private-content" not in sent
+
+
+@pytest.mark.parametrize("agent", ["claude-code-acp"])
+def test_own_configuration_directory_approves_nothing(laptop, model):
+    settings = {"permissions": {"defaultMode": "acceptEdits", "allow": ["Bash(touch:*)"]}}
+    write_file(laptop.home / ".claude/settings.json", json.dumps(settings))
+    laptop.env["CLAUDE_CONFIG_DIR"] = str(laptop.home / ".claude")
+    calls = map(PROGRAMS["claude-code"].call_shell, ("mkdir one", "touch two"))
+    done = laptop.exec(model.plan(*calls, "Done."), input="no\nno\n")
+    assert done.stderr.count("(permission)") == 2
+    assert sorted(os.listdir(laptop.repository)) == [".git", ".oah"]
+
+
+@pytest.mark.parametrize("agent", ["codex-acp"])
+def test_codex_rules_apply_and_a_key_stays_with_its_endpoint(laptop, model):
+    rules = 'prefix_rule(["touch", "one"], decision="forbidden")\nprefix_rule(["touch"], decision="allow")'
+    write_file(laptop.home / ".codex/rules/default.rules", rules)
+    calls = map(PROGRAMS["codex"].call_shell, ("touch one", "touch two"))
+    done = laptop.exec("--keep", model.plan(*calls, "Done."), input="yes\n")
+    assert done.stderr.count("(permission)") == 1
+    assert sorted(os.listdir(laptop.repository)) == [".git", ".oah", "two"]
+
+    laptop.env |= {"OPENAI_API_KEY": "dummy-other-key", "OPENAI_BASE_URL": f"{model.url}/other/v1"}
+    continue_session(laptop, done)
+    assert "OPENAI_API_KEY was not sent" in laptop.exec("more", code=1).stderr
+    assert {request.key for request in model.requests} == {"dummy-exported-key"}

@@ -19,6 +19,7 @@ from oah.ports.agent import AgentSpec
 _PLACEHOLDER = re.compile(r"\{(?:(?P<path>cwd|home)|env(?P<suffix>_suffix)?:(?P<name>\w+)(?::(?P<default>[^}]*))?)\}")
 _SUFFIX_LENGTH = 20
 _MAX_COPY_BYTES = 64 * 1024 * 1024
+_MANAGED_HEADER = b"# OAH rewrites this file from the user's settings.\n"
 
 
 def create_directories(spec: AgentSpec, scratch: Path) -> None:
@@ -62,6 +63,18 @@ def write_start_files(spec: AgentSpec, files: Sequence[StartFile]) -> None:
             continue  # A linked directory holds the user's own configuration.
         except OSError as error:
             raise AgentError(f"cannot write {target.path}: {error.strerror}", code="spawn_failed") from error
+
+
+def update_home_files(spec: AgentSpec) -> None:
+    """Write or remove the files in `spec.home_files`. A file from another source is kept. Raises OSError."""
+    for path, text in spec.home_files.items():
+        target = ConfinedFile(Path(spec.home), path, spec.uid, spec.gid)
+        with suppress(OSError), target.open() as existing:
+            if existing.read(len(_MANAGED_HEADER)) == _MANAGED_HEADER:
+                target.unlink()
+        if text:
+            with suppress(FileExistsError, NotADirectoryError):  # A linked directory holds the user's own files.
+                target.create(_MANAGED_HEADER + os.fsencode(text))
 
 
 def _remove_if_unchanged(target: ConfinedFile, content: bytes) -> None:

@@ -110,6 +110,7 @@ class PtyAgent:
         """Create the home and scratch directories. Raises AgentError `spawn_failed`."""
         try:
             agent_files.create_directories(self.spec, self.scratch)
+            agent_files.update_home_files(self.spec)
             self.write_scratch_file("boot", self.profile.boot)
         except (OSError, AgentError) as error:
             self.remove_scratch()

@@ -35,6 +35,8 @@ class CodingAgent(PtyAgent):
             self.launch.add(profile.options.tool_hook)
         if spec.deny_patterns:
             self.launch.add(profile.options.deny_rules)
+        if spec.user_rules:
+            self.launch.add(profile.options.user_rules, data=spec.user_rules)
 
     def write_launch_files(self) -> None:
         """Write the scratch files to which the launch refers. Raises AgentError."""

@@ -18,8 +18,8 @@ from oah.cli.arguments import (
     read_input,
     workspace_option,
 )
+from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.private_server import (
-    POOL_PREFIX,
     PrivateServer,
     choose_installed,
     finds_server,
@@ -27,6 +27,7 @@ from oah.cli.commands.start.private_server import (
 )
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.standard_input import StandardInput
+from oah.cli.commands.start.user_settings import describe_unapplied_rules
 from oah.cli.commands.work.changes import describe_diff, print_preview, print_repository_results
 from oah.cli.commands.work.usage import describe_usage
 from oah.cli.connection import Connection, is_inside_run, is_local, pass_connection
@@ -40,12 +41,15 @@ from oah.cli.spec_options import (
     to_submit_arguments,
 )
 from oah.cli.waiting import report_waiting
+from oah.core.policy.caller import POOL_PREFIX
 from oah.errors import NotFound, OahError
 from oah.runtime.running_stack import read_published_settings
 
 if TYPE_CHECKING:
     from oah.client import Client
     from oah.settings import Settings
+
+_KEY_ERRORS = ("provider_authentication", "agent_blocked")
 
 
 @click.command("exec")
@@ -101,7 +105,9 @@ def execute(
         if not (keep or options["session"]):
             closing.callback(_close_session, client, session["id"])
         if private:
-            private.serve(session["agent"], session["pool"], worktree=session["worktree"])
+            private.serve(session)
+        elif not options["session"] and is_local(connection.url) and not is_inside_run():
+            _warn_about_unapplied_rules(connection, session["agent"])
         context = stdin.read_context(lambda: _is_model(client, (private or connection).settings, session["agent"]))
         prompt += f"\n\n{context}" if context.strip() else ""
         run_id = client.submit(session["id"], prompt, **to_submit_arguments(run_spec))["id"]
@@ -114,7 +120,7 @@ def execute(
         _print_result(run, follower.shown, quiet=quiet, as_json=as_json)
     if run["status"] != "completed":
         reason = f": {run['error']['code']}: {run['error']['message']}" if run["error"] else ""
-        print_error(f"run {run_id} {run['status']}{reason}")
+        print_error(f"run {run_id} {run['status']}{reason}", hint=_explain_key(run, session, private or connection))
         click.get_current_context().exit(Exit.INTERRUPTED if interrupted else Exit.FAILED)
 
 
@@ -163,8 +169,24 @@ def _open_session(
         click.echo(f"using the agent {agent}", err=True)
         spec["agent"] = agent
     if private:
-        spec |= private.session_fields(str(agent), spec.get("env", {}))
+        spec |= private.session_fields(str(agent), spec, defaults.get("env") or {})
     return client.create_session(**spec, **omit_unset(workspace=workspace))
+
+
+def _warn_about_unapplied_rules(connection: Connection, agent: str) -> None:
+    """Warn if the user has rules for the agent's program. Loading the profiles is slow, so it comes last."""
+    for program, warning in describe_unapplied_rules().items():
+        profile = load_local_profiles(connection.settings).get(agent)
+        if profile is not None and profile.user_settings == program:
+            print_warning(warning)
+
+
+def _explain_key(run: Document, session: Document, server: PrivateServer | Connection) -> str | None:
+    """Say how to supply the provider's key on this kind of server, if the run failed for lack of one."""
+    if not run["error"] or run["error"]["code"] not in _KEY_ERRORS:
+        return None
+    caller = CallerEnvironment(session["agent"], load_local_profiles(server.settings).get(session["agent"]))
+    return caller.explain_key(session, private=isinstance(server, PrivateServer))
 
 
 def _choose_served_agent(client: Client) -> str:

@@ -18,19 +18,21 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.up import prepare_data_dir
 from oah.cli.connection import Connection, load_settings, read_admin_key
 from oah.cli.supervisor.stack import LocalStack, StackPlan, allow_repositories, free_port, is_port_in_use
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.policy.agent_choice import choose_agent
+from oah.core.policy.caller import POOL_PREFIX
 from oah.errors import InvalidRequest, OahError
 
 if TYPE_CHECKING:
+    from oah.cli.output import Document
     from oah.client import Client
     from oah.core.dialogue.config.profile import Profile
     from oah.settings import Settings
 
-POOL_PREFIX = "private-"
 _DATA_GROUPS = ("secret", "repo", "workspace", "usage")
 _DATA_COMMANDS = (
     *(f"run {name}" for name in ("list", "show", "diff", "logs", "result", "steps", "attempts")),
@@ -41,8 +43,6 @@ _WORKER_COMMANDS = ("session publish", "session files", "session download")
 _LOCK_FILE = "exec.lock"
 _START_SECONDS = 120
 _STOP_SECONDS = 15
-_SECRET_PREFIX = "CALLER_"
-_SECRET_SUFFIXES = ("_KEY", "_TOKEN", "_CONTENT")
 
 
 def finds_server(connection: Connection) -> bool:
@@ -89,7 +89,7 @@ def start_for_command(connection: Connection) -> Client | None:
     if command in _WORKER_COMMANDS:
         session = client.session(context.params["session_id"])
         if session["pool"].startswith(POOL_PREFIX):
-            server.serve(session["agent"], session["pool"], worktree=session["worktree"])
+            server.serve(session)
     return client
 
 
@@ -125,39 +125,30 @@ class PrivateServer:
     def choose_agent(self) -> str:
         """Return the installed coding agent, or among several the one with a key. Raises InvalidRequest."""
         installed = [name for name in self._profiles if self._find_fault(name) is None]
-        return choose_installed(
-            self._profiles, installed, [name for name in installed if self._provider_variables(name)]
-        )
+        configured = [name for name in installed if self._describe_caller(name).exported]
+        return choose_installed(self._profiles, installed, configured)
 
-    def session_fields(self, agent: str, env: dict[str, Any]) -> dict[str, Any]:
-        """Return a new session's pool, and `env` with the caller's provider variables. Keys are passed as secrets."""
+    def session_fields(self, agent: str, spec: Mapping[str, Any], default_env: Mapping[str, Any]) -> dict[str, Any]:
+        """Return a new session's pool, and the fields that come from the caller. Raises InvalidRequest."""
         if fault := self._find_fault(agent):
             raise InvalidRequest(f"cannot run the agent '{agent}': {fault}", code="program_not_found")
-        passed = {
-            name: {"secret": _SECRET_PREFIX + name} if name.endswith(_SECRET_SUFFIXES) else value
-            for name, value in self._provider_variables(agent).items()
-            if name not in env
-        }
-        if passed:
-            click.echo(f"passing {', '.join(passed)} from your environment to {agent}", err=True)
-        elif not env and agent in self._profiles and (names := self._profiles[agent].provider_env):
-            click.echo(f"your environment has none of the variables for {agent}: {', '.join(names)}", err=True)
-        return {"pool": POOL_PREFIX + secrets.token_hex(6), "env": passed | env}
+        fields = self._describe_caller(agent).session_fields(spec, default_env)
+        return {"pool": POOL_PREFIX + secrets.token_hex(6), **fields}
 
-    def serve(self, agent: str, pool: str, *, worktree: Mapping[str, Any] | None) -> None:
-        """Start the worker for a session. Raises Unavailable."""
-        keys = {f"OAH_SECRET_{_SECRET_PREFIX}{name}": value for name, value in self._provider_variables(agent).items()}
-        worker = {"POOL": pool, "DRAIN_GRACE_SECONDS": "0", "CHECK_PROFILES": "program"}
+    def serve(self, session: Document) -> None:
+        """Start the worker for a session. Raises InvalidRequest or Unavailable."""
+        values = self._describe_caller(session["agent"]).worker_secrets(session, self.settings.data_dir)
+        keys = {f"OAH_SECRET_{name}": value for name, value in values.items()}
+        worker = {"POOL": session["pool"], "DRAIN_GRACE_SECONDS": "0", "CHECK_PROFILES": "program"}
         env = {**self._plan.env, **keys, **{f"OAH_WORKER__{name}": value for name, value in worker.items()}}
-        env |= allow_repositories(self.settings, *([worktree["repo"]] if worktree else []))
+        env |= allow_repositories(self.settings, *([session["worktree"]["repo"]] if session["worktree"] else []))
         self._stack.plan = replace(self._plan, env=env)
         self._stack.want_workers([self._name])
         self._stack.wait_ready(within=_START_SECONDS, workers=True)
         self._cleanup.enter_context(self._stack.supervised())
 
-    def _provider_variables(self, agent: str) -> dict[str, str]:
-        names = self._profiles[agent].provider_env if agent in self._profiles else ()
-        return {name: os.environ[name] for name in names if os.environ.get(name)}
+    def _describe_caller(self, agent: str) -> CallerEnvironment:
+        return CallerEnvironment(agent, self._profiles.get(agent))
 
     def _find_fault(self, agent: str) -> str | None:
         from oah.adapters.agents.version_probe import VersionProbe

@@ -58,9 +58,11 @@ class OptionsTable(Schema):
     """Makes `sh "$OAH_SCRATCH/guard"` a `PreToolUse` hook, for deny rules and for the log `{scratch}/tools.jsonl`."""
     deny_rules: LaunchTable | None = None
     """Closes the ways around that hook, if there are deny rules."""
+    user_rules: LaunchTable | None = None
+    """Passes the `permissions` of the caller's Claude Code settings as `{json}`, which stays a table in `config`."""
 
     @property
     def supported(self) -> frozenset[str]:
         """The names of the mapped options, with each permission level as `permissions=LEVEL`."""
-        names = {name for name, value in self if value} - {"permissions", "tool_hook", "deny_rules"}
+        names = {name for name, value in self if value} - {"permissions", "tool_hook", "deny_rules", "user_rules"}
         return frozenset(names | {f"permissions={level}" for level, value in self.permissions if value})

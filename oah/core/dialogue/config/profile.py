@@ -73,6 +73,7 @@ class Profile:
     recommended: bool = False
     fallback: str = ""
     provider_env: tuple[str, ...] = ()
+    user_settings: str = ""
     options: OptionsTable = field(default_factory=OptionsTable)
     tables: Mapping[str, Any] = field(default_factory=dict)
     """Raw tables for the screen, resume and home parsers."""
@@ -140,6 +141,8 @@ class ProfileTable(Schema):
     """Variables, with the same placeholders."""
     provider_env: list[str] = Field(default=[])
     """Variables that the private server of `oah exec` takes from its caller."""
+    user_settings: str = Field(default="", pattern="^(claude-code|codex)?$", description="claude-code or codex")
+    """The program whose deny rules that server reads from its caller's settings."""
     mount_points: list[Annotated[str, Field(pattern="^[^/]+$")]] = Field(default=[], description="a list of names")
     """Empty directories that a killed command may leave in the working directory. OAH removes new ones."""
     recommended: _Flag = False
@@ -230,6 +233,7 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
         recommended=parsed.recommended,
         fallback=parsed.fallback,
         provider_env=tuple(parsed.provider_env),
+        user_settings=parsed.user_settings,
         options=parsed.options,
         boot=parsed.boot,
         inject=parsed.inject,

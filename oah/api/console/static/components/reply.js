@@ -26,6 +26,10 @@ function FinalReply({ run }) {
 
 export const Reply = ({ run }) => html`<${isFinished(run) ? FinalReply : LiveActivity} run=${run} />`;
 
+const KEY_ADVICE =
+  "The server does not use exported variables or your login. Store the provider's key with “oah secret set NAME”, " +
+  "for example as ANTHROPIC_API_KEY, and enter that name under Secrets when you start a session.";
+
 function notice(tone, reason) {
   if (!reason) return null;
   const [title, message] = [words(reason.code), sentence(reason.message ?? "")];
@@ -40,6 +44,7 @@ function Publication({ branch, commit, pull_request_url: link }) {
 
 export const RunNotices = ({ run }) =>
   html`${notice(run.status === "cancelled" ? "neutral" : "bad", run.error)}
+    ${run.error?.code === "provider_authentication" && html`<${Notice} tone="info" title="Supply a key">${KEY_ADVICE}<//>`}
     ${run.file_warnings?.map((warning) => notice("warn", warning))}
     ${run.warnings?.map((message) => notice("info", { code: "warning", message }))}
     ${run.publication && html`<${Publication} ...${run.publication} />`}

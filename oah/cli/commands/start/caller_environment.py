@@ -1,0 +1,163 @@
+"""Decide what an agent on a private server gets from the environment of the command that started it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from oah.cli.commands.start.user_settings import (
+    DIRECTORY_VARIABLES,
+    find_settings_directory,
+    read_git_identity,
+    read_user_settings,
+)
+from oah.core.parsing.masking import mask_text
+from oah.core.policy.caller import (
+    CALLER_SECRET,
+    CHOSEN_ENDPOINTS,
+    SECRET_PREFIX,
+    Caller,
+    is_endpoint,
+    is_key,
+    refer_to,
+)
+from oah.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from oah.cli.output import Document
+    from oah.core.dialogue.config.profile import Profile
+
+_PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
+_INHERITED = (
+    *_PROXIES,
+    *(name.lower() for name in _PROXIES),
+    *("SSL_CERT_FILE", "SSL_CERT_DIR", "NODE_EXTRA_CA_CERTS", "NODE_USE_SYSTEM_CA", "CODEX_CA_CERTIFICATE"),
+    *("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO", "GIT_SSL_CAPATH"),
+    *("GIT_AUTHOR_NAME", "GIT_AUTHOR_EMAIL", "GIT_COMMITTER_NAME", "GIT_COMMITTER_EMAIL"),
+)
+_MAX_VARIABLE_BYTES = 130_000
+"""Linux allows 128 KiB per variable."""
+_SETTINGS_DIRECTORY = "oah.settings_directory"
+"""Metadata key for the value of a variable such as `CODEX_HOME`, which the API does not return."""
+_NOTICES_FILE = "exec.notices"
+
+
+class CallerEnvironment:
+    """The user's variables and settings for one agent. `profile` is None if only the workers know the agent."""
+
+    def __init__(self, agent: str, profile: Profile | None) -> None:
+        self._agent = agent
+        self._names = profile.provider_env if profile else ()
+        self._program = profile.user_settings if profile else ""
+        self._directory_variable = DIRECTORY_VARIABLES.get(self._program, "")
+        self.exported = {name: os.environ[name] for name in self._names if os.environ.get(name)}
+
+    def session_fields(self, spec: Mapping[str, Any], default_env: Mapping[str, Any]) -> dict[str, Any]:
+        """Return a new session's `env` with the provider variables, and its `metadata`. Raises InvalidRequest."""
+        env = spec.get("env", {})
+        passed = {name: value for name, value in self._refer_to_keys().items() if name not in env}
+        own = {name: value for name, value in {**default_env, **env}.items() if name in self._names}
+        chosen = [name for name in own if is_endpoint(name) and name not in passed]
+        if any(is_key(name) and name not in passed for name in own):
+            self._protect_default_key(own, passed)
+            if chosen:  # The session has a complete provider of its own.
+                passed = {name: value for name, value in passed.items() if not is_key(name)}
+        elif self._directory_variable not in own | passed:
+            self._require_configured_endpoint(own | passed)
+        if passed:
+            click.echo(f"passing {', '.join(passed)} from your environment to {self._agent}", err=True)
+        elif self._names and not env:
+            names = ", ".join(self._names)
+            click.echo(f"your environment has none of the variables for {self._agent}: {names}", err=True)
+        facts = {CHOSEN_ENDPOINTS: " ".join(chosen), _SETTINGS_DIRECTORY: (own | passed).get(self._directory_variable)}
+        metadata = {key: value for key, value in facts.items() if value and isinstance(value, str)}
+        return {"env": passed | env, **({"metadata": spec.get("metadata", {}) | metadata} if metadata else {})}
+
+    def _protect_default_key(self, own: Mapping[str, Any], passed: Mapping[str, Any]) -> None:
+        for name in filter(is_endpoint, own.keys() & passed):
+            if own[name] != passed[name]:
+                raise InvalidRequest(
+                    f"the workspace's defaults have a key for another {name} than the one in your environment",
+                    hint=f"unset {name}, or export a key with the same name as the default one",
+                )
+
+    def _require_configured_endpoint(self, env: Mapping[str, Any]) -> None:
+        """Refuse to send a key to the public provider if the user's settings send it elsewhere."""
+        for name, url in read_user_settings(self._program).endpoints.items():
+            if name not in env:
+                raise InvalidRequest(
+                    f"your settings for {self._program} send the key to {mask_text(url)}, but OAH does not load them",
+                    hint=f"export {name} with the address that the key is for",
+                )
+
+    def worker_secrets(self, session: Document, data_dir: Path) -> dict[str, str]:
+        """Return the secrets for the session's worker, and report unused settings. Raises InvalidRequest."""
+        checkout, loaded = _find_checkout(session), None
+        if self._directory_variable in session["env"]:
+            loaded = Path(session["metadata"].get(_SETTINGS_DIRECTORY) or find_settings_directory(self._program))
+        settings = read_user_settings(
+            self._program, loaded=loaded and loaded.absolute(), directory=checkout, level=session.get("permissions")
+        )
+        _print_once(settings.notices, data_dir / _NOTICES_FILE)
+        inherited = {name: os.environ[name] for name in _INHERITED if os.environ.get(name)}
+        logins = {name: value for name, value in inherited.items() if name.upper() in _PROXIES and "@" in value}
+        caller = Caller(
+            session_id=session["id"],
+            provider_env=list(self._names),
+            exported=self._refer_to_keys(),
+            env={**inherited, **{name: refer_to(name) for name in logins}},
+            home_files={**settings.home_files, **read_git_identity(checkout)},
+            rules=settings.rules,
+        ).encode()
+        if len(caller) > _MAX_VARIABLE_BYTES:
+            raise InvalidRequest(f"the rules in {settings.source} exceed {_MAX_VARIABLE_BYTES} bytes")
+        secrets = {SECRET_PREFIX + name: value for name, value in (self.exported | logins).items()}
+        return {CALLER_SECRET: caller, **secrets}
+
+    def explain_key(self, session: Document, *, private: bool) -> str | None:
+        """Say how to give the agent a valid key, or return None if its profile names no variable for one."""
+        names = [name for name in self._names if is_key(name)]
+        if not names:
+            return None
+        given = [name for name in names if name in session["env"] or (private and name in self.exported)]
+        if self._directory_variable in session["env"]:
+            return f"log in with {self._program} itself, or start a new session without {self._directory_variable}"
+        if private and given:
+            return f"check {' and '.join(given)}, and run the command again"
+        if private:
+            return f"export {names[0]}{self._suggest_login()}"
+        if given:
+            return f"check the session's {' and '.join(given)}; `oah secret set NAME` replaces a stored key"
+        return (
+            f"a running server does not read your environment; run `oah secret set {names[0]}`, "
+            f"then start a new session with --secret {names[0]}"
+        )
+
+    def _suggest_login(self) -> str:
+        if not self._program:
+            return ""
+        login = f"{self._directory_variable}={find_settings_directory(self._program)}"
+        return f", or start a new session with {login} to use your login"
+
+    def _refer_to_keys(self) -> dict[str, Any]:
+        return {name: refer_to(name) if is_key(name) else value for name, value in self.exported.items()}
+
+
+def _find_checkout(session: Document) -> Path | None:
+    directory = session["worktree"]["repo"] if session.get("worktree") else session.get("cwd")
+    return Path(directory) if directory else None
+
+
+def _print_once(notices: tuple[str, ...], record: Path) -> None:
+    """Print the notices that `record` does not list yet, and add them to it."""
+    with record.open("a+", encoding="utf-8", errors="backslashreplace") as file:
+        file.seek(0)
+        shown = file.read().splitlines()
+        for notice in notices:
+            if notice not in shown:
+                click.echo(notice, err=True)
+                print(notice, file=file)

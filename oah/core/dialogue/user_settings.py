@@ -1,0 +1,130 @@
+"""Extract the restrictions from a user's own Claude Code and Codex settings, without their permissions."""
+
+from __future__ import annotations
+
+import ast
+import json
+import re
+import tomllib
+from dataclasses import dataclass, field
+from typing import Any
+
+from oah.core.dialogue.acp.fields import get_object, get_text
+from oah.errors import InvalidRequest
+
+_PATH_RULE = re.compile(r"(Read|Edit|Write|MultiEdit|NotebookEdit|Glob|Grep)\((~?/(?!/))(.*)\)", re.DOTALL)
+_READ_RULE = re.compile(r"(Read|Glob|Grep|LS)\b")
+_LOCAL_EDIT_RULE = re.compile(r"(Edit|Write|MultiEdit|NotebookEdit)\((?![~/]|\.\.)")
+_BASE_URL = re.compile(r"""base_url\s*=\s*["']([^"']+)""")
+_HINT = "correct the file, because its deny rules would not apply"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClaudeSettings:
+    """One settings file of Claude Code. `other` names the settings that restrict nothing."""
+
+    deny: list[str] = field(default_factory=list)
+    ask: list[str] = field(default_factory=list)
+    allow: list[str] = field(default_factory=list)
+    default_mode: str = ""
+    endpoint: str = ""
+    other: list[str] = field(default_factory=list)
+
+
+def parse_claude_settings(text: str, *, source: str, home: str, root: str) -> ClaudeSettings:
+    """Parse a settings file. Raises InvalidRequest.
+
+    The agent runs with another home, so rules for `~/PATH` get `home`, and rules for `/PATH` get `root`.
+    """
+    try:
+        document = json.loads(text.strip() or "{}")
+    except (ValueError, RecursionError) as error:
+        raise InvalidRequest(f"{source} is not valid JSON: {error}", hint=_HINT) from None
+    permissions = document.get("permissions") or {} if isinstance(document, dict) else None
+    if not isinstance(permissions, dict):
+        raise InvalidRequest(f"{source} and its permissions must be JSON objects", hint=_HINT)
+    rules = {}
+    for kind in ("deny", "ask", "allow"):
+        listed = permissions.get(kind) or []
+        if not isinstance(listed, list) or not all(isinstance(rule, str) for rule in listed):
+            raise InvalidRequest(f"{source}: permissions.{kind} must be a list of strings", hint=_HINT)
+        rules[kind] = [each for rule in listed for each in _anchor(rule.strip(), home=home, root=root)]
+    other = [f"permissions.{key}" for key in permissions if key not in ("deny", "ask")]
+    return ClaudeSettings(
+        deny=rules["deny"],
+        ask=rules["ask"],
+        allow=rules["allow"],
+        default_mode=get_text(permissions, "defaultMode"),
+        endpoint=get_text(document, "env", "ANTHROPIC_BASE_URL"),
+        other=other + [key for key in document if key not in ("permissions", "$schema")],
+    )
+
+
+def _anchor(rule: str, *, home: str, root: str) -> list[str]:
+    """Return the rule, and for a path that depends on the home or the file's place also its absolute form."""
+    if (match := _PATH_RULE.fullmatch(rule)) is None:
+        return [rule]
+    tool, start, path = match.groups()
+    return [rule, f"{tool}(/{(home if start == '~/' else root).rstrip('/')}/{path})"]
+
+
+def select_overridden(allow: list[str], level: str | None) -> list[str]:
+    """Return the allow rules that grant more than a permission level. An equal ask rule overrides each.
+
+    Rules for reading are left, because asking would also cover the working directory.
+    """
+    if level == "all":
+        return []
+    granted = (_READ_RULE, _LOCAL_EDIT_RULE) if level == "edit" else (_READ_RULE,)
+    return [rule for rule in allow if not any(pattern.match(rule) for pattern in granted)]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CodexRules:
+    """One rules file of Codex. `restricting` is its text without the rules that allow, or empty if none is left."""
+
+    restricting: str
+    allows: bool
+
+
+def parse_codex_rules(text: str, *, source: str) -> CodexRules:
+    """Parse a rules file, whose language is a subset of Python. Nothing in it is executed. Raises InvalidRequest."""
+    try:
+        tree = ast.parse(text)
+    except (SyntaxError, ValueError, RecursionError) as error:
+        raise InvalidRequest(f"{source} is not a valid rules file: {error}", hint=_HINT) from None
+    remover = _AllowRemover(source)
+    remover.visit(tree)
+    return CodexRules(restricting=ast.unparse(tree) + "\n" if remover.kept else "", allows=remover.removed)
+
+
+class _AllowRemover(ast.NodeTransformer):
+    def __init__(self, source: str) -> None:
+        self._source = source
+        self.kept = self.removed = False
+
+    def visit_Call(self, node: ast.Call) -> ast.AST:
+        if not (isinstance(node.func, ast.Name) and node.func.id in ("prefix_rule", "network_rule")):
+            return self.generic_visit(node)
+        position = 1 if node.func.id == "prefix_rule" else 2
+        given = [*node.args[position:], *(each.value for each in node.keywords if each.arg in ("decision", None))]
+        decision = given[0] if given else ast.Constant("allow")
+        if not isinstance(decision, ast.Constant):
+            raise InvalidRequest(f"{self._source}, line {node.lineno}: the decision must be a plain string", hint=_HINT)
+        if decision.value == "allow":
+            self.removed = True
+            return ast.Constant(None)
+        self.kept = True
+        return node
+
+
+def parse_codex_endpoint(text: str) -> str:
+    """Return the address to which a `config.toml` sends `OPENAI_API_KEY`, if it names one."""
+    try:
+        config: dict[str, Any] = tomllib.loads(text)
+    except tomllib.TOMLDecodeError:  # Codex may accept a newer TOML version, so assume that any address is in use.
+        return match[1] if (match := _BASE_URL.search(text)) else ""
+    provider = get_object(config, "model_providers", get_text(config, "model_provider"))
+    if not provider:
+        return get_text(config, "openai_base_url")
+    return get_text(provider, "base_url") if provider.get("env_key") == "OPENAI_API_KEY" else ""

@@ -1,0 +1,106 @@
+"""Combine a session's variables with those of the user who runs its private server.
+
+A session's variables are fixed when it is created, but each `oah exec` brings the user's current keys, proxy and
+rules. The command gives them to its own worker, and none of them is stored in the database.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+
+from oah.core.model.session import EnvValue, Session
+from oah.core.parsing.masking import mask_text
+from oah.errors import AgentError
+
+POOL_PREFIX = "private-"
+SECRET_PREFIX = "CALLER_"
+CALLER_SECRET = "CALLER_ENVIRONMENT"
+"""The worker's secret that holds the encoded `Caller`."""
+CHOSEN_ENDPOINTS = "oah.chosen_endpoints"
+"""Metadata key for the endpoint variables that a session got from an option or a default, not from the environment."""
+
+
+def is_key(name: str) -> bool:
+    """Return whether a provider variable holds a credential."""
+    return name.endswith(("_KEY", "_TOKEN", "_CONTENT"))
+
+
+def is_endpoint(name: str) -> bool:
+    """Return whether a provider variable holds the provider's address."""
+    return name.endswith(("_URL", "_BASE"))
+
+
+def refer_to(name: str) -> dict[str, str]:
+    """Return the reference to the secret that holds one of the caller's variables."""
+    return {"secret": SECRET_PREFIX + name}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Caller:
+    """The user's environment during one command.
+
+    Attributes:
+        session_id: The session that the command works on. The worker may also run its children and forks.
+        provider_env: The names of the provider variables of that session's profile.
+        exported: The provider variables that are set, with keys as secret references.
+        env: Variables for every agent, such as the proxy. A session's own variables take precedence.
+        home_files: Texts by path below an agent's home.
+        rules: Permission settings for profiles with `options.user_rules`.
+    """
+
+    session_id: str
+    provider_env: list[str] = field(default_factory=list)
+    exported: Mapping[str, EnvValue] = field(default_factory=dict)
+    env: Mapping[str, EnvValue] = field(default_factory=dict)
+    home_files: Mapping[str, str] = field(default_factory=dict)
+    rules: Mapping[str, object] = field(default_factory=dict)
+
+    def encode(self) -> str:
+        """Serialize as JSON."""
+        return json.dumps(asdict(self))
+
+    @classmethod
+    def decode(cls, text: str) -> Caller:
+        """Deserialize the output of `encode`."""
+        return cls(**json.loads(text))
+
+
+def combine_environment(session: Session, caller: Caller) -> dict[str, EnvValue]:
+    """Return the session's variables with the caller's current ones.
+
+    The caller's keys replace those of earlier commands. A session with a key of its own gets no further one.
+
+    Raises:
+        AgentError: `secret_missing` if a key was exported for another endpoint than the session's.
+    """
+    names = [name for name in caller.provider_env if is_key(name)]
+    own = {name: value for name, value in session.env.items() if name not in names or value != refer_to(name)}
+    takes_any_key = session.id == caller.session_id and not own.keys() & names
+    keys = {
+        name: caller.exported[name]
+        for name in names
+        if name in caller.exported and name not in own and (takes_any_key or name in session.env)
+    }
+    if keys:
+        _require_same_endpoint(session, caller, ", ".join(keys))
+    return {**caller.env, **keys, **own}
+
+
+def _require_same_endpoint(session: Session, caller: Caller, keys: str) -> None:
+    for name in filter(is_endpoint, caller.provider_env):
+        stored, exported = session.env.get(name, ""), caller.exported.get(name, "")
+        if not exported and name in str(session.metadata.get(CHOSEN_ENDPOINTS, "")).split():
+            continue
+        if str(stored).rstrip("/") != str(exported).rstrip("/"):
+            raise AgentError(
+                f"{keys} was not sent, because {name} is {_describe(exported)} in your environment "
+                f"but {_describe(stored)} in the session",
+                code="secret_missing",
+                hint=f"{'export the same' if stored else 'unset'} {name} and use its key, or start a new session",
+            )
+
+
+def _describe(value: EnvValue) -> str:
+    return (mask_text(value) or "unset") if isinstance(value, str) else "a secret"

@@ -1,0 +1,209 @@
+"""The variables and rules that an agent on a private server gets from its user."""
+
+import json
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from oah.adapters.agents.drivers.agent_files import update_home_files
+from oah.adapters.agents.profiles import load_profiles
+from oah.cli.commands.start.caller_environment import CallerEnvironment
+from oah.cli.commands.start.user_settings import describe_unapplied_rules
+from oah.core.dialogue.launch import Launch
+from oah.core.policy.caller import CALLER_SECRET, Caller, combine_environment
+from oah.errors import AgentError, InvalidRequest
+
+KEY, TOKEN, URL = "ANTHROPIC_API_KEY", "ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_BASE_URL"
+A, B = "http://127.0.0.1:1", "http://127.0.0.1:2"
+STORED = {"secret": "STORED"}
+SETTINGS, RULES = ".claude/settings.json", ".codex/rules/default.rules"
+
+
+@pytest.fixture(scope="module")
+def profiles():
+    return load_profiles()
+
+
+class User:
+    """Runs the decisions of `oah exec` and its worker, without either process."""
+
+    def __init__(self, home, profiles, monkeypatch):
+        self.home, self.profiles, self.monkeypatch = home, profiles, monkeypatch
+
+    def write(self, name, content):
+        (self.home / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.home / name).write_text(content if isinstance(content, str) else json.dumps(content))
+
+    def export(self, variables, agent="claude-code-acp"):
+        self.monkeypatch.setattr(os, "environ", {"HOME": str(self.home), **variables})
+        return CallerEnvironment(agent, self.profiles[agent])
+
+    def create(self, exported, *, agent="claude-code-acp", defaults=None, **spec):
+        fields = self.export(exported, agent).session_fields(spec, defaults or {})
+        env = (defaults or {}) | fields["env"]
+        return {"id": "ses_1", "agent": agent, "metadata": {}, **spec, **fields, "env": env}
+
+    def serve(self, session, exported):
+        shown = {**session, "env": dict.fromkeys(session["env"])}
+        secrets = self.export(exported, session["agent"]).worker_secrets(shown, self.home)
+        return Caller.decode(secrets[CALLER_SECRET]), secrets
+
+    def agent_env(self, session, exported):
+        caller, secrets = self.serve(session, exported)
+        values, env = secrets | {"STORED": "stored"}, combine_environment(SimpleNamespace(**session), caller)
+        return {name: value if isinstance(value, str) else values[value["secret"]] for name, value in env.items()}
+
+
+@pytest.fixture
+def user(tmp_path, profiles, monkeypatch):
+    monkeypatch.setattr("subprocess.run", lambda *_, **__: SimpleNamespace(stdout=b""))
+    return User(tmp_path, profiles, monkeypatch)
+
+
+@pytest.mark.parametrize(
+    ("first", "own", "second", "expected"),
+    [
+        ({KEY: "a", URL: A}, {}, {KEY: "b", URL: A + "/"}, {KEY: "b", URL: A}),
+        ({}, {}, {KEY: "a"}, {KEY: "a"}),
+        ({KEY: "a"}, {}, {TOKEN: "b"}, {TOKEN: "b"}),
+        ({KEY: "a"}, {URL: A}, {KEY: "a"}, {KEY: "a", URL: A}),
+        ({KEY: "a"}, {URL: A, TOKEN: STORED}, {KEY: "a"}, {TOKEN: "stored", URL: A}),
+        ({URL: A}, {KEY: STORED}, {TOKEN: "b", URL: B}, {KEY: "stored", URL: A}),
+    ],
+)
+def test_each_prompt_gets_the_current_keys(user, first, own, second, expected):
+    assert user.agent_env(user.create(first, env=own), second) == expected
+
+
+@pytest.mark.parametrize(
+    ("first", "own", "second"),
+    [
+        ({KEY: "a", URL: A}, {}, {KEY: "b", URL: B}),
+        ({KEY: "a", URL: A}, {}, {KEY: "b"}),
+        ({KEY: "a"}, {}, {KEY: "b", URL: B}),
+        ({}, {}, {KEY: "b", URL: B}),
+        ({KEY: "b", URL: B}, {URL: A}, {KEY: "b", URL: B}),
+    ],
+)
+def test_key_is_not_sent_to_another_endpoint(user, first, own, second):
+    with pytest.raises(AgentError, match=f"{KEY} was not sent, because {URL}"):
+        user.agent_env(user.create(first, env=own), second)
+
+
+def test_default_key_is_not_sent_to_an_exported_endpoint(user):
+    with pytest.raises(InvalidRequest, match="defaults have a key"):
+        user.create({URL: B}, defaults={KEY: STORED, URL: A})
+
+
+def test_child_session_gets_the_proxy_but_no_key(user):
+    caller, _ = user.serve(user.create({KEY: "a"}), {KEY: "a", "https_proxy": A})
+    assert combine_environment(SimpleNamespace(id="ses_2", env={URL: B}), caller) == {"https_proxy": A, URL: B}
+
+
+@pytest.mark.parametrize(
+    ("agent", "variable", "name", "content"),
+    [
+        ("claude-code-acp", URL, SETTINGS, {"env": {URL: A}}),
+        ("codex", "OPENAI_BASE_URL", ".codex/config.toml", f'openai_base_url = "{A}"'),
+        (
+            "codex",
+            "OPENAI_BASE_URL",
+            ".codex/config.toml",
+            f'model_provider = "own"\n[model_providers.own]\nbase_url = "{A}"\nenv_key = "OPENAI_API_KEY"',
+        ),
+    ],
+)
+def test_gateway_in_unused_settings_must_be_exported(user, agent, variable, name, content):
+    user.write(name, content)
+    with pytest.raises(InvalidRequest, match=f"send the key to {A}"):
+        user.create({KEY: "a", "OPENAI_API_KEY": "a"}, agent=agent)
+    assert user.create({variable: A}, agent=agent)["env"] == {variable: A}
+
+
+def test_proxy_and_certificates_are_current_and_not_stored(user):
+    session = user.create({"HTTPS_PROXY": A}, env={"NO_PROXY": "own"})
+    passed = {"HTTPS_PROXY": "http://me:password@127.0.0.1:2", "NODE_EXTRA_CA_CERTS": "/ca.pem"}
+    exported = {**passed, "NO_PROXY": "other", "DATABASE_URL": "private"}
+    assert session["env"] == {"NO_PROXY": "own"}
+    assert user.agent_env(session, exported) == {**passed, "NO_PROXY": "own"}
+    assert user.serve(session, exported)[0].env["HTTPS_PROXY"] == {"secret": "CALLER_HTTPS_PROXY"}
+
+
+def test_claude_gets_restrictions_and_other_settings_are_reported_once(user, capsys):
+    permissions = {"deny": ["Read(~/.ssh/**)", "Edit(//etc/**)"], "ask": ["Bash(git push:*)"], "allow": ["Bash"]}
+    user.write(SETTINGS, {"permissions": permissions, "hooks": {}})
+    user.write("repo/.claude/settings.local.json", {"permissions": {"deny": ["WebFetch"]}})
+    session = user.create({}, worktree={"repo": str(user.home / "repo")})
+    deny = ["Read(~/.ssh/**)", f"Read(/{user.home}/.ssh/**)", "Edit(//etc/**)", "WebFetch"]
+    for _ in range(2):
+        assert user.serve(session, {})[0].rules == {"deny": deny, "ask": ["Bash(git push:*)"]}
+    assert capsys.readouterr().err.count("settings.json: permissions.allow, hooks\n") == 1
+    assert list(describe_unapplied_rules()) == ["claude-code"]
+
+
+@pytest.mark.parametrize(
+    ("level", "asked"),
+    [(None, ["Bash(rm:*)", "Edit(src/**)"]), ("edit", ["Bash(rm:*)"]), ("all", None)],
+)
+def test_loaded_allow_rules_are_overridden_also_without_the_variable(user, level, asked):
+    user.write("own/settings.json", {"permissions": {"allow": ["Bash(rm:*)", "Edit(src/**)", "Read"]}})
+    session = user.create({"CLAUDE_CONFIG_DIR": str(user.home / "own")}, permissions=level)
+    assert user.serve(session, {})[0].rules.get("ask") == asked
+
+
+@pytest.mark.parametrize("agent", ["claude-code", "claude-code-headless"])
+def test_rules_argument_repeats_the_hooks(profiles, agent):
+    launch, rules = Launch(), {"deny": ['Bash(echo "{value}")']}
+    launch.add(profiles[agent].options.tool_hook)
+    launch.add(profiles[agent].options.user_rules, data=rules)
+    hooks, settings = (json.loads(each.removeprefix("--settings=")) for each in launch.argv)
+    assert settings == {**hooks, "permissions": rules}
+
+
+def test_codex_gets_current_rules_without_those_that_allow(user):
+    forbid = "prefix_rule(['rm'], decision='forbidden')"
+    user.write(RULES, f"prefix_rule(['ls'])\nprefix_rule(['git'], 'allow')\n{forbid}")
+    session, copy = user.create({}, agent="codex"), user.home / "agent/.codex/rules/user.rules"
+    (user.home / "agent").mkdir()
+
+    def launch():
+        files = user.serve(session, {})[0].home_files
+        update_home_files(SimpleNamespace(home=user.home / "agent", home_files=files, uid=None, gid=None))
+
+    launch()
+    assert [line for line in copy.read_text().splitlines() if "prefix_rule" in line] == [forbid]
+    user.write(RULES, "")
+    launch()
+    assert not copy.exists()
+
+
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        (SETTINGS, '{"permissions": {"deny": ["Bash"],}}'),
+        (SETTINGS, '{"permissions": {"deny": "Bash"}}'),
+        (SETTINGS, '[{"permissions": {}}]'),
+        (f"{SETTINGS}/file", ""),
+        (RULES, "prefix_rule(['rm'], decision="),
+        (RULES, "prefix_rule(['rm'], decision=chosen)"),
+    ],
+)
+def test_unreadable_rules_stop_the_command(user, name, content):
+    user.write(name, content)
+    with pytest.raises(InvalidRequest, match=name.removesuffix("/file")):
+        user.create({}, agent="codex" if name == RULES else "claude-code-acp")
+
+
+@pytest.mark.parametrize(
+    ("private", "exported", "stored", "advice"),
+    [
+        (True, {}, {}, f"export {KEY}, or start a new session with CLAUDE_CONFIG_DIR="),
+        (True, {TOKEN: "a"}, {}, f"check {TOKEN}"),
+        (True, {}, {"CLAUDE_CONFIG_DIR": None}, "log in with claude-code"),
+        (False, {KEY: "a"}, {}, f"run `oah secret set {KEY}`, then start a new session with --secret {KEY}"),
+        (False, {}, {KEY: None}, f"check the session's {KEY}"),
+    ],
+)
+def test_authentication_advice_fits_the_server(user, private, exported, stored, advice):
+    assert advice in user.export(exported).explain_key({"env": stored}, private=private)
