@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from oah.client import Client
 
 COMMAND_GROUPS = {
-    "Get started": "up login logout exec console doctor top",
+    "Get started": "exec up console login logout doctor top",
     "Run agents": "session run agent schedule usage",
     "Messages and events": "mailbox message webhook bus gateway",
     "Handle failures": "requeue recovery quarantine dead-letter job",
@@ -59,8 +59,12 @@ class Root(OneLineErrors, click.Group):
 def oah(ctx: click.Context, /, *, url: str | None) -> None:
     """Queue and run CLI agents on a pool of workers.
 
-    Connect with `oah login URL`, or set OAH_API_URL and OAH_API_KEY. On a machine running `oah up`, the key is read
-    from the data directory.
+    \b
+    Run a coding agent in the current directory, without a server:
+      oah exec 'Add a --verbose flag'
+
+    To use a server, connect with `oah login URL`, or set OAH_API_URL and OAH_API_KEY. On a machine running
+    `oah up`, the key is read from the data directory.
 
     Exit codes: 0 success, 1 operation failed, 2 invalid input, 3 not found, 4 conflict or refused, 5 server
     unavailable.

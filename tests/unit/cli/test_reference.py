@@ -1,5 +1,7 @@
 """Check that docs/reference/commands.md matches the CLI."""
 
+import re
+
 import click
 
 from oah.cli.main import oah
@@ -35,3 +37,15 @@ def test_help_shows_every_summary_in_full() -> None:
         text = "".join(group.get_help(click.Context(group, terminal_width=78)).split())
         for name, command in group.commands.items():
             assert command.hidden or name + "".join(command.help.split("\n\n")[0].split()) in text
+
+
+def test_exec_help_shows_each_option_once_with_common_ones_first() -> None:
+    command = oah.commands["exec"]
+    text = command.get_help(click.Context(command))
+    flags = {
+        flag for each in command.params if isinstance(each, click.Option) and not each.hidden for flag in each.opts
+    }
+    listed = re.findall(r"^  (?:-\w, )?(--[\w-]+)", text[text.index("Common options:") :], re.MULTILINE)
+    assert sorted(listed) == sorted(flag for flag in {*flags, "--help"} if flag.startswith("--"))
+    assert set(" ".join(command.sections.values()).split()) <= flags
+    assert listed.index("--attach") < listed.index("--retry-jitter")

@@ -32,6 +32,7 @@ from oah.cli.commands.work.changes import describe_diff, print_preview, print_re
 from oah.cli.commands.work.usage import describe_usage
 from oah.cli.connection import Connection, is_inside_run, is_local, pass_connection
 from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_warning
+from oah.cli.grouped_help import GroupedCommand
 from oah.cli.output import Document, emit_json, json_option, write_text
 from oah.cli.spec_options import (
     Spec,
@@ -50,9 +51,23 @@ if TYPE_CHECKING:
     from oah.settings import Settings
 
 _KEY_ERRORS = ("provider_authentication", "agent_blocked")
+_HELP_SECTIONS = {
+    "Common options": "--agent --model --permissions --yes --keep --session --attach --file",
+    "Input and output": "--stdin --quiet --json --output-schema --command",
+    "Agent": "--effort --instructions --mcp-servers --env --secret --max-memory --max-processes",
+    "Directory and repository": (
+        "--cwd --no-cwd --worktree --repo --ref --repo-secret --setup --check --push --pr --auto-publish"
+    ),
+    "Time limits": "--timeout --idle-timeout --step-timeout --model-timeout --start-timeout --deadline",
+    "Scheduling": "--pool --class --priority --at --delay --on-busy --parent --wake",
+    "Retries and recovery": (
+        "--max-retries --retry-on --retry-initial --retry-factor --retry-max --retry-jitter --order "
+        "--recovery-strategy --recovery-max-attempts"
+    ),
+}
 
 
-@click.command("exec")
+@click.command("exec", cls=GroupedCommand, sections=_HELP_SECTIONS)
 @click.argument("text", metavar="[TEXT|-]", required=False)
 @file_option
 @click.option("--session", help="Continue this session instead of creating one.")
@@ -82,6 +97,12 @@ def execute(
     **options: Any,
 ) -> None:
     """Run one prompt in the current directory.
+
+    \b
+      oah exec 'Add a --verbose flag'
+      git diff | oah exec --permissions read_only 'Review this change'
+      oah exec --keep 'Plan the change'
+      oah exec --session ID 'Make it'
 
     Without a server, a private one runs until the command ends. Without --agent, the installed agent is used.
 
