@@ -1,4 +1,4 @@
-"""Extract the restrictions from a user's own Claude Code and Codex settings, without their permissions."""
+"""Extract the restrictions from a user's own agent settings, without their permissions."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ _HINT = "correct the file, because its deny rules would not apply"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ClaudeSettings:
-    """One settings file of Claude Code. `other` names the settings that restrict nothing."""
+class JsonSettings:
+    """One `settings.json`. `other` names the settings that restrict nothing."""
 
     deny: list[str] = field(default_factory=list)
     ask: list[str] = field(default_factory=list)
@@ -31,10 +31,11 @@ class ClaudeSettings:
     other: list[str] = field(default_factory=list)
 
 
-def parse_claude_settings(text: str, *, source: str, home: str, root: str) -> ClaudeSettings:
+def parse_json_settings(text: str, *, source: str, home: str, root: str, endpoint: str) -> JsonSettings:
     """Parse a settings file. Raises InvalidRequest.
 
     The agent runs with another home, so rules for `~/PATH` get `home`, and rules for `/PATH` get `root`.
+    `endpoint` is the variable with the provider's address.
     """
     try:
         document = json.loads(text.strip() or "{}")
@@ -50,12 +51,12 @@ def parse_claude_settings(text: str, *, source: str, home: str, root: str) -> Cl
             raise InvalidRequest(f"{source}: permissions.{kind} must be a list of strings", hint=_HINT)
         rules[kind] = [each for rule in listed for each in _anchor(rule.strip(), home=home, root=root)]
     other = [f"permissions.{key}" for key in permissions if key not in ("deny", "ask")]
-    return ClaudeSettings(
+    return JsonSettings(
         deny=rules["deny"],
         ask=rules["ask"],
         allow=rules["allow"],
         default_mode=get_text(permissions, "defaultMode"),
-        endpoint=get_text(document, "env", "ANTHROPIC_BASE_URL"),
+        endpoint=get_text(document, "env", endpoint),
         other=other + [key for key in document if key not in ("permissions", "$schema")],
     )
 
@@ -80,14 +81,14 @@ def select_overridden(allow: list[str], level: str | None) -> list[str]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CodexRules:
-    """One rules file of Codex. `restricting` is its text without the rules that allow, or empty if none is left."""
+class PrefixRules:
+    """One rules file. `restricting` is its text without the rules that allow, or empty if none is left."""
 
     restricting: str
     allows: bool
 
 
-def parse_codex_rules(text: str, *, source: str) -> CodexRules:
+def parse_prefix_rules(text: str, *, source: str) -> PrefixRules:
     """Parse a rules file, whose language is a subset of Python. Nothing in it is executed. Raises InvalidRequest."""
     try:
         tree = ast.parse(text)
@@ -95,7 +96,7 @@ def parse_codex_rules(text: str, *, source: str) -> CodexRules:
         raise InvalidRequest(f"{source} is not a valid rules file: {error}", hint=_HINT) from None
     remover = _AllowRemover(source)
     remover.visit(tree)
-    return CodexRules(restricting=ast.unparse(tree) + "\n" if remover.kept else "", allows=remover.removed)
+    return PrefixRules(restricting=ast.unparse(tree) + "\n" if remover.kept else "", allows=remover.removed)
 
 
 class _AllowRemover(ast.NodeTransformer):
@@ -118,13 +119,13 @@ class _AllowRemover(ast.NodeTransformer):
         return node
 
 
-def parse_codex_endpoint(text: str) -> str:
-    """Return the address to which a `config.toml` sends `OPENAI_API_KEY`, if it names one."""
+def parse_toml_endpoint(text: str, *, key: str) -> str:
+    """Return the address to which a `config.toml` sends the variable `key`, if it names one."""
     try:
         config: dict[str, Any] = tomllib.loads(text)
-    except tomllib.TOMLDecodeError:  # Codex may accept a newer TOML version, so assume that any address is in use.
+    except tomllib.TOMLDecodeError:  # The program may accept newer TOML, so assume that any address is in use.
         return match[1] if (match := _BASE_URL.search(text)) else ""
     provider = get_object(config, "model_providers", get_text(config, "model_provider"))
     if not provider:
         return get_text(config, "openai_base_url")
-    return get_text(provider, "base_url") if provider.get("env_key") == "OPENAI_API_KEY" else ""
+    return get_text(provider, "base_url") if provider.get("env_key") == key else ""

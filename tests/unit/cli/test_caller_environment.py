@@ -139,7 +139,8 @@ def test_claude_gets_restrictions_and_other_settings_are_reported_once(user, cap
     for _ in range(2):
         assert user.serve(session, {})[0].rules == {"deny": deny, "ask": ["Bash(git push:*)"]}
     assert capsys.readouterr().err.count("settings.json: permissions.allow, hooks\n") == 1
-    assert list(describe_unapplied_rules()) == ["claude-code"]
+    assert "does not apply your rules" in describe_unapplied_rules("claude-code-headless")
+    assert [describe_unapplied_rules(agent) for agent in ("codex", "shell", "custom")] == [None] * 3
 
 
 @pytest.mark.parametrize(
@@ -200,7 +201,7 @@ def test_unreadable_rules_stop_the_command(user, name, content):
     [
         (True, {}, {}, f"export {KEY}, or start a new session with CLAUDE_CONFIG_DIR="),
         (True, {TOKEN: "a"}, {}, f"check {TOKEN}"),
-        (True, {}, {"CLAUDE_CONFIG_DIR": None}, "log in with claude-code"),
+        (True, {}, {"CLAUDE_CONFIG_DIR": None}, "log in with the program"),
         (False, {KEY: "a"}, {}, f"run `oah secret set {KEY}`, then start a new session with --secret {KEY}"),
         (False, {}, {KEY: None}, f"check the session's {KEY}"),
     ],

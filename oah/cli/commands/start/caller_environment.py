@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.commands.start.user_settings import (
-    DIRECTORY_VARIABLES,
     find_settings_directory,
     read_git_identity,
     read_user_settings,
@@ -35,14 +34,14 @@ _PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
 _INHERITED = (
     *_PROXIES,
     *(name.lower() for name in _PROXIES),
-    *("SSL_CERT_FILE", "SSL_CERT_DIR", "NODE_EXTRA_CA_CERTS", "NODE_USE_SYSTEM_CA", "CODEX_CA_CERTIFICATE"),
+    *("SSL_CERT_FILE", "SSL_CERT_DIR", "NODE_EXTRA_CA_CERTS", "NODE_USE_SYSTEM_CA"),
     *("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO", "GIT_SSL_CAPATH"),
     *("GIT_AUTHOR_NAME", "GIT_AUTHOR_EMAIL", "GIT_COMMITTER_NAME", "GIT_COMMITTER_EMAIL"),
 )
 _MAX_VARIABLE_BYTES = 130_000
 """Linux allows 128 KiB per variable."""
 _SETTINGS_DIRECTORY = "oah.settings_directory"
-"""Metadata key for the value of a variable such as `CODEX_HOME`, which the API does not return."""
+"""Metadata key for the configuration directory in a session's variables, whose values the API does not return."""
 _NOTICES_FILE = "exec.notices"
 
 
@@ -52,8 +51,8 @@ class CallerEnvironment:
     def __init__(self, agent: str, profile: Profile | None) -> None:
         self._agent = agent
         self._names = profile.provider_env if profile else ()
-        self._program = profile.user_settings if profile else ""
-        self._directory_variable = DIRECTORY_VARIABLES.get(self._program, "")
+        self._layout = profile.user_settings if profile else None
+        self._directory_variable = self._layout.variable if self._layout else ""
         self.exported = {name: os.environ[name] for name in self._names if os.environ.get(name)}
 
     def session_fields(self, spec: Mapping[str, Any], default_env: Mapping[str, Any]) -> dict[str, Any]:
@@ -87,23 +86,24 @@ class CallerEnvironment:
 
     def _require_configured_endpoint(self, env: Mapping[str, Any]) -> None:
         """Refuse to send a key to the public provider if the user's settings send it elsewhere."""
-        for name, url in read_user_settings(self._program).endpoints.items():
+        for name, url in read_user_settings(self._layout).endpoints.items():
             if name not in env:
                 raise InvalidRequest(
-                    f"your settings for {self._program} send the key to {mask_text(url)}, but OAH does not load them",
+                    f"your settings for {self._agent} send the key to {mask_text(url)}, but OAH does not load them",
                     hint=f"export {name} with the address that the key is for",
                 )
 
     def worker_secrets(self, session: Document, data_dir: Path) -> dict[str, str]:
         """Return the secrets for the session's worker, and report unused settings. Raises InvalidRequest."""
         checkout, loaded = _find_checkout(session), None
-        if self._directory_variable in session["env"]:
-            loaded = Path(session["metadata"].get(_SETTINGS_DIRECTORY) or find_settings_directory(self._program))
+        if self._layout and self._layout.variable in session["env"]:
+            loaded = Path(session["metadata"].get(_SETTINGS_DIRECTORY) or find_settings_directory(self._layout))
         settings = read_user_settings(
-            self._program, loaded=loaded and loaded.absolute(), directory=checkout, level=session.get("permissions")
+            self._layout, loaded=loaded and loaded.absolute(), checkout=checkout, level=session.get("permissions")
         )
         _print_once(settings.notices, data_dir / _NOTICES_FILE)
-        inherited = {name: os.environ[name] for name in _INHERITED if os.environ.get(name)}
+        names = (*_INHERITED, *(self._layout.env if self._layout else ()))
+        inherited = {name: os.environ[name] for name in names if os.environ.get(name)}
         logins = {name: value for name, value in inherited.items() if name.upper() in _PROXIES and "@" in value}
         caller = Caller(
             session_id=session["id"],
@@ -125,7 +125,7 @@ class CallerEnvironment:
             return None
         given = [name for name in names if name in session["env"] or (private and name in self.exported)]
         if self._directory_variable in session["env"]:
-            return f"log in with {self._program} itself, or start a new session without {self._directory_variable}"
+            return f"log in with the program itself, or start a new session without {self._directory_variable}"
         if private and given:
             return f"check {' and '.join(given)}, and run the command again"
         if private:
@@ -138,9 +138,9 @@ class CallerEnvironment:
         )
 
     def _suggest_login(self) -> str:
-        if not self._program:
+        if self._layout is None:
             return ""
-        login = f"{self._directory_variable}={find_settings_directory(self._program)}"
+        login = f"{self._layout.variable}={find_settings_directory(self._layout)}"
         return f", or start a new session with {login} to use your login"
 
     def _refer_to_keys(self) -> dict[str, Any]:

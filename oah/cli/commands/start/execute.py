@@ -128,7 +128,7 @@ def execute(
         if private:
             private.serve(session)
         elif not options["session"] and is_local(connection.url) and not is_inside_run():
-            _warn_about_unapplied_rules(connection, session["agent"])
+            _warn_about_unapplied_rules(session["agent"])
         context = stdin.read_context(lambda: _is_model(client, (private or connection).settings, session["agent"]))
         prompt += f"\n\n{context}" if context.strip() else ""
         run_id = client.submit(session["id"], prompt, **to_submit_arguments(run_spec))["id"]
@@ -194,12 +194,9 @@ def _open_session(
     return client.create_session(**spec, **omit_unset(workspace=workspace))
 
 
-def _warn_about_unapplied_rules(connection: Connection, agent: str) -> None:
-    """Warn if the user has rules for the agent's program. Loading the profiles is slow, so it comes last."""
-    for program, warning in describe_unapplied_rules().items():
-        profile = load_local_profiles(connection.settings).get(agent)
-        if profile is not None and profile.user_settings == program:
-            print_warning(warning)
+def _warn_about_unapplied_rules(agent: str) -> None:
+    if warning := describe_unapplied_rules(agent):
+        print_warning(warning)
 
 
 def _explain_key(run: Document, session: Document, server: PrivateServer | Connection) -> str | None:

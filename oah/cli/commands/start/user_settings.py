@@ -4,23 +4,25 @@ from __future__ import annotations
 
 import os
 import subprocess
+import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
+from importlib import resources
 from pathlib import Path
 
+from oah.core.dialogue import profiles
 from oah.core.dialogue.user_settings import (
-    parse_claude_settings,
-    parse_codex_endpoint,
-    parse_codex_rules,
+    parse_json_settings,
+    parse_prefix_rules,
+    parse_toml_endpoint,
     select_overridden,
 )
+from oah.core.model.settings_layout import SettingsLayout
 from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest
 
-DIRECTORY_VARIABLES = {"claude-code": "CLAUDE_CONFIG_DIR", "codex": "CODEX_HOME"}
-"""The variable that makes each program load a configuration directory."""
-_CODEX_RULES = ".codex/rules/user.rules"
 _GIT_CONFIG = ".config/git/config"
 
 
@@ -45,53 +47,55 @@ class UserSettings:
     notices: tuple[str, ...] = ()
 
 
-def find_settings_directory(program: str) -> Path:
+def find_settings_directory(layout: SettingsLayout) -> Path:
     """Return the configuration directory that the program would use without OAH."""
-    default = Path.home() / (".codex" if program == "codex" else ".claude")
-    return Path(os.environ.get(DIRECTORY_VARIABLES[program]) or default).absolute()
+    return Path(os.environ.get(layout.variable) or Path.home() / layout.directory).absolute()
 
 
 def read_user_settings(
-    program: str, *, loaded: Path | None = None, directory: Path | None = None, level: str | None = None
+    layout: SettingsLayout | None, *, loaded: Path | None = None, checkout: Path | None = None, level: str | None = None
 ) -> UserSettings:
-    """Read the settings that a profile's `user_settings` names. Raises InvalidRequest if a file is unreadable.
+    """Read the settings that a profile's `user_settings` describes. Raises InvalidRequest if a file is unreadable.
 
     Args:
-        program: `claude-code`, `codex`, or empty for none.
+        layout: The profile's description, if it has one.
         loaded: The configuration directory that the session's agent loads itself, if any.
-        directory: The user's checkout, if the session has one.
+        checkout: The user's checkout, if the session has one.
         level: The session's permission level.
     """
-    if program == "claude-code":
-        return _read_claude(loaded, directory, level)
-    return _read_codex(loaded) if program == "codex" else UserSettings()
+    if layout is None:
+        return UserSettings()
+    if layout.format == "prefix_rules":
+        return _read_prefix_rules(layout, loaded)
+    return _read_permission_lists(layout, loaded, checkout, level)
 
 
-def describe_unapplied_rules() -> dict[str, str]:
-    """Return a warning for each program for which the user has rules, since a running server applies none of them."""
-    warnings = {}
-    for program in DIRECTORY_VARIABLES:
-        try:
-            if not read_user_settings(program).restricts:
-                continue
-        except InvalidRequest:
-            pass  # An unreadable file may have rules.
-        warnings[program] = (
-            f"a running server does not apply your rules in {find_settings_directory(program)}; "
-            "give the workspace its own with `oah workspace update --answers`"
-        )
-    return warnings
+def describe_unapplied_rules(agent: str) -> str | None:
+    """Return a warning if the user has rules for a built-in agent, since a running server applies none of them."""
+    # Loading and validating all profiles would slow down every prompt.
+    file = resources.files(profiles) / f"{agent.removesuffix('-headless')}.toml"
+    table = tomllib.loads(file.read_text(encoding="utf-8")).get("user_settings") if file.is_file() else None
+    if table is None:
+        return None
+    layout = SettingsLayout(**table)
+    with suppress(InvalidRequest):  # An unreadable file may have rules.
+        if not read_user_settings(layout).restricts:
+            return None
+    return (
+        f"a running server does not apply your rules in {find_settings_directory(layout)}; "
+        "give the workspace its own with `oah workspace update --answers`"
+    )
 
 
-def _read_claude(loaded: Path | None, directory: Path | None, level: str | None) -> UserSettings:
-    home = Path.home()
-    path = (loaded or find_settings_directory("claude-code")) / "settings.json"
-    user = parse_claude_settings(_read(path), source=str(path), home=str(home), root=str(path.parent))
+def _read_permission_lists(
+    layout: SettingsLayout, loaded: Path | None, checkout: Path | None, level: str | None
+) -> UserSettings:
+    path = (loaded or find_settings_directory(layout)) / "settings.json"
+    parse = partial(parse_json_settings, home=str(Path.home()), endpoint=layout.endpoint)
+    user = parse(_read(path), source=str(path), root=str(path.parent))
     # The agent loads a project's files too, but resolves `~` differently. A worktree lacks the untracked one.
-    project = [
-        parse_claude_settings(_read(each), source=str(each), home=str(home), root=str(directory))
-        for each in ([directory / ".claude" / f"settings{end}.json" for end in ("", ".local")] if directory else ())
-    ]
+    files = [checkout / layout.directory / f"settings{end}.json" for end in ("", ".local")] if checkout else []
+    project = [parse(_read(file), source=str(file), root=str(checkout)) for file in files]
     overridden = select_overridden(user.allow, level) if loaded else []
     rules: dict[str, object] = {
         "deny": [rule for each in (user, *project) for rule in each.deny],
@@ -103,26 +107,26 @@ def _read_claude(loaded: Path | None, directory: Path | None, level: str | None)
         source=str(path),
         restricts=bool(user.deny or user.ask),
         rules={name: value for name, value in rules.items() if value},
-        endpoints={"ANTHROPIC_BASE_URL": user.endpoint} if user.endpoint and not loaded else {},
+        endpoints={layout.endpoint: user.endpoint} if user.endpoint and not loaded else {},
         notices=(f"not using these settings in {path}: {', '.join(unused)}",) if unused else (),
     )
 
 
-def _read_codex(loaded: Path | None) -> UserSettings:
-    root = loaded or find_settings_directory("codex")
-    files = [parse_codex_rules(_read(path), source=str(path)) for path in _list_rules(root / "rules")]
+def _read_prefix_rules(layout: SettingsLayout, loaded: Path | None) -> UserSettings:
+    root = loaded or find_settings_directory(layout)
+    files = [parse_prefix_rules(_read(path), source=str(path)) for path in _list_rules(root / "rules")]
     restricting, allows = "".join(each.restricting for each in files), any(each.allows for each in files)
     if loaded:
-        notice = f"with CODEX_HOME, the commands that {root}/rules allows run without a question at any --permissions"
+        notice = f"with {layout.variable}, the commands that {root}/rules allows always run without a question"
         return UserSettings(source=str(root / "rules"), notices=(notice,) if allows else ())
     config = _read(path := root / "config.toml")
-    endpoint = parse_codex_endpoint(config)
+    endpoint = parse_toml_endpoint(config, key=layout.key)
     unused = [str(path)] * bool(config.strip()) + [f"the allow rules in {root}/rules"] * allows
     return UserSettings(
         source=str(root / "rules"),
         restricts=bool(restricting),
-        home_files={_CODEX_RULES: restricting},
-        endpoints={"OPENAI_BASE_URL": endpoint} if endpoint else {},
+        home_files={f"{layout.directory}/rules/user.rules": restricting},
+        endpoints={layout.endpoint: endpoint} if endpoint else {},
         notices=(f"not using {' or '.join(unused)}",) if unused else (),
     )
 

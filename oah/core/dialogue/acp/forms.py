@@ -18,7 +18,7 @@ _DECLINE = Choice("/decline", "(Decline to answer)")
 FORM_ACTIONS = (_SKIP.key, _DECLINE.key)
 """The keys of the choices that are not values of a field."""
 
-_CLAUDE_TEXT_FIELD = re.compile(r"(question_\d+)_custom")
+_UNMARKED_TEXT_FIELD = re.compile(r"(question_\d+)_custom")
 _CONFIRMATION = {"type": "boolean"}
 _LIMITS = ("minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems", "pattern", "format")
 
@@ -42,11 +42,11 @@ class FormPrompt:
         self._rejection = ""
 
     def _find_owner(self, key: str) -> str:
-        """Return the list of choices for which Claude Code or Codex offers this field as free text, if any."""
-        codex = get_object(self._fields, key, "_meta", "codex")
-        if codex.get("role") == "user_note":
-            return get_text(codex, "questionId")
-        return match[1] if (match := _CLAUDE_TEXT_FIELD.fullmatch(key)) else ""
+        """Return the list of choices for which the program itself offers this field as free text, if any."""
+        for vendor in get_object(self._fields, key, "_meta").values():
+            if get_text(vendor, "role") == "user_note":
+                return get_text(vendor, "questionId")
+        return match[1] if (match := _UNMARKED_TEXT_FIELD.fullmatch(key)) else ""
 
     @property
     def _field(self) -> Json:

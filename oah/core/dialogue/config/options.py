@@ -59,7 +59,7 @@ class OptionsTable(Schema):
     deny_rules: LaunchTable | None = None
     """Closes the ways around that hook, if there are deny rules."""
     user_rules: LaunchTable | None = None
-    """Passes the `permissions` of the caller's Claude Code settings as `{json}`, which stays a table in `config`."""
+    """Passes the `permissions` of the caller's `settings.json` as `{json}`, which stays a table in `config`."""
 
     @property
     def supported(self) -> frozenset[str]:

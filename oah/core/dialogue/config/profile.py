@@ -18,10 +18,12 @@ from oah.core.dialogue.config.fields import parse_table
 from oah.core.dialogue.config.home_and_limits import HomeTable, LimitsTable, WorktreeTable
 from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.options import OptionsTable
+from oah.core.dialogue.config.program import UserSettingsTable
 from oah.core.model.hook import Hook
 from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions
 from oah.core.model.retry_schema import RetryTable
 from oah.core.model.run import RecoveryStrategy
+from oah.core.model.settings_layout import SettingsLayout
 from oah.core.parsing.validation import Schema, validate
 from oah.errors import InvalidRequest
 
@@ -73,7 +75,7 @@ class Profile:
     recommended: bool = False
     fallback: str = ""
     provider_env: tuple[str, ...] = ()
-    user_settings: str = ""
+    user_settings: SettingsLayout | None = None
     options: OptionsTable = field(default_factory=OptionsTable)
     tables: Mapping[str, Any] = field(default_factory=dict)
     """Raw tables for the screen, resume and home parsers."""
@@ -141,8 +143,6 @@ class ProfileTable(Schema):
     """Variables, with the same placeholders."""
     provider_env: list[str] = Field(default=[])
     """Variables that the private server of `oah exec` takes from its caller."""
-    user_settings: str = Field(default="", pattern="^(claude-code|codex)?$", description="claude-code or codex")
-    """The program whose deny rules that server reads from its caller's settings."""
     mount_points: list[Annotated[str, Field(pattern="^[^/]+$")]] = Field(default=[], description="a list of names")
     """Empty directories that a killed command may leave in the working directory. OAH removes new ones."""
     recommended: _Flag = False
@@ -186,6 +186,7 @@ class ProfileTable(Schema):
     home: HomeTable | None = None
     worktree: WorktreeTable | None = None
     limits: LimitsTable | None = None
+    user_settings: UserSettingsTable | None = None
     options: OptionsTable = Field(default_factory=OptionsTable)
     hooks: _Tables = None
     answers: _Tables = None
@@ -233,7 +234,7 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
         recommended=parsed.recommended,
         fallback=parsed.fallback,
         provider_env=tuple(parsed.provider_env),
-        user_settings=parsed.user_settings,
+        user_settings=None if parsed.user_settings is None else SettingsLayout(**parsed.user_settings.model_dump()),
         options=parsed.options,
         boot=parsed.boot,
         inject=parsed.inject,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
@@ -24,6 +24,23 @@ class StartFile(Schema):
     """File in the working directory to copy instead when resuming."""
     replaces: str = ""
     """Content from an earlier profile. A file that still has it is updated."""
+
+
+class UserSettingsTable(Schema):
+    """The caller's settings, whose restrictions a private server applies."""
+
+    format: Literal["permission_lists", "prefix_rules"]
+    """`permissions` in `settings.json`, or `rules/*.rules` beside a `config.toml`."""
+    directory: HomePath = Field(min_length=1)
+    """The settings directory below the home."""
+    variable: str
+    """Variable that makes the program load another directory."""
+    key: str
+    """Variable with the provider's key."""
+    endpoint: str
+    """Variable with the provider's address."""
+    env: Strings = ()
+    """Further variables to pass with the proxy and certificates."""
 
 
 class VersionTable(Schema):

@@ -1,0 +1,18 @@
+"""The layout of a user's own agent settings."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SettingsLayout:
+    """Where and how a program stores its user's settings. See `UserSettingsTable`."""
+
+    format: str
+    directory: str
+    variable: str
+    key: str
+    endpoint: str
+    env: Sequence[str] = ()
