@@ -1,0 +1,170 @@
+"""Read the user's own agent settings and git identity, which an agent's separate home would hide."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import tomllib
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from importlib import resources
+from pathlib import Path
+
+from oah.core.dialogue import profiles
+from oah.core.dialogue.user_settings import (
+    parse_json_settings,
+    parse_prefix_rules,
+    parse_toml_endpoint,
+    select_overridden,
+)
+from oah.core.model.settings_layout import SettingsLayout
+from oah.core.parsing.text import decode_text
+from oah.errors import InvalidRequest
+
+_GIT_CONFIG = ".config/git/config"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UserSettings:
+    """The part of a user's settings that a private server applies.
+
+    Attributes:
+        source: The file or directory with the settings.
+        restricts: Whether the user has rules that deny or ask.
+        rules: See `Caller`.
+        home_files: See `Caller`.
+        endpoints: The provider addresses in settings that the agent does not load, by variable.
+        notices: Sentences about the settings that are not used as they are.
+    """
+
+    source: str = ""
+    restricts: bool = False
+    rules: Mapping[str, object] = field(default_factory=dict)
+    home_files: Mapping[str, str] = field(default_factory=dict)
+    endpoints: Mapping[str, str] = field(default_factory=dict)
+    notices: tuple[str, ...] = ()
+
+
+def find_settings_directory(layout: SettingsLayout) -> Path:
+    """Return the configuration directory that the program would use without OAH."""
+    return Path(os.environ.get(layout.variable) or Path.home() / layout.directory).absolute()
+
+
+def read_user_settings(
+    layout: SettingsLayout | None, *, loaded: Path | None = None, checkout: Path | None = None, level: str | None = None
+) -> UserSettings:
+    """Read the settings that a profile's `user_settings` describes. Raises InvalidRequest if a file is unreadable.
+
+    Args:
+        layout: The profile's description, if it has one.
+        loaded: The configuration directory that the session's agent loads itself, if any.
+        checkout: The user's checkout, if the session has one.
+        level: The session's permission level.
+    """
+    if layout is None:
+        return UserSettings()
+    if layout.format == "prefix_rules":
+        return _read_prefix_rules(layout, loaded)
+    return _read_permission_lists(layout, loaded, checkout, level)
+
+
+def describe_unapplied_rules(agent: str) -> str | None:
+    """Return a warning if the user has rules for a built-in agent, since a running server applies none of them."""
+    # Loading and validating all profiles would slow down every prompt.
+    file = resources.files(profiles) / f"{agent.removesuffix('-headless')}.toml"
+    table = tomllib.loads(file.read_text(encoding="utf-8")).get("user_settings") if file.is_file() else None
+    if table is None:
+        return None
+    layout = SettingsLayout(**table)
+    with suppress(InvalidRequest):  # An unreadable file may have rules.
+        if not read_user_settings(layout).restricts:
+            return None
+    return (
+        f"a running server does not apply your rules in {find_settings_directory(layout)}; "
+        "give the workspace its own with `oah workspace update --answers`"
+    )
+
+
+def _read_permission_lists(
+    layout: SettingsLayout, loaded: Path | None, checkout: Path | None, level: str | None
+) -> UserSettings:
+    path = (loaded or find_settings_directory(layout)) / "settings.json"
+    parse = partial(parse_json_settings, home=str(Path.home()), endpoint=layout.endpoint)
+    user = parse(_read(path), source=str(path), root=str(path.parent))
+    # The agent loads a project's files too, but resolves `~` differently. A worktree lacks the untracked one.
+    files = [checkout / layout.directory / f"settings{end}.json" for end in ("", ".local")] if checkout else []
+    project = [parse(_read(file), source=str(file), root=str(checkout)) for file in files]
+    overridden = select_overridden(user.allow, level) if loaded else []
+    rules: dict[str, object] = {
+        "deny": [rule for each in (user, *project) for rule in each.deny],
+        "ask": [rule for each in (user, *project) for rule in each.ask] + overridden,
+        "defaultMode": "default" if user.default_mode not in ("", "auto") else None,
+    }
+    unused = ["permissions.allow"] * bool(overridden) if loaded else user.other
+    return UserSettings(
+        source=str(path),
+        restricts=bool(user.deny or user.ask),
+        rules={name: value for name, value in rules.items() if value},
+        endpoints={layout.endpoint: user.endpoint} if user.endpoint and not loaded else {},
+        notices=(f"not using these settings in {path}: {', '.join(unused)}",) if unused else (),
+    )
+
+
+def _read_prefix_rules(layout: SettingsLayout, loaded: Path | None) -> UserSettings:
+    root = loaded or find_settings_directory(layout)
+    files = [parse_prefix_rules(_read(path), source=str(path)) for path in _list_rules(root / "rules")]
+    restricting, allows = "".join(each.restricting for each in files), any(each.allows for each in files)
+    if loaded:
+        notice = f"with {layout.variable}, the commands that {root}/rules allows always run without a question"
+        return UserSettings(source=str(root / "rules"), notices=(notice,) if allows else ())
+    config = _read(path := root / "config.toml")
+    endpoint = parse_toml_endpoint(config, key=layout.key)
+    unused = [str(path)] * bool(config.strip()) + [f"the allow rules in {root}/rules"] * allows
+    return UserSettings(
+        source=str(root / "rules"),
+        restricts=bool(restricting),
+        home_files={f"{layout.directory}/rules/user.rules": restricting},
+        endpoints={layout.endpoint: endpoint} if endpoint else {},
+        notices=(f"not using {' or '.join(unused)}",) if unused else (),
+    )
+
+
+def _list_rules(directory: Path) -> list[Path]:
+    try:
+        return sorted(path for path in directory.iterdir() if path.suffix == ".rules")
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+    except OSError as error:
+        raise _describe_unreadable(directory, error) from None
+
+
+def _read(path: Path) -> str:
+    """Return a file's text, or an empty one if nothing has that name."""
+    try:
+        return decode_text(path.read_bytes(), source=str(path))
+    except OSError as error:
+        if isinstance(error, FileNotFoundError | NotADirectoryError) and not path.is_symlink():
+            return ""
+        raise _describe_unreadable(path, error) from None
+
+
+def _describe_unreadable(path: Path, error: OSError) -> InvalidRequest:
+    return InvalidRequest(f"cannot read {path}: {error.strerror}", hint="its deny rules would not apply")
+
+
+def read_git_identity(directory: Path | None) -> dict[str, str]:
+    """Return a home file with the user's global name and address. A repository's own identity still overrides it."""
+    from oah.adapters.git.user_config import format_config
+
+    command = ("git", "config", "-z", "--show-scope", "--get-regexp", r"^user\.(name|email)$")
+    identity = {}
+    with suppress(OSError, subprocess.TimeoutExpired):
+        done = subprocess.run(command, cwd=directory, capture_output=True, timeout=30, check=False)
+        fields = os.fsdecode(done.stdout).split("\0")
+        for scope, entry in zip(fields[::2], fields[1::2], strict=False):
+            name, _, value = entry.partition("\n")
+            if scope in ("system", "global"):
+                identity[name] = value
+    return {_GIT_CONFIG: os.fsdecode(format_config(identity))}
