@@ -176,6 +176,7 @@ def build_worker(
         answers=compile_profile_rules(catalogue),
         workspace_answers=WorkspaceRuleCache(resources.store.access, resources.clock),
         takes_messages=_build_message_support(catalogue),
+        takes_instructions=lambda name: name in catalogue and "instructions" in catalogue[name].supported_options,
         message_attempts=settings.mail.max_attempts,
         wait_timeout=build_wait_timeouts(settings, catalogue),
         preflight=build_preflight(settings, host, worker_id, resources.blobs, resources.telemetry),

@@ -1,23 +1,33 @@
 """Interfaces to a session's clone of a remote repository and to the server's pull requests.
 
 Methods raise AgentError with a code that starts with `repository_`, `publish_` or `pull_request_`. Only
-`repository_unreachable` is transient, and every call is safe to repeat.
+`repository_unreachable` and `RetryLater` are transient, and every call is safe to repeat.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from oah.core.model.branches import Branches, PullRequestState
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
 from oah.core.parsing.git_url import GitUrl
+from oah.errors import AgentError
 from oah.ports.homes import PreparedHome
 
-SecretScanner = Callable[[Iterable[bytes]], bool]
-"""Returns whether a stream contains a known secret."""
+SecretScanner = Callable[[Iterable[bytes]], str | None]
+"""Returns the name of a known secret that a stream contains."""
+
+
+class RetryLater(AgentError):
+    """The call may succeed after `seconds`. The caller gives up if its waits would add up to more than `patience`."""
+
+    def __init__(self, message: str, *, code: str, seconds: float, patience: float) -> None:
+        super().__init__(message, code=code)
+        self.seconds, self.patience = seconds, patience
 
 
 class Progress(Protocol):
@@ -45,20 +55,26 @@ class Clone(Protocol):
     def mark_set_up(self, *, done: bool) -> None:
         """Record whether the setup command has succeeded."""
 
-    def ignoring_generated(self, *, edits: bool) -> AbstractContextManager[None]:
-        """Leave the files that the block creates out of diffs and commits. `edits` includes files that it changes."""
+    def ignoring_generated(self, *, setup: bool) -> AbstractContextManager[None]:
+        """Leave the files that the block creates out of diffs and commits. `setup` includes files that it changes."""
 
-    def excluded_directories(self) -> list[str]:
-        """Return the directories that commits leave out although the repository's own rules do not ignore them."""
+    def finish_command(self) -> None:
+        """Complete `ignoring_generated` for a block during which the worker was lost."""
+
+    def list_omitted(self) -> list[str]:
+        """Return the paths that differ from the head, and that the repository's own rules do not ignore."""
+
+    def write_turn_note(self, text: str) -> None:
+        """Store a note about the finished turn with the files."""
+
+    def read_turn_note(self) -> str:
+        """Return that note, or an empty string."""
 
     def tree(self, commit: str | None = None) -> str:
         """Return the ID of a commit's tree, or of the tree that a commit would have now."""
 
-    def commit(self, message: str) -> str:
-        """Commit outstanding changes, if any, and return the head."""
-
-    def has(self, commit: str) -> bool:
-        """Return whether the commit is or once was in the current branch's history."""
+    def commit(self, message: str, tree: str | None = None) -> str:
+        """Commit `tree`, or else the outstanding changes, and return the head. No change makes no commit."""
 
     def contains(self, commit: str) -> bool:
         """Return whether the commit is in the head's history."""
@@ -69,12 +85,36 @@ class Clone(Protocol):
     def head(self) -> str:
         """Return the current commit."""
 
+    def merge(self, commit: str) -> None:
+        """Merge a commit. If this or one of the next two methods fails, the agent's work is unchanged."""
+
+    def pick(self, commit: str, picks: Sequence[str]) -> None:
+        """Copy some commits from the history of `commit` onto the head."""
+
+    def rebase(self, onto: str, *, without: Sequence[str]) -> None:
+        """Move the uncommitted changes, and the commits that are in no history of `without`, onto a commit."""
+
+    def mark_synced(self, commit: str) -> None:
+        """Record that the server's branch is at a commit whose work the clone has."""
+
+    def mark_restarted(self, base: str, *, retired: str, synced: str) -> None:
+        """Record that the branch now starts at `base`, because the commit `retired` was merged."""
+
 
 class Remote(Protocol):
     """Moves commits between the server and a session's clone, through repositories that the agent cannot reach."""
 
-    def fetch(self) -> str | None:
-        """Update the worker's cache, and return the head of the session's branch on the server."""
+    def fetch(self) -> None:
+        """Give the clone the server's current branches, because the agent cannot fetch them."""
+
+    def copy_commit(self, commit: str) -> bool:
+        """Give the clone a commit that may be on no branch, and return whether it has that commit now."""
+
+    def compare(self, *, closed: str | None, pushed: Collection[str], protected: str | None) -> Branches:
+        """Compare the clone with the fetched branches.
+
+        `closed` is the last commit of a pull request that is no longer open. The other arguments are from `Checkout`.
+        """
 
     def base_branch(self) -> str:
         """Return the target for a pull request: the repository's ref if it is a branch, or the default branch."""
@@ -82,22 +122,7 @@ class Remote(Protocol):
     def check_out(self, base: str | None) -> str:
         """Create the clone at `base` or at the repository's ref, and return that commit."""
 
-    def find_dropped(self, head: str) -> str | None:
-        """Return the server's earlier head, if a forced push of `head` dropped it and the clone still builds on it."""
-
-    def merge(self, commit: str, *, dropped: str | None = None) -> None:
-        """Merge a fetched commit into the clone, leaving out the history of `dropped`.
-
-        After `publish_conflict`, the files are unchanged.
-        """
-
-    def track_base(self) -> None:
-        """Bring the clone's copy of the fetched base branch up to date, because the agent cannot fetch it."""
-
-    def merge_base_if_squashed(self, published: str) -> None:
-        """Merge the fetched base branch if it has this commit's changes, as after a squash or rebase on the server."""
-
-    def push(self, commit: str, *, base: str, replaces: str | None, has_secret: SecretScanner) -> None:
+    def push(self, commit: str, *, base: str, replaces: str | None, find_secret: SecretScanner) -> None:
         """Set the session's branch to a commit of the clone, if the branch is still at `replaces`."""
 
 
@@ -111,8 +136,12 @@ class Checkouts(Protocol):
         repository: GitRepository,
         credential: Callable[[], str | None],
         progress: Progress,
+        env: Mapping[str, str] | None = None,
     ) -> tuple[Clone, Remote]:
-        """Return both ends without touching either. Raises `repository_forbidden` if the URL is not allowed."""
+        """Return both ends without touching either. The session's variables in `env` may set the commits' identity.
+
+        Raises `repository_forbidden` if the URL is not allowed.
+        """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,6 +166,9 @@ class PullRequest:
 
 class Forge(Protocol):
     """Manages pull requests on GitHub, Gitea, Forgejo and GitLab."""
+
+    def read(self, repository: GitUrl, token: str, url: str) -> PullRequestState:
+        """Return the state of the pull request at `url`."""
 
     def update(self, request: PullRequest) -> str | None:
         """Update the branch's open pull request and return its URL, or return None if there is none."""

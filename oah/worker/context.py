@@ -175,6 +175,8 @@ class WorkerContext:
     """Returns a workspace's auto-answer rules, which may be slightly stale."""
     takes_messages: Callable[[str], bool] = lambda profile: True
     """Returns whether a profile's agent accepts messages as input."""
+    takes_instructions: Callable[[str], bool] = lambda profile: False
+    """Returns whether a profile can add text to its agent's system prompt."""
     message_attempts: int = 5
     """Delivery attempts after which a message becomes a dead letter."""
     wait_timeout: Callable[[str], timedelta] = lambda profile: timedelta(days=1)

@@ -82,7 +82,8 @@ def test_commands_go_from_a_url_to_one_pull_request_without_generated_files(flee
     shown = oah(fleet, repo.clone, "exec", "--agent", "shell", "--repo", "shop", "--pr", "cat deps/a > app.txt")
     [pull_request], [run] = repo.pull_requests(), fleet.client.runs(limit=1)
     session = run["session_id"]
-    assert "not publishing new files in ['node_modules/']" in shown
+    assert "not published: `config`, `deps/`, `lock`, `log`, `node_modules/`" in shown
+    assert "leaves out: `config`, `deps/`, `lock`, `log`, `node_modules/`" in pull_request["body"]
     assert "check: passed" in shown and pull_request["html_url"] in shown
     assert (repo.changes(session), run["diff"]["files"]) == ({"app.txt": "x"}, 1)
     assert [step["name"] for step in fleet.client.steps(run["id"]) if step["kind"] == "step"] == [
@@ -136,6 +137,62 @@ def test_follow_up_after_a_squash_merge_has_only_the_new_change(fleet, repo):
     repo.push_as_person("main", "unrelated", "person")
     turn(fleet, session, "echo b > b", publish={})
     assert repo.changes(session).keys() == {"app.txt", "b"}
+
+
+def test_each_pull_request_of_a_session_holds_only_unmerged_work(fleet, gitea, repo):
+    session = open_session(fleet, repo)
+    pulls = f"/repos/bot/{repo.name}/pulls"
+    turn(fleet, session, "echo agent > app.txt", publish=PULL_REQUEST)
+    repo.push_as_person(f"oah/{session}", "app.txt", "reviewed")  # Only the forge can tell that this was merged.
+    merge = {"Do": "squash", "delete_branch_after_merge": True}
+    eventually(
+        lambda: (
+            gitea.call("GET", f"{pulls}/1")["head"]["sha"] == repo.git("rev-parse", "HEAD")
+            and gitea.call("GET", f"/repos/bot/{repo.name}/git/refs/pull/1/head")[0]["object"]["sha"]
+            == repo.git("rev-parse", "HEAD")
+            and gitea.http.post(f"{pulls}/1/merge", json=merge).is_success
+        ),
+        within=120,
+        every=0.5,
+    )
+    repo.push_as_person("main", "app.txt", "one\n")
+    run = turn(fleet, session, "grep -x one app.txt && echo b > b", publish=PULL_REQUEST)
+    assert (repo.changes(session), run["session_diff"]["files"], run["warnings"]) == ({"b": "b"}, 1, [])
+
+    gitea.call("PATCH", f"{pulls}/2", state="closed")
+    assert turn(fleet, session, "true", publish=PULL_REQUEST)["publication"]["pull_request_url"] is None
+    shown = oah(fleet, repo.clone, "session", "publish", session, "--pr")
+    third = gitea.call("GET", f"{pulls}/3")
+    assert third["html_url"] in shown and "proposed again" in third["body"]
+
+
+def test_rebase_uses_the_current_base_branch_and_the_diff_leaves_it_out(fleet, repo):
+    identity = {f"GIT_{role}_EMAIL": "dev@example.test" for role in ("AUTHOR", "COMMITTER")}
+    session = open_session(fleet, repo, env=identity)
+    turn(fleet, session, "echo a > a; git add a; git commit -qm A")
+    repo.push_as_person("main", "upstream", "person")
+    repo.git("branch", "-f", "main")
+    run = turn(fleet, session, "git rebase origin/main && cp upstream b", publish={})
+    assert (repo.changes(session), run["session_diff"]["files"]) == ({"a": "a", "b": "person"}, 2)
+    assert repo.git("log", "-2", "--format=%ae %ce", f"origin/oah/{session}").split() == ["dev@example.test"] * 4
+
+
+@pytest.mark.parametrize("disk", ["kept", "lost"])
+def test_run_resumes_at_the_check_after_its_worker_is_killed(fleet, repo, disk):
+    fleet.client.set_secret("CHECK", "sleep 600")
+    session = open_session(fleet, repo, env={"CHECK": {"secret": "CHECK"}}, check="$CHECK")
+    run = fleet.client.submit(session, "date +%N | tee -a turns", publish=PULL_REQUEST)["id"]
+    eventually(lambda: "check" in [step["name"] for step in fleet.client.steps(run)], within=120, every=0.2)
+    worker = fleet.worker_of(fleet.client.attempts(run)[0]["worker_id"])
+    disk_path = fleet.data_dir.with_name(worker)
+    [written] = [path.read_text().strip() for path in disk_path.glob(f"**/{session}/turns")]
+    fleet.client.set_secret("CHECK", "test -s turns")
+    fleet.kill(worker)
+    if disk == "lost":
+        shutil.move(disk_path, disk_path.with_name("lost-during-the-check"))
+    fleet.restart(worker)
+    assert finish(fleet, {"id": run})["attempt"] == 2
+    assert (repo.changes(session), fleet.client.output(run).strip()) == ({"turns": written}, written)
 
 
 def test_a_persons_commits_survive_amends_resets_and_conflicts(fleet, repo):
@@ -205,14 +262,14 @@ def test_work_on_a_new_branch_does_not_replace_the_published_work(fleet, repo):
     assert repo.changes(session) == {"a": "a", "b": "b"}
 
 
-def test_the_agents_own_commit_leaves_out_generated_files(fleet, repo):
+def test_the_agents_own_commit_leaves_out_the_setups_files(fleet, repo):
     setup = "mkdir gen; echo x | tee .env 'a [1] ' gen/a config cache"
-    session = open_session(fleet, repo, setup=setup, check="date +%N > log")
+    session = open_session(fleet, repo, setup=setup, check="echo x > generated")
     turn(fleet, session, "echo a > a")
     edits = "echo mine | tee config cache; echo cache > .gitignore"
     run = turn(fleet, session, f"{edits}; git add -A; git commit -m Mine", publish={})
-    assert repo.changes(session) == {"a": "a", "config": "mine", ".gitignore": "cache"}
-    assert (run["diff"]["files"], run["session_diff"]["files"]) == (2, 3)
+    assert repo.changes(session) == {"a": "a", "config": "mine", ".gitignore": "cache", "generated": "x"}
+    assert (run["diff"]["files"], run["session_diff"]["files"]) == (3, 4)
 
     turn(fleet, session, "echo mine > .env")
     repo.push_as_person(f"oah/{session}", ".env", "person")
@@ -307,6 +364,14 @@ def test_cancel_stops_a_command_and_publishes_nothing(fleet, repo, name):
 def test_submodules_and_lfs_files_arrive_and_lfs_changes_are_pushed(fleet, gitea, repo, transport):
     library = gitea.create({"lib.txt": b"library\n"})
     repo.git("submodule", "-q", "add", f"../{library.name}.git", "lib")
+    private = gitea.create({"private.txt": b"1"})
+    repo.git("submodule", "-q", "add", f"../{private.name}.git", "skipped")
+    for name, value in {
+        "skipped.url": f"{gitea.url}/other/forbidden.git",
+        "skipped.update": "none",
+        "lib.url": library.url.replace("//", "//org@"),
+    }.items():
+        repo.git("config", "-f", ".gitmodules", f"submodule.{name}", value)
     repo.git("lfs", "install", "--local")
     repo.git("lfs", "track", "*.csv")
     (repo.clone / "a.csv").write_text("data\n")

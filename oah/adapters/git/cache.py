@@ -39,7 +39,7 @@ class RepositoryCache:
 
     def update(self) -> None:
         """Fetch from the server, which also proves that the session's credential may read the cached data."""
-        git, url = self.git, self.git.repository.url
+        git, url = self.git, self.git.locate(self.git.repository.url)
         head = git.remote(git.private, "ls-remote", "--symref", "--", url, "HEAD")
         with self.locked():
             try:
@@ -56,7 +56,7 @@ class RepositoryCache:
 
     def resolve_or_fetch(self, ref: str) -> str:
         """Resolve a ref that may be on no branch, such as `refs/pull/7/head`. Call with the lock."""
-        url = self.git.repository.url
+        url = self.git.locate(self.git.repository.url)
         if commit := self.resolve(f"refs/heads/{ref}") or self.resolve(ref):
             return commit
         try:
@@ -81,7 +81,8 @@ class RepositoryCache:
             algorithm = "sha256" if re.search(r"(?m)^[0-9a-f]{64}\t", head) else "sha1"
             self.git.local(self.path, "init", "-q", "--bare", "--template=", f"--object-format={algorithm}")
         refs = ("+refs/heads/*:refs/heads/*", "+refs/tags/*:refs/tags/*")
-        self.git.remote(self.path, "fetch", "--progress", "--prune", "--keep", "--", self.git.repository.url, *refs)
+        url = self.git.locate(self.git.repository.url)
+        self.git.remote(self.path, "fetch", "--progress", "--prune", "--keep", "--", url, *refs)
         if default := re.match(r"ref: (refs/heads/\S+)", head):
             self.git.local(self.path, "symbolic-ref", "HEAD", default[1])
 

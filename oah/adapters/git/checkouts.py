@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -18,6 +19,8 @@ from oah.core.model.repository import GitRepository, session_branch
 from oah.core.model.session import Session
 from oah.ports.homes import PreparedHome
 from oah.ports.repositories import Progress
+
+_IDENTITY = re.compile(r"GIT_(AUTHOR|COMMITTER)_(NAME|EMAIL)|EMAIL")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +40,7 @@ class GitCheckouts:
         repository: GitRepository,
         credential: Callable[[], str | None],
         progress: Progress,
+        env: Mapping[str, str] | None = None,
     ) -> tuple[GitClone, GitRemote]:
         """Return both ends. Raises `repository_forbidden` if the URL is not allowed."""
         require_allowed(repository.url, self.allowed)
@@ -60,6 +64,7 @@ class GitCheckouts:
             user=self.user,
             search_path=self.search_path,
             timeout=self.timeout,
+            identity={name: value for name, value in (env or {}).items() if _IDENTITY.fullmatch(name)},
         )
         cache = RepositoryCache(private / f"{hashlib.sha256(repository.url.encode()).hexdigest()[:32]}.git", git)
         return clone, GitRemote(git=git, cache=cache, clone=clone, allowed=self.allowed)

@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
 from typing import IO
 
-from oah.adapters.git.command import BASE_REF, git_environment, shell_prelude
+from oah.adapters.git.command import BASE_REF, OBJECT_ID, git_environment, shell_prelude
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
 
 _MAX_TRACKED_FILES = 200
-_SYNCED_REF = "refs/oah/synced"
+SYNCED_REF = "refs/oah/synced"
 """The last head of the server's branch that the clone has pushed or taken in."""
+RETIRED_REF = "refs/oah/retired"
+"""The last merged commit, after which the clone restarted from the base branch."""
+_TURN_NOTE = ".git/oah-turn"
+_COMMAND_NOTE = ".git/oah-command"
 # The agent's own index stays as it is.
 _STAGE_PRIVATELY = """
 export GIT_INDEX_FILE="$PWD/.git/oah-index"
@@ -57,33 +62,70 @@ g -c core.quotePath=false diff-tree -r "$1" HEAD | sed -n 's/^:160000 160000 \([
       g --literal-pathspecs submodule -q update --no-fetch --checkout --recursive -- "$path" </dev/null || :
   done
 """
-_MERGE = """
-g rev-parse -q --verify MERGE_HEAD && { echo 'a merge is unfinished' >&2; exit 1; }
-g merge -q --no-edit --no-gpg-sign --ff "$1" >&2 || { g merge --abort 2>/dev/null; exit 1; }
+# The real index is replaced in one step, and only with the tree $1, which is the one that was checked.
+_COMMIT = """
+unset GIT_INDEX_FILE
+g read-tree --reset "$1" || exit
+g update-index -q --refresh >/dev/null
+[ ! -e .git/MERGE_HEAD ] && g diff --cached --quiet || g commit -q --no-gpg-sign -F -
 """
-# Move the work since commit $2 onto $1. Git reports success even if the uncommitted files then conflict.
-_REPLAY = """
+_LIST_OMITTED = """
+g ls-files -oz --directory --no-empty-directory --exclude-per-directory=.gitignore
+g ls-files -mz | tr '\\0' '\\n' | while IFS= read -r path; do
+  [ "$(g hash-object --no-filters -- "$path" 2>/dev/null)" = "$(g rev-parse ":0:$path")" ] || printf '%s\\0' "$path"
+done
+"""
+# Runs before the branch moves to commit $1. A setup's or check's file gives way to that commit's version, and the setup
+# is then due again. Conversions are turned off for files that they alone make different, which git would not move.
+_PREPARE_MOVE = r"""
 if [ -n "$(g ls-files -u)" ] || [ -e .git/MERGE_HEAD ] || [ -d .git/rebase-merge ] || [ -d .git/rebase-apply ]; then
   echo 'a merge or rebase is unfinished' >&2; exit 1
 fi
 before=$(g rev-parse HEAD)
-g rebase -q --autostash --rebase-merges --no-gpg-sign --onto "$1" "$2" >&2 || { g rebase --abort 2>/dev/null; exit 1; }
-[ -z "$(g ls-files -u)" ] || { g reset -q --hard "$before" && g stash pop -q --index; exit 1; }
+if [ -s .git/oah-generated ]; then
+  cut -f2- .git/oah-generated > .git/oah-paths
+  g diff-tree -r -z --name-only HEAD "$1" | grep -zFxf .git/oah-paths | tr '\0' '\n' | while IFS= read -r path; do
+    [ -f "$path" ] && grep -qF " $(g hash-object -- "$path") 0	$path" .git/oah-generated &&
+      g --literal-pathspecs diff --cached --quiet -- "$path" || continue
+    rm -f -- "$path" .git/oah-setup-done
+    g checkout-index -q -u -- "$path"
+  done
+fi
+mkdir -p .git/info && touch .git/info/attributes
+trap 'rm -f .git/oah-paths; sed -i "/ oah-unconverted$/d" .git/info/attributes' EXIT
+g ls-files -mz | tr '\0' '\n' | while IFS= read -r path; do
+  [ "$(g hash-object --no-filters -- "$path" 2>/dev/null)" != "$(g rev-parse ":0:$path")" ] ||
+    printf '"/%s" -text -eol -filter oah-unconverted\n' "$path" >> .git/info/attributes
+done
+g update-index -q --refresh >/dev/null
 """
-# The link commit tells git that the base branch ($2) includes the published commit ($1), so only later work is merged.
-# After a conflict, or with a git older than 2.38, the branch stays as it is.
-_MERGE_IF_SQUASHED = """
-g index-pack --stdin || exit
-g merge-base --is-ancestor "$1" HEAD && ! g diff --quiet "$2...$1" || exit 0
-tree=$(g merge-tree --write-tree "$1" "$2") && [ "$tree" = "$(g rev-parse "$2^{tree}")" ] || exit 0
-link=$(g commit-tree --no-gpg-sign -p "$1" -p "$2" -m 'Record the merged pull request' "$tree") || exit
-g merge -q --no-gpg-sign --ff -m 'Merge the base branch' "$link" || g merge --abort || :
+_MERGE = """
+g merge -q --no-edit --no-gpg-sign --ff -m "Merge the server's changes" "$1" >&2 ||
+  { g merge --abort 2>/dev/null; exit 1; }
+"""
+_PICK = """
+shift
+g diff --cached --quiet || { echo 'the index has staged changes' >&2; exit 1; }
+[ $# = 0 ] || g cherry-pick --no-gpg-sign --keep-redundant-commits "$@" >&2 ||
+  { g cherry-pick --abort 2>/dev/null; exit 1; }
+"""
+# Move the commits that are in none of the other arguments' histories onto $1. A temporary commit joins those histories.
+# Git reports success even if the uncommitted files then conflict.
+_REBASE = """
+onto=$1
+upstream=$(g commit-tree --no-gpg-sign -m upstream $(printf -- '-p %s\\n' "$@" | sort -u) "$onto^{tree}") || exit
+g rebase -q --autostash --no-autosquash --no-gpg-sign --onto "$onto" "$upstream" >&2 ||
+  { g rebase --abort 2>/dev/null; exit 1; }
+[ -z "$(g ls-files -u)" ] || { g reset -q --hard "$before" && g stash pop -q --index; exit 1; }
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GitClone:
-    """Implements `Clone`. Git reads the agent's own configuration from `home`, but runs no hooks."""
+    """Implements `Clone`. Git reads the agent's own configuration from `home`, but runs no hooks.
+
+    `identity` holds the session's variables that name a commit's author and committer.
+    """
 
     top: Path
     home: Path
@@ -91,6 +133,7 @@ class GitClone:
     user: AgentUser
     search_path: str
     timeout: timedelta
+    identity: Mapping[str, str] = field(default_factory=dict)
 
     def exists(self) -> bool:
         """Return whether the directory holds a repository."""
@@ -110,25 +153,33 @@ class GitClone:
         self.shell(f"{'touch' if done else 'rm -f'} .git/oah-setup-done")
 
     @contextlib.contextmanager
-    def ignoring_generated(self, *, edits: bool) -> Iterator[None]:
-        """Ignore the block's new dependency directories, and its other files for as long as they are unchanged."""
-        untracked, changed = self._untracked(), self._changes("AM")
+    def ignoring_generated(self, *, setup: bool) -> Iterator[None]:
+        """Leave the block's new files out of commits for as long as they are unchanged and not staged."""
+        untracked, changed = self._untracked(), set(self._changes("AM"))
+        self._write(_COMMAND_NOTE, json.dumps([sorted(untracked), sorted(changed), setup]))
         try:
             yield
         finally:
-            directories = sorted(filter(self._holds_dependencies, self._untracked() - untracked))
-            self._exclude(directories)
-            after = self._changes("AM" if edits else "A")
-            generated = {path: entry for path, entry in after.items() if path not in changed}
-            self._append(".git/oah-generated", list(generated.values()))
-            self._exclude(generated)  # This keeps them from the agent's own `git add -A`.
+            self._record_generated(untracked, changed, setup=setup)
 
-    def excluded_directories(self) -> list[str]:
-        """Return the directories that commits leave out although the repository's own rules do not ignore them."""
-        script = """
-            grep -s '/$' .git/info/exclude > .git/oah-excluded
-            g ls-files -oiz --directory --exclude-from=.git/oah-excluded && rm .git/oah-excluded"""
-        return [path for path in self.shell(script).split("\0") if path.endswith("/")]
+    def finish_command(self) -> None:
+        """Record the files of a setup or check during which the worker was lost."""
+        if os.path.lexists(self.top / _COMMAND_NOTE):
+            with contextlib.suppress(ValueError, TypeError):  # The agent can write the note.
+                untracked, changed, setup = json.loads(self._read(_COMMAND_NOTE))
+                self._record_generated(set(untracked), set(changed), setup=setup)
+
+    def list_omitted(self) -> list[str]:
+        """Return the paths that differ from the head, and that the repository's own rules do not ignore."""
+        return sorted(filter(None, self.shell(_LIST_OMITTED).split("\0")))
+
+    def write_turn_note(self, text: str) -> None:
+        """Store a note about the finished turn with the files."""
+        self._write(_TURN_NOTE, text)
+
+    def read_turn_note(self) -> str:
+        """Return that note, or an empty string."""
+        return self._read(_TURN_NOTE)
 
     def tree(self, commit: str | None = None) -> str:
         """Return the ID of a commit's tree, or of the tree that a commit would have now."""
@@ -136,76 +187,52 @@ class GitClone:
             return self._object_id('g rev-parse --verify "$1^{tree}"', commit)
         return self._object_id(_STAGE_PRIVATELY + "g write-tree")
 
-    def commit(self, message: str) -> str:
-        """Commit outstanding changes, if any, and return the head."""
-        try:
-            self.shell(_CHECK_COMPLETE)
-        except AgentError as error:
-            raise AgentError(f"a commit would leave out work: {error.message}", code="publish_incomplete") from error
-        script = """
-            export GIT_INDEX_FILE="$PWD/.git/index"
-            stage || exit
-            [ ! -e .git/MERGE_HEAD ] && g diff --cached --quiet || g commit -q --no-gpg-sign -F -"""
-        self.shell(script, stdin=message.encode())
-        return self.head()
+    def commit(self, message: str, tree: str | None = None) -> str:
+        """Commit `tree`, or else the outstanding changes, and return the head. No change makes no commit."""
+        if tree is None:
+            try:
+                tree = self._object_id(f"{_CHECK_COMPLETE.rstrip()} || exit\ng write-tree")
+            except AgentError as error:
+                problem = f"a commit would leave out work: {error.message}"
+                raise AgentError(problem, code="publish_incomplete") from error
+        return self._object_id(f"{_COMMIT.rstrip()} || exit\ng rev-parse HEAD", tree, stdin=message.encode())
 
     def head(self) -> str:
         """Return the current commit."""
         return self._object_id("g rev-parse --verify HEAD")
 
+    def base_commit(self) -> str:
+        """Return the commit that the branch started from."""
+        return self._object_id(f"g rev-parse --verify {BASE_REF}")
+
     def reset(self, commit: str) -> None:
         """Move the branch to a commit and keep the files."""
         self.shell('g reset -q "$1"', commit)
-
-    def has(self, commit: str) -> bool:
-        """Return whether the commit is or once was in the current branch's history."""
-        former_heads = 'g reflog show --format=%H "$(g symbolic-ref -q HEAD || echo HEAD)" --'
-        return bool(self.shell(f'{former_heads} | g rev-list --stdin HEAD -- | grep -Fxm1 "$1" || :', commit))
 
     def contains(self, commit: str, tip: str = "HEAD") -> bool:
         """Return whether the commit is in the history of `tip`."""
         return bool(self.shell('if g merge-base --is-ancestor "$1" "$2"; then echo yes; fi', commit, tip))
 
-    def synced_commit(self) -> str | None:
-        """Return the last head of the server's branch that the clone had, if it is still in the head's history."""
-        return self._object_id(f"g rev-parse --verify {_SYNCED_REF}") if self.contains(_SYNCED_REF) else None
-
     def mark_synced(self, commit: str) -> None:
-        """Record that the server's branch is at a commit of the head's history."""
-        self.shell(
-            f'g update-ref "refs/remotes/origin/$1" "$2" && g update-ref {_SYNCED_REF} "$2"', self.branch, commit
-        )
+        """Record that the server's branch is at a commit whose work the clone has."""
+        self.shell(f'g update-ref "refs/remotes/origin/$1" "$2" && g update-ref {SYNCED_REF} "$2"', self.branch, commit)
 
-    def track(self, branch: str, commit: str, pack: IO[bytes]) -> None:
-        """Store a pack of commits from the server as a remote-tracking branch."""
-        self.shell('g index-pack --stdin && g update-ref "refs/remotes/origin/$1" "$2"', branch, commit, stdin=pack)
+    def mark_restarted(self, base: str, *, retired: str, synced: str) -> None:
+        """Record that the branch now starts at `base`, because the commit `retired` was merged."""
+        updates = f"update {BASE_REF} {base}\nupdate {RETIRED_REF} {retired}\nupdate {SYNCED_REF} {synced}\n"
+        self.shell("g update-ref --stdin", stdin=updates.encode())
 
-    def merge(self, commit: str, pack: IO[bytes], *, dropped: str | None) -> None:
-        """Store a pack of commits from the server as the remote-tracking branch, and merge that.
+    def merge(self, commit: str) -> None:
+        """Merge a commit."""
+        self._move(_MERGE, commit)
 
-        With `dropped`, only the later work is kept, on top of the server's commits.
-        """
-        name = f"origin/{self.branch}"
-        self.track(self.branch, commit, pack)
-        before = self.head()
-        try:
-            self._refuse_overwrite(commit)
-            self.shell(_REPLAY if dropped else _MERGE, name, dropped or "")
-        except AgentError as error:
-            remedy = f"run `git rebase --onto {name} {dropped[:12]}`" if dropped else f"merge {name}"
-            raise AgentError(
-                f"the branch has commits on the server that cannot be merged automatically: {error.message}",
-                code="publish_conflict",
-                hint=f"ask the agent to {remedy}, then publish again",
-            ) from error
-        self.mark_synced(commit)
-        self.shell(_UPDATE_SUBMODULES, before)
+    def pick(self, commit: str, picks: Sequence[str]) -> None:
+        """Copy some commits from the history of `commit` onto the head."""
+        self._move(_PICK, commit, *picks)
 
-    def merge_if_squashed(self, published: str, tip: str, pack: IO[bytes]) -> None:
-        """Store a pack with the base branch's tip, and merge it if it has the changes of `published`."""
-        before = self.head()
-        self.shell(_MERGE_IF_SQUASHED, published, tip, stdin=pack)
-        self.shell(_UPDATE_SUBMODULES, before)
+    def rebase(self, onto: str, *, without: Sequence[str]) -> None:
+        """Move the uncommitted changes, and the commits that are in no history of `without`, onto a commit."""
+        self._move(_REBASE, onto, *without)
 
     def lacks_submodule_commit(self, path: str, commit: str) -> bool:
         """Return whether a submodule is checked out and cannot be updated to a commit."""
@@ -219,7 +246,7 @@ class GitClone:
 
     def shell(self, script: str, *arguments: str, stdin: bytes | IO[bytes] = b"", into: IO[bytes] | None = None) -> str:
         """Run a script in which `g` is git, and return its output unless that goes `into` a file."""
-        env = git_environment(self.top, self.search_path) | {"HOME": str(self.home)}
+        env = git_environment(self.top, self.search_path) | {"HOME": str(self.home), **self.identity}
         del env["GIT_CONFIG_GLOBAL"]
         argv = ("/bin/sh", "-c", shell_prelude() + script, "sh", *arguments)
         own = (self.top, self.home)
@@ -228,15 +255,34 @@ class GitClone:
             raise AgentError(" ".join(done.stderr.decode(errors="replace").split())[-800:], code="repository_failed")
         return os.fsdecode(done.stdout).rstrip("\n")
 
-    def _object_id(self, script: str, *arguments: str) -> str:
+    def _object_id(self, script: str, *arguments: str, stdin: bytes = b"") -> str:
         """Validate an ID, because the agent can influence it and the worker passes it to its own git."""
-        found = self.shell(script, *arguments)
-        if not re.fullmatch(r"[0-9a-f]{40}|[0-9a-f]{64}", found):
+        found = self.shell(script, *arguments, stdin=stdin)
+        if not OBJECT_ID.fullmatch(found):
             raise AgentError("git returned an invalid object ID", code="repository_failed")
         return found
 
+    def _move(self, script: str, target: str, *arguments: str) -> None:
+        self._refuse_overwrite(target)
+        self.shell(f'{_PREPARE_MOVE}{script}set -- "$before"{_UPDATE_SUBMODULES}', target, *arguments)
+
+    def _record_generated(self, untracked: set[str], changed: set[str], *, setup: bool) -> None:
+        self._exclude(sorted(filter(self._holds_dependencies, self._untracked() - untracked)))
+        after = self._changes("AM" if setup else "A")
+        generated = {path: entry for path, entry in after.items() if path not in changed}
+        self._append(".git/oah-generated", list(generated.values()))
+        if setup:  # Local configuration stays out of the agent's own `git add -A` too.
+            self._exclude(generated)
+        self.shell('rm -f "$1"', _COMMAND_NOTE)
+
+    def _read(self, name: str) -> str:
+        return self.shell('[ ! -f "$1" ] || head -c 50000000 "$1"', name)
+
+    def _write(self, name: str, text: str) -> None:
+        self.shell('cat > "$1.new" && mv "$1.new" "$1"', name, stdin=text.encode())
+
     def _refuse_overwrite(self, commit: str) -> None:
-        """Protect the agent's edits of generated files, which a merge would overwrite because they are excluded."""
+        """Protect the agent's edits of generated files, which git would overwrite because they are excluded."""
         if names := self._changes("A").keys() & set(self.shell('g ls-tree -rz --name-only "$1"', commit).split("\0")):
             raise AgentError(f"they would overwrite {', '.join(sorted(names))}", code="repository_failed")
 

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 import shlex
 from pathlib import Path
 
 GIT = ("git", "-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false", "-c", "safe.directory=*")
 BASE_REF = "refs/oah/base"
-"""The commit at which OAH checked out a session's repository."""
+"""The commit at which OAH checked out a session's repository, or from which it restarted after a merge."""
+UPSTREAM_REF = "refs/oah/upstream"
+"""The head of the base branch at the last fetch."""
+OBJECT_ID = re.compile(r"[0-9a-f]{64}|[0-9a-f]{40}")
 
 
 def shell_prelude(*settings: str) -> str:

@@ -22,7 +22,7 @@ from pathlib import Path
 from subprocess import CompletedProcess
 from typing import IO
 
-from oah.adapters.git.command import BASE_REF, GIT, git_environment, shell_prelude
+from oah.adapters.git.command import BASE_REF, GIT, UPSTREAM_REF, git_environment, shell_prelude
 from oah.adapters.git.user_config import UserGitConfig, configure_home, format_config, read_user_config
 from oah.adapters.homes.layout import baseline_directory
 from oah.adapters.homes.workdir.agent_user import AgentUser
@@ -107,7 +107,7 @@ class GitBaseline:
         return self._compare(self._tree, self._summary, diff_key(self._run.id, self._run.attempt))
 
     def session_diff(self) -> DiffSummary:
-        """Store a patch from the session's base commit to the current files."""
+        """Store a patch to the current files from the commit at which they meet the base branch."""
         summary = DiffSummary(error=self._summary.error)
         return self._compare(self._session_base(), summary, session_diff_key(self._run.id, self._run.attempt))
 
@@ -128,7 +128,7 @@ class GitBaseline:
 
     def _session_base(self) -> str:
         if not (self._top / ".git").is_file():
-            return BASE_REF
+            return f"HEAD...{BASE_REF}...{UPSTREAM_REF}"
         # Release 0.2.0 recorded no base, but a worktree's branch started where it meets the repository's own.
         return self._config.worktree_base(self._top) or "main-worktree/HEAD...HEAD"
 
@@ -138,7 +138,7 @@ class GitBaseline:
             return summary
         try:
             if "..." in base:
-                base = _message(self._git("merge-base", *base.split("...")).stdout)
+                base = self._find_merge_base(base.split("..."))
             compare = (
                 "diff-index",
                 "--cached",
@@ -164,6 +164,12 @@ class GitBaseline:
             warning = f"{warning or ''} changed files inside submodules or nested repositories: {nested}".strip()
         added, removed = (sum(int(row[column]) for row in counts if row[column].isdigit()) for column in (0, 1))
         return replace(summary, blob=blob, files=len(counts), insertions=added, deletions=removed, warning=warning)
+
+    def _find_merge_base(self, names: list[str]) -> str:
+        script = shlex.join(("g", "merge-base", *names))
+        if UPSTREAM_REF in names:  # A clone from release 0.3.0 has none until it fetches.
+            script += f" 2>/dev/null || g rev-parse --verify {BASE_REF}"
+        return _message(self._shell(script).stdout)
 
     def _redirect_writes(self) -> Path:
         """Point git at the private index and objects, and return the path of the user's index."""

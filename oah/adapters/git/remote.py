@@ -11,22 +11,26 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO
 
 from oah.adapters.git.cache import RepositoryCache
 from oah.adapters.git.clone import GitClone
-from oah.adapters.git.command import BASE_REF
+from oah.adapters.git.command import BASE_REF, OBJECT_ID, UPSTREAM_REF
+from oah.adapters.git.history import read_branches
+from oah.adapters.git.secret_scan import scan_commits, scan_file
 from oah.adapters.git.transport import GitTransport
 from oah.adapters.homes.layout import staging
+from oah.core.model.branches import Branches
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
 from oah.ports.repositories import SecretScanner
 
 _LFS_POINTER = re.compile(r"\nversion https://git-lfs\S+\noid sha256:([0-9a-f]{64})\nsize \d+\n")
 _SUBMODULE_ENTRY = re.compile(r"(?:^|\0)160000 commit (\w+)\t([^\0]+)")
+_BARE_USER = re.compile(r"(?:(?<=^http://)|(?<=^https://))[^/:@]+@")
+_TRACKING = "refs/remotes/origin"
 _MAX_POINTER_BYTES = 200
 _MAX_SUBMODULE_DEPTH = 8
 
@@ -51,16 +55,53 @@ class GitRemote:
     cache: RepositoryCache
     clone: GitClone
     allowed: tuple[str, ...]
+    _heads: dict[str, str] = field(default_factory=dict, init=False)
+    """The server's branches at the last fetch. Other sessions update the cache at any time."""
 
-    def fetch(self) -> str | None:
-        """Update the worker's cache, and return the head of the session's branch on the server."""
+    def fetch(self) -> None:
+        """Give the clone the server's current branches, because the agent cannot fetch them."""
         self.cache.update()
-        return self.cache.resolve(f"refs/heads/{self.clone.branch}")
+        self._read_heads()
+        listing = self.clone.shell(f"g for-each-ref --format='%(refname) %(objectname)' {_TRACKING} {UPSTREAM_REF}")
+        known = dict(re.findall(r"([^ \n]+) (\w+)", listing))
+        wanted = {f"{_TRACKING}/{name}": commit for name, commit in self._heads.items()}
+        wanted[UPSTREAM_REF] = self._base_commit()
+        for refs in (known, wanted):
+            refs.pop(f"{_TRACKING}/HEAD", None)
+        moved = {ref: commit for ref, commit in wanted.items() if known.get(ref) != commit}
+        if new := {commit for ref, commit in moved.items() if ref != UPSTREAM_REF}:
+            own = (f"{_TRACKING}/{name}" for name in (self.base_branch(), self.clone.branch))
+            self._copy(new, to_check_out=[moved[ref] for ref in own if ref in moved])
+        # Deletions come first, because a name may be in the way of a new branch.
+        deleted = "".join(f"delete {ref}\n" for ref in known.keys() - wanted.keys())
+        for lines in filter(None, (deleted, "".join(f"update {ref} {commit}\n" for ref, commit in moved.items()))):
+            self.clone.shell("g update-ref --no-deref --stdin", stdin=os.fsencode(lines))
+
+    def copy_commit(self, commit: str) -> bool:
+        """Give the clone a commit that may be on no branch, and return whether it has that commit now."""
+        if not OBJECT_ID.fullmatch(commit):
+            return False
+        if self.clone.contains(commit, commit):
+            return True
+        try:
+            with self.cache.locked():
+                self.cache.resolve_or_fetch(commit)
+        except AgentError as error:
+            if error.code == "repository_unreachable":
+                raise
+            return False
+        self._copy([commit], to_check_out=[])
+        return True
+
+    def compare(self, *, closed: str | None, pushed: Collection[str], protected: str | None) -> Branches:
+        """Compare the clone with the fetched branches."""
+        remote, base = self._heads.get(self.clone.branch), self._base_commit()
+        return read_branches(self.clone, base=base, remote=remote, closed=closed, pushed=pushed, protected=protected)
 
     def base_branch(self) -> str:
         """Return the repository's ref if it is a branch, or the default branch."""
         ref = (self.git.repository.ref or "").removeprefix("refs/heads/")
-        if ref and self.cache.resolve(f"refs/heads/{ref}"):
+        if ref in self._heads:
             return ref
         return self.git.local(self.cache.path, "symbolic-ref", "HEAD").removeprefix("refs/heads/")
 
@@ -68,6 +109,7 @@ class GitRemote:
         """Create the clone at `base` or at the repository's ref, and return that commit."""
         git, top = self.git, self.clone.top
         self.cache.update()
+        self._read_heads()
         self.clone.user.make_directory(top)
         with staging(top) as directory:
             with self.cache.locked():
@@ -76,76 +118,70 @@ class GitRemote:
             tree = directory / "tree"
             git.local(tree, "remote", "set-url", "origin", git.repository.url)
             git.local(tree, "update-ref", BASE_REF, commit)
+            git.local(tree, "update-ref", UPSTREAM_REF, self._heads.get(self.base_branch(), commit))
             git.local(tree, "checkout", "-q", "-B", self.clone.branch, commit)
             self._populate(tree, git.repository.url, _MAX_SUBMODULE_DEPTH)
             self._hand_over(tree)
         return commit
 
-    def find_dropped(self, head: str) -> str | None:
-        """Return the server's earlier head, if a forced push of `head` dropped it and the clone still builds on it."""
-        synced = self.clone.synced_commit()
-        if synced is None or self.git.query(self.cache.path, "merge-base", synced, head) == synced:
-            return None
-        merged_by_agent = self.clone.contains(head) and not self.clone.contains(head, synced)
-        return None if merged_by_agent else synced
-
-    def merge(self, commit: str, *, dropped: str | None = None) -> None:
-        """Merge a fetched commit into the clone, leaving out the history of `dropped`."""
-        with self._pack_for_clone(commit) as pack:
-            self.clone.merge(commit, pack, dropped=dropped)
-
-    def track_base(self) -> None:
-        """Bring the clone's copy of the fetched base branch up to date, because the agent cannot fetch it."""
-        branch = self.base_branch()
-        tip = self.cache.resolve(f"refs/heads/{branch}")
-        if tip and not self.clone.contains(tip, f"refs/remotes/origin/{branch}"):
-            with self._pack_for_clone(tip) as pack:
-                self.clone.track(branch, tip, pack)
-
-    def merge_base_if_squashed(self, published: str) -> None:
-        """Merge the fetched base branch if it has this commit's changes, as after a squash or rebase on the server."""
-        tip = self.cache.resolve(f"refs/heads/{self.base_branch()}")
-        if tip and not self.clone.contains(tip):
-            with self._pack_for_clone(tip) as pack:
-                self.clone.merge_if_squashed(published, tip, pack)
-
-    def push(self, commit: str, *, base: str, replaces: str | None, has_secret: SecretScanner) -> None:
+    def push(self, commit: str, *, base: str, replaces: str | None, find_secret: SecretScanner) -> None:
         """Set the session's branch to a commit of the clone, if the branch is still at `replaces`."""
         git, ref = self.git, f"refs/heads/{self.clone.branch}"
-        with self._exchange() as exchange, tempfile.TemporaryFile(dir=exchange) as content:
+        with self._exchange() as exchange:
             path = exchange / "objects/pack/incoming.pack"
             with path.open("wb") as pack:
                 self.clone.shell(
-                    "g pack-objects -q --revs --stdout", stdin=self._range(exchange, commit, [base]), into=pack
+                    "g pack-objects -q --revs --stdout", stdin=self._range(exchange, [commit], [base]), into=pack
                 )
             git.local(exchange, "index-pack", str(path))
-            # Every new object is scanned, because a secret that a later commit removes is still in the history.
             on_server = git.local(self.cache.path, "rev-parse", "--all").split()
-            objects = self._list_objects(exchange, self._range(exchange, commit, [base, *on_server]))
-            git.local(exchange, "cat-file", "--batch", stdin=objects, into=content)
-            _refuse_secret(content, has_secret)
-            self._push_lfs(exchange, objects, has_secret)
+            revisions = self._range(exchange, [commit], [base, *on_server])
+            objects = self._list_objects(exchange, revisions)
+            scan_commits(git, exchange, revisions, objects, find_secret)
+            self._push_lfs(exchange, revisions, objects, find_secret)
             lease = f"--force-with-lease={ref}:{replaces or ''}"
             git.remote(exchange, "push", "--progress", lease, "origin", f"{commit}:{ref}")
         self.clone.mark_synced(commit)
 
-    @contextlib.contextmanager
-    def _pack_for_clone(self, commit: str) -> Iterator[IO[bytes]]:
-        """Copy a fetched commit's LFS files and submodules to the clone, and yield a pack of its other new objects."""
-        with contextlib.suppress(AgentError):  # `publish_incomplete` reports a submodule that is needed and behind.
-            self._copy_submodules(commit)
-        recent = self.clone.shell(f"g rev-list -100 HEAD; g rev-parse --remotes {BASE_REF}")
+    def _read_heads(self) -> None:
+        with self.cache.locked():
+            listing = self.git.local(
+                self.cache.path, "for-each-ref", "--format=%(refname:lstrip=2) %(objectname)", "refs/heads"
+            )
+        self._heads.clear()
+        self._heads.update(re.findall(r"([^ \n]+) (\w+)", listing))
+
+    def _base_commit(self) -> str:
+        """Return the base branch's head. A server without a default branch leaves only the session's own base."""
+        return self._heads.get(self.base_branch()) or self.clone.base_commit()
+
+    def _copy(self, commits: Collection[str], *, to_check_out: list[str]) -> None:
+        """Copy fetched commits to the clone. Those that it may check out come with their LFS files and submodules."""
+        recent = OBJECT_ID.findall(self.clone.shell(f"g rev-list -100 HEAD; g rev-parse --remotes {BASE_REF}"))
         with self._exchange() as exchange, tempfile.TemporaryFile(dir=exchange) as pack:
-            wanted = self._range(exchange, commit, re.findall(r"\b[0-9a-f]{40,64}\b", recent))
-            if objects := self._find_lfs_objects(exchange, self._list_objects(exchange, wanted)):
-                self._lfs(exchange, self.git.repository.url, "fetch", "origin", commit)
-            for path in filter(lambda each: (exchange / each).exists(), objects):
-                with (exchange / path).open("rb") as content:
-                    script = 'mkdir -p "${1%/*}" && cat > "$1.new" && mv "$1.new" "$1"'
-                    self.clone.shell(script, f".git/{path}", stdin=content)
+            for commit in to_check_out:
+                with contextlib.suppress(AgentError):  # `publish_incomplete` reports a submodule that is behind.
+                    self._copy_submodules(commit)
+                self._copy_lfs_files(exchange, commit)
+            wanted = self._range(exchange, commits, recent)
             self.git.local(exchange, "pack-objects", "-q", "--revs", "--stdout", stdin=wanted, into=pack)
             pack.seek(0)
-            yield pack
+            self.clone.shell("g index-pack --stdin", stdin=pack)
+
+    def _copy_lfs_files(self, exchange: Path, commit: str) -> None:
+        """Download the LFS files that the commit has and the clone's head lacks."""
+        if not self.git.query(exchange, "grep", "-l", "filter=lfs", commit, "--", ":(glob)**/.gitattributes"):
+            return
+        # Only the head's history counts, because the clone has other branches without their LFS files.
+        known = OBJECT_ID.findall(self.clone.shell(f"g rev-list -100 HEAD; g rev-parse {BASE_REF}"))
+        if objects := self._find_lfs_objects(
+            exchange, self._list_objects(exchange, self._range(exchange, [commit], known))
+        ):
+            self._lfs(exchange, self.git.repository.url, "fetch", "origin", commit)
+        for path in filter(lambda each: (exchange / each).exists(), objects):
+            with (exchange / path).open("rb") as content:
+                script = 'mkdir -p "${1%/*}" && cat > "$1.new" && mv "$1.new" "$1"'
+                self.clone.shell(script, f".git/{path}", stdin=content)
 
     def _copy_submodules(self, commit: str) -> None:
         """Download the commit's submodules if the clone lacks one of their commits."""
@@ -181,9 +217,13 @@ class GitRemote:
         git.local(tree, "submodule", "init")
         for entry in filter(None, git.query(tree, "config", "-z", "--get-regexp", r"^submodule\..*\.url$").split("\0")):
             name, _, declared = entry.partition("\n")
-            address = self._with_own_transport(declared)
+            section = name.removesuffix(".url")
+            if git.query(tree, "config", f"{section}.update") == "none":
+                git.local(tree, "config", f"{section}.active", "false")
+                continue
+            address = self._with_own_transport(_BARE_USER.sub("", declared))
             require_allowed(address, self.allowed)
-            git.local(tree, "config", name, address)
+            git.local(tree, "config", name, git.locate(address))
         git.remote(tree, "-c", "filter.lfs.process=", "submodule", "update", "--checkout", "--progress")
         for path in git.local(tree, "submodule", "foreach", "-q", "pwd").splitlines():
             self._populate(Path(path), git.local(Path(path), "remote", "get-url", "origin"), depth - 1)
@@ -217,13 +257,14 @@ class GitRemote:
         """Create a bare repository that borrows the cache's objects, to keep unpublished work out of the cache."""
         with tempfile.TemporaryDirectory(dir=self.git.private, prefix="tmp-") as name:
             self.git.local(Path(name), "clone", "-q", "--bare", "--shared", "--template=", str(self.cache.path), ".")
-            self.git.local(Path(name), "remote", "set-url", "origin", self.git.repository.url)
+            self.git.local(Path(name), "remote", "set-url", "origin", self.git.locate(self.git.repository.url))
             yield Path(name)
 
-    def _range(self, exchange: Path, commit: str, excluded: list[str]) -> bytes:
-        """Return git's input for a commit without the history of those excluded commits that the worker has."""
+    def _range(self, exchange: Path, commits: Collection[str], excluded: list[str]) -> bytes:
+        """Return git's input for commits without the history of those excluded commits that the worker has."""
         found = self.git.local(exchange, "cat-file", "--batch-check=%(objectname)", stdin="\n".join(excluded).encode())
-        return "".join([f"{commit}\n", *(f"^{each}\n" for each in found.splitlines() if each.isalnum())]).encode()
+        lines = [*commits, *(f"^{each}" for each in found.splitlines() if each.isalnum())]
+        return "".join(f"{line}\n" for line in lines).encode()
 
     def _list_objects(self, exchange: Path, wanted: bytes) -> bytes:
         return self.git.local(exchange, "rev-list", "--objects", "--no-object-names", "--stdin", stdin=wanted).encode()
@@ -235,13 +276,15 @@ class GitRemote:
         pointers = self.git.local(exchange, "cat-file", "--batch", stdin=small.encode()) + "\n"
         return [f"lfs/objects/{each[:2]}/{each[2:4]}/{each}" for each in set(_LFS_POINTER.findall(pointers))]
 
-    def _push_lfs(self, exchange: Path, objects: bytes, has_secret: SecretScanner) -> None:
+    def _push_lfs(self, exchange: Path, revisions: bytes, objects: bytes, find_secret: SecretScanner) -> None:
         names = []
         for path in self._find_lfs_objects(exchange, objects):
             (exchange / path).parent.mkdir(parents=True, exist_ok=True)
             with (exchange / path).open("w+b") as content:
                 self.clone.shell('cat "$1"', f".git/{path}", into=content)
-                _refuse_secret(content, has_secret)
+                search = ("log", "--stdin", "--format=", "--name-only", f"-S{os.path.basename(path)}")
+                name = self.git.local(exchange, *search, stdin=revisions).partition("\n")[0]
+                scan_file(content, name or "an LFS file", find_secret)
             names.append(os.path.basename(path))
         if names:
             self._lfs(exchange, self.git.repository.url, "push", "--object-id", "origin", *names)
@@ -253,13 +296,3 @@ class GitRemote:
         address = parse_git_url(url)
         endpoint = url if address.is_ssh else f"{address}.git/info/lfs"
         self.git.remote(cwd, "-c", f"lfs.url={endpoint}", "-c", f"lfs.pushurl={endpoint}", "lfs", *arguments)
-
-
-def _refuse_secret(content: IO[bytes], has_secret: SecretScanner) -> None:
-    content.seek(0)
-    if has_secret(iter(lambda: content.read(1 << 20), b"")):
-        raise AgentError(
-            "the change contains one of the session's secrets, so nothing was pushed",
-            code="publish_contains_secret",
-            hint="ask the agent to remove it from the files and from its own commits",
-        )

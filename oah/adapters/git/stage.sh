@@ -15,19 +15,36 @@ stage() {
     stage_despite_encodings
     status=$?
   fi
-  # A file from a setup or check command stays out until its content changes.
-  if [ -s .git/oah-generated ]; then
-    list_generated | g update-index --add -z --stdin || [ $status != 0 ] || status=1
-    g ls-files -sz | grep -zFxf .git/oah-generated | cut -zf2- | tr '\0' '\n' > "$GIT_INDEX_FILE.paths"
+  # In OAH's own clones, two kinds of file stay out unless the agent has staged them: a file from a setup or check
+  # command whose content is unchanged, and a file that only a conversion makes different.
+  if g rev-parse -q --verify refs/oah/base >/dev/null; then
+    GIT_INDEX_FILE=.git/index g ls-files -sz | tr '\0' '\n' > "$GIT_INDEX_FILE.staged"
+    if [ -s .git/oah-generated ]; then
+      list_generated | g update-index --add -z --stdin || [ $status != 0 ] || status=1
+    fi
+    { list_converted; g ls-files -sz | grep -szFxf .git/oah-generated | tr '\0' '\n'; } |
+      grep -avFxf "$GIT_INDEX_FILE.staged" | cut -f2- > "$GIT_INDEX_FILE.paths"
     if [ -s "$GIT_INDEX_FILE.paths" ]; then
       g --literal-pathspecs reset -q HEAD --pathspec-from-file="$GIT_INDEX_FILE.paths" || status=128
     fi
-    rm -f "$GIT_INDEX_FILE.paths"
+    rm -f "$GIT_INDEX_FILE.paths" "$GIT_INDEX_FILE.staged"
   fi
   return $status
 }
 
-# List the untracked files of those commands, which .git/info/exclude hides from `git add`.
+# Print the index entries of modified files that still have their committed bytes. Git shows a file as modified if it
+# was committed before a rule for line endings or LFS applied to it.
+list_converted() {
+  g -c core.quotePath=false diff-index --cached --diff-filter=M HEAD 2>/dev/null |
+    sed -n 's/^:\(100...\) \1 /\1 /p' > "$GIT_INDEX_FILE.modified"
+  if [ -s "$GIT_INDEX_FILE.modified" ]; then
+    cut -f2- "$GIT_INDEX_FILE.modified" | g hash-object --no-filters --stdin-paths 2>/dev/null |
+      paste -d ' ' - "$GIT_INDEX_FILE.modified" | sed -n 's/^\([0-9a-f]*\) \([0-9]*\) \1 \([0-9a-f]*\) M/\2 \3 0/p'
+  fi
+  rm -f "$GIT_INDEX_FILE.modified"
+}
+
+# List the untracked files of setup and check commands, which .git/info/exclude may hide from `git add`.
 list_generated() (
   set -f
   IFS='

@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
 from typing import IO
@@ -31,6 +31,11 @@ _FAILURES = (
         r"Host key verification failed|certificate",
         "give the repository its known_hosts, or set SSL_CERT_FILE on the workers",
     ),
+    (
+        "publish_rejected",
+        r"exists; cannot create|refname conflict",
+        "rename the server's branch `oah`, because git cannot keep it beside the branches `oah/<session>`",
+    ),
     ("repository_unreachable", r"stale info|cannot lock ref", None),  # The branch moved, so fetch and try again.
     ("publish_rejected", r"\[remote rejected\]", None),
     (
@@ -44,7 +49,7 @@ _FAILURES = (
     (
         "repository_not_found",
         r"(?i)repository .*not (be )?found|not appear to be a git|cannot find repo|error: 30\d|not valid: is this",
-        "check the URL, including its .git suffix, and that the credential may read it",
+        "check the URL, which must not redirect, and that the credential may read it",
     ),
     (
         "repository_unreachable",
@@ -67,6 +72,19 @@ class GitTransport:
     private: Path
     search_path: str
     stall: timedelta
+    _located: dict[str, str] = field(default_factory=dict, init=False)
+
+    def locate(self, url: str) -> str:
+        """Add `.git` to a URL that the server redirects, as GitLab does. Git would follow a redirect to any host."""
+        if url.startswith("http") and not url.rstrip("/").endswith(".git") and url not in self._located:
+            try:
+                self.remote(self.private, "ls-remote", "--", url, "HEAD")
+                self._located[url] = url
+            except AgentError as error:
+                if not re.search(r"error: 30\d", error.message):
+                    raise
+                self._located[url] = f"{url.rstrip('/')}.git"
+        return self._located.get(url, url)
 
     def local(self, cwd: Path, *arguments: str, stdin: bytes = b"", into: IO[bytes] | None = None) -> str:
         """Run a command that needs no server, and return its output unless that goes `into` a file."""
@@ -136,7 +154,7 @@ class GitTransport:
             source.write(stdin)
             source.seek(0)
             with subprocess.Popen(
-                (*GIT, *arguments),
+                (*GIT, "-c", "safe.bareRepository=all", *arguments),
                 cwd=cwd,
                 env=env,
                 stdin=source,

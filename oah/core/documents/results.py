@@ -64,7 +64,7 @@ class Publication(TypedDict):
 class Checkout(TypedDict):
     """The state of a session's repository."""
 
-    base_commit: Annotated[str, "The commit that the session started from."]
+    base_commit: Annotated[str, "The commit that the session started from, or restarted from after a merge."]
     check: Annotated[Literal["passed", "failed", "not_run"], "The check's result for the current files."]
     published_commit: Annotated[str | None, "The last pushed commit."]
     pull_request_url: Annotated[str | None, "Link to the pull request."]

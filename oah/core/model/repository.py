@@ -52,13 +52,34 @@ class GitRepository:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FinishedTurn:
+    """The agent's last completed turn, with which a later attempt of the same run resumes at the check.
+
+    Attributes:
+        digest: Identifies the note with the reply, which is stored with the files. Files without it predate the turn.
+    """
+
+    run_id: str
+    attempt: int
+    digest: str = ""
+    fix_turns: int = 0
+    exit_code: int | None = None
+    output_blob: str | None = None
+    output_cut: bool = False
+    session_ref: str | None = None
+    source: str | None = None
+    warnings: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Checkout:
     """The facts about a session's checkout that must survive the loss of its files, out of the agent's reach.
 
     Attributes:
+        base_commit: The commit that the session started from, or restarted from after a merge.
         check: Result of the last check, which applies only to `checked_tree`.
         pushes: The commits that OAH recently set out to push, oldest first, as `COMMIT RUN`. Written before the push.
-        protected_commit: The last remote commit that had to be merged. A push must never drop it.
+        protected_commit: The last remote commit with other people's work. A push must keep the changes in its history.
         published_commit: The last commit that is known to have reached the server.
     """
 
@@ -69,6 +90,7 @@ class Checkout:
     protected_commit: str | None = None
     published_commit: str | None = None
     pull_request_url: str | None = None
+    finished_turn: FinishedTurn | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,12 +111,15 @@ class Publication:
     pull_request_url: str | None = None
 
 
-_Stored = TypeVar("_Stored", GitRepository, Checkout, CheckReport, Publication)
+_Stored = TypeVar("_Stored", GitRepository, Checkout, CheckReport, FinishedTurn, Publication)
 
 
 def from_stored(kind: type[_Stored], document: Mapping[str, Any]) -> _Stored:
     """Deserialize one of these classes, ignoring fields from later releases."""
-    return kind(**{name: document[name] for name in kind.__slots__ if name in document})
+    known = {name: document[name] for name in kind.__slots__ if name in document}
+    if known.get("finished_turn"):
+        known["finished_turn"] = from_stored(FinishedTurn, known["finished_turn"])
+    return kind(**known)
 
 
 def session_branch(session_id: str) -> str:

@@ -1,18 +1,26 @@
-"""Decide which credentials a session may use, when a push may replace commits, and what OAH writes about a change."""
+"""Decide which credentials a session may use, and what OAH writes about a change."""
 
 from __future__ import annotations
 
 import re
 import textwrap
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
+from oah.core.model.branches import Commit
 from oah.core.model.repository import Checkout, CheckStatus, GitRepository
+from oah.core.options import SessionOptions
 from oah.errors import Forbidden
 
 _REMEMBERED_PUSHES = 20
 _STATUS_LINE = re.compile(r"^\*\*OAH check:\*\* [^\r\n]*", re.MULTILINE)
 _MAX_DESCRIPTION_CHARACTERS = 10_000
+_MAX_NAMED = 100
+_INSTRUCTIONS = (
+    "You work in a git clone on the branch {branch}. You have no credentials for its server, so do not fetch, pull or"
+    " push. OAH updates the origin/* branches before each request, and commits and pushes your work when the user asks"
+    " it to. To rebase or merge, use origin/* as it is. End your turn on {branch}, with no merge or rebase unfinished."
+)
 
 
 def check_credential_use(
@@ -46,13 +54,27 @@ def was_pushed_by(checkout: Checkout, commit: str, run_id: str) -> bool:
     return f"{commit} {run_id}" in checkout.pushes
 
 
-def may_replace(checkout: Checkout, remote: str, run_id: str, *, known_locally: bool, keeps_protected: bool) -> bool:
-    """Return whether a push may drop the remote branch's head instead of merging it.
+def pushed_commits(checkout: Checkout) -> list[str]:
+    """Return the commits that any run recently set out to push."""
+    return [each.split()[0] for each in checkout.pushes]
 
-    OAH replaces only its own push: one by a lost attempt of this run, or one that the agent has amended or rebased.
-    """
-    runs = [each.split()[1] for each in checkout.pushes if each.split()[0] == remote]
-    return keeps_protected and bool(runs) and (run_id in runs or known_locally)
+
+def with_git_instructions(options: SessionOptions, branch: str) -> SessionOptions:
+    """Tell the agent that OAH fetches and pushes for it, ahead of the session's own instructions."""
+    parts = (_INSTRUCTIONS.format(branch=branch), options.get("instructions"))
+    return {**options, "instructions": "\n\n".join(filter(None, parts))}
+
+
+def name_files(names: Sequence[str]) -> str:
+    """List names on one line, as code spans that cannot imitate other parts of a pull request."""
+    spans = ["`" + re.sub(r"[`*]", "?", "".join(c if c.isprintable() else "?" for c in name)) + "`" for name in names]
+    more = f" and {len(spans) - _MAX_NAMED} more" if len(spans) > _MAX_NAMED else ""
+    return ", ".join(spans[:_MAX_NAMED]) + more
+
+
+def name_commits(commits: Iterable[Commit]) -> str:
+    """List commits on one line."""
+    return name_files([f"{each.id[:12]} {subject(each.subject)}" for each in commits])
 
 
 def fix_prompt(command: str, output: str) -> str:
@@ -67,12 +89,14 @@ def subject(prompt: str) -> str:
     return line if len(line) <= 72 else textwrap.wrap(line, 69)[0] + "..."
 
 
-def status_line(command: str | None, status: CheckStatus, commit: str) -> str:
-    """State the check's result in one line of a pull request."""
+def status_line(command: str | None, status: CheckStatus, commit: str, omitted: Sequence[str] = ()) -> str:
+    """State the check's result, and the working directory's files that the commit lacks, in one line."""
     if not command:
-        return "**OAH check:** none is configured, so this change is unchecked."
+        line = "**OAH check:** none is configured, so this change is unchecked."
+        return f"{line} Left out of the commit: {name_files(omitted)}." if omitted else line
     result = {"passed": "passed", "failed": "**failed**", "not_run": "did not run"}[status]
-    return f"**OAH check:** `{subject(command)}` {result} on {commit[:12]}."
+    line = f"**OAH check:** `{subject(command)}` {result} on {commit[:12]}"
+    return f"{line}, together with files that the commit leaves out: {name_files(omitted)}." if omitted else f"{line}."
 
 
 def reports_failure(description: str) -> bool:
@@ -80,10 +104,11 @@ def reports_failure(description: str) -> bool:
     return any("**failed**" in line for line in _STATUS_LINE.findall(description))
 
 
-def describe_change(reply: str, session_id: str) -> str:
+def describe_change(reply: str, session_id: str, notes: Iterable[str] = ()) -> str:
     """Build a description from the agent's reply. Quoting keeps it from imitating the status or a forge's commands."""
     quoted = "".join(f"> {line}\n" for line in reply.strip()[:_MAX_DESCRIPTION_CHARACTERS].splitlines())
-    return f"{quoted}\nOAH session `{session_id}`".lstrip()
+    noted = "".join(f"**Note:** {note}.\n\n" for note in notes)
+    return f"{quoted}\n{noted}OAH session `{session_id}`".lstrip()
 
 
 def with_status(description: str, status: str) -> str:

@@ -1,62 +1,50 @@
 """Check out, set up, check and publish a session's repository during one attempt.
 
-Each push is recorded in SQL before it starts. An attempt that follows a lost one therefore recognises that attempt's
-commit on the server and replaces it. Any other commit on the session's branch is merged, and commits that a person has
-removed from it stay removed.
+Each push is recorded in SQL before it starts, and the files are saved before the check and before the push. An attempt
+that follows a lost one therefore resumes after the turn, with the same commit.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager
+import hashlib
+import json
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
-from oah.core.model.repository import Checkout, CheckReport, GitRepository, Publication, session_branch
+from oah.core.model.branches import Branches, PullRequestState
+from oah.core.model.repository import Checkout, CheckReport, FinishedTurn, GitRepository, Publication, session_branch
 from oah.core.model.session import Session
 from oah.core.policy import repositories as policy
+from oah.core.policy.branches import Proceed, find_rejected, list_repeated, protect
 from oah.errors import AgentError
-from oah.ports.repositories import Clone, Forge, Progress, PullRequest, Remote
+from oah.ports.repositories import Clone, Forge, PullRequest, Remote, RetryLater
+from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
+from oah.services.repositories.branch_sync import BranchSync
 
 T = TypeVar("T")
 _RETRY_SECONDS = (1, 2, 4, 8)
 _MAX_OUTPUT_CHARACTERS = 8_000
 _MAX_ERROR_CHARACTERS = 1_500
-
-
-class AttemptTools(Progress, Protocol):
-    """The worker's services for one attempt."""
-
-    def step(self, name: str, subject: str) -> AbstractContextManager[dict[str, Any]]:
-        """Record the block as a step with the yielded data. An exception or an `error` entry fails the step."""
-
-    def run_command(self, command: str, timeout: timedelta) -> tuple[bool, str]:
-        """Run a shell command in the session's sandbox. Return whether it succeeded, and its output."""
-
-    def pause(self, seconds: float) -> None:
-        """Wait, unless the run is stopped."""
-
-    def save(self, checkout: Checkout) -> None:
-        """Store the checkout's state. Raises if the attempt no longer owns the session."""
-
-    def secret(self, name: str) -> str:
-        """Return a secret's current value."""
-
-    def has_secret(self, content: Iterable[bytes]) -> bool:
-        """Return whether the content has one of the session's or the repository's secrets."""
+_FAULTS_OF_THE_TURN = ("check_failed", "publish_conflict", "publish_contains_secret", "publish_incomplete")
+"""After these errors, a retry repeats the turn, because resuming after it would fail in the same way."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishRequest:
-    """The texts for a publication. `title` is the caller's own, and `topic` is the default for a pull request."""
+    """The texts for a publication. `title` is the caller's own, and `topic` is the default for a pull request.
+
+    `explicit` marks a run that only publishes. It also publishes failing work, and rejected work that has not changed.
+    """
 
     pull_request: bool
     title: str | None
     topic: str
     prompt: str
     reply: str
+    explicit: bool = False
 
 
 class RepositoryWorkflow:
@@ -79,28 +67,62 @@ class RepositoryWorkflow:
         self._session_id, self._run_id = session.id, run_id
         self._branch = session_branch(session.id)
         self._clone, self._remote, self._forge, self._tools = clone, remote, forge, tools
-        self._state = session.checkout or Checkout(base_commit="")
+        self._record = CheckoutRecord(session.checkout or Checkout(base_commit=""), tools)
+        self._sync = BranchSync(
+            branch=self._branch,
+            run_id=run_id,
+            clone=clone,
+            remote=remote,
+            record=self._record,
+            ask_forge=self._ask_forge,
+        )
+        self._saved_head: str | None = None
 
-    def prepare(self, *, lost_directories: bool) -> None:
-        """Create the clone if it is missing, merge new commits on the session's branch, and run the setup if needed."""
+    def prepare(self, *, lost_directories: bool, may_resume: bool = True) -> tuple[FinishedTurn, str] | None:
+        """Create the clone if it is missing, follow the server, and run the setup if needed.
+
+        Returns the turn and its reply if an earlier attempt of this run has finished it on these files.
+        """
+        finished = self._find_finished_turn(may_resume=may_resume)
         if not self._clone.exists():
             with self._tools.step("checkout", self.repository.url) as data:
                 data["output"] = self._retry(lambda: self._remote.check_out(self._state.base_commit or None))
                 self._update(base_commit=data["output"])
                 if self._state.pushes:
-                    self._retry(self._merge_remote)
-        elif not self._state.base_commit:
-            self._update(base_commit=self._clone.adopt())
-        elif self._state.pushes:
-            # The agent can work without the server, and it is the one to resolve a conflict.
-            with contextlib.suppress(AgentError), self._tools.step("pull", self._branch):
-                head = self._remote.fetch()
-                self._remote.track_base()
-                self._merge_head(head)
-        if self.repository.setup and (lost_directories or not self._clone.is_set_up()):
-            self._set_up(self.repository.setup)
+                    self._retry(lambda: self._sync.run(pushing=False))
+        else:
+            self._clone.finish_command()
+            if not self._state.base_commit:
+                self._update(base_commit=self._clone.adopt())
+            if finished is None:
+                self._pull()
+        self._set_up_if_needed(lost_directories=lost_directories)
         if self._state.check != "not_run":  # If this attempt ends early, its files are unchecked.
             self._tools.save(replace(self._state, check="not_run", checked_tree=None))
+        return finished
+
+    def finish_turn(self, turn: FinishedTurn, reply: str) -> None:
+        """Record a completed turn, so that a later attempt that has its files does not repeat it."""
+        fix_turns = self.check.fix_turns if self.check else 0
+        if (known := self._state.finished_turn) is not None and known.fix_turns == fix_turns:
+            return  # This attempt has resumed after that turn.
+        note = json.dumps({"run": turn.run_id, "attempt": turn.attempt, "fix_turns": fix_turns, "reply": reply})
+        self._clone.write_turn_note(note)
+        self._record.state = replace(
+            self._state, finished_turn=replace(turn, digest=_digest(note), fix_turns=fix_turns)
+        )
+        self._tools.save(replace(self._state, check="not_run", checked_tree=None))
+        self._saved_head = None
+
+    @contextlib.contextmanager
+    def recording_failure(self) -> Iterator[None]:
+        """Forget the finished turn if the block fails because of it."""
+        try:
+            yield
+        except AgentError as error:
+            if error.code in _FAULTS_OF_THE_TURN:
+                self._update(finished_turn=None)
+            raise
 
     def run_check(self, *, repeat_failure: bool) -> bool:
         """Run the check unless its result for these files is known. Return False if it ran and failed."""
@@ -116,7 +138,9 @@ class RepositoryWorkflow:
         if self._state.checked_tree is None and tree == self._clone.tree(self._state.base_commit):
             return True
         self._update(check="not_run", checked_tree=None)
-        passed, output = self._run_command("check", command, edits=False)
+        if self._saved_head is None:
+            self._save_files(self._clone.head())
+        passed, output = self._run_command("check", command, setup=False)
         self._update(check="passed" if passed else "failed", checked_tree=self._clone.tree())
         self.check = replace(self.check, status=self._state.check, output=output)
         return passed
@@ -129,29 +153,70 @@ class RepositoryWorkflow:
         self.check = replace(check, fix_turns=check.fix_turns + 1)
         return policy.fix_prompt(self.repository.check or "", check.output)
 
-    def publish(self, request: PublishRequest, *, despite_check: bool) -> None:
+    def publish(self, request: PublishRequest) -> None:
         """Commit, push, and open or update the pull request."""
         with self._tools.step("publish", self._branch) as data:
-            if excluded := self._clone.excluded_directories():
-                self._tools.show(f"not publishing new files in {excluded[:10]}; `git add -f` includes a file\n")
-            earlier = self._state.published_commit
-            commit = self._retry(lambda: self._push(request, despite_check=despite_check))
+            branches, commit = self._retry(lambda: self._push(request))
             self.publication = Publication(branch=self._branch, commit=commit)
+            if omitted := self._clone.list_omitted():
+                self._record.warn(
+                    f"not published: {policy.name_files(omitted)}; the agent can include a file with `git add -f`"
+                )
             if commit is not None:
-                url = self._retry(lambda: self._sync_pull_request(request, commit, changed=commit != earlier))
-                self._update(published_commit=commit, pull_request_url=url)
+                url = self._retry(lambda: self._sync_pull_request(request, branches, commit, omitted))
+                self._update(pull_request_url=url or self._state.pull_request_url)
                 self.publication = replace(self.publication, pull_request_url=url)
             data["output"] = self.publication.pull_request_url or commit or "there is no change to publish"
 
-    def _set_up(self, command: str) -> None:
+    @property
+    def _state(self) -> Checkout:
+        return self._record.state
+
+    def _find_finished_turn(self, *, may_resume: bool) -> tuple[FinishedTurn, str] | None:
+        turn = self._state.finished_turn
+        if turn is None:
+            return None
+        note = (
+            self._clone.read_turn_note() if may_resume and turn.run_id == self._run_id and self._clone.exists() else ""
+        )
+        if _digest(note) != turn.digest:
+            self._record.state = replace(self._state, finished_turn=None)
+            return None
+        if self.check is not None:
+            self.check = replace(self.check, fix_turns=turn.fix_turns)
+        for text in turn.warnings:
+            self._tools.warn(text)
+        return turn, json.loads(note)["reply"]
+
+    def _pull(self) -> None:
+        """Follow the server if possible. The agent can work without it, and is the one to resolve a conflict."""
+        try:
+            with self._tools.step("pull", self._branch):
+                self._sync.run(pushing=False)
+        except AgentError as error:
+            hint = f"; {error.hint}" if error.hint else ""
+            self._record.warn(f"the run started without the server's latest changes: {error.message}{hint}")
+
+    def _ask_forge(self) -> PullRequestState | None:
+        """Return the state of the session's pull request. If the forge does not tell, the commits alone decide."""
+        url, repository = self._state.pull_request_url, self.repository
+        if url is not None and repository.token_secret is not None:
+            with contextlib.suppress(AgentError):
+                return self._forge.read(repository.web_address, self._token(repository.token_secret), url)
+        return None
+
+    def _set_up_if_needed(self, *, lost_directories: bool = False) -> None:
+        command = self.repository.setup
+        if not command or (self._clone.is_set_up() and not lost_directories):
+            return
         self._clone.mark_set_up(done=False)
-        passed, output = self._run_command("setup", command, edits=True)
+        passed, output = self._run_command("setup", command, setup=True)
         if not passed:
             raise AgentError(f"the setup `{command}` failed: {output[-_MAX_ERROR_CHARACTERS:]}", code="setup_failed")
         self._clone.mark_set_up(done=True)
 
-    def _run_command(self, name: str, command: str, *, edits: bool) -> tuple[bool, str]:
-        with self._tools.step(name, command) as data, self._clone.ignoring_generated(edits=edits):
+    def _run_command(self, name: str, command: str, *, setup: bool) -> tuple[bool, str]:
+        with self._tools.step(name, command) as data, self._clone.ignoring_generated(setup=setup):
             passed, output = self._tools.run_command(command, timedelta(seconds=self.repository.timeout_seconds))
             data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
         return passed, output[-_MAX_OUTPUT_CHARACTERS:].strip()
@@ -160,58 +225,95 @@ class RepositoryWorkflow:
         output = self.check.output[-_MAX_ERROR_CHARACTERS:] if self.check else ""
         return AgentError(f"the check `{self.repository.check}` failed: {output}", code="check_failed")
 
-    def _merge_remote(self) -> str | None:
-        """Merge the server's branch unless a push may replace it, and return its head."""
-        head = self._remote.fetch()
-        self._merge_head(head)
-        return head
-
-    def _merge_head(self, head: str | None) -> None:
-        if head is None:
-            return
-        if not policy.was_pushed_by(self._state, head, self._run_id) and (dropped := self._remote.find_dropped(head)):
-            self._update(protected_commit=head)
-            self._remote.merge(head, dropped=dropped)
-            return
-        clone, protected = self._clone, self._state.protected_commit
-        replaceable = policy.may_replace(
-            self._state,
-            head,
-            self._run_id,
-            known_locally=clone.has(head),
-            keeps_protected=protected is None or clone.contains(protected),
-        )
-        if not replaceable:
-            self._update(protected_commit=head)
-            if not clone.contains(head):
-                self._remote.merge(head)
-
-    def _push(self, request: PublishRequest, *, despite_check: bool) -> str | None:
-        clone, base = self._clone, self._state.base_commit
+    def _push(self, request: PublishRequest) -> tuple[Branches, str | None]:
+        """Return the state before the push, and the commit that the server has now if there is one to report."""
+        clone = self._clone
         message = f"{request.title or policy.subject(request.prompt)}\n\nOAH-Session: {self._session_id}\n"
         before, committed = clone.head(), clone.commit(message)
-        remote = self._merge_remote()
-        published = remote or self._state.published_commit
-        if published and published != clone.head():
-            self._remote.merge_base_if_squashed(published)
-        if not self.run_check(repeat_failure=False) and not despite_check:  # A merge changes the checked files.
-            raise self._check_failure()
-        head = clone.commit(message)
-        if remote is None and clone.tree(head) == clone.tree(base):
-            return None
-        if head == published:  # A merged and deleted branch is not created again.
-            return head
-        self._state = policy.remember_push(self._state, head, self._run_id)
-        self._update()
+        self._save_files(committed)
         try:
-            self._remote.push(head, base=base, replaces=remote, has_secret=self._tools.has_secret)
+            branches, effect = self._commit_checked(request, message)
+            return branches, self._push_head(request, branches, effect)
         except AgentError as error:
-            if error.code == "publish_contains_secret" and head == committed:
-                clone.reset(before)  # Removing the secret from the files is then enough.
+            # Removing the secret from the files, or switching the branch, is then enough.
+            if error.code in ("publish_contains_secret", "publish_incomplete") and before != committed == clone.head():
+                clone.reset(before)
             raise
+
+    def _commit_checked(self, request: PublishRequest, message: str) -> tuple[Branches, Proceed]:
+        """Follow the server, and leave the head at a commit with exactly the files that the check has seen."""
+        branches, effect = self._sync.run(pushing=True)
+        self._set_up_if_needed()
+        if not self.run_check(repeat_failure=False) and not request.explicit:  # A merge changes the checked files.
+            raise self._check_failure()
+        if (
+            self.check
+            and self._state.checked_tree
+            and self._clone.commit(message, self._state.checked_tree) != branches.head
+        ):
+            changed, effect = self._sync.run(pushing=True)  # The check has edited tracked files.
+            if self._clone.tree(changed.head) != self._state.checked_tree:
+                raise AgentError("the server's branch moved during the check", code="repository_unreachable")
+            return changed, effect
+        return branches, effect
+
+    def _push_head(self, request: PublishRequest, branches: Branches, effect: Proceed) -> str | None:
+        head, rejected = branches.head, find_rejected(branches, self._state)
+        if branches.is_empty and not branches.unmerged(branches.remote):
+            return None
+        if head == rejected and not request.explicit:
+            self._record.warn(
+                "the published work was rejected and has not changed; `oah session publish` proposes it again"
+            )
+            return None
+        self._report_effects(request, branches, effect, rejected)
+        if head != branches.remote:
+            self._save_files(head)
+            state = policy.remember_push(self._state, head, self._run_id)
+            was_merged = branches.pull_request is not None and branches.pull_request.status == "merged"
+            self._record.store(replace(state, pull_request_url=None) if was_merged else state)
+            self._remote.push(
+                head, base=state.base_commit, replaces=branches.remote, find_secret=self._tools.find_secret
+            )
+            self._record.state = protect(branches, self._state, head)
+        self._update(published_commit=head)
         return head
 
-    def _sync_pull_request(self, request: PublishRequest, commit: str, *, changed: bool) -> str | None:
+    def _report_effects(
+        self, request: PublishRequest, branches: Branches, effect: Proceed, rejected: str | None
+    ) -> None:
+        """Warn about everything that a push drops, proposes again or sends to another base."""
+        if effect.dropped:
+            self._record.warn(
+                f"the push replaces published commits that the agent removed: {policy.name_commits(effect.dropped)}"
+            )
+        if effect.altered:
+            self._record.warn(
+                f"the push replaces these commits with copies that differ: {policy.name_commits(effect.altered)}"
+            )
+        self._list_notes(request, branches, rejected)
+
+    def _list_notes(self, request: PublishRequest, branches: Branches, rejected: str | None) -> list[str]:
+        """Return what a reviewer must know about the proposal, and warn about it."""
+        notes = []
+        if rejected and (repeated := list_repeated(branches, rejected)):
+            notes.append(
+                "these commits are proposed again, after their pull request was closed or their branch was deleted: "
+                + policy.name_commits(repeated)
+            )
+        ref, base = (self.repository.ref or "").removeprefix("refs/heads/"), self._remote.base_branch()
+        if request.pull_request and ref not in ("", "HEAD", base):
+            notes.append(
+                f"`{ref}` is not a branch on the server, so the pull request targets `{base}`"
+                f" and includes any commits of `{ref}` that `{base}` lacks"
+            )
+        for note in notes:
+            self._record.warn(note)
+        return [self._tools.hide(note) for note in notes]
+
+    def _sync_pull_request(
+        self, request: PublishRequest, branches: Branches, commit: str, omitted: list[str]
+    ) -> str | None:
         repository, known = self.repository, self._state.pull_request_url
         if not request.pull_request and known is None:
             return None
@@ -222,36 +324,58 @@ class RepositoryWorkflow:
                 code="pull_request_failed",
                 hint="give the repository an api_secret",
             )
-        status = self.check.status if self.check else "not_run"
+        status, hide = self.check.status if self.check else "not_run", self._tools.hide
         pull_request = PullRequest(
             repository=repository.web_address,
-            token=self._tools.secret(secret).strip().split(":", 1)[-1],
+            token=self._token(secret),
             branch=self._branch,
             base=self._remote.base_branch(),
-            title=request.title or policy.subject(request.prompt if known else request.topic),
-            description=policy.describe_change(request.reply, self._session_id),
-            status=policy.status_line(repository.check, status, commit),
+            title=request.title or policy.subject(request.prompt if known or branches.retired else request.topic),
+            description="",
+            status=policy.status_line(repository.check, status, commit, [hide(each) for each in omitted]),
             draft=status == "failed",
             rename=bool(request.title),
         )
         if url := self._forge.update(pull_request):
             return url
-        if known is not None and not changed:
-            return known
-        has_change = self._clone.tree(commit) != self._clone.tree(self._state.base_commit)
-        return self._forge.create(pull_request) if request.pull_request and has_change else None
+        if not request.pull_request or branches.is_empty:
+            return None
+        # A known pull request has ended, even if the forge could not tell that before the push.
+        rejected = find_rejected(branches, self._state) or (branches.synced if known else None)
+        description = policy.describe_change(
+            request.reply, self._session_id, self._list_notes(request, branches, rejected)
+        )
+        return self._forge.create(replace(pull_request, description=description))
+
+    def _token(self, secret: str) -> str:
+        return self._tools.secret(secret).strip().split(":", 1)[-1]
+
+    def _save_files(self, head: str) -> None:
+        """Take a snapshot, unless there is one with this turn and this commit."""
+        if head != self._saved_head:
+            self._tools.save_files()
+            self._saved_head = head
 
     def _update(self, **changes: Any) -> None:
-        self._state = replace(self._state, **changes)
-        self._tools.save(self._state)
+        self._record.update(**changes)
 
     def _retry(self, operation: Callable[[], T]) -> T:
-        for seconds in _RETRY_SECONDS:
+        """Repeat an operation after a temporary failure, waiting as the server asks or else for longer each time."""
+        delays, waited = iter(_RETRY_SECONDS), 0.0
+        while True:
             try:
                 return operation()
             except AgentError as error:
-                if error.code != "repository_unreachable":
+                if isinstance(error, RetryLater):
+                    waited += error.seconds
+                    seconds = error.seconds if waited <= error.patience else 0
+                else:
+                    seconds = next(delays, 0) if error.code == "repository_unreachable" else 0
+                if not seconds:
                     raise
-                self._tools.show(f"{error.message}; trying again in {seconds} s\n")
+                self._tools.show(f"{error.message}; trying again in {seconds:.0f} s\n")
             self._tools.pause(seconds)
-        return operation()
+
+
+def _digest(note: str) -> str:
+    return hashlib.sha256(note.encode(errors="replace")).hexdigest()

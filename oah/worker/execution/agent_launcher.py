@@ -12,8 +12,11 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from oah.core.model.ids import RunId
+from oah.core.model.repository import session_branch
 from oah.core.model.session import Session
+from oah.core.options import SessionOptions
 from oah.core.policy import auto_answer
+from oah.core.policy.repositories import with_git_instructions
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome
@@ -170,7 +173,7 @@ class AgentLauncher:
                 deadline_boottime=deadline,
                 env=env,
                 mask=assignment.mask,
-                options=session.options,
+                options=self._choose_options(session),
                 deny_patterns=self.answer_rules(session).deny_patterns,
                 session_ref=session.session_ref,
                 fresh_because=fresh_because,
@@ -179,6 +182,11 @@ class AgentLauncher:
                 is_voided=lambda run_id: self._is_voided(run_id, session),
             )
         )
+
+    def _choose_options(self, session: Session) -> SessionOptions:
+        if session.repository is None or not self._context.takes_instructions(session.lane.profile):
+            return session.options
+        return with_git_instructions(session.options, session_branch(session.id))
 
     def _is_voided(self, run_id: str, session: Session) -> bool:
         try:

@@ -78,7 +78,7 @@ class AttemptExecutor:
             telemetry=context.telemetry,
         )
         self._files = AttemptFiles(context)
-        self._repositories = RepositorySteps(context, table, self._build_control)
+        self._repositories = RepositorySteps(context, table, self._build_control, self._files)
         self._launcher = AgentLauncher(context, table, parked, self._reporter, self._files, self._repositories)
         self._settler = settler
         self._failures = FailureHandler(context, parked, cordon)
@@ -265,10 +265,14 @@ class AttemptExecutor:
     def _next_turn(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, started_at: float
     ) -> TurnResult | ExecutionResult | None:
-        """Run the next turn, or summarize the messages of a run that has no input for the agent."""
+        """Run the next turn, unless the run has no input for the agent or an earlier attempt has finished it."""
         has_input = assignment.follow_up is not None or not (assignment.is_wake or assignment.only_publishes)
-        if assignment.waited is None and assignment.current_message is None and not has_input:
-            return self.messages.summarize_wake(assignment, agent)
+        if assignment.waited is None and assignment.current_message is None:
+            finished, assignment.finished_turn = assignment.finished_turn, None
+            if not has_input:
+                return self.messages.summarize_wake(assignment, agent)
+            if finished is not None:
+                return replace(finished, keep_warm=agent.warm)
         return self._run_turn(assignment, entry, agent, kind, started_at)
 
     def _relaunch_agent(

@@ -5,22 +5,26 @@ from __future__ import annotations
 import contextlib
 import itertools
 import logging
+import math
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.repository import Checkout, GitRepository
+from oah.core.model.repository import Checkout, FinishedTurn, GitRepository
+from oah.core.model.result_source import ResultSource
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.options import PublishOptions
+from oah.core.parsing.secret_mask import SecretMask
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 from oah.ports.homes import PreparedHome
 from oah.ports.secrets import require_secret
 from oah.services.repositories.workflow import PublishRequest, RepositoryWorkflow
 from oah.worker.context import RepositoryAdapters, WorkerContext
+from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import WorkerTurnControl
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseEntry, LeaseTable
@@ -48,6 +52,7 @@ class RepositorySteps:
     context: WorkerContext
     table: LeaseTable
     build_control: Callable[[LeaseEntry, Assignment], WorkerTurnControl]
+    files: AttemptFiles
 
     def prepare(self, assignment: Assignment, entry: LeaseEntry, place: PreparedHome, env: dict[str, str]) -> None:
         """Check out and set up the repository, once per attempt. Raises AgentError, LeaseError or RunStopped."""
@@ -58,11 +63,14 @@ class RepositorySteps:
         if adapters is None:
             raise AgentError("this worker cannot check out repositories", code="repository_forbidden")
         tools = _AttemptTools(self, adapters, self.build_control(entry, assignment), repository, place, env)
-        clone, remote = adapters.checkouts.open(session, place, repository, tools.credential, tools)
+        clone, remote = adapters.checkouts.open(session, place, repository, tools.credential, tools, env)
         assignment.workflow = RepositoryWorkflow(
             session, assignment.fence.run_id, repository, clone=clone, remote=remote, forge=adapters.forge, tools=tools
         )
-        assignment.workflow.prepare(lost_directories=bool(place.omitted))
+        # An upload that is written again here would undo the finished turn's edits of that file.
+        rewrites = session.has_uploads and self.context.store.uploads.missing_from(session.id, place.state.place)
+        if finished := assignment.workflow.prepare(lost_directories=bool(place.omitted), may_resume=not rewrites):
+            _resume_after(assignment, *finished)
 
     def after_turn(self, assignment: Assignment, result: TurnResult) -> TurnResult | None:
         """Check and publish a completed turn's work.
@@ -75,7 +83,8 @@ class RepositorySteps:
         if assignment.first_reply and "output_schema" not in assignment.started.run.options and not result.output_blob:
             result = replace(result, output=f"{assignment.first_reply}\n\n{result.output}")
         try:
-            return self._check_and_publish(assignment, workflow, result)
+            with workflow.recording_failure():
+                return self._check_and_publish(assignment, workflow, result)
         except RunStopped as stop:
             return replace(result, status=stop.status, error_code=stop.code, error_message=stop.message)
         except LeaseError:
@@ -94,7 +103,9 @@ class RepositorySteps:
         publish: PublishOptions | None = run.options.get("publish")
         if publish is None and (mode := session.options.get("auto_publish")):
             publish = {"pull_request": mode == "pull_request"}
-        must_pass = publish is not None or assignment.follow_up is not None
+        if publish is not None or workflow.check is not None:
+            workflow.finish_turn(_describe_turn(assignment, result), result.output)
+        must_pass = publish is not None or assignment.follow_up is not None or run.attempt > 1
         if not workflow.run_check(repeat_failure=must_pass) and not assignment.only_publishes:
             # A script agent would execute the prompt.
             assignment.follow_up = workflow.next_fix_prompt(
@@ -116,9 +127,39 @@ class RepositorySteps:
             topic=hide(topic),
             prompt=hide(topic if assignment.only_publishes else run.input),
             reply=hide(result.output),
+            explicit=assignment.only_publishes,
         )
-        workflow.publish(request, despite_check=assignment.only_publishes)
+        workflow.publish(request)
         return result
+
+
+def _describe_turn(assignment: Assignment, result: TurnResult) -> FinishedTurn:
+    agent = assignment.agent
+    return FinishedTurn(
+        run_id=assignment.fence.run_id,
+        attempt=assignment.fence.attempt,
+        exit_code=result.exit_code,
+        output_blob=result.output_blob,
+        output_cut=result.output_cut,
+        session_ref=result.session_ref or (None if agent is None else agent.resume_info.session_ref),
+        source=assignment.source,
+        warnings=list(assignment.warnings),
+    )
+
+
+def _resume_after(assignment: Assignment, turn: FinishedTurn, reply: str) -> None:
+    """Continue an earlier attempt's conversation, and let its result stand in for the turn."""
+    started = assignment.started
+    session_ref = turn.session_ref or started.session.session_ref
+    assignment.started = replace(started, session=replace(started.session, session_ref=session_ref))
+    assignment.source = next((each for each in ResultSource if each == turn.source), None)
+    assignment.finished_turn = TurnResult(
+        status=TurnStatus.COMPLETED,
+        output=reply,
+        exit_code=turn.exit_code,
+        output_blob=turn.output_blob,
+        output_cut=turn.output_cut,
+    )
 
 
 class _AttemptTools:
@@ -134,6 +175,7 @@ class _AttemptTools:
         env: dict[str, str],
     ) -> None:
         self._context, self._table, self._adapters = steps.context, steps.table, adapters
+        self._files = steps.files
         self._control, self._assignment = control, control.assignment
         self._repository, self._place, self._env = repository, place, env
         self._numbers = itertools.count()
@@ -141,6 +183,12 @@ class _AttemptTools:
 
     def show(self, text: str) -> None:
         self._control.on_output(text)
+
+    def warn(self, text: str) -> None:
+        self._assignment.warnings = tuple(dict.fromkeys((*self._assignment.warnings, text)))
+
+    def hide(self, text: str) -> str:
+        return self._assignment.mask.text(text).encode(errors="replace").decode()
 
     def raise_if_stopped(self) -> None:
         assignment = self._assignment
@@ -157,7 +205,7 @@ class _AttemptTools:
             raise RunStopped(TurnStatus.TIMED_OUT, reason.error.code, reason.error.message)
 
     def pause(self, seconds: float) -> None:
-        for _ in range(round(seconds / _POLL_SECONDS)):
+        for _ in range(math.ceil(seconds / _POLL_SECONDS)):
             self.raise_if_stopped()
             threading.Event().wait(_POLL_SECONDS)
 
@@ -219,16 +267,29 @@ class _AttemptTools:
                 return
             self.pause(1)
 
+    def save_files(self) -> None:
+        while True:
+            with contextlib.suppress(Unavailable):
+                return self._files.checkpoint(self._assignment)
+            self.pause(1)
+
     def credential(self) -> str | None:
         return self._repository.secret and self.secret(self._repository.secret)
 
     def secret(self, name: str) -> str:
         return require_secret(self._context.secrets, name, self._assignment.started.session.workspace_id)
 
-    def has_secret(self, content: Iterable[bytes]) -> bool:
-        values = (self.secret(name).strip().split(":", 1)[-1] for name in self._repository.secrets)
-        mask, window = self._assignment.mask.including(values), b""
-        return any(mask.found_in(window := window[-mask.context_bytes :] + chunk) for chunk in content)
+    def find_secret(self, content: Iterable[bytes]) -> str | None:
+        values = {name: self.secret(name).strip().split(":", 1)[-1] for name in sorted(self._repository.secrets)}
+        for variable, value in self._assignment.started.session.env.items():
+            if not isinstance(value, str):
+                values[value.get("secret", variable)] = self._env[variable]
+        mask, window = self._assignment.mask.including(values.values()), b""
+        for chunk in content:
+            if mask.found_in(window := window[-mask.context_bytes :] + chunk):
+                names = (name for name, value in values.items() if SecretMask([value]).found_in(window))
+                return next(names, "that the session had before a rotation")
+        return None
 
     def _time_left(self) -> timedelta | None:
         """Count the open step's time towards the run's timeout, and return what remains of that."""

@@ -78,6 +78,16 @@ class AttemptFiles:
         except OahError as error:
             log.warning("run %s: cannot record the interrupted turn's snapshot: %s", assignment.fence.run_id, error)
 
+    def checkpoint(self, assignment: Assignment) -> None:
+        """Save the files in the middle of an attempt, so that a later one starts from them. Raises Unavailable."""
+        place, agent = assignment.place, assignment.agent
+        session_ref = None if agent is None else agent.resume_info.session_ref
+        if place is None or (home := self._save(assignment, place, session_ref)) is None:
+            return
+        home = replace(home, warnings=place.state.warnings)  # The last save of the attempt adds its own.
+        assignment.place = replace(place, state=home)
+        self._context.store.conversations.record_files(assignment.fence, home, ())
+
     def _save(self, assignment: Assignment, place: PreparedHome, session_ref: str | None) -> SessionHome | None:
         session = assignment.started.session
         rules = self._context.home_rules(session.lane.profile)

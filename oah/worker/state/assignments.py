@@ -16,7 +16,7 @@ from oah.core.model.run import ReadyClass, RunKind
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.core.policy.step_tracker import StepTracker
-from oah.ports.agent import Agent
+from oah.ports.agent import Agent, TurnResult
 from oah.ports.homes import PreparedHome
 from oah.ports.resources import AttemptMeter
 from oah.ports.store.protocol import RunFence, Settlement, StartedRun
@@ -93,6 +93,8 @@ class Assignment:
     """The prompt that replaces the run's input after a failed check."""
     first_reply: str = ""
     """The agent's replies before that prompt."""
+    finished_turn: TurnResult | None = None
+    """The result of a turn that an earlier attempt completed, which stands in for the run's input."""
 
     @property
     def only_publishes(self) -> bool:

@@ -58,7 +58,8 @@ def test_agent_fixes_the_check_and_updates_the_pull_request_after_losing_its_wor
         shutil.move(fleet.data_dir.with_name(worker), fleet.data_dir.with_name(f"lost-{agent}"))
         fleet.restart(worker)
         second = turn("Add a note", shell("cp price note"), "Added.")
-        assert "1c1" in str([request for request in model.requests if request.tools][-1].body)
+        last_request = str([request for request in model.requests if request.tools][-1].body)
+        assert "1c1" in last_request and "OAH updates the origin/* branches" in last_request
     assert (client.attempts(second["id"])[-1]["agent"], second["file_warnings"]) == ("resumed", [])
     assert [(each["title"], each["html_url"]) for each in repo.pull_requests()] == [
         ("Fix the price", second["publication"]["pull_request_url"])

@@ -1,0 +1,110 @@
+"""Read the facts about a session's branch from its clone, once that has the server's commits."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from dataclasses import replace
+
+from oah.adapters.git.clone import RETIRED_REF, SYNCED_REF, GitClone
+from oah.adapters.git.command import BASE_REF, OBJECT_ID
+from oah.core.model.branches import Branches, Commit, Position
+from oah.errors import AgentError
+
+_MAX_LANDING_CANDIDATES = 50
+# `includes A B` succeeds if merging B into A would change no file. Before git 2.38, B's files must be identical in A.
+_FUNCTIONS = f"""
+includes() {{
+  g diff-tree -r --name-only "$(g merge-base "$1" "$2")" "$2" > .git/oah-paths || return
+  ! g diff-tree -r --name-only "$1" "$2" | grep -qFxf .git/oah-paths ||
+    {{ tree=$(g merge-tree --write-tree "$1" "$2" 2>/dev/null) && [ "$tree" = "$(g rev-parse "$1^{{tree}}")" ]; }}
+}}
+trap 'rm -f .git/oah-paths' EXIT
+log() {{
+  g -c core.quotePath=true -c log.showSignature=false log --topo-order --no-color --raw --no-abbrev --no-renames \\
+    --no-relative --ignore-submodules=none --ignore-missing --format='%x00%H %P%n%ae %at%n%s' "$@" --
+}}
+show() {{ g rev-parse -q --verify "$1" || echo; }}
+synced=$(show {SYNCED_REF})
+"""
+_READ = f"""
+branch=$1 base=$2; shift 2
+g symbolic-ref -q HEAD || echo
+for ref in HEAD "refs/heads/$branch" {SYNCED_REF} {RETIRED_REF}; do show "$ref"; done
+[ -n "$synced" ] && {{ g merge-base --is-ancestor "$synced" HEAD || includes HEAD "$synced"; }} && echo yes || echo
+g diff-tree --quiet "$(g merge-base HEAD "$base" {BASE_REF})" HEAD || includes "$base" HEAD && echo yes || echo
+log HEAD "refs/heads/$branch" {SYNCED_REF} {RETIRED_REF} "$@" "^$base" ^{BASE_REF}
+"""
+_FIND_LANDING = 'commit=$1; shift; for each; do if includes "$each" "$commit"; then echo "$each"; break; fi; done'
+
+
+def read_branches(
+    clone: GitClone,
+    *,
+    base: str,
+    remote: str | None,
+    closed: str | None,
+    pushed: Collection[str],
+    protected: str | None,
+) -> Branches:
+    """Compare the clone with the server. `closed` is the last commit of a pull request that is no longer open."""
+    others = filter(None, (remote, closed, protected))
+    output = clone.shell(_FUNCTIONS + _READ, clone.branch, base, *others)
+    header, _, log = output.partition("\0")
+    current, head, local, synced, retired, keeps, empty = (header.split("\n") + [""] * 7)[:7]
+    if not head or not all(OBJECT_ID.fullmatch(each) for each in (head, local, synced, retired) if each):
+        raise AgentError("git returned an invalid object ID", code="repository_failed")
+    position: Position = "session_branch" if current == f"refs/heads/{clone.branch}" else "other_branch"
+    branches = Branches(
+        head=head,
+        base=base,
+        position=position if current else "detached",
+        local=local or None,
+        remote=remote,
+        synced=synced or None,
+        retired=retired or None,
+        commits={each.id: each for each in _parse_log(log)},
+        keeps_changes=bool(keeps),
+        is_empty=bool(empty),
+    )
+    tip = remote or branches.synced
+    published = branches.unmerged(tip) & {tip, branches.synced, *pushed} | branches.unmerged(closed) & {closed}
+    return (
+        replace(branches, landings=_find_landings(clone, branches, tip, published)) if tip and published else branches
+    )
+
+
+def _find_landings(clone: GitClone, branches: Branches, tip: str, published: set[str]) -> dict[str, str]:
+    """Search the base branch's new commits for the first that has all changes of each published commit."""
+    log = clone.shell(_FUNCTIONS + 'log --first-parent -m --reverse "$1" "^$2"', branches.base, tip)
+    upstream, landings = _parse_log(log), {}
+    changed_upstream = {path for each in upstream for path in each.files}
+    for commit in published:
+        changes = branches.list_changes(branches.history(commit))
+        if not any(changed_upstream & each.files.keys() for each in changes):
+            continue
+        script = 'g -c core.quotePath=true diff-tree -r --name-only "$(g merge-base "$1" "$2")" "$2"'
+        paths = set(clone.shell(script, branches.base, commit).splitlines())
+        untouched, candidates = set(paths), []
+        for each in upstream:
+            untouched -= each.files.keys()
+            if not untouched and paths & each.files.keys():
+                candidates.append(each.id)
+        if candidates:
+            found = clone.shell(_FUNCTIONS + _FIND_LANDING, commit, *candidates[:_MAX_LANDING_CANDIDATES])
+            if found in candidates:
+                landings[commit] = found
+    return landings
+
+
+def _parse_log(text: str) -> list[Commit]:
+    commits = []
+    for entry in filter(None, text.split("\0")):
+        graph, authorship, subject, raw = (entry.split("\n", 3) + [""] * 3)[:4]
+        ids = OBJECT_ID.findall(graph)
+        files = {path: blob for blob, path in re.findall(r"(?m)^:\d+ \d+ \w+ (\w+) \w+\t(.*)", raw)}
+        if ids:
+            commits.append(
+                Commit(id=ids[0], parents=tuple(ids[1:]), authorship=authorship, subject=subject, files=files)
+            )
+    return commits

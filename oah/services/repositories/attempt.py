@@ -1,0 +1,67 @@
+"""The worker's services and the stored state that the repository steps of one attempt share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any, Protocol
+
+from oah.core.model.repository import Checkout
+from oah.ports.repositories import Progress
+
+
+class AttemptTools(Progress, Protocol):
+    """The worker's services for one attempt."""
+
+    def step(self, name: str, subject: str) -> AbstractContextManager[dict[str, Any]]:
+        """Record the block as a step with the yielded data. An exception or an `error` entry fails the step."""
+
+    def run_command(self, command: str, timeout: timedelta) -> tuple[bool, str]:
+        """Run a shell command in the session's sandbox. Return whether it succeeded, and its output."""
+
+    def pause(self, seconds: float) -> None:
+        """Wait, unless the run is stopped."""
+
+    def warn(self, text: str) -> None:
+        """Add a warning to the run."""
+
+    def hide(self, text: str) -> str:
+        """Mask the session's secrets."""
+
+    def save(self, checkout: Checkout) -> None:
+        """Store the checkout's state. Raises if the attempt no longer owns the session."""
+
+    def save_files(self) -> None:
+        """Take a snapshot from which a later attempt starts."""
+
+    def secret(self, name: str) -> str:
+        """Return a secret's current value."""
+
+    def find_secret(self, content: Iterable[bytes]) -> str | None:
+        """Return the name of a secret of the session or the repository that the content has."""
+
+
+class CheckoutRecord:
+    """Holds the checkout's state, and stores each change."""
+
+    def __init__(self, state: Checkout, tools: AttemptTools) -> None:
+        self.state = state
+        self._tools = tools
+
+    def store(self, state: Checkout) -> None:
+        """Replace the state."""
+        self.state = state
+        self._tools.save(state)
+
+    def update(self, **changes: Any) -> None:
+        """Change some fields."""
+        self.store(replace(self.state, **changes))
+
+    def warn(self, text: str) -> None:
+        """Add a warning to the run, and keep it for an attempt that resumes after the turn."""
+        text = self._tools.hide(text)
+        self._tools.warn(text)
+        if (turn := self.state.finished_turn) is not None and text not in turn.warnings:
+            self.update(finished_turn=replace(turn, warnings=[*turn.warnings, text]))

@@ -1,0 +1,123 @@
+"""Bring a session's clone in line with the server: read the state, decide, apply one action, and repeat."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from typing import assert_never
+
+from oah.core.model.branches import Branches, PullRequestState
+from oah.core.policy import branches as policy
+from oah.core.policy.repositories import name_commits, pushed_commits
+from oah.errors import AgentError
+from oah.ports.repositories import Clone, Remote
+from oah.services.repositories.attempt import CheckoutRecord
+
+_MAX_ACTIONS = 6
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BranchSync:
+    """Applies the branch policy during one attempt. `ask_forge` returns the state of the session's pull request."""
+
+    branch: str
+    run_id: str
+    clone: Clone
+    remote: Remote
+    record: CheckoutRecord
+    ask_forge: Callable[[], PullRequestState | None]
+
+    def run(self, *, pushing: bool) -> tuple[Branches, policy.Proceed]:
+        """Fetch and update the clone. Return the resulting state, and the effect of a push. Raises AgentError."""
+        pull_request = self.ask_forge()  # The fetch comes second, so that it has a merge that the forge reports.
+        self.remote.fetch()
+        if pull_request is not None and pull_request.head and not self.remote.copy_commit(pull_request.head):
+            pull_request = replace(pull_request, head=None)
+        if (
+            pull_request is not None
+            and pull_request.status == "merged"
+            and pull_request.base != self.remote.base_branch()
+        ):
+            pull_request = replace(pull_request, status="closed")  # The session's own base may still lack the work.
+        for _ in range(_MAX_ACTIONS):
+            state = self.record.state
+            branches = self.remote.compare(
+                closed=pull_request.head if pull_request else None,
+                pushed=pushed_commits(state),
+                protected=state.protected_commit,
+            )
+            branches = replace(branches, pull_request=pull_request)
+            action = policy.decide(branches, state, self.run_id, pushing=pushing)
+            if isinstance(action, policy.Proceed):
+                return branches, action
+            if isinstance(action, policy.RefuseDetached):
+                raise AgentError(
+                    f"HEAD is detached at {branches.head[:12]} and lacks some of the session's commits",
+                    code="publish_incomplete",
+                    hint=f"ask the agent to run `git switch {self.branch}` and repeat any later change there",
+                )
+            if isinstance(action, policy.Restart):
+                self._restart(branches, action)
+            else:
+                self._follow(branches, action)
+        raise AgentError(f"the clone does not settle on the server's {self.branch}", code="repository_failed")
+
+    def _follow(self, branches: Branches, action: policy.Record | policy.Merge | policy.Pick | policy.Replay) -> None:
+        name, problem = f"origin/{self.branch}", "the branch has commits on the server that cannot be merged"
+        self.record.store(policy.protect(branches, self.record.state, action.commit))
+        match action:
+            case policy.Record():
+                pass
+            case policy.Merge(commit, restored):
+                with _as_conflict(problem, f"merge {name}"):
+                    self.clone.merge(commit)
+                if restored:
+                    self.record.warn(
+                        f"the agent's HEAD lacked published commits, which were kept: {name_commits(restored)};"
+                        " `git revert` undoes a published commit"
+                    )
+            case policy.Pick(commit, picks):
+                with _as_conflict(problem, f"merge {name}"):
+                    self.clone.pick(commit, picks)
+            case policy.Replay(commit, since):
+                with _as_conflict(problem, f"run `git rebase --onto {name} {since[:12]}`"):
+                    self.clone.rebase(commit, without=[since, branches.base])
+            case _:
+                assert_never(action)
+        self.clone.mark_synced(action.commit)
+
+    def _restart(self, branches: Branches, action: policy.Restart) -> None:
+        name = f"origin/{self.remote.base_branch()}"
+        without = [*action.without, branches.base, self.record.state.base_commit]
+        command = f"git rebase --onto {name} {action.since[:12]}" if action.since else f"git rebase {name}"
+        problem = f"the published work was merged, and the later work cannot be moved onto {name}"
+        with _as_conflict(problem, f"run `{command}`"):
+            if action.via is not None and not self.clone.contains(action.via):
+                self.clone.rebase(action.via, without=without)
+            self.clone.rebase(branches.base, without=without)
+        self.clone.mark_restarted(
+            branches.base, retired=action.merged, synced=branches.remote or self._last(branches, action)
+        )
+        protected = self.record.state.protected_commit
+        left = branches.history(protected).difference(*map(branches.history, action.without))
+        self.record.update(
+            base_commit=branches.base, protected_commit=protected if left else None, check="not_run", checked_tree=None
+        )
+
+    @staticmethod
+    def _last(branches: Branches, action: policy.Restart) -> str:
+        """Return the last head of a branch that the server no longer has."""
+        return action.merged if branches.synced is None or branches.synced in action.without else branches.synced
+
+
+@contextlib.contextmanager
+def _as_conflict(problem: str, remedy: str) -> Iterator[None]:
+    try:
+        yield
+    except AgentError as error:
+        raise AgentError(
+            f"{problem} automatically: {error.message}",
+            code="publish_conflict",
+            hint=f"ask the agent to {remedy}, then publish again",
+        ) from error

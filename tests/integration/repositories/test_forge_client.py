@@ -1,0 +1,161 @@
+"""The forge client against a scripted server: rate limits, redirects, certificates and the state of a pull request."""
+
+import contextlib
+import json
+import os
+import ssl
+import threading
+from datetime import timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
+
+import pytest
+
+from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.pull_requests import HttpForge
+from oah.adapters.git.transport import GitTransport
+from oah.core.model.branches import PullRequestState
+from oah.core.model.repository import GitRepository
+from oah.core.parsing.git_url import parse_git_url
+from oah.errors import AgentError
+from oah.ports.repositories import PullRequest, RetryLater
+from tests.support.published_session import PublishedSession
+
+GITHUB, GITLAB = "/api/v3/repos/team/shop", "/api/v4/projects/team%2Fshop"
+FOUND = (200, {}, {"default_branch": "main"})
+LINK = "https://forge.example.test/pull/7"
+NOW = "Thu, 01 Jan 2026 00:00:00 GMT"
+
+
+@contextlib.contextmanager
+def serving(answers, tls=None):
+    """Answer `METHOD PATH` with a status, headers and a document. Yield the origin and the requests."""
+    requests = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def answer(self):
+            self.rfile.read(int(self.headers["Content-Length"] or 0))
+            requests.append(f"{self.command} {self.path}")
+            status, headers, document = answers.get(requests[-1].partition("?")[0], (404, {}, {}))
+            self.send_response_only(status)
+            for name, value in {"Content-Type": "application/json", **headers}.items():
+                self.send_header(name, value)
+            self.end_headers()
+            self.wfile.write(json.dumps(document).encode())
+
+        do_GET = do_POST = answer
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        if tls is not None:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}", requests
+        finally:
+            server.shutdown()
+
+
+def proposal(url):
+    texts = {"title": "Fix", "description": "Why", "status": "passed"}
+    return PullRequest(repository=parse_git_url(url), token="dummy", branch="oah/s", base="main", **texts)
+
+
+@pytest.mark.parametrize(
+    ("headers", "seconds"),
+    [
+        ({"Retry-After": "60"}, 60),
+        ({"Retry-After": "Thu, 01 Jan 2026 00:00:09 GMT", "Date": NOW}, 10),
+        ({"x-ratelimit-remaining": "0", "x-ratelimit-reset": "1767225604", "Date": NOW}, 5),
+        ({"Retry-After": "soon"}, 60),
+    ],
+)
+def test_no_request_is_sent_during_a_rate_limit(headers, seconds):
+    now, answers = [0.0], {f"GET {GITHUB}": FOUND, f"POST {GITHUB}/pulls": (403, headers, {})}
+    forge = HttpForge(ForgeClient(lambda: now[0]))
+    with serving(answers) as (origin, requests):
+        for _ in range(2):
+            with pytest.raises(RetryLater) as raised:
+                forge.create(proposal(f"{origin}/team/shop"))
+        assert (raised.value.seconds, requests[2:]) == (seconds, [f"GET {GITHUB}", f"POST {GITHUB}/pulls"])
+        now[0] += seconds
+        answers[f"POST {GITHUB}/pulls"] = (201, {}, {"html_url": LINK})
+        assert (forge.create(proposal(f"{origin}/team/shop")), requests[4:]) == (LINK, [f"POST {GITHUB}/pulls"])
+
+
+def test_gitlab_below_a_path_is_asked_again_until_it_sees_the_branch():
+    lagging = (400, {}, {"message": {"source_branch": ["does not exist"]}})
+    answers = {f"GET /gitlab{GITLAB}": FOUND, f"POST /gitlab{GITLAB}/merge_requests": lagging}
+    with serving(answers) as (origin, _), pytest.raises(RetryLater) as raised:
+        HttpForge().create(proposal(f"{origin}/gitlab/team/shop"))
+    assert raised.value.patience >= 60
+
+
+def test_run_waits_as_told_and_gives_up_at_the_limit(tmp_path):
+    session = PublishedSession(tmp_path)
+
+    def refuse(request):
+        raise RetryLater("not yet", code="pull_request_failed", seconds=7, patience=50)
+
+    session.server.create = refuse
+    assert (session.run("echo a > a").code, session.paused) == ("pull_request_failed", [7] * 7)
+
+
+def test_redirect_is_followed_only_within_the_origin():
+    answers = {
+        f"GET {GITHUB}": (301, {"Location": "/7"}, {}),
+        "GET /7": (200, {}, {"default_branch": "main", "full_name": "moved/shop"}),
+        f"GET {GITHUB}/pulls": (200, {}, []),
+        f"POST {GITHUB}/pulls": (307, {"Location": "/7/pulls"}, {}),
+        "POST /7/pulls": (201, {}, {"html_url": LINK}),
+    }
+    with serving(answers) as (origin, requests), serving({}) as (other, leaked):
+        forge, request = HttpForge(), proposal(f"{origin}/team/shop")
+        assert (forge.update(request), "head=moved" in requests[-1], forge.create(request)) == (None, True, LINK)
+        answers[f"POST {GITHUB}/pulls"] = (307, {"Location": other}, {})
+        with pytest.raises(AgentError, match="moved to another host"):
+            forge.create(request)
+    assert leaked == []
+
+
+def test_git_adds_the_suffix_to_a_redirected_url_without_following_it(tmp_path):
+    with (
+        serving({}) as (other, leaked),
+        serving({"GET /shop/info/refs": (301, {"Location": other}, {})}) as (origin, _),
+    ):
+        git = GitTransport(
+            repository=GitRepository(url=f"{origin}/shop"),
+            credential=lambda: "dummy",
+            progress=SimpleNamespace(show=print, raise_if_stopped=lambda: None),
+            private=tmp_path,
+            search_path=os.environ["PATH"],
+            stall=timedelta(minutes=2),
+        )
+        assert (git.locate(f"{origin}/shop"), leaked) == (f"{origin}/shop.git", [])
+
+
+def test_certificate_is_trusted_if_git_trusts_it(certificate, monkeypatch):
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(*certificate)
+    with serving({"GET /": FOUND}, tls) as (origin, _):
+        with pytest.raises(AgentError) as raised:
+            ForgeClient().call("dummy", "GET", f"{origin}/")
+        monkeypatch.setenv("GIT_SSL_CAINFO", str(certificate[0]))
+        assert (raised.value.code, ForgeClient().call("dummy", "GET", f"{origin}/")) == (
+            "repository_untrusted",
+            FOUND[2],
+        )
+
+
+@pytest.mark.parametrize(
+    ("path", "document", "status"),
+    [
+        (f"{GITHUB}/pulls", {"state": "closed", "merged": True, "head": {"sha": "a"}, "base": {"ref": "b"}}, "merged"),
+        (f"{GITHUB}/pulls", {"state": "closed", "merged": False, "head": {"sha": "a"}, "base": {"ref": "b"}}, "closed"),
+        (f"{GITLAB}/merge_requests", {"state": "merged", "sha": "a", "target_branch": "b"}, "merged"),
+        (f"{GITLAB}/merge_requests", {"state": "closed", "sha": "a", "target_branch": "b"}, "closed"),
+    ],
+)
+def test_ended_pull_request_has_its_last_commit(path, document, status):
+    with serving({f"GET {path.rpartition('/')[0]}": FOUND, f"GET {path}/7": (200, {}, document)}) as (origin, _):
+        state = HttpForge().read(parse_git_url(f"{origin}/team/shop"), "dummy", LINK)
+    assert state == PullRequestState(status=status, head="a", base="b")

@@ -1,0 +1,244 @@
+"""Publish a session's work with real git, in the cases that the model test does not generate."""
+
+import pytest
+
+from tests.support.git_repos import git
+from tests.support.published_session import BRANCH, PublishedSession
+
+COMMIT = "git add -A; git commit -qm"
+
+
+def edit(line, text):
+    return f"sed -i '{line}s/.*/{text}/' app"
+
+
+def lines(session, ref=BRANCH):
+    return git(session.server.path, "show", f"{ref}:app").split()
+
+
+@pytest.fixture
+def session(tmp_path):
+    """A session on a plain git server."""
+    return PublishedSession(tmp_path, forge=False)
+
+
+def test_files_that_the_check_generates_are_named_until_the_agent_adds_them(tmp_path):
+    generate = "for each in *.in; do cp $each ${each%.in}.out; done"
+    session = PublishedSession(tmp_path, {"a.in": b"1", "a.out": b"1"}, check=generate)
+    result = session.run("echo 2 | tee a.in b.in")
+    assert (session.server.changes(), result.warned("not published: `b.out`;")) == ({"a.in", "a.out", "b.in"}, True)
+    assert session.server.open.status.endswith("files that the commit leaves out: `b.out`.")
+    assert session.run("git add -A").warnings == []
+    assert "b.out" in session.server.changes()
+    assert session.server.open.status.endswith(f"passed on {session.server.head()[:12]}.")
+
+
+def test_file_that_changes_while_the_check_is_recorded_is_not_pushed(tmp_path):
+    session = PublishedSession(tmp_path, check="grep -x good app && test -e review && echo formatted >> app || :")
+    session.run("echo good > app")
+
+    def edit_after_the_last_check():
+        if "formatted" in (session.work / "app").read_text() and '"passed"' in session.stored:
+            (session.work / "app").write_text("bad\n")
+
+    def review():
+        session.server.on(BRANCH, "echo x > review")
+
+    result = session.run("echo a > a", during=review, kill_at=edit_after_the_last_check)
+    assert (lines(session), result.warned("not published: `app`")) == (["good", "formatted"], True)
+
+
+def test_check_files_stay_out_after_a_kill_during_the_check(tmp_path):
+    session = PublishedSession(tmp_path, check="echo x > log")
+    result = session.run("echo a > a", kill_at=(session.work / "log").exists)
+    assert (result.attempts, result.turns, session.server.changes()) == (2, 1, {"a"})
+
+
+@pytest.mark.parametrize("move", [False, True])
+def test_recovery_after_the_push_keeps_the_commit_and_a_persons_next_one(tmp_path, move):
+    session = PublishedSession(tmp_path, check="true")
+
+    def was_pushed():
+        if session.server.head():
+            session.server.on(BRANCH, "echo x > review")
+            return True
+        return False
+
+    result = session.run("echo $$ >> a", kill_at=was_pushed, move=move)
+    assert (result.attempts, result.turns, session.server.subjects()) == (2, 1, ["Run 1", "By a person"])
+    assert len(session.server.pull_requests) == 1
+
+
+def test_detached_head_is_refused_until_the_agent_returns(session):
+    session.run("echo 1 > one")
+    published = session.run("echo 2 > two").commit
+    for script in ("git checkout -q HEAD~1", "echo 3 > three"):
+        result = session.run(script)
+        assert (result.code, session.server.head()) == ("publish_incomplete", published)
+    session.run(result.error.hint.split("`")[1])
+    assert session.server.changes() == {"one", "two", "three"}
+
+
+def test_only_a_reset_of_the_sessions_branch_removes_its_commits_and_is_reported(session):
+    session.run("echo 1 > one")
+    session.run("echo 2 > two")
+    assert session.run("git reset -q --hard HEAD~1").warned("removed", "Run 2")
+    assert session.run("git reset -q --hard origin/main").warned("were kept", "Run 1")
+    assert session.run("git switch -qc other origin/main; echo 3 > three").warned("were kept", "Run 1")
+    assert session.server.changes() == {"one", "three"}
+
+
+def test_rebase_that_resolves_a_conflict_keeps_each_commit_once(session):
+    session.run(edit(1, "agent"))
+    session.server.on(BRANCH, edit(9, "person"))
+    session.server.on("main", edit(1, "main"))
+    resolve = f"git checkout -q --ours app; {edit(1, 'both')}; git add app; git rebase --continue"
+    assert session.run(f"git rebase origin/main || {{ {resolve}; }}").error is None
+    assert (session.server.subjects(), lines(session)[::8]) == (["Run 1", "By a person"], ["both", "person"])
+    session.run("git reset -q --hard HEAD~1")
+    assert lines(session)[8] == "person", "the copy of a person's commit is protected too"
+
+
+@pytest.mark.parametrize("style", ["merge", "squash", "rebase"])
+def test_next_turn_starts_from_a_base_that_has_edited_the_merged_lines(session, style):
+    session.run(edit(1, "first"))
+    session.run(edit(5, "second"))
+    session.server.on("main", edit(3, "main"))
+    session.server.merge(style, delete=False)
+    session.server.on("main", edit(1, "edited"))
+    assert session.run("grep edited app; git rebase origin/main").commit is None
+    session.run("echo b > b")
+    assert (session.server.changes(), session.server.subjects()) == ({"b"}, ["Run 4"])
+
+
+def test_amended_copy_of_merged_work_does_not_undo_a_revert(session):
+    session.run(edit(1, "agent"))
+    session.run("echo b > b; git add b; git commit -q --amend --no-edit", publish=False)
+    session.server.merge("squash", delete=True)
+    session.server.on("main", "git revert --no-edit HEAD")
+    session.run("true")
+    assert session.server.changes() == {"b"}
+
+
+def test_push_after_the_merge_stays_in_the_next_proposal(session):
+    merged = session.run("echo 1 > one").commit
+    session.run("echo 2 > two")
+    session.server.on("main", f"git merge -q --squash {merged} 2>&1")
+    session.server.on("main", "git rm -q one")
+    session.run("echo 3 > three")
+    assert session.server.changes() == {"two", "three"}
+
+
+def test_later_work_that_conflicts_with_the_base_is_kept_and_the_remedy_works(session):
+    session.run("echo 1 > one")
+    session.run(edit(1, "agent"), publish=False)
+    session.server.merge("squash", delete=True)
+    session.server.on("main", edit(1, "main"))
+    result = session.run("grep agent app")
+    assert (result.code, result.warned("started without")) == ("publish_conflict", True)
+    assert session.run(result.error.hint.split("`")[1] + " -X theirs").error is None
+    assert (session.server.changes(), lines(session)[0]) == ({"app"}, "agent")
+
+
+def test_setups_edit_gives_way_to_the_base_and_the_setup_runs_again(tmp_path):
+    session = PublishedSession(tmp_path, forge=False, setup=edit(1, "setup"))
+    session.run("echo 1 > one")
+    session.server.merge("squash", delete=True)
+    session.server.on("main", edit(2, "main"))
+    assert session.run("grep setup app; grep main app; echo 2 > two").error is None
+    assert session.server.changes() == {"two"}
+
+
+def test_lost_checkout_after_a_squash_merge_starts_from_the_base(session):
+    session.run("echo 1 > one")
+    session.server.merge("squash", delete=True)
+    session.server.on("main", "echo x > later")
+    session.disk = "second"
+    assert session.run("test -e one -a -e later; echo 2 > two").error is None
+    assert session.server.changes() == {"two"}
+
+
+def test_deleted_branch_is_pushed_again_only_on_request(tmp_path):
+    session = PublishedSession(tmp_path)
+    session.run("echo 1 > one")
+    session.server.reject(delete=True)
+    result = session.run("true")
+    assert (result.commit, result.url, session.server.head(), result.warned("rejected")) == (None, None, None, True)
+    result = session.run(None)
+    assert (result.commit, result.url) == (session.server.head(), session.server.pull_requests[1].url)
+    assert "proposed again" in session.server.open.description
+
+
+def test_agent_can_discard_rejected_work(tmp_path):
+    session = PublishedSession(tmp_path)
+    session.run("echo 1 > one")
+    session.server.on(BRANCH, "echo x > review")
+    session.server.reject(delete=False)
+    assert session.run("git reset -q --hard origin/main; echo 2 > two").warnings == []
+    assert (session.server.changes(), len(session.server.pull_requests)) == ({"two"}, 2)
+
+
+def test_agent_sees_new_and_deleted_branches(session):
+    session.server.git("push", "-q", "origin", "main:old")
+    session.run("git rev-parse origin/old", publish=False)
+    session.server.git("push", "-q", "origin", ":old")
+    session.server.git("push", "-q", "origin", "main:old/new")
+    assert session.run("git rev-parse origin/old/new", publish=False).warnings == []
+
+
+def test_base_that_is_not_a_branch_is_reported(tmp_path):
+    session = PublishedSession(tmp_path, ref="release")
+    session.server.git("push", "-q", "origin", "main:release")
+    session.run("echo 1 > one", publish=False)
+    session.server.git("push", "-q", "origin", ":release")
+    assert session.run("true").warned("`release` is not a branch", "targets `main`")
+    assert "`release` is not a branch" in session.server.open.description
+
+
+def test_secret_scan_reads_only_added_text_and_names_the_place(tmp_path):
+    session = PublishedSession(tmp_path, {"compose": b"image: postgres:16\nport: 1\n"}, secrets={"DB": "postgres"})
+    assert session.run("sed -i s/1$/2/ compose; git mv compose moved").error is None
+    assert "secret DB to moved," in session.run("echo password: postgres >> moved").error.message
+    assert "secret DB to binary," in session.run(r"git checkout moved; printf '\0postgres' > binary").error.message
+    assert "secret DB to the message" in session.run(f"echo x > binary; {COMMIT} postgres").error.message
+    assert session.server.subjects() == ["Run 1"]
+
+
+def test_branch_named_oah_is_a_permanent_error(session):
+    session.server.git("push", "-q", "origin", "main:oah")
+    result = session.run("echo 1 > one")
+    assert (result.code, "`oah`" in result.error.hint, session.paused) == ("publish_rejected", True, [])
+
+
+@pytest.mark.parametrize("ending", ["lf", "crlf"])
+def test_file_that_only_a_conversion_changes_stays_out(tmp_path, ending):
+    session = PublishedSession(tmp_path, {"build it.bat": b"a\r\nb\r\n"}, forge=False)
+    session.server.on(
+        "main",
+        f"echo '*.bat text eol={ending}' > .gitattributes; git add .gitattributes; git commit -qm Rule\n"
+        "git update-index --assume-unchanged *.bat",
+    )
+    result = session.run("touch *.bat")
+    assert (result.commit, result.warnings) == (None, [])
+    session.run("echo 1 > one")
+    assert session.server.changes() == {"one"}
+    session.server.merge("squash", delete=True)
+    assert session.run("touch *.bat; echo 2 > two", publish=False).warnings == []
+    assert session.run("git add --renormalize .").error is None
+    assert session.server.changes() == {"build", "it.bat", "two"}
+
+
+def test_session_from_0_3_0_that_merged_its_base_is_left_alone(session):
+    """That release followed a squash with a commit that joins both histories, and kept no `refs/oah/retired`."""
+    session.run("echo 1 > one")
+    session.server.merge("squash", delete=False)
+    session.shell(
+        f"git fetch -q {session.server.path} main; git merge -q --no-edit FETCH_HEAD; echo 2 > two; {COMMIT} Two"
+    )
+    session.shell(f"git push -q {session.server.path} HEAD; git update-ref refs/oah/synced HEAD")
+    published = session.server.head()
+    assert session.run("echo 3 > three").warnings == []
+    assert (session.server.changes(), git(session.server.path, "rev-parse", f"{BRANCH}~").strip()) == (
+        {"two", "three"},
+        published,
+    )

@@ -1,0 +1,264 @@
+"""Drive the repository workflow with real git, a plain git server, an optional forge and two workers' disks."""
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+from dataclasses import asdict, dataclass, field
+from datetime import timedelta
+from types import SimpleNamespace
+
+from oah.adapters.git.checkouts import GitCheckouts
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.core.model.branches import PullRequestState
+from oah.core.model.repository import Checkout, FinishedTurn, GitRepository, from_stored
+from oah.errors import AgentError
+from oah.services.repositories.workflow import PublishRequest, RepositoryWorkflow
+from tests.support.git_repos import create_repository, git
+
+BRANCH = "oah/ses_1"
+# Stands in for ssh, so that the server needs no socket.
+SSH = '#!/bin/sh\nfor command; do :; done\nexec sh -c "git ${command#git-}"\n'
+
+
+class Killed(BaseException):
+    """The worker died."""
+
+
+@dataclass
+class Result:
+    error: AgentError | None = None
+    warnings: list = field(default_factory=list)
+    commit: str | None = None
+    url: str | None = None
+    check: str | None = None
+    turns: int = 0
+    checks: int = 0
+    attempts: int = 0
+
+    @property
+    def code(self):
+        return self.error and self.error.code
+
+    def warned(self, *words):
+        return any(all(word in each for word in words) for each in self.warnings)
+
+
+class Server:
+    """A bare repository, its pull requests, and a person with a clone. Implements `Forge`."""
+
+    def __init__(self, root, files):
+        self.path, self.clone = root / "server.git", create_repository(root / "person", files)
+        git(root, "clone", "-q", "--bare", str(self.clone), str(self.path))
+        self.git("remote", "add", "origin", str(self.path))
+        self.pull_requests = []
+        self.after_call = lambda: None
+
+    def git(self, *arguments):
+        return git(self.clone, *arguments).strip()
+
+    def head(self, branch=BRANCH):
+        return git(self.path, "for-each-ref", "--format=%(objectname)", f"refs/heads/{branch}").strip() or None
+
+    def files(self, ref):
+        return set(git(self.path, "ls-tree", "-r", "--name-only", ref).split())
+
+    def changes(self):
+        """Return the paths that a pull request from the branch shows."""
+        return set(git(self.path, "diff", "--name-only", "--no-renames", f"main...{BRANCH}").split())
+
+    def subjects(self):
+        return git(self.path, "log", "--reverse", "--format=%s", f"main..{BRANCH}").splitlines()
+
+    def on(self, branch, script):
+        """Run a person's script on a branch, commit its edits, and force-push."""
+        commit = 'git add -A; git diff --cached --quiet || git commit -qm "By a person"'
+        start = f"git fetch -qp origin; git checkout -q --detach origin/{branch}"
+        identity = {f"GIT_{role}_{part}": "person" for role in ("AUTHOR", "COMMITTER") for part in ("NAME", "EMAIL")}
+        whole = f"{start}\n{script}\n{commit}\ngit push -qf origin HEAD:refs/heads/{branch}"
+        env = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1", **identity}
+        subprocess.run(["sh", "-ec", whole], cwd=self.clone, env=env, check=True, stdout=subprocess.DEVNULL)
+
+    def merge(self, style, *, delete):
+        scripts = {
+            "merge": f"git merge -q --no-ff --no-edit origin/{BRANCH}",
+            "squash": f"git merge -q --squash origin/{BRANCH} 2>&1",
+            "rebase": f"git checkout -q --detach origin/{BRANCH}; git rebase -qf origin/main",
+        }
+        self.on("main", scripts[style])
+        self._end("merged", delete=delete)
+
+    def reject(self, *, delete):
+        self._end("closed", delete=delete)
+
+    def _end(self, status, *, delete):
+        if self.open is not None:
+            git(self.path, "update-ref", f"refs/pull/{len(self.pull_requests)}/head", BRANCH)
+            self.open.state = PullRequestState(status=status, head=self.head(), base="main")
+        if delete:
+            git(self.path, "update-ref", "-d", f"refs/heads/{BRANCH}")
+
+    @property
+    def open(self):
+        return next((each for each in self.pull_requests if each.state.status == "open"), None)
+
+    def read(self, repository, token, url):
+        return next(each.state for each in self.pull_requests if each.url == url)
+
+    def update(self, request):
+        if self.open is not None:
+            self.open.status = request.status
+        return self.open and self.open.url
+
+    def create(self, request):
+        url = f"https://forge.example.test/pulls/{len(self.pull_requests) + 1}"
+        self.pull_requests.append(SimpleNamespace(**asdict(request), url=url, state=PullRequestState(status="open")))
+        self.after_call()
+        return url
+
+
+class PublishedSession:
+    """One session. It takes the worker's part of each run, and implements `AttemptTools`."""
+
+    def __init__(self, root, files=None, *, forge=True, env=None, secrets=None, **fields):
+        self.root, self.forge, self.env, self.secrets = root, forge, env or {}, secrets or {}
+        self.server = Server(root, files or {"app": b"1\n2\n3\n4\n5\n6\n7\n8\n9\n"})
+        self.server.after_call = self._may_die
+        (root / "bin").mkdir()
+        (root / "bin/ssh").write_text(SSH)
+        (root / "bin/ssh").chmod(0o755)
+        self.repository = GitRepository(url=f"ssh://127.0.0.1{self.server.path}", api_secret="TOKEN", **fields)
+        self.stored, self.disk, self.runs = None, "first", 0
+        self.paused = []
+        self._steps_left, self._result = None, Result()
+
+    @property
+    def work(self):
+        return self.root / self.disk / "work"
+
+    def run(self, script, *, publish=True, during=None, kill_at=None, move=False):
+        """Run a turn, or only publish if `script` is None.
+
+        `during` is called while the agent works. The worker dies at the step `kill_at` after the turn, which is a
+        number or a condition, and with `move` the other worker recovers the run.
+        """
+        self.runs += 1
+        result = self._result = Result()
+        try:
+            try:
+                self._attempt(script, publish, during, kill_at)
+            except Killed:
+                self._steps_left = None
+                _copy(self.root / "at-death", self.work)
+                if move:
+                    self.move()
+                self._attempt(script, publish, None, None)
+        except AgentError as error:
+            result.error = error
+        self._steps_left = None
+        self.save_files()
+        return result
+
+    def move(self):
+        """Continue on the other worker, from the last snapshot."""
+        self.disk = "second" if self.disk == "first" else "first"
+        _copy(self.root / "snapshot", self.work)
+
+    def shell(self, script):
+        env = {"PATH": os.environ["PATH"], "HOME": str(self.work.with_name("home")), "GIT_EDITOR": "true", **self.env}
+        return subprocess.run(["sh", "-ec", script], cwd=self.work, env=env, capture_output=True, text=True)
+
+    def _attempt(self, script, publish, during, kill_at):
+        result, run_id = self._result, f"run_{self.runs}"
+        result.attempts, result.warnings = result.attempts + 1, []
+        checkout = self.stored and from_stored(Checkout, json.loads(self.stored))
+        session = SimpleNamespace(id="ses_1", workspace_id="default", checkout=checkout)
+        checkouts = GitCheckouts(
+            caches=self.work.with_name("caches"),
+            allowed=("ssh://",),
+            user=AgentUser(),
+            search_path=f"{self.root / 'bin'}:{os.environ['PATH']}",
+            timeout=timedelta(minutes=2),
+        )
+        place = SimpleNamespace(cwd=self.work, home=self.work.with_name("home"))
+        clone, remote = checkouts.open(session, place, self.repository, lambda: None, self, self.env)
+        workflow = RepositoryWorkflow(
+            session, run_id, self.repository, clone=clone, remote=remote, forge=self.server, tools=self
+        )
+        if workflow.prepare(lost_directories=False) is None and script is not None:
+            result.turns += 1
+            done = self.shell(script)
+            assert done.returncode == 0, done.stdout + done.stderr
+            if during is not None:
+                during()
+        self._steps_left = kill_at
+        with workflow.recording_failure():
+            workflow.finish_turn(
+                FinishedTurn(run_id=run_id, attempt=result.attempts, warnings=list(result.warnings)), "Done."
+            )
+            if not workflow.run_check(repeat_failure=True) and script is not None:
+                workflow.next_fix_prompt(agent_can_fix=False)
+            if publish:
+                texts = {"title": None, "topic": "Topic", "prompt": f"Run {self.runs}", "reply": "Done."}
+                workflow.publish(PublishRequest(pull_request=self.forge, explicit=script is None, **texts))
+                result.commit, result.url = workflow.publication.commit, workflow.publication.pull_request_url
+        result.check = workflow.check and workflow.check.status
+
+    def _may_die(self):
+        """Die if the time has come, but only once the turn's files are saved."""
+        left = self._steps_left
+        if left is None or not (self.root / "snapshot/.git/oah-turn").exists():
+            return
+        if f'"run_{self.runs}"' not in (self.root / "snapshot/.git/oah-turn").read_text():
+            return
+        if left() if callable(left) else left == 0:
+            _copy(self.work, self.root / "at-death")
+            raise Killed
+        self._steps_left = left if callable(left) else left - 1
+
+    def save(self, checkout):
+        self._may_die()
+        self.stored = json.dumps(asdict(checkout))
+
+    def save_files(self):
+        if self.work.exists():
+            _copy(self.work, self.root / "snapshot")
+        self._may_die()
+
+    def run_command(self, command, timeout):
+        self._result.checks += command == self.repository.check
+        done = self.shell(command)
+        self._may_die()
+        return done.returncode == 0, done.stdout + done.stderr
+
+    def step(self, name, subject):
+        return contextlib.nullcontext({})
+
+    def warn(self, text):
+        self._result.warnings.append(text)
+
+    def find_secret(self, content):
+        data = b"".join(content)
+        return next((name for name, value in self.secrets.items() if value.encode() in data), None)
+
+    def pause(self, seconds):
+        self.paused.append(seconds)
+
+    def hide(self, text):
+        return text
+
+    def secret(self, name):
+        return "dummy"
+
+    def show(self, text):
+        pass
+
+    def raise_if_stopped(self):
+        pass
+
+
+def _copy(source, target):
+    shutil.rmtree(target, ignore_errors=True)
+    target.parent.mkdir(exist_ok=True)
+    subprocess.run(["cp", "-a", source, target], check=True)
