@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import Exit, print_error, print_warning
+from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
 from oah.cli.output import Document, emit_json, format_cell, json_option
 from oah.cli.waiting import report_waiting
 from oah.core.parsing.patch import FilePatch, split_patch
@@ -86,6 +86,7 @@ def publish(
     if as_json:
         emit_json(run)
     else:
+        print_run_warnings(run)
         print_repository_results(run, err=False)
     if run["status"] != "completed":
         reason = f": {run['error']['code']}: {run['error']['message']}" if run["error"] else ""
