@@ -15,13 +15,15 @@ _FIELD = re.compile(
     ["']?[ \t]*[:=][ \t]*(?:"([^"\n]+)"|'([^'\n]+)'|([^\s&;,"']+))""",
     re.IGNORECASE | re.VERBOSE,
 )
-_ORDINARY = re.compile(r"[A-Za-z][a-z_.-]{0,14}|[A-Z_]{1,15}|(?:/|\$\{|https?://).*")
+_NETRC_PASSWORD = re.compile(r"(?<!\S)login\s+\S+\s+password\s+(\S+)")
+_PATTERNS = (_URL_PASSWORD, _USER_AND_TOKEN, _FIELD, _NETRC_PASSWORD)
+_ORDINARY = re.compile(r"[A-Za-z][a-z_.-]{0,14}|[A-Z_]{1,15}|-----BEGIN|(?:/|\$\{|https?://).*")
 """Words, paths and placeholders. Masking the password `postgres` would flag every patch that names the database."""
 
 
 def find_embedded_secrets(value: str) -> set[str]:
     """Return the passwords of URLs, the token after a user or scheme, and the fields that are named like secrets."""
-    matches = (match for pattern in (_URL_PASSWORD, _USER_AND_TOKEN, _FIELD) for match in pattern.finditer(value))
+    matches = (match for pattern in _PATTERNS for match in pattern.finditer(value))
     parts = {part for match in matches for part in match.groups() if part}
     return {part for part in parts | set(map(_decode_url, parts)) if not _ORDINARY.fullmatch(part)}
 

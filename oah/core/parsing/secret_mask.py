@@ -4,6 +4,9 @@ The length never changes, so terminal layouts and stream offsets stay valid.
 
 A value is found as it is, quoted, URL-encoded, JSON-escaped and base64-encoded. Programs wrap, colour and shorten long
 tokens, so any `FRAGMENT_BYTES` consecutive bytes of a token or of a base64 form are masked on their own.
+
+Programs also reformat files, so each line of a value is masked on its own. A line or fragment counts only if it holds
+credential material, which `credential_map` identifies.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import Any
 
+from oah.core.parsing.credential_map import map_base64, map_credentials
 from oah.core.parsing.drawn_secrets import TOKEN, DrawnSecrets
 from oah.core.parsing.embedded_secrets import find_embedded_secrets
 
@@ -26,7 +30,11 @@ FRAGMENT_BYTES = 16
 _WORD_BYTES = 8
 _MIN_HELD_BYTES = 4
 """A shorter possible start of a secret is not held back, because that would hide typed characters and prompts."""
+_MIN_CREDENTIAL_BYTES = 4
+"""A line or fragment with less credential material would match other files of the same format by chance."""
 _MAX_ENCODED_BYTES = 4096
+_LINE = re.compile(rb"\S(?:[^\r\n]*\S)?")
+_FLAGGED = re.compile(rb"\x01+")
 _COLOUR = re.compile(rb"(\x1b\[[0-9;:]*[mK])")
 _DIGIT = re.compile(rb"\d")
 _URL_RESERVED = re.compile(rb"[^\w.~-]")
@@ -52,12 +60,19 @@ class SecretMask:
         self._values = frozenset(values)
         hidden = self._values.union(*map(find_embedded_secrets, self._values))
         self.plain = [data for data in map(_encode, hidden) if len(data) >= MIN_SECRET_BYTES]
+        self.drawn: list[bytes] = []
+        """The credentials to follow when a program draws them in pieces."""
         exact: set[bytes] = set()
         tokens: set[bytes] = set()
         for data in self.plain:
-            exact.update(_text_forms(data.decode()))
-            tokens.update(_base64_forms(data[:_MAX_ENCODED_BYTES]))
-            tokens.update(run for run in TOKEN.findall(data) if _DIGIT.search(run) and not run.startswith(b"/"))
+            flags = bytes(map_credentials(data))
+            self.drawn += _leading_credentials(data, flags)
+            exact.update(_text_forms(data.decode()), _credential_lines(data, flags))
+            tokens.update(_token_parts(data, flags))
+            for form, form_flags in _base64_forms(data[:_MAX_ENCODED_BYTES], flags[:_MAX_ENCODED_BYTES]):
+                tokens.update(_credential_parts(form, form_flags))
+                if len(data) <= _MAX_ENCODED_BYTES:
+                    exact.add(form)
         forms = exact | tokens
         self._short = [form for form in forms if len(form) < FRAGMENT_BYTES]
         self._long = [form for form in exact - tokens if len(form) >= FRAGMENT_BYTES]
@@ -173,7 +188,7 @@ class MaskedStream:
         coloured = mask.plain and b"\x1b" in window
         suspect = self.prefilter(window) or (coloured and self.prefilter(_COLOUR.sub(b"", window)))
         masked = (mask.apply(window) if suspect else window)[released]
-        return _blank(masked, self._drawn.feed(window[released], mask.plain)) if mask.plain else masked
+        return _blank(masked, self._drawn.feed(window[released], mask.drawn)) if mask.drawn else masked
 
     def feed_text(self, text: str, *, final: bool = False) -> str:
         """Return the next masked text."""
@@ -194,10 +209,10 @@ def _encode(text: str) -> bytes:
 
 
 def _text_forms(value: str) -> set[bytes]:
-    """Return the plain, quoted, JSON and URL forms. Each line also counts alone, because programs reformat lines."""
+    """Return the plain, quoted, JSON and URL forms."""
     data = _encode(value)
     quoted = _URL_RESERVED.sub(lambda byte: b"%%%02X" % ord(byte[0]), data)
-    forms = {data, data.replace(b"\n", b"\r\n"), *(line.strip() for line in data.splitlines())}
+    forms = {data, data.replace(b"\n", b"\r\n")}
     forms |= {_encode(json.dumps(value, ensure_ascii=escaped)[1:-1]) for escaped in (True, False)}
     forms.update(map(_encode, _quoted_forms(value)))
     for url in (quoted, quoted.replace(b"%20", b"+"), quoted.replace(b"%2F", b"/")):
@@ -215,11 +230,42 @@ def _quoted_forms(value: str) -> Iterator[str]:
     yield repr(value)[1:-1]
 
 
-def _base64_forms(data: bytes) -> Iterator[bytes]:
-    """Yield the characters that depend only on the data, for each alignment within a longer encoded text."""
-    for encode in (base64.b64encode, base64.urlsafe_b64encode):
-        for offset, first in enumerate((0, 2, 3)):
-            yield encode(bytes(offset) + data)[first : (offset + len(data)) * 4 // 3]
+def _base64_forms(data: bytes, flags: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the characters that depend only on the data, and their flags, for each alignment within a longer text."""
+    for offset, first in enumerate((0, 2, 3)):
+        part = slice(first, (offset + len(data)) * 4 // 3)
+        form_flags = map_base64(bytes(offset) + flags)[part]
+        for encode in (base64.b64encode, base64.urlsafe_b64encode):
+            yield encode(bytes(offset) + data)[part], form_flags
+
+
+def _leading_credentials(data: bytes, flags: bytes) -> list[bytes]:
+    """Return the credentials in the first line."""
+    spans = (found.span() for found in _FLAGGED.finditer(flags, 0, len(data.partition(b"\n")[0])))
+    return [data[begin:end] for begin, end in spans if end - begin >= MIN_SECRET_BYTES]
+
+
+def _credential_lines(data: bytes, flags: bytes) -> Iterator[bytes]:
+    for line in _LINE.finditer(data):
+        if len(line[0]) >= MIN_SECRET_BYTES and flags.count(1, *line.span()) >= _MIN_CREDENTIAL_BYTES:
+            yield line[0]
+
+
+def _token_parts(data: bytes, flags: bytes) -> Iterator[bytes]:
+    for run in TOKEN.finditer(data):
+        if _DIGIT.search(run[0]) and not run[0].startswith(b"/"):
+            yield from _credential_parts(run[0], flags[run.start() : run.end()])
+
+
+def _credential_parts(text: bytes, flags: bytes) -> Iterator[bytes]:
+    """Yield the longest parts of the text in which every fragment holds enough credential material."""
+    if 0 not in flags:
+        yield text
+        return
+    size = min(FRAGMENT_BYTES, len(text))
+    counted = bytes(window.count(1) >= _MIN_CREDENTIAL_BYTES for window in _windows(flags, size))
+    for starts in _FLAGGED.finditer(counted):
+        yield text[starts.start() : starts.end() - 1 + size]
 
 
 def _windows(data: bytes, size: int) -> Iterator[bytes]:
