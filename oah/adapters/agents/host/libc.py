@@ -10,6 +10,7 @@ import struct
 PR_SET_PDEATHSIG, PR_SET_DUMPABLE, PR_SET_CHILD_SUBREAPER, PR_SET_NO_NEW_PRIVS = 1, 4, 36, 38
 _OPENAT2, _RESOLVE_NO_MAGICLINKS, _RESOLVE_IN_ROOT = 437, 0x2, 0x10
 _STATX, _RENAMEAT2 = {"x86_64": (332, 316), "aarch64": (291, 276)}.get(os.uname().machine, (-1, -1))
+_SETRESUID, _SETRESGID = {"x86_64": (117, 119), "aarch64": (147, 149)}.get(os.uname().machine, (-1, -1))
 _AT_EMPTY_PATH, _STATX_MNT_ID, _STATX_SIZE, _STATX_MNT_ID_OFFSET = 0x1000, 0x1000, 256, 144
 _RESOLVE_ATTEMPTS = 100
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -26,6 +27,16 @@ def call(function: str, *arguments: int | bytes | None) -> int:
 def prctl(option: int, value: int) -> None:
     """Call prctl(2). Raises OSError."""
     call("prctl", option, value, 0, 0, 0)
+
+
+def set_thread_user(uid: int) -> None:
+    """Set the effective user of the calling thread. `os.seteuid` would change all threads. Raises OSError."""
+    call("syscall", _SETRESUID, -1, uid, -1)
+
+
+def set_thread_group(gid: int) -> None:
+    """Set the effective group of the calling thread. Raises OSError."""
+    call("syscall", _SETRESGID, -1, gid, -1)
 
 
 def open_exact(path: str) -> int | None:

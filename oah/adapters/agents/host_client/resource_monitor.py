@@ -7,16 +7,17 @@ session can exceed its limit between two samples.
 from __future__ import annotations
 
 import logging
+import math
 import os
-import re
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from oah.adapters.agents.host.tree import Scanner, Tree
+from oah.adapters.agents.host_client.process_memory import Resident, read_resident, read_share
 from oah.core.model.resources import UNLIMITED, ResourceLimits, SessionLoad
 from oah.ports.resources import AttemptMeter
 
@@ -26,8 +27,8 @@ IDLE_SAMPLE_SECONDS = 5.0
 _PAUSE_FACTOR = 30
 """With many processes, wait this many times the CPU time of the last sample."""
 _TICKS = os.sysconf("SC_CLK_TCK")
-_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
-_PSS = re.compile(rb"^Pss: +(\d+) kB", re.MULTILINE)
+_MAX_PROGRAM_BYTES = 64 * 2**20
+"""A process with more resident file pages probably maps data files, whose size changes between samples."""
 
 _log = logging.getLogger(__name__)
 
@@ -36,8 +37,15 @@ class _Sample(NamedTuple):
     parent: int
     cpu_seconds: float
     """Includes the children that the process has reaped."""
-    anonymous_bytes: int
-    mapped_bytes: int
+    resident: Resident
+
+
+class _Measurement(NamedTuple):
+    """The result of reading the page tables of a session's processes."""
+
+    monotonic: float = -math.inf
+    duplicate_bytes: int = 0
+    """The amount by which the sum of their resident memory was too high."""
 
 
 @dataclass(slots=True)
@@ -51,6 +59,8 @@ class _Account:
     departed_seconds: float = 0.0
     """CPU time of members that ended without a parent in the tree to inherit it."""
     cpu_seconds: float = 0.0
+    file_bytes: int = 0
+    """The most resident file pages that a member had in any sample."""
 
     def sample(self) -> float:
         """Read the known members, and return the CPU time used since the last call."""
@@ -59,6 +69,7 @@ class _Account:
         for pid in earlier.keys() - self.samples.keys() - {self.tree.pid}:
             if earlier[pid].parent not in earlier:
                 self.departed_seconds += earlier[pid].cpu_seconds
+        self.file_bytes = max([self.file_bytes, *(sample.resident.file_bytes for sample in self.samples.values())])
         return self.advance(sum(sample.cpu_seconds for sample in self.samples.values()))
 
     def advance(self, member_seconds: float) -> float:
@@ -79,6 +90,7 @@ class ProcResourceMonitor:
         self._accounts: dict[str, dict[str, _Account]] = {}
         """Accounts by session ID and agent ID."""
         self._session_ids: dict[str, str] = {}
+        self._measurements: dict[str, _Measurement] = {}
         self._meters: WeakValueDictionary[str, AttemptMeter] = WeakValueDictionary()
 
     def begin(self, session_id: str, limits: ResourceLimits) -> AttemptMeter:
@@ -98,7 +110,7 @@ class ProcResourceMonitor:
     def loads(self) -> Mapping[str, SessionLoad]:
         """See ports.resources.ResourceMonitor."""
         with self._lock:
-            return {session_id: _sum_load(accounts.values()) for session_id, accounts in self._accounts.items()}
+            return {session_id: self._estimate_load(session_id) for session_id in self._accounts}
 
     def add(self, session_id: str, agent_id: str, tree: Tree) -> None:
         """Start watching a process tree."""
@@ -119,10 +131,12 @@ class ProcResourceMonitor:
             account = self._accounts[session_id].pop(agent_id)
             if not self._accounts[session_id]:
                 del self._accounts[session_id]
+                self._measurements.pop(session_id, None)
             if meter := self._meters.get(session_id):
                 meter.cpu_seconds += account.advance(cpu_seconds)
-                if meter is account.first_meter:  # Otherwise the peak may belong to an earlier run.
-                    meter.peak_memory_bytes = max(meter.peak_memory_bytes, peak_bytes)
+                # The kernel's peak includes file pages, and the earlier runs of a warm agent.
+                if meter is account.first_meter and account.file_bytes <= _MAX_PROGRAM_BYTES:
+                    meter.peak_memory_bytes = max(meter.peak_memory_bytes, peak_bytes - account.file_bytes)
 
     def run(self, stopping: threading.Event) -> None:
         """Sample until the event is set."""
@@ -142,24 +156,46 @@ class ProcResourceMonitor:
                     self._enforce(session_id)
             pause = min(max(SAMPLE_SECONDS, (time.thread_time() - started) * _PAUSE_FACTOR), IDLE_SAMPLE_SECONDS)
 
-    def _sample_session(self, session_id: str) -> SessionLoad:
+    def _sample_session(self, session_id: str) -> dict[int, _Sample]:
         accounts = self._accounts.get(session_id, {}).values()
         seconds = sum(account.sample() for account in accounts)
-        load = _sum_load(accounts)
+        samples = _list_samples(accounts)
         if meter := self._meters.get(session_id):
             meter.cpu_seconds += seconds
-            meter.peak_memory_bytes = max(meter.peak_memory_bytes, load.memory_bytes)
-        return load
+            meter.peak_memory_bytes = max(meter.peak_memory_bytes, _bound_memory(samples)[0])
+        return samples
+
+    def _estimate_load(self, session_id: str) -> SessionLoad:
+        samples = _list_samples(self._accounts[session_id].values())
+        least, most = _bound_memory(samples)
+        duplicate = self._measurements.get(session_id, _Measurement()).duplicate_bytes
+        return SessionLoad(max(least, most - duplicate), len(samples))
+
+    def _measure_memory(self, session_id: str, samples: Mapping[int, _Sample], threshold: float) -> int:
+        """Return the processes' memory. Reading page tables is slow, so a result below `threshold` may be too low."""
+        least, most = _bound_memory(samples)
+        age = time.monotonic() - self._measurements.get(session_id, _Measurement()).monotonic
+        if least == most or (most <= threshold and age < IDLE_SAMPLE_SECONDS):
+            return least
+        exact = sum(map(read_share, samples))
+        if exact > threshold:  # A process that ends during a pass leaves its share to those that are read after it.
+            exact = min(exact, sum(map(read_share, samples)))
+        with self._lock:
+            if session_id in self._accounts:
+                self._measurements[session_id] = _Measurement(time.monotonic(), max(most - exact, 0))
+        return max(least, exact)
 
     def _enforce(self, session_id: str) -> None:
         with self._lock:
-            load, accounts = self._sample_session(session_id), dict(self._accounts.get(session_id, {}))
+            samples, accounts = self._sample_session(session_id), dict(self._accounts.get(session_id, {}))
+            meter = self._meters.get(session_id)
         limits = next((account.limits for account in accounts.values()), UNLIMITED)
-        if limits.find_violation(load) is None:
-            return
-        # Forked processes share pages, which the cheap sample counts once for each of them.
-        exact = sum(_read_share(*item) for account in accounts.values() for item in account.samples.items())
-        if violation := limits.find_violation(replace(load, memory_bytes=exact)):
+        threshold = min(limits.memory_bytes or math.inf, meter.peak_memory_bytes if meter else math.inf)
+        load = SessionLoad(self._measure_memory(session_id, samples, threshold), len(samples))
+        if meter:
+            with self._lock:
+                meter.peak_memory_bytes = max(meter.peak_memory_bytes, load.memory_bytes)
+        if violation := limits.find_violation(load):
             _log.warning("killing the processes of session %s: %s", session_id, violation.message)
             if meter := self._meters.get(session_id):
                 meter.violation = violation
@@ -174,30 +210,22 @@ def cpu_seconds(tree: Tree) -> float:
     return account.sample()
 
 
-def _sum_load(accounts: Iterable[_Account]) -> SessionLoad:
-    """Add up resident memory. Mapped files are mostly the same libraries, so only the largest set counts."""
-    samples = [sample for account in accounts for sample in account.samples.values()]
-    mapped = max((sample.mapped_bytes for sample in samples), default=0)
-    return SessionLoad(mapped + sum(sample.anonymous_bytes for sample in samples), len(samples))
+def _bound_memory(samples: Mapping[int, _Sample]) -> tuple[int, int]:
+    """Return the least and the most memory that the processes can be using, depending on the pages that they share."""
+    sizes = [sample.resident.memory_bytes for sample in samples.values()]
+    return max(sizes, default=0), sum(sizes)
+
+
+def _list_samples(accounts: Iterable[_Account]) -> dict[int, _Sample]:
+    return {pid: sample for account in accounts for pid, sample in account.samples.items()}
 
 
 def _read_sample(pid: int, start: int) -> _Sample | None:
-    stat, pages = _read_proc(pid, "stat").rpartition(b")")[2].split(), _read_proc(pid, "statm").split()
-    if not (stat and pages) or int(stat[19]) != start:
-        return None
-    resident, mapped = int(pages[1]) * _PAGE_BYTES, int(pages[2]) * _PAGE_BYTES
-    return _Sample(int(stat[1]), sum(map(int, stat[11:15])) / _TICKS, resident - mapped, mapped)
-
-
-def _read_share(pid: int, sample: _Sample) -> int:
-    """Return the proportional set size, if the worker may read it."""
-    found = _PSS.search(_read_proc(pid, "smaps_rollup"))
-    return int(found[1]) * 1024 if found else sample.anonymous_bytes
-
-
-def _read_proc(pid: int, name: str) -> bytes:
     try:
-        with open(f"/proc/{pid}/{name}", "rb", buffering=0) as file:
-            return file.read(1024)
+        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+            stat = file.read(1024).rpartition(b")")[2].split()
     except OSError:
-        return b""
+        return None
+    if not stat or int(stat[19]) != start:
+        return None
+    return _Sample(int(stat[1]), sum(map(int, stat[11:15])) / _TICKS, read_resident(pid))
