@@ -23,7 +23,7 @@ def open_blobs(settings: Settings, store: Store) -> Blobs:
 
 
 def retry_uploads(settings: Settings, blobs: Blobs, clock: Clock, *, stopping: Callable[[], bool]) -> Blobs:
-    """Make a worker's uploads outlast an outage, unless blobs are simply files in its data directory."""
+    """Make a worker's transfers outlast an outage, unless blobs are simply files in its data directory."""
     if not (settings.blobs_url or settings.blobs_dir):
         return blobs
     return RetryingBlobs(blobs, clock, wait=timedelta(seconds=settings.worker.upload_wait_seconds), stopping=stopping)

@@ -1,4 +1,4 @@
-"""Retry a worker's uploads, so that a short outage of the blob store loses no recording, output or archive."""
+"""Retry a worker's uploads and downloads, so that a short outage of the blob store loses no data and fails no run."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 _RETRY_SECONDS = 1.0
+_DOWNLOAD_ATTEMPTS = 4
 _CACHED_SIZES = 4096
 
 
@@ -25,7 +26,8 @@ class RetryingBlobs:
     """Implements ports.blobs.Blobs. Thread-safe.
 
     Writes and listings block until the outage has lasted for `wait`, or until `stopping` returns true. All calls share
-    that time, so a run with several uploads is delayed only once. Reads and deletions are not retried.
+    that time, so a run with several uploads is delayed only once. `get` makes a few attempts, because it delays the
+    start of a run. Other reads and deletions are not retried.
     """
 
     def __init__(
@@ -69,7 +71,15 @@ class RetryingBlobs:
         return iter(self._retry(lambda: list(self._blobs.keys(prefix))))
 
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
-        """See ports.blobs.Blobs."""
+        """Start an interrupted download again. Resuming it could join two versions of the blob."""
+        for attempt in range(_DOWNLOAD_ATTEMPTS - 1):
+            try:
+                return self._blobs.get(key, limit=limit)
+            except Unavailable as error:
+                if error.code == "blob_incomplete" or self._stopping():
+                    raise
+                log.warning("retrying a download: %s", error.message)
+            self._sleep(attempt * _RETRY_SECONDS)
         return self._blobs.get(key, limit=limit)
 
     def chunks(self, key: str, *, offset: int = 0, size: int = 65536) -> Iterator[bytes]:

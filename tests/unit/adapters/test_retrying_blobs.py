@@ -1,17 +1,21 @@
-"""Uploads outlast a short outage of the blob store."""
+"""Uploads and downloads outlast a short outage of the blob store."""
 
+import threading
 from datetime import timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.blobs.retrying import RetryingBlobs
+from oah.adapters.blobs.s3 import S3Blobs
 from oah.errors import Unavailable
 from tests.support.clock import ManualClock
+from tests.support.servers_s3 import CREDENTIALS
 
 
 class FlakyBlobs(DirectoryBlobs):
-    """Writes fail until `down_until`. A failing append first stores `partial` bytes."""
+    """Writes and downloads fail until `down_until`. A failing append first stores `partial` bytes."""
 
     def __init__(self, directory):
         super().__init__(directory)
@@ -30,6 +34,11 @@ class FlakyBlobs(DirectoryBlobs):
         if self.clock.seconds < self.down_until:
             raise Unavailable("down")
         super().put(key, data)
+
+    def get(self, key, *, limit=None):
+        if self.clock.seconds < self.down_until:
+            raise Unavailable("down")
+        return super().get(key, limit=limit)
 
     def append(self, key, data):
         if self.clock.seconds < self.down_until:
@@ -66,6 +75,42 @@ def test_uploads_share_one_wait_for_each_outage(store):
         store.fail_for(50)
         store.retrying.put(key, b"x")
     assert sorted(store.retrying.keys()) == ["second", "third"]
+
+
+def test_download_outlasts_only_a_brief_outage(store):
+    store.put("k", b"data")
+    for _ in range(2):
+        store.fail_for(3)
+        assert store.retrying.get("k", limit=3) == b"dat"
+    store.fail_for(4)
+    with pytest.raises(Unavailable):
+        store.retrying.get("k")
+
+
+def test_s3_response_that_is_cut_halfway_is_downloaded_again(monkeypatch):
+    data = bytes(range(256)) * 1000
+    bodies = [data[:100_000], data]
+
+    class Bucket(BaseHTTPRequestHandler):
+        def do_HEAD(self):
+            self.send_response(200)
+            self.send_header("Content-Length", str(len(data)))
+            self.end_headers()
+
+        def do_GET(self):
+            self.do_HEAD()
+            self.wfile.write(bodies.pop(0))
+
+    for name, value in CREDENTIALS.items():
+        monkeypatch.setenv(name, value)
+    with HTTPServer(("127.0.0.1", 0), Bucket) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        s3 = S3Blobs("bucket", endpoint=f"http://127.0.0.1:{server.server_port}", region="us-east-1")
+        try:
+            assert RetryingBlobs(s3, ManualClock(), wait=timedelta(0), stopping=lambda: False).get("pack") == data
+        finally:
+            server.shutdown()
+    assert not bodies
 
 
 def test_stopping_worker_does_not_wait(store):
