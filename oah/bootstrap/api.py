@@ -28,6 +28,7 @@ from oah.bootstrap.resources import (
     require_redis_server,
     run_process,
 )
+from oah.bootstrap.secrets_key import list_unreadable_secrets, report_key_problems
 from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.webhooks import build_webhook_limits
 from oah.bootstrap.workdir import build_session_files
@@ -98,7 +99,9 @@ def _build_child_rules(settings: ChildSettings) -> children.ChildRunRules:
 def _prepare_api(resources: ProcessResources) -> None:
     resources.store.migrate()
     settings = resources.settings
-    if settings.secrets_key is None and settings.database.startswith("sqlite"):
+    unreadable = list_unreadable_secrets(settings, resources.store)
+    report_key_problems(settings, unreadable)
+    if settings.secrets_key is None and settings.database.startswith("sqlite") and not unreadable:
         create_key_file(settings.data_dir)  # With a database server, the data directory may be temporary.
     ensure_admin_key(resources.store.access, resources.clock, resources.ids, resources.settings.data_dir)
 

@@ -65,6 +65,14 @@ class AesCipher:
         except Conflict:
             return frozenset()
 
+    def validate_keys(self) -> None:
+        """Raise Conflict if a key is malformed. Having no key is valid."""
+        try:
+            self._load_keys()
+        except Conflict as error:
+            if error.code != "secrets_key_missing":
+                raise
+
     def _load_keys(self) -> dict[str, bytes]:
         """Return the AES keys by ID, in their configured order."""
         lines = (self._configured or self._read_file()).splitlines()
@@ -73,7 +81,8 @@ class AesCipher:
         if not keys:
             raise Conflict("no key for stored secrets is configured", code="secrets_key_missing", hint=_SETUP_HINT)
         if min(map(len, keys)) < MIN_KEY_LENGTH:
-            message = f"a key for stored secrets has fewer than {MIN_KEY_LENGTH} characters"
+            source = "OAH_SECRETS_KEY" if self._configured else self._path
+            message = f"a key for stored secrets in {source} has fewer than {MIN_KEY_LENGTH} characters"
             raise Conflict(message, code="secrets_key_wrong", hint=_SETUP_HINT)
         return {hmac.digest(key, b"id", "sha256").hex()[:12]: hmac.digest(key, b"encrypt", "sha256") for key in keys}
 

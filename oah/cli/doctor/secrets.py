@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from oah.settings import Settings
 
 _MAX_LISTED = 5
-_HINT = "add their key to OAH_SECRETS_KEY or secrets.key; if it is lost, delete the secrets and set them again"
+_HINT = "add their key to OAH_SECRETS_KEY or secrets.key; if it is lost, delete the secrets, restart and set them again"
 
 
 def examine_secrets(client: Client) -> Iterator[Finding]:
@@ -34,16 +34,9 @@ def examine_secrets(client: Client) -> Iterator[Finding]:
 
 def examine_stored_secrets(settings: Settings, store: Store) -> Iterator[Finding]:
     """Check the keys in the local settings. This only warns, because a controller or an operator needs none."""
-    from oah.bootstrap.resources import build_cipher
+    from oah.bootstrap.secrets_key import list_unreadable_secrets
 
-    key_ids = build_cipher(settings).key_ids()
-    unreadable = [
-        f"{workspace.name}/{secret.name}"
-        for workspace in store.access.list_workspaces()
-        for secret in store.secrets.list_secrets(workspace.id)
-        if secret.key_id not in key_ids
-    ]
-    if unreadable:
+    if unreadable := list_unreadable_secrets(settings, store):
         yield warn("secrets", _describe("an API or worker with these settings", unreadable), _HINT)
 
 

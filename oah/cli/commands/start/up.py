@@ -78,7 +78,10 @@ def _replace_taken_ports(settings: Settings) -> dict[str, int]:
 
 
 def prepare_data_dir(settings: Settings) -> None:
-    """Create the database and the key for secrets on the first start."""
+    """Create the database and the key for secrets on the first start. Raises Conflict for a malformed key."""
+    from oah.adapters.system.cipher import AesCipher
+
+    AesCipher(settings.secrets_key and settings.secrets_key.get_secret_value(), settings.data_dir).validate_keys()
     _create_default_database(settings)
     _create_secrets_key(settings)
 
@@ -114,10 +117,18 @@ def _create_default_database(settings: Settings) -> None:
 
 
 def _create_secrets_key(settings: Settings) -> None:
-    from oah.adapters.system.cipher import create_key_file
+    """Create the key file unless stored secrets need the lost one. The API reports those."""
+    from oah.adapters.system.cipher import KEY_FILE, create_key_file
 
-    if settings.secrets_key is None:
-        create_key_file(settings.data_dir)
+    if settings.secrets_key is not None or (settings.data_dir / KEY_FILE).exists():
+        return
+    from oah.bootstrap.resources import open_database
+    from oah.bootstrap.secrets_key import list_unreadable_secrets
+
+    with suppress(OahError), closing(open_database(settings)) as store:  # The schema may not exist yet.
+        if list_unreadable_secrets(settings, store):
+            return
+    create_key_file(settings.data_dir)
 
 
 def _runs_relay(settings: Settings) -> bool:
