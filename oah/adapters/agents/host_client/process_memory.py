@@ -1,4 +1,4 @@
-"""Read a process's anonymous and shared memory from /proc. File pages do not count, because the kernel can drop them."""
+"""Read a process's anonymous and shared memory from /proc. File pages do not count: the kernel can drop them."""
 
 from __future__ import annotations
 
