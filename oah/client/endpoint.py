@@ -13,6 +13,7 @@ from oah.core.parsing.text import decode_text
 from oah.core.parsing.values import unquote
 from oah.errors import InvalidRequest
 from oah.runtime.credentials import load_credentials
+from oah.runtime.run_variables import read_run_variables
 from oah.runtime.running_stack import find_data_dir, read_published_settings
 
 DEFAULT_URL = "http://127.0.0.1:8787"
@@ -58,7 +59,7 @@ def _data_dir() -> Path:
 
 
 def _read_variable(name: str) -> str:
-    return unquote(os.environ.get(name, ""))
+    return unquote(os.environ.get(name) or read_run_variables(os.environ).get(name, ""))
 
 
 def _find_admin_key(url: str) -> Path | None:

@@ -15,6 +15,7 @@ from oah.client.encoding import Ref
 from oah.client.mailboxes import MailboxCalls
 from oah.core import documents
 from oah.errors import InvalidRequest, OahError, RequestError
+from oah.runtime.run_variables import read_run_variables
 
 POLL_SECONDS = 0.5
 """Interval between checks of whether the run is still waiting for its children."""
@@ -46,7 +47,7 @@ class OwnRun:
         Raises:
             InvalidRequest: `not_inside_a_run` if a required variable is missing.
         """
-        env = os.environ if environment is None else environment
+        env = {**os.environ, **read_run_variables(os.environ)} if environment is None else environment
         try:
             url, key, self.run_id = env["OAH_API_URL"], env["OAH_RUN_KEY"], env["OAH_RUN_ID"]
         except KeyError as error:
