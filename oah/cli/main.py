@@ -5,6 +5,7 @@ Commands import the client, settings and adapters only when they run, to keep `o
 
 from __future__ import annotations
 
+import os
 import sys
 from typing import TYPE_CHECKING, cast
 
@@ -16,6 +17,7 @@ from oah.cli.connection import Connection
 from oah.cli.environment import env_file_option
 from oah.cli.errors import OneLineErrors
 from oah.runtime.gc_tuning import tune_gc_for_command
+from oah.runtime.run_variables import read_run_variables
 
 if TYPE_CHECKING:
     from types import ModuleType
@@ -94,6 +96,7 @@ def main() -> None:
     tune_gc_for_command()
     # httpx loads its own optional command, and with it rich and pygments, unless that import fails.
     sys.modules.setdefault("httpx._main", cast("ModuleType", None))
+    os.environ.update(read_run_variables(os.environ))
     oah.main(prog_name="oah")
 
 
