@@ -81,7 +81,8 @@ def prepare_data_dir(settings: Settings) -> None:
     """Create the database and the key for secrets on the first start. Raises Conflict for a malformed key."""
     from oah.adapters.system.cipher import AesCipher
 
-    AesCipher(settings.secrets_key and settings.secrets_key.get_secret_value(), settings.data_dir).validate_keys()
+    keys = None if settings.secrets_key is None else settings.secrets_key.get_secret_value()
+    AesCipher(keys, settings.data_dir).validate_keys()
     _create_default_database(settings)
     _create_secrets_key(settings)
 
