@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
@@ -69,6 +70,10 @@ class SessionDirectoryCleaner(Protocol):
 
 class Homes(Protocol):
     """Manages session homes for one worker."""
+
+    def pin(self, session_id: SessionId) -> AbstractContextManager[None]:
+        """Keep the session's directories in place during an attempt, even if an agent ends. Never raises."""
+        ...
 
     def prepare(self, session: Session, rules: HomeRules) -> PreparedHome:
         """Prepare the directories of a session that has no live agent, restoring those that are out of date.

@@ -16,8 +16,11 @@ from oah.adapters.homes.layout import (
     DELETION_PREFIX,
     baseline_directory,
     discard,
+    is_gathered,
     mark_for_deletion,
     remove_tree,
+    scatter,
+    session_root,
     sidecar,
     temporary_directory,
 )
@@ -71,6 +74,11 @@ class DirectoryCleanup:
         """
         if not _is_session(session_id):
             return False
+        try:
+            scatter(self.homes, session_id)
+        except OSError as error:
+            log.warning("cannot move the directories of session %s back: %s", session_id, error)
+            return False
         work, home = self.work / session_id, self._homes.get(session_id)
         done = _try_mark_for_deletion(baseline_directory(self.work, session_id))
         if self.worktrees.read_metadata(work) is not None:
@@ -87,6 +95,7 @@ class DirectoryCleanup:
             _remove_sidecars(directory)
         with contextlib.suppress(OSError):
             discard(temporary_directory(self.homes, session_id))
+            discard(session_root(self.homes, session_id))
         return done or bool(moved)
 
     def _age(self, session_id: SessionId) -> timedelta:
@@ -113,7 +122,11 @@ def modified_at(path: Path) -> float:
 
 def _list_sessions(root: Path) -> set[SessionId]:
     try:
-        names = [each.name for each in os.scandir(root) if each.name[0] == "." or each.is_dir(follow_symlinks=False)]
+        names = [
+            each.name
+            for each in os.scandir(root)
+            if each.name[0] == "." or each.is_dir(follow_symlinks=False) or is_gathered(root / each.name)
+        ]
     except OSError:
         return set()
     return {SessionId(match[1]) for match in map(_OWNER.match, names) if match}

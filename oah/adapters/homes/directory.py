@@ -19,7 +19,7 @@ from pathlib import Path
 
 from oah.adapters.homes.cleanup import list_homes, modified_at
 from oah.adapters.homes.config import HomeDirectories
-from oah.adapters.homes.layout import sidecar
+from oah.adapters.homes.layout import pinned, sidecar
 from oah.adapters.homes.recovery import Recovered, Recovery
 from oah.adapters.homes.repairs import remove_git_locks
 from oah.adapters.homes.session_trees import SessionTrees, list_paths
@@ -64,6 +64,10 @@ class DirectoryHomes:
     def mark(self) -> str:
         """Return the storage ID of this host's homes. Raises OSError."""
         return self._storage_id(self._directories.own)
+
+    def pin(self, session_id: SessionId) -> contextlib.AbstractContextManager[None]:
+        """See ports.homes.Homes."""
+        return pinned(self._directories.own, session_id)
 
     def prepare(self, session: Session, rules: HomeRules) -> PreparedHome:
         """See ports.homes.Homes."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import logging
 import os
 import secrets
 import stat
@@ -14,9 +15,12 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from oah.adapters.agents.host.sandbox import session_roots
+
 DELETION_PREFIX = ".gone-"
 """Name prefix of directories awaiting deletion."""
 _MAX_DEPTH = 64
+_log = logging.getLogger(__name__)
 
 
 def sidecar(directory: Path, purpose: str) -> Path:
@@ -32,6 +36,44 @@ def baseline_directory(work: Path, session_id: str) -> Path:
 def temporary_directory(homes: Path, session_id: str) -> Path:
     """Return a session's TMPDIR. It is short, because the path of a socket in it must fit in 107 bytes."""
     return homes.with_name("tmp") / hashlib.sha256(session_id.encode()).hexdigest()[:16]
+
+
+def session_root(homes: Path, session_id: str) -> Path:
+    """Return the directory into which the sandbox gathers a session's directories while it has processes."""
+    return Path(session_roots.root_path(os.path.realpath(homes.parent), session_id))
+
+
+def resolve_path(path: Path | str) -> Path:
+    """Resolve a path that may lead into a session's directory. The result stays valid when that is moved."""
+    return Path(session_roots.resolve(path))
+
+
+def is_gathered(directory: Path) -> bool:
+    """Return whether a session's directory is in its root, with a link in its place."""
+    return session_roots.is_gathered(directory)
+
+
+@contextlib.contextmanager
+def pinned(homes: Path, session_id: str) -> Iterator[None]:
+    """Keep a session's directories from moving back when an agent ends, in this worker or another one."""
+    pin = None
+    with contextlib.suppress(OSError):  # The sandbox cannot gather directories on such a disk either.
+        pin = session_roots.Pin(os.path.realpath(homes.parent), session_id)
+    try:
+        yield
+    finally:
+        if pin is not None and (failure := pin.release()):
+            _log.warning("cannot move the directories of session %s back: %s", session_id, failure)
+
+
+def scatter(homes: Path, session_id: str) -> None:
+    """Move a session's directories back, so that they can be replaced or removed. Raises OSError."""
+    if session_root(homes, session_id).exists():
+        pin = session_roots.Pin(os.path.realpath(homes.parent), session_id)
+        try:
+            pin.scatter()
+        finally:
+            pin.release()
 
 
 @contextlib.contextmanager

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from oah.adapters.homes.archive import unpack_archive
 from oah.adapters.homes.config import HomeDirectories
-from oah.adapters.homes.layout import discard, sidecar, staging
+from oah.adapters.homes.layout import discard, is_gathered, scatter, sidecar, staging
 from oah.adapters.homes.repairs import relocate_home, relocate_references
 from oah.adapters.homes.snapshots.format import GIT_STATE, HOME, WORK, Snapshot, Tree
 from oah.adapters.homes.snapshots.index import IndexWriter
@@ -153,6 +153,7 @@ class SessionTrees:
             for name, directory in staged.items():
                 fill(name, directory)
                 self._config.user.give(directory)
+            scatter(self._config.own, self._session.id)  # Another worker may still have an outdated warm agent.
             warnings = self._remove(self._compare(paths.keys() - {GIT_STATE}))
             for name, directory in reversed(staged.items()):
                 if name == WORK and self.worktree is not None:
@@ -170,6 +171,8 @@ class SessionTrees:
         If the copy is the `current` one, its working directory must not have changed since. Agents write to their home
         as they exit, so changes there are set aside.
         """
+        if any(map(is_gathered, self.paths.values())):  # An agent still uses them.
+            return False
         snapshot = self.store.find(key)
         if snapshot is None or not snapshot.trees.keys() >= self.paths.keys():
             return False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 
 from oah.core.model.home import FileWarning, FileWarningCode, SessionHome, carry_warnings
@@ -21,6 +22,12 @@ class AttemptFiles:
 
     def __init__(self, context: WorkerContext) -> None:
         self._context = context
+
+    def pin(self, assignment: Assignment) -> AbstractContextManager[None]:
+        """Keep the session's directories in place while the attempt uses them."""
+        context, session = self._context, assignment.started.session
+        has_files = context.home_rules(session.lane.profile) is not None
+        return context.homes.pin(session.id) if has_files else nullcontext()
 
     def prepare(self, assignment: Assignment) -> PreparedHome | None:
         """Return the directories for a new agent, or None if its profile has no files.

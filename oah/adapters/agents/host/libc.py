@@ -73,3 +73,8 @@ def mount_id(descriptor: int) -> int:
 def rename(old_directory: int, old: bytes, new_directory: int, new: bytes, flags: int) -> None:
     """Call renameat2(2). Raises OSError."""
     call("syscall", _RENAMEAT2, old_directory, old, new_directory, new, flags)
+
+
+def exchange(first: str, second: str) -> None:
+    """Swap two paths atomically. Raises OSError."""
+    rename(-100, os.fsencode(first), -100, os.fsencode(second), 2)  # AT_FDCWD and RENAME_EXCHANGE

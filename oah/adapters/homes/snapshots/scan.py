@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from oah.adapters.homes.layout import is_gathered
 from oah.adapters.homes.snapshots.format import CHUNK_BYTES
 
 _MAX_DEPTH = 64
@@ -68,7 +69,7 @@ def walk(root: Path, *, names: Collection[str] = (), paths: Collection[str] = ()
     by_name = compile_globs(names).match
     by_path = compile_globs([each[2:] for each in names if each.startswith("~/")]).match
     try:
-        directory = os.open(root, _OPEN | os.O_DIRECTORY)
+        directory = os.open(root, (os.O_RDONLY if is_gathered(root) else _OPEN) | os.O_DIRECTORY)
     except FileNotFoundError:
         return
     try:

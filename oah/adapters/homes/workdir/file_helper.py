@@ -20,7 +20,8 @@ _TYPES = {stat.S_IFREG: "file", stat.S_IFDIR: "directory", stat.S_IFLNK: "symlin
 
 def _descend(root: str, names: list[str], *, create: bool = False) -> int:
     directory = os.open(root, os.O_RDONLY | os.O_DIRECTORY)
-    if os.readlink(f"/proc/self/fd/{directory}") != root:
+    data, gathered, rest = os.readlink(f"/proc/self/fd/{directory}").partition("/.session-roots/")
+    if (f"{data}/{rest.partition('/')[2]}" if gathered else data) != root:  # as in `session_roots.usual_path`
         raise OSError(errno.ELOOP, "the root was replaced by a link after the caller checked it")
     for name in names:
         if create:

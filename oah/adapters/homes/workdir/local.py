@@ -11,6 +11,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import IO
 
+from oah.adapters.homes.layout import resolve_path
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.file_errors import file_error
 from oah.core.model.session import Session
@@ -76,7 +77,7 @@ class LocalDirectory:
         self._call("write_executable" if upload.executable else "write", upload.path, stdin=upload.content)
 
     def _call(self, operation: str, path: str, *, stdin: bytes = b"", stdout: IO[bytes] | None = None) -> bytes:
-        root, path = Path(os.path.realpath(self.root)), normalize_path(path, allow_root=operation == "entries")
+        root, path = resolve_path(self.root), normalize_path(path, allow_root=operation == "entries")
         if any((root / path).is_relative_to(each.resolve()) for each in self.private):
             raise Forbidden(f"{path or '.'!r} is inside OAH's own data", code="file_forbidden")
         ids = ("" if each is None else str(each) for each in (self.user.uid, self.user.gid))
