@@ -13,6 +13,7 @@ from oah.adapters.git.clone import GitClone
 from oah.adapters.git.remote import GitRemote, require_allowed
 from oah.adapters.git.transport import GitTransport
 from oah.adapters.git.user_config import configure_home, read_user_config
+from oah.adapters.homes.layout import resolve_path
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.repository import GitRepository, session_branch
 from oah.core.model.session import Session
@@ -43,7 +44,7 @@ class GitCheckouts:
         prune_caches(self.caches)
         private = self.caches.resolve() / session.workspace_id
         private.mkdir(mode=0o700, parents=True, exist_ok=True)
-        top, home = Path(place.cwd).resolve(), Path(place.home).resolve()
+        top, home = resolve_path(place.cwd), resolve_path(place.home)
         configure_home(home, read_user_config(self.search_path, Path("/")), self.user)
         git = GitTransport(
             repository=repository,

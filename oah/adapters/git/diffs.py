@@ -24,7 +24,7 @@ from typing import IO
 
 from oah.adapters.git.command import BASE_REF, GIT, git_environment, shell_prelude
 from oah.adapters.git.user_config import UserGitConfig, configure_home, format_config, read_user_config
-from oah.adapters.homes.layout import baseline_directory
+from oah.adapters.homes.layout import baseline_directory, resolve_path
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.artifact import diff_key, session_diff_key
 from oah.core.model.report import DiffSummary
@@ -64,7 +64,7 @@ class GitChanges:
 
     def begin(self, session: Session, run: Run, place: PreparedHome, *, continues: bool) -> GitBaseline | None:
         """Record a baseline, and give the agent the user's git configuration."""
-        cwd = Path(place.cwd if session.cwd is None else os.path.realpath(place.cwd))
+        cwd = Path(place.cwd) if session.cwd is None else resolve_path(place.cwd)
         candidates = (cwd, *_only_subdirectory(cwd)) if session.cwd is None else (cwd, *cwd.parents)
         top = next((each for each in candidates if _is_repository(each)), None)
         if top is None:
@@ -73,7 +73,7 @@ class GitChanges:
         configure_home(Path(place.home), user_config, self.user)
         sandbox = self.user.sandbox
         own = () if sandbox is None else (sandbox.authorize_cwd(place.cwd, session.workspace_id, session.id),)
-        baseline = GitBaseline(self, top.resolve(), run, own, user_config)
+        baseline = GitBaseline(self, resolve_path(top), run, own, user_config)
         baseline.record(continues=continues)
         return baseline
 

@@ -90,6 +90,12 @@ class AttemptExecutor:
 
     def __call__(self, assignment: Assignment) -> None:
         """Execute an assignment and pass its result to the settler, unless the lease was lost."""
+        with self._files.pin(assignment):
+            ending = self._execute(assignment)
+        if ending is not None:
+            self._settler.queue_results(ending)
+
+    def _execute(self, assignment: Assignment) -> ExecutionResult | None:
         started_at = self._context.clock.monotonic()
         ending = (
             self._start_attempt(assignment, started_at)
@@ -99,7 +105,7 @@ class AttemptExecutor:
         fence = assignment.fence
         if ending is None:
             self._table.drop(fence.session_id, fence.token)
-            return
+            return None
         if isinstance(ending, FinishedAttempt):
             settlement = self._files.finish(assignment, ending.settlement)
             settlement = self._with_retry(assignment, self._reporter.finish(assignment, settlement))
@@ -112,7 +118,7 @@ class AttemptExecutor:
         if not kept:
             self._table.set_agent(fence.session_id, fence.token, None)
         self._table.set_ending(fence.session_id, fence.token)
-        self._settler.queue_results(ending)
+        return ending
 
     def _with_retry(self, assignment: Assignment, settlement: Settlement) -> Settlement:
         if settlement.outcome.status is RunStatus.COMPLETED:
