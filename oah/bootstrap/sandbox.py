@@ -12,7 +12,7 @@ from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 import oah
-from oah.adapters.agents.host.sandbox import landlock
+from oah.adapters.agents.host.sandbox import landlock, session_roots
 from oah.adapters.agents.host.sandbox.mechanisms import KernelSandbox, find_mechanism
 from oah.adapters.embedded.private import socket_path
 from oah.bootstrap.agent_path import agent_path
@@ -21,6 +21,7 @@ from oah.core.policy.sandbox import PathPolicy, is_within
 from oah.errors import InvalidRequest
 from oah.runtime.credentials import credentials_path
 from oah.settings import Settings
+from oah.worker.identity import has_older_worker
 
 _log = logging.getLogger(__name__)
 
@@ -47,7 +48,8 @@ def build_sandbox(settings: Settings) -> KernelSandbox | None:
         project=_find_project(settings) if mechanism == "Landlock" else None,
         uid=section.agent_uid,
         gid=section.agent_gid,
-        cross_mount=section.cross_mount_links,
+        data=os.path.realpath(data),
+        may_move=lambda: section.cross_mount_links and not has_older_worker(data),
     )
 
 
@@ -56,6 +58,8 @@ def prepare_isolation(settings: Settings) -> None:
     for root in filter(None, (settings.work_dir, settings.homes_dir)):
         with contextlib.suppress(OSError):
             root.mkdir(parents=True, exist_ok=True)  # a mount can only cover a directory that exists
+    for failure in session_roots.scatter_unpinned(os.path.realpath(settings.data_dir)):
+        _log.warning("cannot move a session's directories back: %s", failure)
     gap = find_isolation_gap(settings)
     if gap is None:
         return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, Protocol, TypeAlias
@@ -16,12 +17,12 @@ class Confinement:
 
     Attributes:
         rules: The result of `PathPolicy.rules`.
-        cross_mount: Carry out the program's links and renames between the sandbox's mounts.
+        root: A directory to mount in place of the data directory. It holds the session's own directories.
     """
 
     mechanism: Mechanism
     rules: Mapping[str, str]
-    cross_mount: bool = False
+    root: str | None = None
 
 
 class Sandbox(Protocol):
@@ -35,6 +36,11 @@ class Sandbox(Protocol):
 
     def confinement(self, own: Sequence[Path]) -> Confinement | None:
         """Describe a sandbox that includes the resolved paths `own`. Return None if this host cannot isolate."""
+
+    def on_one_mount(
+        self, confinement: Confinement, session_id: str, directories: Sequence[Path]
+    ) -> AbstractContextManager[Confinement]:
+        """Put a session's resolved directories on one mount, if possible, until the program has ended."""
 
     def wrap(self, argv: Sequence[str], cwd: Path, own: Sequence[Path]) -> Sequence[str] | None:
         """Return a command that runs `argv` in such a sandbox as the agents' user, or None likewise."""

@@ -126,9 +126,9 @@ class WorkerSettings(Section):
     shared_paths: tuple[AbsolutePath, ...] = ()
     """Paths inside hidden directories that the agents of all workspaces can read and write."""
     cross_mount_links: bool = True
-    """Let agents link and rename files between the sandbox's mounts, such as their home and working directory.
+    """Let agents link and rename files between their home, working directory and `TMPDIR`.
 
-    This adds a delay to every link and rename. SECURITY.md describes the side effects.
+    While a session has a process, these directories are moved and links take their place. See SECURITY.md.
     """
 
     @property

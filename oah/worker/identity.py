@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import re
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,6 +18,8 @@ from oah.errors import Conflict
 
 NAME_SUFFIX_LIMIT = 1_000
 """Exclusive upper bound for the numeric suffix of a worker name."""
+_FOLLOWS_LINKS = "follows-links"
+"""Holds the PID of a worker that can use session directories which another worker's sandbox has moved."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +36,8 @@ class Identity:
 
     def mark_ready(self) -> None:
         """Record that this process has started its PTY host and accepts runs. A full disk only loses the record."""
+        with contextlib.suppress(OSError):
+            (self.directory / _FOLLOWS_LINKS).write_text(str(os.getpid()))
         with contextlib.suppress(OSError):
             os.pwrite(self.descriptor, f"{os.getpid():<10}".encode(), 0)
 
@@ -59,6 +64,25 @@ def reserve_name(data_dir: Path, base: str, *, exact: bool) -> Identity:
         code="worker_name_taken",
         hint="stop the other worker, or choose another name with --name",
     )
+
+
+def has_older_worker(data_dir: Path) -> bool:
+    """Return whether a worker of 0.3.0 or earlier is running in this data directory."""
+    for lock in data_dir.glob("workers/*/lock"):
+        pid = _read(lock)
+        if pid.isdecimal() and pid != _read(lock.with_name(_FOLLOWS_LINKS)) and os.path.exists(f"/proc/{pid}"):
+            # The PID may have been reused. Testing the lock itself could keep a starting worker from its name.
+            with contextlib.suppress(OSError):
+                if re.search(rf"FLOCK .* {pid} \w+:\w+:{lock.stat().st_ino} ", _read(Path("/proc/locks"))):
+                    return True
+    return False
+
+
+def _read(path: Path) -> str:
+    try:
+        return path.read_text(errors="replace").strip()
+    except OSError:
+        return ""
 
 
 def is_ready(data_dir: Path, name: str, pid: int) -> bool:

@@ -7,6 +7,7 @@ import tempfile
 from pathlib import Path
 
 from tests.support.arena import open_fleet_harness
+from tests.support.waiting import eventually
 
 WORKERS = FIRST, SECOND = "worker-1", "worker-2"
 DISK_MIB = 40
@@ -31,6 +32,8 @@ def disk(arena, worker):
 
 def restart(arena, worker, *, lose_disk=False):
     arena.fleet.kill(worker)
+    if lose_disk:  # The PTY host moves the directories back after the worker's death.
+        eventually(lambda: not any(disk(arena, worker).glob(".session-roots/ses_*")), within=60)
     for name in ("homes", "work") if lose_disk else ():
         shutil.rmtree(disk(arena, worker) / name, ignore_errors=True)
     arena.fleet.restart(worker)

@@ -5,11 +5,11 @@ import shlex
 import subprocess
 from pathlib import Path
 
-import psutil
 import pytest
 
 from oah.adapters.agents.host.sandbox import landlock
 from oah.client import Client
+from tests.support import eventually
 from tests.support.git_repos import create_repository
 from tests.support.privileges import AGENT_USER, CHART, NO_NAMESPACES, ORDINARY_USER, starter
 
@@ -26,6 +26,14 @@ WITHOUT_CAPABILITIES = "$(test $UID = 0 && echo setpriv --bounding-set=-all)"
 FORBID_REMOVING_FILES = (
     "setpriv --no-new-privs perl -e '$r = pack q(Q), 32; syscall(446, syscall(444, $r, 8, 0), 0) and die; exec @ARGV'"
 )
+RENAME_DURING_SIGNALS = (
+    "$SIG{CHLD} = sub { wait }; for (1 .. 100) { fork or exec q(true); open F, q(>s0); rename q(s0), q(s) or die }"
+)
+
+
+def read_filter_count():
+    """Return this process's number of seccomp filters, as a pattern for its line in /proc."""
+    return r"Seccomp_filters:\s" + Path("/proc/self/status").read_text().partition("Seccomp_filters:")[2].split()[0]
 
 
 def finish(client, session, script):
@@ -153,10 +161,11 @@ def rename(old, new):
     return f"perl -e 'rename shift, shift or die $!' {old} {new}"
 
 
-def test_links_and_renames_cross_mounts_without_exposing_hidden_paths(mounted):
+def test_links_and_renames_work_within_a_session_without_exposing_hidden_paths(mounted):
     fleet, project = mounted
     client, data = fleet.client, fleet.data_dir
-    session = client.create_session("shell")["id"]
+    session, neighbour = (client.create_session("shell")["id"] for _ in range(2))
+    output(client, neighbour, "true")
     output(client, session, "echo x > ~/a; mkdir -p ~/locked/sub; echo x > ~/locked/f; chmod 555 ~/locked")
     allowed = {
         "link": "ln ~/a b && test b -ef ~/a",
@@ -169,8 +178,11 @@ def test_links_and_renames_cross_mounts_without_exposing_hidden_paths(mounted):
         "no-replace": "echo old > n && echo new > ~/n && { mv -n ~/n n; grep old n && grep new ~/n; }",
         "existing-name": "ln ~/a b 2>&1 | grep 'File exists'",
         "missing-source": f"{rename('~/missing', 'm')} 2>&1 | grep 'No such file'",
-        "project": f"ln {project}/a.txt ~/p && {rename('~/p', project / 'b.txt')}",
-        "git-clone": f"git clone --local {project} clone && find clone/.git/objects -type f -links +1 | grep .",
+        "project": f"cp {project}/a.txt ~/p && mv ~/p {project}/b.txt && git clone {project} ~/project",
+        "git-clone": "git clone --local ~/project clone && find clone/.git/objects -type f -links +1 | grep .",
+        "real-paths": f'test "$(pwd -P) $(realpath ~)" = "{data}/work/{session} {data}/homes/default/{session}"',
+        "no-filter": f"grep -x '{read_filter_count()}' /proc/self/status",
+        "signals": f"perl -e {shlex.quote(RENAME_DURING_SIGNALS)}",
     }
     refused = {
         "key": f"ln {data}/admin.key key",
@@ -183,7 +195,11 @@ def test_links_and_renames_cross_mounts_without_exposing_hidden_paths(mounted):
         "move-hidden-directory": rename(f"'{project}/a b/vault'", "vault"),
         "move-its-parent": rename(f"'{project}/a b'", "parent"),
         "move-home": rename("~", project / "home"),
-        "into-data": f"touch t && {rename('t', data / 't')}",
+        "rename-work": rename("$PWD", "~/work"),
+        "rename-parent": rename(data / "homes", "homes"),
+        "remove-temporary": 'rm -r "$TMPDIR"',
+        "other-session": f"ls -d {data}/work/{neighbour} || ls -d ../{neighbour} || ls {data}/.session-roots",
+        "database": f"ls {data}/oah.db || ls ../../oah.db",
         "permissions": f"{WITHOUT_CAPABILITIES} {rename('~/locked/f', 'f')}",
         "own-landlock-rules": f"{FORBID_REMOVING_FILES} {rename('~/a', 'taken')}",
     }
@@ -191,11 +207,14 @@ def test_links_and_renames_cross_mounts_without_exposing_hidden_paths(mounted):
     assert (project / "a b/vault/key").read_text() == (project / "token").read_text() == "secret"
     assert succeeding(client, session, {"landlock": f"{FORBID_REMOVING_FILES} true"}) == {"landlock"}
 
-    # A forwarder that has exited is started again.
-    host, shell = map(int, output(client, session, "echo $PPID $$"))
-    [forwarder] = (each for each in psutil.Process(host).children() if each.pid != shell)
-    forwarder.kill()
-    assert output(client, session, "ln ~/a again; cat again") == ["x"]
+    output(client, session, f"touch {data}/planted || true")
+    assert not (data / "planted").exists()
+    assert client.download_file(session, "b") == b"x\n"
+
+    # The last process ends, and the directories return to their usual places.
+    finish(client, session, "chmod 500 .; exit")
+    eventually(lambda: not (data / "work" / session).is_symlink(), within=60)
+    assert output(client, session, 'stat -c %a .; ln ~/a "$TMPDIR/again"; cat "$TMPDIR/again"') == ["500", "x"]
 
 
 def test_links_across_mounts_can_be_turned_off(start_fleet):

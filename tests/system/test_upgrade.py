@@ -171,6 +171,38 @@ def test_released_worker_never_starts_a_session_without_its_snapshot(release, po
         assert turn() == "x" * 7
 
 
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_session_keeps_its_paths_and_files_beside_the_release_and_after_a_rollback(release, short_tmp):
+    releases = Releases(release)
+    releases.old = False
+    with Fleet(short_tmp / "d", lease_seconds=30, starter=releases, ready_within=180) as fleet:
+        fleet.kill("worker-2", signal.SIGTERM, reap=90)
+        session = fleet.client.create_session("shell")["id"]
+        work, home = fleet.data_dir / "work" / session, fleet.data_dir / "homes/default" / session
+
+        def turn():
+            script = 'for at in . ~ "$TMPDIR"; do printf x >> "$at/turns"; cat "$at/turns"; done; realpath . ~'
+            return fleet.client.execute(script, session=session, timeout=120, check=True)["output"].split()
+
+        assert turn() == [f"{'x' * 3}{work}", str(home)]
+        assert work.is_symlink()
+        fleet.kill("worker-1", signal.SIGKILL, reap=90)
+        eventually(lambda: not any(fleet.data_dir.glob(".session-roots/ses_*")), within=60)
+        releases.old = True
+        fleet.restart("worker-1")
+        assert turn() == [f"{'x' * 6}{work}", str(home)]
+
+        # The release cannot follow the links, so a worker beside it leaves the directories in place.
+        releases.old = False
+        fleet.restart("worker-2")
+        fleet.wait_workers(within=90)
+        fleet.client.cordon("worker-1")
+        assert turn() == [f"{'x' * 9}{work}", str(home)]
+        other = fleet.client.create_session("shell")["id"]
+        fleet.client.execute("true", session=other, timeout=120, check=True)
+        assert not any(path.is_symlink() for path in work.parent.iterdir())
+
+
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory):
     directory = tmp_path_factory.mktemp("wheel")

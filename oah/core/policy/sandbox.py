@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Literal, TypeAlias
 
@@ -36,6 +36,12 @@ class PathPolicy:
     def hides(self, path: str) -> bool:
         """Return whether the path is hidden from a session that does not own it."""
         return _access(self.rules(), path) == "hidden"
+
+
+def list_exceptions(rules: Mapping[str, str], root: str) -> list[str]:
+    """Return the outermost accessible paths inside `root`, or none if it has no rule that hides it."""
+    inside = [path for path in rules if path != root and is_within(path, root) and rules.get(root) == "hidden"]
+    return [path for path in inside if not any(path != other and is_within(path, other) for other in inside)]
 
 
 def is_within(path: str, root: str) -> bool:

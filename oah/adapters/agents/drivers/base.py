@@ -7,6 +7,7 @@ import secrets
 import sys
 import time
 from collections.abc import Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
@@ -19,6 +20,7 @@ from oah.adapters.agents.drivers.output_collector import OutputCollector
 from oah.adapters.agents.drivers.resume import Conversation
 from oah.adapters.agents.drivers.steering_queue import SteeringQueue
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
+from oah.adapters.agents.host.sandbox import session_roots
 from oah.adapters.agents.host_client.client import PtyHostClient
 from oah.adapters.agents.host_client.process import PtyProcess
 from oah.adapters.agents.host_client.resource_monitor import cpu_seconds
@@ -82,6 +84,7 @@ class PtyAgent:
         self.recording: Recording | None = None
         self._run, self._attempt = spec.run_id, spec.attempt
         self._closed = False
+        self._mounts = ExitStack()
         self._dropped = 0
         self._attempt_continues = False
         self.steering = SteeringQueue()
@@ -186,9 +189,13 @@ class PtyAgent:
         if sandbox is None:
             return None
         cwd = sandbox.authorize_cwd(spec.cwd, spec.workspace_id, spec.session_id)
-        return sandbox.confinement(
-            (cwd, *(Path(each).resolve() for each in (spec.home, self.scratch, spec.tmp) if each))
+        home, scratch, *tmp = (
+            Path(session_roots.resolve(each)) for each in (spec.home, self.scratch, spec.tmp) if each
         )
+        confinement = sandbox.confinement((cwd, home, scratch, *tmp))
+        if confinement is None or not tmp:  # Without a private TMPDIR, the session works in a directory of its choice.
+            return confinement
+        return self._mounts.enter_context(sandbox.on_one_mount(confinement, spec.session_id, (cwd, home, *tmp)))
 
     # Recording
 
@@ -409,6 +416,7 @@ class PtyAgent:
             self.process.terminal.close()
         if self.live_view is not None:
             self.context.live_views.remove(self.live_view)
+        self._mounts.close()
         self.remove_scratch()
 
     def request_quit(self, process: PtyProcess, grace: timedelta) -> None:

@@ -10,7 +10,6 @@ ignore Ctrl-C.
 
 from __future__ import annotations
 
-import errno
 import fcntl
 import marshal
 import os
@@ -20,7 +19,6 @@ import termios
 
 from oah.adapters.agents.host.lean import signal, socket
 from oah.adapters.agents.host.libc import PR_SET_PDEATHSIG, prctl
-from oah.adapters.agents.host.sandbox import seccomp
 from oah.adapters.agents.host.sandbox.confine import confine, execute
 from oah.adapters.agents.host.tree import RLIMIT_LOCKS
 
@@ -31,15 +29,13 @@ if TYPE_CHECKING:
 IGNORED_BY_HOST = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP)
 _ALSO_RESET = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGCHLD, signal.SIGTTIN, signal.SIGTTOU, signal.SIGQUIT)
 _SIGNALS_TO_RESET = (*IGNORED_BY_HOST, *_ALSO_RESET)
-_LISTENER = b"!"
-_DESCRIPTOR = struct.Struct("i")
 
 
 class ForkedChild:
     """A forked child that may not have called exec yet.
 
     The `errors` socket yields EOF if exec succeeded, or a marshalled (step, errno) tuple if setup failed. A
-    `namespaces.MAP_REQUEST` and a seccomp listener may come first.
+    `namespaces.MAP_REQUEST` may come first.
     """
 
     __slots__ = ("errors", "master", "pid")
@@ -47,18 +43,12 @@ class ForkedChild:
     def __init__(self, pid: int, master: int, errors: int) -> None:
         self.pid, self.master, self.errors = pid, master, errors
 
-    def receive(self) -> bytes | int:
-        """Return the next message on `errors`, or the listener that it carries. Raises BlockingIOError."""
-        channel = socket.socket(fileno=self.errors)
+    def receive(self) -> bytes:
+        """Return the next message on `errors`. Raises BlockingIOError."""
         try:
-            message, rights, _, _ = channel.recvmsg(4096, socket.CMSG_LEN(_DESCRIPTOR.size), socket.MSG_CMSG_CLOEXEC)
+            return os.read(self.errors, 4096)
         except ConnectionResetError:  # killed before it read the reply to its map request
             return b""
-        finally:
-            channel.detach()
-        if message != _LISTENER:
-            return message
-        return int(_DESCRIPTOR.unpack(rights[0][2])[0]) if rights else marshal.dumps(("sandbox", errno.EMFILE))
 
 
 def fork_in_terminal(spec: dict[str, Any], tag: int) -> ForkedChild:
@@ -106,9 +96,7 @@ def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, reader: in
         _set_tag(tag)
         os.umask(0o022)
         step = "sandbox" if spec.get("sandbox") else "user"
-        confine(spec.get("sandbox"), spec.get("paths") or {}, spec["uid"], spec["gid"], writer)
-        if spec.get("cross_mount"):
-            _send_listener(writer)
+        confine(spec.get("sandbox"), spec.get("paths") or {}, spec["uid"], spec["gid"], writer, spec.get("root"))
         step = "limits"
         _apply_limits(spec.get("limits") or {})
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -125,16 +113,6 @@ def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, reader: in
         os.write(writer, marshal.dumps((step, 0)))
     finally:
         os._exit(127)
-
-
-def _send_listener(writer: int) -> None:
-    listener = seccomp.create_listener()
-    if listener is not None:
-        channel = socket.socket(fileno=writer)
-        try:
-            channel.sendmsg([_LISTENER], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, _DESCRIPTOR.pack(listener))])
-        finally:
-            channel.detach()
 
 
 def _set_tag(tag: int) -> None:

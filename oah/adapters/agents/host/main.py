@@ -40,8 +40,7 @@ from oah.adapters.agents.host import forking, libc, tree
 from oah.adapters.agents.host.deadman import Deadman
 from oah.adapters.agents.host.lean import signal, socket
 from oah.adapters.agents.host.pidfd import open_pidfd_if_supported
-from oah.adapters.agents.host.sandbox import namespaces
-from oah.adapters.agents.host.sandbox.forwarders import Forwarders
+from oah.adapters.agents.host.sandbox import namespaces, session_roots
 
 TYPE_CHECKING = False  # not importing `typing` speeds up host startup
 if TYPE_CHECKING:
@@ -52,6 +51,7 @@ UNKILLABLE_AFTER = 30.0
 _MAX_MESSAGE = 524288
 _REAP_BATCH_SIZE = 64
 _OUTBOX_LIMIT = 1000
+_WORKER_EXIT_SECONDS = 0.5
 
 
 def boottime() -> float:
@@ -66,7 +66,6 @@ class Agent:
         self.agent_id: str = spec["agent_id"]
         self.number, self.forked = number, forked
         self.tree = tree.Tree(forked.pid, tree.start_time(forked.pid), spec["tag"])
-        self.mechanism, self.uid, self.gid = spec.get("sandbox", ""), spec["uid"], spec["gid"]
         self.starting = True
         self.cause: str | None = None
         self.dying_since = 0.0
@@ -98,7 +97,7 @@ class Host:
         self.orphaned = False  # the worker is gone
         self.stopping = False  # orphaned or asked to stop: kill all agents, then exit
         self.poller = select.epoll()
-        self.forwarders = Forwarders(self.poller)
+        self.data_directories: set[str] = set()  # those in which the worker has gathered sessions' directories
         self.poller.register(sock.fileno(), select.EPOLLIN)
         if self.worker_fd >= 0:
             self.poller.register(self.worker_fd, select.EPOLLIN)
@@ -125,6 +124,15 @@ class Host:
             self.kill_scheduled()
             retry = min(retry * 2, 0.1) if dying and not ready else 0.001
             self.flush()
+        if self.orphaned and self.data_directories:
+            self.scatter_directories()
+
+    def scatter_directories(self) -> None:
+        """Move the sessions' directories back for a worker that was killed. Its pins end when it has fully exited."""
+        if self.worker_fd >= 0:
+            select.select([self.worker_fd], [], [], _WORKER_EXIT_SECONDS)
+        for data in self.data_directories:
+            session_roots.scatter_unpinned(data)
 
     def _can_exit(self) -> bool:
         if not self.agents:
@@ -155,8 +163,6 @@ class Host:
             self.reap()
         elif fd in self.by_error_fd:
             self.finish_spawn(self.by_error_fd[fd])
-        elif fd in self.forwarders:
-            self.forwarders.handle_event(fd)
 
     def handle_worker_exit(self) -> None:
         """Begin killing all agents because the worker has exited or disconnected."""
@@ -219,6 +225,8 @@ class Host:
         except OSError as error:
             self.send(("refused", number, "fork", error.errno or 0))
             return
+        if spec.get("root"):
+            self.data_directories.add(session_roots.usual_path(spec["root"]))
         agent = Agent(number, forked, spec)
         self.agents[agent.agent_id] = agent
         self.deadman.add(agent.agent_id, spec["deadline"])
@@ -228,16 +236,13 @@ class Host:
     def finish_spawn(self, agent: Agent) -> None:
         """Read the child's error socket and report the result of the spawn.
 
-        EOF means that exec succeeded or the child was killed first. Other than a request to map IDs or a listener,
-        any data describes a failure.
+        EOF means that exec succeeded or the child was killed first. Other than a request to map IDs, any data
+        describes a failure.
         """
         errors = agent.forked.errors
         try:
             error = agent.forked.receive()
         except BlockingIOError:
-            return
-        if isinstance(error, int):
-            self.forwarders.add(error, agent.mechanism, agent.uid, agent.gid)
             return
         if error == namespaces.MAP_REQUEST:
             if agent.status is None:
@@ -303,7 +308,6 @@ class Host:
                 return
             if pid == 0:
                 return
-            self.forwarders.handle_exit(pid)
             agent = roots.pop(pid, None)
             if agent is not None:
                 agent.status = status

@@ -55,7 +55,7 @@ def build_spawn_request(spec: SpawnSpec, tag: int) -> dict[str, object]:
         "tag": tag,
         "limits": dict(spec.limits),
         "sandbox": spec.confinement and spec.confinement.mechanism,
-        "cross_mount": spec.confinement and spec.confinement.cross_mount,
+        "root": spec.confinement and spec.confinement.root,
         "paths": spec.confinement and dict(spec.confinement.rules),
     }
 

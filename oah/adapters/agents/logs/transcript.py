@@ -6,6 +6,7 @@ import os
 from collections import defaultdict
 
 from oah.adapters.agents.confined_files import ConfinedFile
+from oah.adapters.agents.host.sandbox import session_roots
 from oah.adapters.agents.logs.files import MAX_READ_BYTES, FileTail, LogFiles
 from oah.core.dialogue.config.signals import Signal, SignalRules
 from oah.core.dialogue.terminal.screen import fold_text
@@ -21,7 +22,7 @@ class TranscriptSource:
     def __init__(self, files: LogFiles, rules: SignalRules, prompt: str, *, ref: str | None, cwd: str) -> None:
         self.ref = ref
         self._files, self._rules = files, rules
-        self._prompt, self._cwd = fold_text(prompt), os.path.realpath(cwd)
+        self._prompt, self._cwd = fold_text(prompt), session_roots.resolve(cwd)
         self._initial_sizes = files.find((*rules.files, *rules.extra_files, *rules.subagent_files))
         self._tails: dict[ConfinedFile, FileTail] = {}
         self._unclaimed: defaultdict[ConfinedFile, list[Signal]] = defaultdict(list)

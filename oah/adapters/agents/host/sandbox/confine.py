@@ -17,17 +17,22 @@ _SIGPIPE = 13  # importing `signal` would double the start time of `main`
 
 
 def confine(
-    mechanism: str | None, rules: dict[str, str], uid: int | None, gid: int | None, parent: int | None = None
+    mechanism: str | None,
+    rules: dict[str, str],
+    uid: int | None,
+    gid: int | None,
+    parent: int | None = None,
+    root: str | None = None,
 ) -> None:
     """Apply a `ports.sandbox.Confinement` and change the user. Change directory afterwards. Raises OSError."""
     if mechanism == "root namespaces":
-        namespaces.enter_as_root(rules, parent)
+        namespaces.enter_as_root(rules, root, parent)
         landlock.restrict_signals()
     elif mechanism == "Landlock":
         landlock.restrict_paths(rules)
     change_user(uid, gid)
     if mechanism == "user namespaces":
-        namespaces.enter_as_user(rules)
+        namespaces.enter_as_user(rules, root)
         landlock.restrict_signals()
 
 

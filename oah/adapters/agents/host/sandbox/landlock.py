@@ -10,7 +10,8 @@ import os
 import stat
 import struct
 
-from oah.adapters.agents.host.libc import PR_SET_NO_NEW_PRIVS, call, open_exact, prctl
+from oah.adapters.agents.host.libc import PR_SET_NO_NEW_PRIVS, call, prctl
+from oah.adapters.agents.host.sandbox.session_roots import open_exact
 
 TRUNCATE_ABI, SIGNALS_ABI, SOCKETS_ABI = 3, 6, 9
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446

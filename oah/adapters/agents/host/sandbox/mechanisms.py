@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import logging
 import marshal
 import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import oah
-from oah.core.policy.sandbox import PathPolicy
+from oah.adapters.agents.host.sandbox import session_roots
+from oah.core.policy.sandbox import PathPolicy, list_exceptions
 from oah.errors import AgentError, Unavailable
 from oah.ports.sandbox import Confinement, Mechanism
 
@@ -22,13 +25,15 @@ _LAUNCHER = (
     "from oah.adapters.agents.host.sandbox.confine import main; main(*sys.argv[2:])"
 )
 _PROBE_SECONDS = 60
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KernelSandbox:
     """Implements `Sandbox`. `homes` and `work` are the resolved roots of the sessions' directories.
 
-    `project` is a directory whose hidden paths the mechanism cannot hide from sessions that work in it.
+    `project` is a directory whose hidden paths the mechanism cannot hide from sessions that work in it. `data` is the
+    resolved data directory, and `may_move` returns whether sessions' directories may now be moved within it.
     """
 
     mechanism: Mechanism | None
@@ -38,11 +43,12 @@ class KernelSandbox:
     project: Path | None = None
     uid: int | None = None
     gid: int | None = None
-    cross_mount: bool = True
+    data: str = ""
+    may_move: Callable[[], bool] = lambda: False
 
     def authorize_cwd(self, cwd: str, workspace_id: str, session_id: str) -> Path:
         """See ports.sandbox.Sandbox."""
-        path = Path(os.path.realpath(cwd))
+        path = Path(session_roots.resolve(cwd))
         homes = [root / workspace_id for root in self.homes]
         for root in (*self.work, *homes):
             if root in path.parents:
@@ -65,13 +71,38 @@ class KernelSandbox:
         policy = self.policy.exposing(str(self.project)) if self.project in own else self.policy
         if self.mechanism is None:
             return None
-        has_mounts = self.mechanism != "Landlock"
-        return Confinement(self.mechanism, policy.rules(map(str, own)), cross_mount=self.cross_mount and has_mounts)
+        return Confinement(self.mechanism, policy.rules(session_roots.usual_path(str(path)) for path in own))
+
+    @contextlib.contextmanager
+    def on_one_mount(
+        self, confinement: Confinement, session_id: str, directories: Sequence[Path]
+    ) -> Iterator[Confinement]:
+        """See ports.sandbox.Sandbox. Landlock has no mounts."""
+        data, paths = self.data, [str(path) for path in directories]
+        exceptions = list_exceptions(confinement.rules, data) if self.mechanism != "Landlock" else []
+        movable = all(path in exceptions and session_roots.is_movable(data, path) for path in paths)
+        if not (movable and self.may_move()):
+            yield confinement
+            return
+        pin = None
+        try:
+            pin = session_roots.Pin(data, session_id)
+            pin.gather(paths, [path for path in exceptions if path not in paths and os.path.exists(path)])
+            confinement = replace(confinement, root=pin.root)
+        except OSError as error:
+            _warn_once(error.strerror)
+        try:
+            yield confinement
+        finally:
+            if pin is not None and (failure := pin.release()):
+                _log.warning("cannot move the directories of session %s back: %s", session_id, failure)
 
     def wrap(self, argv: Sequence[str], cwd: Path, own: Sequence[Path]) -> Sequence[str] | None:
         """See ports.sandbox.Sandbox."""
         confinement = self.confinement(own)
-        return None if confinement is None else (*_launcher(confinement, self.uid, self.gid), str(cwd), *argv)
+        if confinement is None:
+            return None
+        return (*_launcher(confinement, self.uid, self.gid), session_roots.usual_path(str(cwd)), *argv)
 
 
 def find_mechanism(uid: int | None, gid: int | None) -> Mechanism | None:
@@ -102,6 +133,11 @@ def _works(mechanism: Mechanism, uid: int | None, gid: int | None) -> bool:
             return not subprocess.run(argv, env={}, capture_output=True, timeout=_PROBE_SECONDS, check=False).returncode
     except (OSError, subprocess.TimeoutExpired) as error:
         raise Unavailable(f"cannot test isolation with {mechanism}: {error}", code="isolation_unavailable") from error
+
+
+@functools.cache
+def _warn_once(reason: str | None) -> None:
+    _log.warning("a session's directories stay on separate mounts, so links between them fail: %s", reason)
 
 
 def _launcher(confinement: Confinement, uid: int | None, gid: int | None) -> tuple[str, ...]:

@@ -1,6 +1,7 @@
 """Hide paths from the calling process with mount and user namespaces. The process must be single-threaded.
 
 A hidden directory is covered with an empty read-only file system, and the permitted paths inside it are mounted back.
+A session's `root` covers the data directory instead, and already contains its directories (see `session_roots`).
 The user namespace keeps the program from undoing the mounts and from reaching around them through /proc/PID.
 """
 
@@ -9,7 +10,8 @@ from __future__ import annotations
 import errno
 import os
 
-from oah.adapters.agents.host.libc import PR_SET_DUMPABLE, call, open_exact, prctl
+from oah.adapters.agents.host.libc import PR_SET_DUMPABLE, call, prctl
+from oah.adapters.agents.host.sandbox.session_roots import open_exact, usual_path
 
 MAP_REQUEST, _MAPPED, _NOT_MAPPED = b"?", b"+", b"-"
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
@@ -18,7 +20,7 @@ _LOCKED_FLAGS = 0x2 | 0x4 | 0x8
 """nosuid, nodev and noexec, which a remount in a user namespace must preserve."""
 
 
-def enter_as_user(rules: dict[str, str]) -> None:
+def enter_as_user(rules: dict[str, str], root: str | None) -> None:
     """Apply the rules without privileges. The capabilities gained here are lost at exec. Raises OSError."""
     uid, gid = os.geteuid(), os.getegid()
     call("unshare", _CLONE_NEWUSER | _CLONE_NEWNS)
@@ -26,10 +28,10 @@ def enter_as_user(rules: dict[str, str]) -> None:
     _write("/proc/self/setgroups", b"deny")
     _write("/proc/self/uid_map", b"%d %d 1" % (uid, uid))
     _write("/proc/self/gid_map", b"%d %d 1" % (gid, gid))
-    _apply(rules)
+    _apply(rules, root)
 
 
-def enter_as_root(rules: dict[str, str], parent: int | None) -> None:
+def enter_as_root(rules: dict[str, str], root: str | None, parent: int | None) -> None:
     """Apply the rules with CAP_SYS_ADMIN, then give up control of the mounts. Raises OSError.
 
     All IDs stay mapped, so root keeps its access to other users' files. Only a process outside the new user namespace
@@ -37,7 +39,7 @@ def enter_as_root(rules: dict[str, str], parent: int | None) -> None:
     writes the map.
     """
     call("unshare", _CLONE_NEWNS)
-    _apply(rules)
+    _apply(rules, root)
     if parent is None:
         mapped = _unshare_user_with_child()
     else:
@@ -89,22 +91,46 @@ def _map_all_ids(pid: int) -> None:
         _write(f"/proc/{pid}/{name}", b"\n".join(b" ".join((first, first, count)) for first, _, count in ranges))
 
 
-def _apply(rules: dict[str, str]) -> None:
+def _apply(rules: dict[str, str], root: str | None) -> None:
     _mount("none", "/", _MS_REC | _MS_SLAVE)
     originals = {path: descriptor for path in rules if (descriptor := open_exact(path)) is not None}
+    gathered = [path for path in originals if rules[path] == "write" and root and _is_below(root, path)]
+    data = root and usual_path(root)
     for path, descriptor in originals.items():
-        original = f"/proc/self/fd/{descriptor}"
-        if rules[path] != "hidden":
-            _create_mount_point(path, directory=os.path.isdir(original))
-            _mount(original, path, _MS_BIND | _MS_REC)
-        elif os.path.isdir(original):
-            call("mount", b"oah", os.fsencode(path), b"tmpfs", 0, b"mode=%o" % (os.stat(original).st_mode & 0o777))
-        else:
-            _mount(os.devnull, path, _MS_BIND)
+        if root and path == data:
+            _mount_root(root, path, gathered)
+        elif path not in gathered:
+            _mount_rule(f"/proc/self/fd/{descriptor}", path, hidden=rules[path] == "hidden")
         os.close(descriptor)
     for path in originals:
-        if rules[path] != "write":
+        if rules[path] != "write" and path != data:
             _mount("none", path, _MS_REMOUNT | _MS_BIND | _MS_RDONLY | os.statvfs(path).f_flag & _LOCKED_FLAGS)
+
+
+def _is_below(root: str, path: str) -> bool:
+    return os.path.realpath(path).startswith(f"{root}/")
+
+
+def _mount_rule(original: str, path: str, *, hidden: bool) -> None:
+    if not hidden:
+        _create_mount_point(path, directory=os.path.isdir(original))
+        _mount(original, path, _MS_BIND | _MS_REC)
+    elif os.path.isdir(original):
+        call("mount", b"oah", os.fsencode(path), b"tmpfs", 0, b"mode=%o" % (os.stat(original).st_mode & 0o777))
+    else:
+        _mount(os.devnull, path, _MS_BIND)
+
+
+def _mount_root(root: str, data: str, gathered: list[str]) -> None:
+    """Mount the root twice. The directories are mount points in the covered copy, so they cannot be renamed."""
+    _mount(root, data, _MS_BIND)
+    fixed: set[str] = set()
+    for path in gathered:
+        names = path.removeprefix(data).split("/")
+        fixed.update(data + "/".join(names[: last + 1]) for last in range(1, len(names)))
+    for path in sorted(fixed):
+        _mount(path, path, _MS_BIND)
+    _mount(data, data, _MS_BIND)
 
 
 def _create_mount_point(path: str, *, directory: bool) -> None:
