@@ -62,7 +62,7 @@ class Pin:
             for path in mount_points:
                 _create_mount_point(path, self._mirror(path))
             for parent in parents:
-                os.chmod(parent, _CLOSED)
+                os.chmod(parent, _CLOSED & os.stat(self._data).st_mode if parent == self.root else _CLOSED)
         finally:
             self._unlock_mutex()
 
