@@ -128,7 +128,7 @@ class Files:
 
     def docker_config(self):
         self.credentials.append(encode(self.random.randbytes(3).hex() + ":" + self.random.randbytes(7).hex()))
-        auths = {"https://registry.example.test/v1/": {"auth": self.credentials[-1]}}
+        auths = {"https://images.example.test/v1/": {"auth": self.credentials[-1]}}
         return json.dumps({"auths": auths, "credsStore": "desktop", "currentContext": "default"}, indent="\t")
 
     def netrc(self):
