@@ -12,6 +12,7 @@ import os
 import secrets
 import stat
 import sys
+import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -56,13 +57,14 @@ def is_gathered(directory: Path) -> bool:
 @contextlib.contextmanager
 def pinned(homes: Path, session_id: str) -> Iterator[None]:
     """Keep a session's directories from moving back when an agent ends, in this worker or another one."""
-    pin = None
+    release = None
     with contextlib.suppress(OSError):  # The sandbox cannot gather directories on such a disk either.
         pin = session_roots.Pin(os.path.realpath(homes.parent), session_id)
+        release = weakref.finalize(pin, pin.release)  # This also runs if the worker exits during an attempt.
     try:
         yield
     finally:
-        if pin is not None and (failure := pin.release()):
+        if release is not None and (failure := release()):
             _log.warning("cannot move the directories of session %s back: %s", session_id, failure)
 
 

@@ -3,6 +3,8 @@
 import itertools
 import os
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -120,6 +122,33 @@ def test_unexpected_files_in_the_root_are_kept(disk):
     assert (is_gathered(work), list(work.iterdir())) == (True, [])
     assert pin.release() is None
     assert sorted(path.name for path in Path(pin.root).rglob("*") if path.is_file()) == ["beside", "file"]
+
+
+EXIT_DURING_AN_ATTEMPT = """
+import sys, threading
+from pathlib import Path
+from oah.adapters.agents.host.sandbox.mechanisms import KernelSandbox
+from oah.adapters.homes.layout import pinned
+from oah.core.policy.sandbox import PathPolicy
+
+data, *own = map(Path, sys.argv[1:])
+policy = PathPolicy(hidden=(str(data),))
+sandbox = KernelSandbox(mechanism="user namespaces", policy=policy, data=str(data), may_move=lambda: True)
+started = threading.Event()
+
+def attempt():
+    with pinned(data / "homes", "ses_1"), sandbox.on_one_mount(sandbox.confinement(own), "ses_1", own):
+        started.set()
+        threading.Event().wait()
+
+threading.Thread(target=attempt, daemon=True).start()
+assert started.wait(60) and own[0].is_symlink()
+"""
+
+
+def test_directories_move_back_when_the_worker_exits_during_an_attempt(disk):
+    subprocess.run([sys.executable, "-c", EXIT_DURING_AN_ATTEMPT, disk.data, *disk.directories], check=True)
+    assert disk.list_files() == disk.original
 
 
 def build_sandbox(disk, **options):

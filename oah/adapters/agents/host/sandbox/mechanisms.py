@@ -10,6 +10,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import weakref
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -84,9 +85,10 @@ class KernelSandbox:
         if not (movable and self.may_move()):
             yield confinement
             return
-        pin = None
+        release = None
         try:
             pin = session_roots.Pin(data, session_id)
+            release = weakref.finalize(pin, pin.release)  # This also runs if the worker exits with an unclosed agent.
             pin.gather(paths, [path for path in exceptions if path not in paths and os.path.exists(path)])
             confinement = replace(confinement, root=pin.root)
         except OSError as error:
@@ -94,7 +96,7 @@ class KernelSandbox:
         try:
             yield confinement
         finally:
-            if pin is not None and (failure := pin.release()):
+            if release is not None and (failure := release()):
                 _log.warning("cannot move the directories of session %s back: %s", session_id, failure)
 
     def wrap(self, argv: Sequence[str], cwd: Path, own: Sequence[Path]) -> Sequence[str] | None:
