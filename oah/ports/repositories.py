@@ -85,6 +85,9 @@ class Clone(Protocol):
     def head(self) -> str:
         """Return the current commit."""
 
+    def base_commit(self) -> str:
+        """Return the commit that the branch started from. After a restore, it may be older than the stored one."""
+
     def merge(self, commit: str) -> None:
         """Merge a commit. If this or one of the next two methods fails, the agent's work is unchanged."""
 

@@ -89,7 +89,7 @@ class BranchSync:
 
     def _restart(self, branches: Branches, action: policy.Restart) -> None:
         name = f"origin/{self.remote.base_branch()}"
-        without = [*action.without, branches.base, self.record.state.base_commit]
+        without = [*action.without, branches.base, self.clone.base_commit()]
         command = f"git rebase --onto {name} {action.since[:12]}" if action.since else f"git rebase {name}"
         problem = f"the published work was merged, and the later work cannot be moved onto {name}"
         with _as_conflict(problem, f"run `{command}`"):
