@@ -1,4 +1,4 @@
-"""Find the current run's variables inside an agent that outlives its runs, such as Claude Code or Codex."""
+"""Find the current run's variables inside an agent that outlives its runs."""
 
 from __future__ import annotations
 

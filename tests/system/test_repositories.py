@@ -185,7 +185,7 @@ def test_run_resumes_at_the_check_after_its_worker_is_killed(fleet, repo, disk):
     eventually(lambda: "check" in [step["name"] for step in fleet.client.steps(run)], within=120, every=0.2)
     worker = fleet.worker_of(fleet.client.attempts(run)[0]["worker_id"])
     disk_path = fleet.data_dir.with_name(worker)
-    [written] = [path.read_text().strip() for path in disk_path.glob(f"**/{session}/turns")]
+    [written] = [path.read_text().strip() for path in disk_path.glob(f"work/{session}/turns")]
     fleet.client.set_secret("CHECK", "test -s turns")
     fleet.kill(worker)
     if disk == "lost":
