@@ -22,7 +22,9 @@ _NAMED_LINE = re.compile(
 )
 """A field, a `.netrc` entry, an XML tag, a section, a comment or a PEM header."""
 _LIST_ITEM = re.compile(rb"""- |".*",?$|\W+$""")
-_SECRET_WORD = rb"(?:pass(?:word|wd|phrase)?|pwd?|secret|token|key|auth|authorization|credential|salt|pin|cookie)s?"
+_SECRET_WORD = (
+    rb"(?:pass(?:word|wd|phrase)?|pwd?|secret|token|key|auth|authorization|credential|salt|pin|cookie|mnemonic)s?"
+)
 _SECRET_FIELD = re.compile(
     rb"""(?:%b(?P<suffix>[\w.-]{1,32})?(?:["']?[ \t]*[:=]|>)|(?<!\S)password[ \t])[ \t]*
     (?=(?P<value>"(?:[^"\\]|\\.)*"|'[^']*'|[^<]*))"""
@@ -34,6 +36,14 @@ _NO_CREDENTIAL = re.compile(
     rb"(?i:true|false|null|none|yes|no)\W*|\d{1,3}\W*|(?:~?/|\./|\$\{|https?://|[{\[]).*|\W{0,3}"
 )
 _PLAIN_SETTING = re.compile(rb"[A-Za-z_. -]*|\d+[a-z]?")
+_SETTING_SUFFIX = re.compile(
+    rb"""[a-z]+(?:[_.-].*)?|.*(?i:algorithm|alias|class|dir|domain|enabled|encoder|encoding|expiry|field|file|format
+    |header|host|id|issuer|length|lifetime|method|mode|name|path|policy|prefix|provider|ref|scheme|scopes?|seconds|size
+    |source|timeout|ttl|type|uri|url|user|version)""",
+    re.VERBOSE,
+)
+"""What follows a secret word in the name of an ordinary setting: the rest of another word, or a word such as `type`."""
+_URL_PASSWORD = re.compile(rb"://[^\s/:@]*:(?!\$)([^\s/]+)@")
 
 _RUN = re.compile(rb"(?:[A-Za-z_][\w-]*=(?=[\w+/-]))?(?:[a-z]{2,}[/_-]|AKIA|ASIA)*([\w+/=-]+)")
 """The group leaves out a variable's name and a prefix such as `sk_live_`."""
@@ -76,6 +86,7 @@ def map_credentials(data: bytes) -> bytearray:
     if named > 1 or (named and embedded) or data.lstrip().startswith(b'{"'):
         flags = bytearray(len(data))
         _set(flags, _find_in_lines(lines), 1)
+        _set(flags, (found.span(1) for found in _URL_PASSWORD.finditer(data)), 1)
         _set(flags, (found.span() for part in embedded for found in re.finditer(re.escape(part), data)), 1)
         generated = [run for run in _RUN.finditer(data) if _is_generated(run[1])]
         _set(flags, (run.span(1) for run in generated), 1)
@@ -105,9 +116,10 @@ def _find_in_lines(lines: list[re.Match[bytes]]) -> Iterator[_Span]:
 
 
 def _holds_credential(field: re.Match[bytes]) -> bool:
-    """A word counts as the value of `PASSWORD`, but not of `PASSWORD_ENCODER`."""
+    """A word counts as the value of `PASSWORD` or `PASSWORD_PROD`, but not of `PASSWORD_ENCODER`."""
     value = field["value"].strip(b"\"'")
-    return not (_NO_CREDENTIAL.fullmatch(value) or (field["suffix"] and _PLAIN_SETTING.fullmatch(value)))
+    is_setting = _SETTING_SUFFIX.fullmatch(field["suffix"] or b"") and _PLAIN_SETTING.fullmatch(value)
+    return not (is_setting or _NO_CREDENTIAL.fullmatch(value))
 
 
 def _is_generated(run: bytes) -> bool:

@@ -226,6 +226,25 @@ def test_line_with_a_weak_or_unnamed_credential_is_masked(value, line):
     assert SecretMask([value]).text(line) == "*" * len(line)
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "DB_PASS_PROD=CorrectHorseBattery",
+        "PASSWORD_PROD=Sunshineday",
+        "dbPasswordProd: Sunshineday",
+        "SECRET_KEY_BASE=correct-horse-battery",
+        "PIN_CODE=48291736",
+        "DATABASE_URL=postgres://app:sunshine@db/app",
+        "MNEMONIC=abandon ability able about above absent",
+    ],
+)
+def test_credential_made_of_words_is_masked_beside_ordinary_settings(line):
+    settings = ["NODE_ENV=production", "TOKEN_TYPE=bearer", "author=Example Team", "keyboard_layout=dvorak"]
+    mask = SecretMask(["\n".join([*settings, line])])
+    assert line[-8:] not in stream(mask, line) and mask.found_in(line.encode())
+    assert [stream(mask, each) for each in settings] == settings
+
+
 def test_key_of_a_parsed_service_account_is_masked():
     files = Files(0)
     value = files.service_account()
