@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from oah.adapters.agents.drivers.agent_files import update_home_files
+from oah.adapters.agents.drivers.coding_agent import warn_of_replaced_rules
 from oah.adapters.agents.profiles import load_profiles
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.user_settings import describe_unapplied_rules
@@ -208,3 +209,13 @@ def test_unreadable_rules_stop_the_command(user, name, content):
 )
 def test_authentication_advice_fits_the_server(user, private, exported, stored, advice):
     assert advice in user.export(exported).explain_key({"env": stored}, private=private)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "warned"), [("--settings mine.json", True), ("--settings={}", True), ("--verbose", False)]
+)
+def test_arguments_that_replace_the_rules_cause_a_warning(profiles, arguments, warned):
+    warnings = warn_of_replaced_rules(SimpleNamespace(env={"OAH_AGENT_ARGS": arguments}), profiles["claude-code"])
+    assert warnings == (
+        ("your deny and ask rules do not apply, because OAH_AGENT_ARGS sets --settings",) if warned else ()
+    )

@@ -57,7 +57,6 @@ class AcpAgent(CodingAgent):
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
         self._checkpoint = Checkpoint(spec, self._rules.resume, None)
         self._prompted = False
-        self._launch_warnings: tuple[str, ...] = ()
         self._prompt_capabilities: Json = {}
         self._opened_client: AcpClient | None = None
         self._turn: AcpTurn | None = None
@@ -229,7 +228,7 @@ class AcpAgent(CodingAgent):
         if monitor.cancelled and (turn.state.steps.has_open_tools or control.kill_after() is not None):
             monitor.kill()  # Some programs confirm a cancel and leave their commands running.
         used_tools = turn.state.steps.tool_count > 0
-        warnings = self._launch_warnings + self.collect_warnings(turn.signals, used_tools=used_tools)
+        warnings = self.collect_warnings(turn.signals, used_tools=used_tools)
         result = self._end_turn(turn, monitor, fault)
         if result.status is TurnStatus.COMPLETED and turn.state.stopped_at_refusal(turn.prompt.response):
             warnings += (REFUSAL_WARNING,)

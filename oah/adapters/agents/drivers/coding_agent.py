@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from oah.adapters.agents.drivers.agent_files import session_arguments
 from oah.adapters.agents.drivers.attachments import AttachedFile
 from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
 from oah.adapters.agents.logs.reader import SignalReader, parse_background_wait
@@ -35,8 +36,10 @@ class CodingAgent(PtyAgent):
             self.launch.add(profile.options.tool_hook)
         if spec.deny_patterns:
             self.launch.add(profile.options.deny_rules)
+        self._launch_warnings: tuple[str, ...] = ()
         if spec.user_rules:
             self.launch.add(profile.options.user_rules, data=spec.user_rules)
+            self._launch_warnings = warn_of_replaced_rules(spec, profile)
 
     def write_launch_files(self) -> None:
         """Write the scratch files to which the launch refers. Raises AgentError."""
@@ -64,8 +67,11 @@ class CodingAgent(PtyAgent):
         return SignalReader(self.signal_rules, self.spec, self.scratch, prompt, ref=ref, hook=self.tool_hook)
 
     def collect_warnings(self, signals: SignalReader | None, *, used_tools: bool) -> tuple[str, ...]:
-        """Return the log's warnings, and one if calls may have escaped the deny rules. Call this before finishing."""
-        logged = tuple(signals.log.warnings) if signals else ()
+        """Return the launch's and the log's warnings, and one if calls may have escaped the deny rules.
+
+        Call this before finishing.
+        """
+        logged = (*self._launch_warnings, *(signals.log.warnings if signals else ()))
         return (UNENFORCED_WARNING, *logged) if used_tools and self.tool_hook.leaves_rules_unenforced else logged
 
     def stop_leftovers(self, result: TurnResult, signals: SignalReader | None) -> TurnResult:
@@ -91,3 +97,13 @@ class CodingAgent(PtyAgent):
             with suppress(OSError):
                 path.rmdir()
         super().release_resources()
+
+
+def warn_of_replaced_rules(spec: AgentSpec, profile: Profile) -> tuple[str, ...]:
+    """Warn if the session's arguments repeat the option that carries the user's rules, because the last one counts."""
+    table = profile.options.user_rules
+    carriers = {argument.partition("=")[0] for argument in table.argv} if table else set()
+    repeated = carriers & {argument.partition("=")[0] for argument in session_arguments(spec)}
+    return tuple(
+        f"your deny and ask rules do not apply, because OAH_AGENT_ARGS sets {each}" for each in sorted(repeated)
+    )
