@@ -255,7 +255,6 @@ class Simulation:
                 run.asked_at = self._now
                 worker.running.remove(run)
                 worker.waiting.append(run)
-                worker.peaks.append(run.memory_mib)
                 self._result.counts["questions"] += 1
         for run in list(worker.waiting):
             assert run.asked_at is not None

@@ -26,7 +26,8 @@ class RedisOffers:
         self, pool: str, offer: Offer, picks: Sequence[tuple[Lane, ReadyClass]] = (), *, ttl: timedelta
     ) -> Demand:
         """See ports.broker.offers.WorkerOffers."""
-        text = json.dumps({"slots": offer.slots, "load": offer.load, "room": dict(offer.room)}) if offer.room else None
+        data = {"slots": offer.slots, "load": offer.load, "room": dict(offer.room), "making_room": offer.making_room}
+        text = json.dumps(data) if offer.room or offer.making_room else None
         fixed: list[Value] = [pool, offer.worker_id, text, as_ms(ttl)]
         call = ScriptCall("offer", fixed, {"pick": [(str(lane), ready_class.value) for lane, ready_class in picks]})
         _, parked, others, *rest = self._connection.run_scripts(None, [call])[0]
@@ -46,7 +47,11 @@ def _decode_peers(words: Sequence[str]) -> Iterator[PeerOffer]:
             data = json.loads(text)
             room = {str(profile): int(runs) for profile, runs in data["room"].items() if int(runs) > 0}
             offer = Offer(
-                worker_id=WorkerId(worker), slots=max(int(data["slots"]), 1), load=int(data["load"]), room=room
+                worker_id=WorkerId(worker),
+                slots=max(int(data["slots"]), 1),
+                load=int(data["load"]),
+                room=room,
+                making_room=data.get("making_room") is True,
             )
             yield PeerOffer(offer, int(expires_ms))
         except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):

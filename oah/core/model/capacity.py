@@ -36,6 +36,8 @@ class Offer:
     """Slots in use, plus one for each waiting run."""
     room: Mapping[str, int]
     """The number of runs that it would accept now, by profile. Profiles without room are omitted."""
+    making_room: bool = False
+    """Whether the worker starts no other runs until a large agent fits. One worker per pool is enough for that."""
 
     def room_for(self, profiles: Iterable[str]) -> int:
         """Return how many runs fit, whichever of the profiles they have."""

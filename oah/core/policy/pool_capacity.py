@@ -14,10 +14,10 @@ from oah.core.model.worker import WorkerReport
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Needs:
-    """The work of a pool. `profiles` are those of its ready, running and waiting runs."""
+    """The profiles of a pool's ready runs, and those of its running and waiting runs."""
 
-    profiles: Collection[str] = ()
-    any_ready: bool = False
+    ready: Collection[str] = ()
+    active: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,7 +39,7 @@ def sum_capacity(workers: Iterable[WorkerReport], needs: Needs) -> Capacity:
     serving = [(worker, _count_free(worker, needs)) for worker in workers if not (worker.cordoned or worker.draining)]
     unfilled = [(worker, max(worker.capacity - worker.used_slots - free, 0)) for worker, free in serving]
     on_empty = [count for worker, count in unfilled if not worker.holds_runs]
-    trial = max(on_empty, default=0) if needs.any_ready else 0
+    trial = max(on_empty, default=0) if needs.ready else 0
     return Capacity(
         usable=sum(min(worker.used_slots, worker.capacity) + free for worker, free in serving),
         free=sum(free for _, free in serving),
@@ -60,6 +60,8 @@ def count_missing_suspect_slots(workers: Sequence[WorkerReport], *, ready: int, 
 
 
 def _count_free(worker: WorkerReport, needs: Needs) -> int:
-    """Return the slots that a run of any needed profile could fill."""
-    served = (profile for profile in worker.profiles if profile in needs.profiles)
-    return min(map(worker.free_slots_for, served), default=worker.free_slots)
+    """Return the slots that every ready profile could fill or, if none is ready, those that any active one could."""
+    if ready := [profile for profile in worker.profiles if profile in needs.ready]:
+        return min(map(worker.free_slots_for, ready))
+    active = (profile for profile in worker.profiles if profile in needs.active)
+    return max(map(worker.free_slots_for, active), default=worker.free_slots)

@@ -42,7 +42,7 @@ class Signals:
         running: Runs that hold a slot.
         waiting: Runs that have a live agent but no slot.
         blocked: Idle slots that workers cannot fill, such as for lack of memory. `slots` excludes them.
-        stalled: Further such slots, on workers without runs. They suggest that more workers would not help.
+        stalled: Further such slots, on workers without runs. New workers may be as useless, so waits then add none.
         starting: Units that were requested but are not yet reporting.
         sure: False if the registry or a store did not respond, or reported an unexplained drop.
     """
@@ -181,7 +181,7 @@ def _compute_pressures(signals: Signals, rules: Rules, *, current: int, history:
     if signals.subagent_ready > 0:
         units["subagent"] = math.ceil((signals.occupied + rules.subagent_reserve) / rules.slots_per_unit)
     unserved = signals.ready - signals.starting * rules.slots_per_unit  # starting units will take the rest
-    if signals.sure and unserved > 0 and _busy_ratio(signals, rules) >= rules.busy_ratio:
+    if signals.sure and unserved > 0 and not signals.stalled and _busy_ratio(signals, rules) >= rules.busy_ratio:
         units |= _compute_wait_pressures(signals, rules, current)
     if not _has_elapsed(history.last_overload, rules.memory, now) and rules.busy_ratio > 0:
         with_headroom = math.ceil(signals.occupied / (rules.slots_per_unit * rules.busy_ratio))
@@ -207,7 +207,7 @@ def _compute_wait_pressures(signals: Signals, rules: Rules, current: int) -> dic
 
 def _busy_ratio(signals: Signals, rules: Rules) -> float:
     """Return the busy or blocked fraction of existing and starting slots, or 0 if there are none."""
-    capacity = signals.slots + signals.blocked + signals.stalled + signals.starting * rules.slots_per_unit
+    capacity = signals.slots + signals.blocked + signals.starting * rules.slots_per_unit
     busy = min(signals.running, signals.slots - signals.idle_slots) + signals.blocked
     return busy / capacity if capacity > 0 else 0.0
 

@@ -27,7 +27,7 @@ class Demand:
     ready: Mapping[tuple[Lane, ReadyClass], int] = field(default_factory=dict)
     """Sessions that the caps allow to start, for each requested lane and class that has any."""
     parked: int = 0
-    """The worker's own parked sessions that have new work."""
+    """The worker's own parked sessions whose new work the caps allow to start."""
     alone: bool = True
     """Whether no other worker of the pool has an offer."""
     peers: Sequence[PeerOffer] = ()
@@ -40,5 +40,8 @@ class WorkerOffers(Protocol):
     def exchange_offer(
         self, pool: str, offer: Offer, picks: Sequence[tuple[Lane, ReadyClass]] = (), *, ttl: timedelta
     ) -> Demand:
-        """Publish an offer for `ttl`, or withdraw it if it has no room, and return the demand for `picks`."""
+        """Publish an offer for `ttl`, and return the demand for `picks`.
+
+        An offer without room is withdrawn instead, unless its worker is making room for a large agent.
+        """
         ...

@@ -52,8 +52,8 @@ class MemoryForecast:
                 )
 
     def record_peak(self, assignment: Assignment) -> None:
-        """Remember the peak memory of a run that has left its slot."""
-        if assignment.meter is not None and assignment.meter.peak_memory_bytes:
+        """Remember the peak memory of a run that has left its slot, unless it only waits for an answer."""
+        if assignment.waited is None and assignment.meter is not None and assignment.meter.peak_memory_bytes:
             with self._lock:
                 self._peaks[_profile(assignment)].append(assignment.meter.peak_memory_bytes)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from oah.core.model.capacity import Offer, Room
+from oah.core.model.capacity import Limit, Offer, Room
 from oah.core.policy import capacity
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
@@ -24,6 +24,8 @@ class RoomMeter:
         self._waiting = waiting
         self._shares = shares
         self.memory = memory
+        self.making_room_for: str | None = None
+        """A profile whose ready run has not fitted for a long time. Until it does, no other profile has room."""
 
     @property
     def waiting_count(self) -> int:
@@ -51,6 +53,7 @@ class RoomMeter:
             slots=view.slots,
             load=view.used + view.waiting,
             room={profile: count for profile, count in runs.items() if count > 0},
+            making_room=accepting and self.making_room_for is not None,
         )
 
     def weight(self, profile: str) -> int:
@@ -59,10 +62,13 @@ class RoomMeter:
 
     def _compute_rooms(self, view: capacity.View) -> dict[str, Room]:
         profiles = (lane.profile for lane in self._context.served_lanes)
-        return {
+        rooms = {
             each: capacity.compute_room(view, weight=self.weight(each), expected_bytes=self.memory.expected_bytes(each))
             for each in profiles
         }
+        if (large := self.making_room_for) is None:
+            return rooms
+        return {each: room if each == large or not room.runs else Room(0, Limit.MEMORY) for each, room in rooms.items()}
 
     def _read_view(self) -> capacity.View:
         rules, waiting = self._context.rules, len(self._waiting)

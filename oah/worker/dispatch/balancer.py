@@ -32,6 +32,8 @@ UNCONTESTED_SECONDS = 0.25
 """How long claims skip the exchange after it showed no other worker, or a backlog that fills all of them."""
 PATIENCE_SECONDS = 2.0
 """How long a peer has to react to a notification. After twice this time, the worker claims regardless of balance."""
+MAKE_ROOM_AFTER_SECONDS = 120.0
+"""How long smaller agents may overtake one that fits on no worker. A pool that can grow has a new worker by then."""
 MAX_NOTIFIED_PEERS = 4
 """Peers that one worker notifies at a time. Their claims wake the rest."""
 
@@ -60,6 +62,8 @@ class Balancer:
         self._left_to_peers = self._left_for_memory = False
         self._deferred_since: dict[int, float] = {}
         """When the worker began to leave ready runs to others, by slot weight."""
+        self._too_large_since: dict[str, float] = {}
+        """When a ready run was first seen to fit on no worker, by profile."""
         self._notified: dict[WorkerId, tuple[int, float]] = {}
         """The version of each notified peer's offer, and the time of the notification."""
 
@@ -102,6 +106,9 @@ class Balancer:
         All lanes in `order` must have the same slot weight.
         """
         now, plentiful = self._context.clock.monotonic(), self._meter.memory.plentiful
+        if plentiful:
+            self._too_large_since.clear()
+            self._meter.making_room_for = None
         if plentiful and now < max(self._alone_until, self._backlog_until):
             return order, want
         offer = self._meter.build_offer(accepting=True)
@@ -135,14 +142,38 @@ class Balancer:
     ) -> tuple[Order, int]:
         """Drop the lanes whose agents do not fit, and return how many agents of the other lanes do."""
         fitting = self._meter.count_fitting_agents({lane.profile for lane, _ in order})
-        too_large = {pick: count for pick, count in demand.ready.items() if fitting.get(pick[0].profile) == 0}
-        for (lane, ready_class), count in too_large.items():
-            self._left_for_memory = True
-            if not (_is_shared(lane, ready_class) and self._notify(peers, [lane.profile], count)):
-                self._meter.memory.report_shortage()
-        kept = tuple(pick for pick in order if fitting.get(pick[0].profile) != 0)
+        unplaced = set()
+        for (lane, _), count in demand.ready.items():
+            if fitting.get(lane.profile) == 0:
+                self._left_for_memory = True
+                if lane.host or not self._notify(peers, [lane.profile], count):
+                    self._meter.memory.report_shortage()
+                    unplaced.add(lane.profile)
+        large = self._choose_overdue({lane.profile for lane, _ in order}, unplaced, peers)
+        kept = tuple(
+            (lane, ready_class)
+            for lane, ready_class in order
+            if fitting.get(lane.profile) != 0 and (large in (None, lane.profile) or ready_class is ReadyClass.SUBAGENT)
+        )
         expected = [pick for pick in kept if pick in demand.ready] or kept
         return kept, min((min(fitting.get(lane.profile, want), want) for lane, _ in expected), default=0)
+
+    def _choose_overdue(
+        self, searched: Collection[str], unplaced: Collection[str], peers: Sequence[PeerOffer]
+    ) -> str | None:
+        """Return the profile for which to make room, so that a stream of smaller agents cannot starve it.
+
+        A worker with waiting runs leaves that to others, because it may not become empty for a day.
+        """
+        now, meter, earlier = self._context.clock.monotonic(), self._meter, self._too_large_since
+        since = {profile: at for profile, at in earlier.items() if profile not in searched}
+        self._too_large_since = since = since | {profile: earlier.get(profile, now) for profile in unplaced}
+        oldest = min(since, key=since.__getitem__, default=None)
+        rivals = [peer.offer.worker_id for peer in peers if peer.offer.making_room]
+        yields = any(meter.making_room_for is None or each < self._context.worker_id for each in rivals)
+        is_overdue = oldest is not None and now - since[oldest] >= MAKE_ROOM_AFTER_SECONDS
+        meter.making_room_for = oldest if is_overdue and not (yields or meter.waiting_count) else None
+        return meter.making_room_for
 
     def _compute_share(
         self,

@@ -1,5 +1,6 @@
 """Test how workers exchange their load and read the claimable sessions, on every Redis backend."""
 
+from dataclasses import replace
 from datetime import timedelta
 
 from oah.adapters.redis import keys
@@ -8,7 +9,7 @@ from oah.core.model.group import ALL
 from oah.core.model.ids import WorkspaceId
 from oah.ports.broker.offers import Demand
 from oah.ports.broker.protocol import GroupCap, TargetPlacement, WorkspaceLimit
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, ORDER, W1, W2, S
+from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, ORDER, W1, W2, WS, S
 
 MINUTE = timedelta(minutes=1)
 
@@ -70,3 +71,12 @@ def test_parked_sessions_with_work_are_counted_for_their_owner(broker_driver):
     broker_driver.free(S, broker_driver.take(), TargetPlacement.PARKED)
     broker_driver.enqueue_run()
     assert (exchange(broker_driver).parked, exchange(broker_driver, W2).parked) == (1, 0)
+    broker_driver.broker.set_workspace_limits(broker_driver.epoch, [WorkspaceLimit(WS, 1, 0)])
+    assert exchange(broker_driver).parked == 0
+
+
+def test_worker_that_makes_room_stays_visible(broker_driver):
+    making_room = replace(offer(W2, room=0), making_room=True)
+    broker_driver.broker.exchange_offer("pool", making_room, ttl=MINUTE)
+    broker_driver.enqueue_run()
+    assert [each.offer for each in exchange(broker_driver).peers] == [making_room]

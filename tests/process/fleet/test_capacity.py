@@ -5,6 +5,7 @@ from collections import Counter
 
 import pytest
 
+from oah.worker.dispatch.balancer import PATIENCE_SECONDS
 from tests.support.arena import open_fleet_harness
 from tests.support.waiting import eventually
 
@@ -22,6 +23,7 @@ def arena(postgres_server):
 
 
 def test_idle_workers_share_each_burst(arena, short_tmp):
+    """A worker that stalls for longer than the others wait for it gets no share. That invalidates the burst."""
     os.mkfifo(gate := short_tmp / "gate")
     offers = arena.redis.client()
 
@@ -29,15 +31,22 @@ def test_idle_workers_share_each_burst(arena, short_tmp):
         found = offers.hvals("oah:{0}:offers:default")
         return len(found) == 4 and all(b'"load": 0' in each for each in found)
 
-    for _ in range(2):
+    even = 0
+    for _ in range(6):
         eventually(all_idle, within=30, description="four idle workers offer their slots")
         runs = arena.submit_all([(arena.session("exec"), f"cat {gate}") for _ in range(16)])
         arena.wait(lambda runs=runs: all(map(arena.worker_of, runs)), *runs[:2], within=30, description="all start")
         loads = Counter(map(arena.worker_of, runs))
-        assert len(loads) == 4 and max(loads.values()) - min(loads.values()) <= 2, loads
+        rows = [arena.run(run) for run in runs]
+        took = max(row["started_at"] - row["queued_at"] for row in rows).total_seconds()
+        is_even = len(loads) == 4 and max(loads.values()) - min(loads.values()) <= 2
+        assert is_even or took >= PATIENCE_SECONDS, loads
         for run in runs:
             arena.fleet.client.cancel(run)
         arena.wait_done(*runs)
+        if (even := even + is_even) == 2:
+            break
+    assert even == 2
 
 
 def test_waiting_runs_that_fill_a_worker_raise_the_pool_load(arena):

@@ -322,3 +322,20 @@ def test_each_suspect_needs_its_own_worker():
     assert suggest([first], running=1, ready=2, cls=ReadyClass.SUSPECT) == (9, 3)
     assert suggest([first, second, third], running=3) == (9, 3)
     assert suggest([worker("a")], running=1, ready=1, cls=ReadyClass.SUSPECT) == (2, 1)
+
+
+def test_broken_new_workers_do_not_make_a_full_pool_grow_further():
+    full = [worker(f"w{number}", busy=4) for number in range(30)]
+    sick = [worker(name, busy=0, pressure=("blobs",)) for name in "ab"]
+    assert suggest([*full, *sick], running=120, ready=1)[1] == 32
+
+
+def test_large_running_run_does_not_block_slots_that_smaller_runs_can_use():
+    scene = SignalsHarness()
+    scene.workers = [
+        worker(name, profiles=("shell", "large"), limits={"large": Room(0, Limit.MEMORY)}) for name in "ab"
+    ]
+    scene.runs = {Lane("p", "shell"): LaneRunCounts(1), Lane("p", "large"): LaneRunCounts(1)}
+    assert scene.signals.view("p").load == 2
+    scene.ready.append(LaneDepth(Lane("p", "large"), INTERACTIVE, 1))
+    assert scene.signals.view("p").load == 9

@@ -20,7 +20,13 @@ from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.capacity.slots import Slots
-from oah.worker.dispatch.balancer import PATIENCE_SECONDS, PUBLISH_INTERVAL_SECONDS, UNCONTESTED_SECONDS, Balancer
+from oah.worker.dispatch.balancer import (
+    MAKE_ROOM_AFTER_SECONDS,
+    PATIENCE_SECONDS,
+    PUBLISH_INTERVAL_SECONDS,
+    UNCONTESTED_SECONDS,
+    Balancer,
+)
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
@@ -218,6 +224,36 @@ def test_small_agents_and_warm_agents_start_when_a_large_one_does_not_fit():
     assert scene.balancer.limit(ORDER, 7) == ((LIGHT,), 7)
     scene.ready = {SHARED: 5}
     assert scene.balancer.limit((SHARED,), 7) == ((), 1)
+
+
+def test_one_worker_makes_room_for_a_large_agent_that_small_ones_keep_overtaking():
+    scene, child = Scene(running=1, declared_mib=800), (SMALL, ReadyClass.SUBAGENT)
+    scene.sample(400)
+    scene.ready = {SHARED: 1, LIGHT: 50}
+
+    def searched(after=0.0):
+        scene.clock.seconds += after
+        return scene.balancer.limit((SHARED, LIGHT, child), 7)[0]
+
+    assert searched() == (LIGHT, child)
+    scene.peers = [PeerOffer(Offer(worker_id=WorkerId("z"), slots=8, load=1, room={}, making_room=True), 1)]
+    assert searched(after=MAKE_ROOM_AFTER_SECONDS) == (LIGHT, child), "another worker was first"
+    scene.peers = []
+    assert searched() == (child,)
+    offer = scene.meter.build_offer(accepting=True)
+    assert (offer.room, offer.making_room, scene.meter.find_limits()["small"]) == ({}, True, Room(0, Limit.MEMORY))
+    scene.sample(200, total_mib=2400)
+    assert searched() == (SHARED, LIGHT, child)
+
+
+def test_question_does_not_count_as_a_finished_run():
+    scene = Scene(running=1)
+    (run,) = scene.slots.working
+    run.meter, run.waited = AttemptMeter(UNLIMITED, peak_memory_bytes=MIB), object()
+    scene.memory.record_peak(run)
+    run.meter = None
+    scene.sample(100)
+    assert scene.memory.estimates == {}
 
 
 def test_warm_agents_are_evicted_only_for_a_run_that_no_peer_takes():

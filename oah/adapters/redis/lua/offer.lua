@@ -4,7 +4,7 @@
 -- each pick: lane class
 -- repeatable: yes
 -- over maxmemory: yes
--- returns: OK, the worker's parked sessions with work, the number of other offers, the claimable sessions of each pick,
+-- returns: OK, the worker's claimable parked sessions, the number of other offers, the claimable sessions of each pick,
 --   then, if there are any, per other offer: worker, expiry in ms, offer
 -- uses: caps
 
@@ -46,9 +46,22 @@ local function count_claimable(lane, class)
   return count
 end
 
+-- Count the worker's parked sessions that a claim would take.
+local function count_parked()
+  local count = 0
+  for _, sid in ipairs(call('ZRANGE', key_called(worker), 0, 255)) do
+    local ws, lane, heard = unpack(call('HMGET', key_session(sid), 'ws', 'lane', 'heard'))
+    if heard == 'resume' or ws and lane and heard ~= 'suspect' and not full(lane)
+      and room_of('ws:' .. ws, call('HGET', key_ws(ws), 'cap')) > 0 then
+      count = count + 1
+    end
+  end
+  return count
+end
+
 store()
 local others = call('ZCARD', key_offered(pool)) - (offer and 1 or 0)
-local answer = {'OK', number(call('ZCARD', key_called(worker))), number(others)}
+local answer = {'OK', number(count_parked()), number(others)}
 local has_sessions, total = {}, 0
 for _, lane in ipairs(call('SMEMBERS', key_lanes())) do has_sessions[lane] = true end
 for lane, class in each_pick() do
