@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import IO
 
 from oah.adapters.git.command import BASE_REF, OBJECT_ID, git_environment, shell_prelude
+from oah.adapters.git.merges import EXTRACT_OWN_CHANGES
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
@@ -110,12 +111,24 @@ g diff --cached --quiet || { echo 'the index has staged changes' >&2; exit 1; }
   { g cherry-pick --abort 2>/dev/null; exit 1; }
 """
 # Move the commits that are in none of the other arguments' histories onto $1. A temporary commit joins those histories.
+# A rebase omits merge commits, so it gets a list of commits in which their own changes take their place.
 # Git reports success even if the uncommitted files then conflict.
-_REBASE = """
+_REBASE = r"""
 onto=$1
-upstream=$(g commit-tree --no-gpg-sign -m upstream $(printf -- '-p %s\\n' "$@" | sort -u) "$onto^{tree}") || exit
-g rebase -q --autostash --no-autosquash --no-gpg-sign --onto "$onto" "$upstream" >&2 ||
-  { g rebase --abort 2>/dev/null; exit 1; }
+upstream=$(g commit-tree --no-gpg-sign -m upstream $(printf -- '-p %s\n' "$@" | sort -u) "$onto^{tree}") || exit
+set --
+if [ -n "$(g rev-list -1 --merges "$upstream..HEAD")" ]; then
+  commits=$(g rev-list --reverse --topo-order --parents --right-only --cherry-pick "$upstream...HEAD") || exit
+  picks=$(echo "$commits" | while read -r commit _ merged; do
+    [ -z "$merged" ] || commit=$(extract_own_changes "$commit" </dev/null) || exit
+    [ -z "$commit" ] || echo "pick $commit"
+  done) || exit
+  printf 'noop\n%s\n' "$picks" > .git/oah-paths || exit
+  export GIT_SEQUENCE_EDITOR='cp .git/oah-paths'
+  set -- --interactive --empty=drop
+fi
+g -c rebase.missingCommitsCheck=ignore rebase -q "$@" --autostash --no-autosquash --no-gpg-sign \
+  --onto "$onto" "$upstream" >&2 || { g rebase --abort 2>/dev/null; exit 1; }
 [ -z "$(g ls-files -u)" ] || { g reset -q --hard "$before" && g stash pop -q --index; exit 1; }
 """
 
@@ -231,8 +244,11 @@ class GitClone:
         self._move(_PICK, commit, *picks)
 
     def rebase(self, onto: str, *, without: Sequence[str]) -> None:
-        """Move the uncommitted changes, and the commits that are in no history of `without`, onto a commit."""
-        self._move(_REBASE, onto, *without)
+        """Move the uncommitted changes, and the commits that are in no history of `without`, onto a commit.
+
+        A merge commit's own changes become an ordinary commit.
+        """
+        self._move(EXTRACT_OWN_CHANGES + _REBASE, onto, *without)
 
     def lacks_submodule_commit(self, path: str, commit: str) -> bool:
         """Return whether a submodule is checked out and cannot be updated to a commit."""

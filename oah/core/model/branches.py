@@ -81,3 +81,7 @@ class Branches:
     def list_changes(self, ids: set[str]) -> list[Commit]:
         """Return those of the commits that change files, oldest first."""
         return [each for each in reversed(list(self.commits.values())) if each.id in ids and each.files]
+
+    def list_merges(self, ids: set[str]) -> list[Commit]:
+        """Return those of the commits that have several parents, newest first."""
+        return [each for each in self.commits.values() if each.id in ids and len(each.parents) > 1]

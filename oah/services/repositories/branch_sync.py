@@ -81,7 +81,8 @@ class BranchSync:
                 with _as_conflict(problem, f"merge {name}"):
                     self.clone.pick(commit, picks)
             case policy.Replay(commit, since):
-                with _as_conflict(problem, f"run `git rebase --onto {name} {since[:12]}`"):
+                command = f"git rebase --onto {name} {since[:12]}"
+                with _as_conflict(problem, _advise_rebase(command, branches, [since, commit])):
                     self.clone.rebase(commit, without=[since, branches.base])
             case _:
                 assert_never(action)
@@ -92,7 +93,7 @@ class BranchSync:
         without = [*action.without, branches.base, self.clone.base_commit()]
         command = f"git rebase --onto {name} {action.since[:12]}" if action.since else f"git rebase {name}"
         problem = f"the published work was merged, and the later work cannot be moved onto {name}"
-        with _as_conflict(problem, f"run `{command}`"):
+        with _as_conflict(problem, _advise_rebase(command, branches, without)):
             if action.via is not None and not self.clone.contains(action.via):
                 self.clone.rebase(action.via, without=without)
             self.clone.rebase(branches.base, without=without)
@@ -109,6 +110,15 @@ class BranchSync:
     def _last(branches: Branches, action: policy.Restart) -> str:
         """Return the last head of a branch that the server no longer has."""
         return action.merged if branches.synced is None or branches.synced in action.without else branches.synced
+
+
+def _advise_rebase(command: str, branches: Branches, without: list[str]) -> str:
+    """Return the remedy for a conflict, and name the merge commits that the command would omit."""
+    moved = branches.history(branches.head).difference(*map(branches.history, without))
+    merges = ", ".join(each.id[:12] for each in branches.list_merges(moved))
+    return f"run `{command}`" + (
+        f" and repeat any edits in the merge commits that it omits ({merges})" if merges else ""
+    )
 
 
 @contextlib.contextmanager

@@ -140,6 +140,44 @@ def test_later_work_that_conflicts_with_the_base_is_kept_and_the_remedy_works(se
     assert (session.server.changes(), lines(session)[0]) == ({"app"}, "agent")
 
 
+def merge_main(edits):
+    return f"git merge -q --no-ff --no-commit origin/main 2>&1; {edits}"
+
+
+@pytest.mark.parametrize("style", ["merge", "squash"])
+def test_restart_keeps_the_edits_in_a_merge_commit(session, style):
+    session.run(edit(1, "agent"))
+    session.server.on("main", f"{edit(9, 'main')}; echo old > caller; echo x > unwanted")
+    fix = f"{merge_main('echo fixed > caller; git rm -qf unwanted')}; {COMMIT} Fix"
+    session.run(f"echo 1 > one; {COMMIT} One; {fix}; echo later >> caller; {COMMIT} Later; echo 2 > two", publish=False)
+    session.server.merge(style, delete=True)
+    session.server.on("main", edit(1, "edited"))
+    assert session.run("grep fixed caller").warnings == []
+    assert session.server.subjects() == ["One", "Fix", "Later", "Run 3"]
+    assert session.server.changes() == {"one", "caller", "unwanted", "two"}
+
+
+def test_persons_forced_push_keeps_the_edits_in_the_agents_merge_commit(session):
+    session.run("echo 1 > one")
+    session.server.on("main", "echo x > later")
+    amend = "git commit -q --amend -m Reworded"
+    assert session.run(merge_main("echo 2 > two"), during=lambda: session.server.on(BRANCH, amend)).error is None
+    assert (session.server.changes(), session.server.subjects()) == ({"one", "two"}, ["Reworded", "Run 2"])
+
+
+def test_edits_in_a_merge_commit_that_conflict_with_the_base_are_kept(session):
+    session.run("echo 1 > one")
+    session.server.on("main", "echo old > caller")
+    session.run(f"{merge_main('echo fixed > caller')}; {COMMIT} Fix; echo 2 > two", publish=False)
+    merge = session.shell("git rev-parse HEAD").stdout[:12]
+    session.server.merge("squash", delete=True)
+    session.server.on("main", "echo other > caller")
+    result = session.run("grep fixed caller; test -e two")
+    assert (result.code, merge in result.error.hint, session.server.head()) == ("publish_conflict", True, None)
+    assert session.run(result.error.hint.split("`")[1] + " -X ours; echo both > caller").error is None
+    assert session.server.changes() == {"caller", "two"}
+
+
 def test_setups_edit_gives_way_to_the_base_and_the_setup_runs_again(tmp_path):
     session = PublishedSession(tmp_path, forge=False, setup=edit(1, "setup"))
     session.run("echo 1 > one")
