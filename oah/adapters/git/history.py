@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from oah.adapters.git.clone import RETIRED_REF, SYNCED_REF, GitClone
 from oah.adapters.git.command import BASE_REF, OBJECT_ID
+from oah.adapters.git.merges import EXTRACT_OWN_CHANGES
 from oah.core.model.branches import Branches, Commit, Position
 from oah.errors import AgentError
 
@@ -35,6 +36,7 @@ for ref in HEAD "refs/heads/$branch" {SYNCED_REF} {RETIRED_REF}; do show "$ref";
 g diff-tree --quiet "$(g merge-base HEAD "$base" {BASE_REF})" HEAD || includes "$base" HEAD && echo yes || echo
 log HEAD "refs/heads/$branch" {SYNCED_REF} {RETIRED_REF} "$@" "^$base" ^{BASE_REF}
 """
+_LOG_OWN_CHANGES = 'own=$(extract_own_changes "$1") || exit; [ -z "$own" ] || log -1 "$own"'
 _FIND_LANDING = 'commit=$1; shift; for each; do if includes "$each" "$commit"; then echo "$each"; break; fi; done'
 
 
@@ -67,11 +69,25 @@ def read_branches(
         keeps_changes=bool(keeps),
         is_empty=bool(empty),
     )
+    branches = _read_merges(clone, branches)
     tip = remote or branches.synced
     published = branches.unmerged(tip) & {tip, branches.synced, *pushed} | branches.unmerged(closed) & {closed}
     return (
         replace(branches, landings=_find_landings(clone, branches, tip, published)) if tip and published else branches
     )
+
+
+def _read_merges(clone: GitClone, branches: Branches) -> Branches:
+    """Add the own changes of the published merge commits that a rewritten head lacks, and of their possible copies."""
+    head = branches.history(branches.head)
+    published = branches.unmerged(branches.synced) | branches.unmerged(branches.remote)
+    if branches.history(branches.synced) <= head or not (missing := branches.list_merges(published - head)):
+        return branches
+    commits = dict(branches.commits)
+    for merge in (*missing, *branches.list_merges(head - published)):
+        for own in _parse_log(clone.shell(_FUNCTIONS + EXTRACT_OWN_CHANGES + _LOG_OWN_CHANGES, merge.id)):
+            commits[merge.id] = replace(merge, files=own.files)
+    return replace(branches, commits=commits)
 
 
 def _find_landings(clone: GitClone, branches: Branches, tip: str, published: set[str]) -> dict[str, str]:

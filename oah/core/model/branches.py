@@ -15,7 +15,8 @@ class Commit:
 
     Attributes:
         authorship: The author's address and timestamp, which an amendment or a rebase keeps.
-        files: The new blob of each changed path. A merge commit has none.
+        files: The new blob of each changed path. For a merge commit, these are the paths that differ from the automatic
+            merge. They are read only if a push could replace that commit.
     """
 
     id: str

@@ -162,7 +162,9 @@ def _follow_remote(branches: Branches, remote: str, checkout: Checkout, run_id: 
     missing = _match_copies(branches, theirs - known).dropped
     if theirs <= head or (not missing and not known <= head):
         return Record(remote)
-    if branches.history(branches.synced) <= head or not _accept_rewrite(branches, branches.synced, checkout):
+    is_rewritten = not branches.history(branches.synced) <= head
+    can_pick = not any(len(each.parents) > 1 for each in missing)
+    if not (is_rewritten and can_pick and _accept_rewrite(branches, branches.synced, checkout)):
         return _merge(branches, remote)
     return Pick(remote, tuple(each.id for each in missing))
 

@@ -157,6 +157,31 @@ def test_restart_keeps_the_edits_in_a_merge_commit(session, style):
     assert session.server.changes() == {"one", "caller", "unwanted", "two"}
 
 
+@pytest.mark.parametrize("fix", ["echo fixed > caller", "git rm -qf caller"])
+def test_agents_rebase_keeps_a_persons_edits_in_a_merge_commit(session, fix):
+    session.run(edit(1, "agent"))
+    session.server.on("main", "echo old > caller")
+    session.server.on(BRANCH, f"{merge_main(fix)}; {COMMIT} Fix")
+    result = session.run("git rebase -q origin/main")
+    assert (result.warned("were kept", "Fix"), session.server.changes()) == (True, {"app", "caller"})
+
+
+def test_merge_commit_that_a_person_pushes_during_a_rebase_is_kept(session):
+    session.run(edit(1, "agent"))
+    session.server.on("main", "echo old > caller")
+    fix = merge_main("echo fixed > caller")
+    assert session.run("git rebase -q origin/main", during=lambda: session.server.on(BRANCH, fix)).error is None
+    assert session.server.changes() == {"app", "caller"}
+
+
+def test_rebase_may_drop_a_merge_commit_without_edits(session):
+    session.run(f"{edit(1, 'agent')}; git mv app renamed")
+    session.server.on("main", edit(3, "main"))
+    session.server.on(BRANCH, "git merge -q --no-edit origin/main")
+    result = session.run("git rebase -q origin/main; sed -i 1s/agent/again/ renamed")
+    assert (result.warned("Merge"), session.server.subjects()) == (False, ["Run 1", "Run 2"])
+
+
 def test_persons_forced_push_keeps_the_edits_in_the_agents_merge_commit(session):
     session.run("echo 1 > one")
     session.server.on("main", "echo x > later")
