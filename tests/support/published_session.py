@@ -129,7 +129,7 @@ class PublishedSession:
         (root / "bin/ssh").write_text(SSH)
         (root / "bin/ssh").chmod(0o755)
         self.repository = GitRepository(url=f"ssh://127.0.0.1{self.server.path}", api_secret="TOKEN", **fields)
-        self.stored, self.disk, self.runs = None, "first", 0
+        self.stored, self.disk, self.runs, self.requeues = None, "first", 0, 0
         self.paused = []
         self._steps_left, self._result = None, Result()
 
@@ -144,6 +144,15 @@ class PublishedSession:
         number or a condition, and with `move` the other worker recovers the run.
         """
         self.runs += 1
+        self.requeues = 0
+        return self._finish(script, publish, during, kill_at, move)
+
+    def requeue(self, script, *, during=None, kill_at=None):
+        """Requeue the last run manually, which keeps its ID."""
+        self.requeues += 1
+        return self._finish(script, True, during, kill_at, False)
+
+    def _finish(self, script, publish, during, kill_at, move):
         result = self._result = Result()
         try:
             try:
@@ -186,7 +195,7 @@ class PublishedSession:
         workflow = RepositoryWorkflow(
             session, run_id, self.repository, clone=clone, remote=remote, forge=self.server, tools=self
         )
-        if workflow.prepare(lost_directories=False) is None and script is not None:
+        if workflow.prepare(lost_directories=False, requeues=self.requeues) is None and script is not None:
             result.turns += 1
             done = self.shell(script)
             assert done.returncode == 0, done.stdout + done.stderr
@@ -194,9 +203,10 @@ class PublishedSession:
                 during()
         self._steps_left = kill_at
         with workflow.recording_failure():
-            workflow.finish_turn(
-                FinishedTurn(run_id=run_id, attempt=result.attempts, warnings=list(result.warnings)), "Done."
+            turn = FinishedTurn(
+                run_id=run_id, attempt=result.attempts, requeues=self.requeues, warnings=list(result.warnings)
             )
+            workflow.finish_turn(turn, "Done.")
             if not workflow.run_check(repeat_failure=True) and script is not None:
                 workflow.next_fix_prompt(agent_can_fix=False)
             if publish:
@@ -204,6 +214,10 @@ class PublishedSession:
                 workflow.publish(PublishRequest(pull_request=self.forge, explicit=script is None, **texts))
                 result.commit, result.url = workflow.publication.commit, workflow.publication.pull_request_url
         result.check = workflow.check and workflow.check.status
+
+    def die(self):
+        _copy(self.work, self.root / "at-death")
+        raise Killed
 
     def _may_die(self):
         """Die if the time has come, but only once the turn's files are saved."""
@@ -213,8 +227,7 @@ class PublishedSession:
         if f'"run_{self.runs}"' not in (self.root / "snapshot/.git/oah-turn").read_text():
             return
         if left() if callable(left) else left == 0:
-            _copy(self.work, self.root / "at-death")
-            raise Killed
+            self.die()
         self._steps_left = left if callable(left) else left - 1
 
     def save(self, checkout):

@@ -195,6 +195,13 @@ def test_run_resumes_at_the_check_after_its_worker_is_killed(fleet, repo, disk):
     assert (repo.changes(session), fleet.client.output(run).strip()) == ({"turns": written}, written)
 
 
+def test_requeue_of_a_completed_run_repeats_the_turn(fleet, repo):
+    session = open_session(fleet, repo)
+    run = turn(fleet, session, "echo x >> turns; wc -l < turns", publish={})
+    finish(fleet, fleet.client.requeue(run["id"]))
+    assert (repo.changes(session), fleet.client.output(run["id"]).strip()) == ({"turns": "x\nx"}, "2")
+
+
 def test_a_persons_commits_survive_amends_resets_and_conflicts(fleet, repo):
     session = open_session(fleet, repo)
     branch = f"oah/{session}"

@@ -57,11 +57,13 @@ class FinishedTurn:
 
     Attributes:
         digest: Identifies the note with the reply, which is stored with the files. Files without it predate the turn.
+        requeues: The number of the run's manual requeues before the turn. A further one asks for a new turn.
     """
 
     run_id: str
     attempt: int
     digest: str = ""
+    requeues: int = 0
     fix_turns: int = 0
     exit_code: int | None = None
     output_blob: str | None = None

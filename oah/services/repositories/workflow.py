@@ -78,12 +78,15 @@ class RepositoryWorkflow:
         )
         self._saved_head: str | None = None
 
-    def prepare(self, *, lost_directories: bool, may_resume: bool = True) -> tuple[FinishedTurn, str] | None:
+    def prepare(
+        self, *, lost_directories: bool, requeues: int, may_resume: bool = True
+    ) -> tuple[FinishedTurn, str] | None:
         """Create the clone if it is missing, follow the server, and run the setup if needed.
 
-        Returns the turn and its reply if an earlier attempt of this run has finished it on these files.
+        Returns the turn and its reply if an earlier attempt of this run has finished it on these files, and the run
+        has not been requeued manually since. `requeues` counts those requeues.
         """
-        finished = self._find_finished_turn(may_resume=may_resume)
+        finished = self._find_finished_turn(requeues, may_resume=may_resume)
         if not self._clone.exists():
             with self._tools.step("checkout", self.repository.url) as data:
                 data["output"] = self._retry(lambda: self._remote.check_out(self._state.base_commit or None))
@@ -172,13 +175,12 @@ class RepositoryWorkflow:
     def _state(self) -> Checkout:
         return self._record.state
 
-    def _find_finished_turn(self, *, may_resume: bool) -> tuple[FinishedTurn, str] | None:
+    def _find_finished_turn(self, requeues: int, *, may_resume: bool) -> tuple[FinishedTurn, str] | None:
         turn = self._state.finished_turn
         if turn is None:
             return None
-        note = (
-            self._clone.read_turn_note() if may_resume and turn.run_id == self._run_id and self._clone.exists() else ""
-        )
+        is_current = (turn.run_id, turn.requeues) == (self._run_id, requeues)
+        note = self._clone.read_turn_note() if may_resume and is_current and self._clone.exists() else ""
         if _digest(note) != turn.digest:
             self._record.state = replace(self._state, finished_turn=None)
             return None

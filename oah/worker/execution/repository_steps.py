@@ -69,7 +69,9 @@ class RepositorySteps:
         )
         # An upload that is written again here would undo the finished turn's edits of that file.
         rewrites = session.has_uploads and self.context.store.uploads.missing_from(session.id, place.state.place)
-        if finished := assignment.workflow.prepare(lost_directories=bool(place.omitted), may_resume=not rewrites):
+        if finished := assignment.workflow.prepare(
+            lost_directories=bool(place.omitted), requeues=_count_requeues(assignment), may_resume=not rewrites
+        ):
             _resume_after(assignment, *finished)
 
     def after_turn(self, assignment: Assignment, result: TurnResult) -> TurnResult | None:
@@ -133,11 +135,16 @@ class RepositorySteps:
         return result
 
 
+def _count_requeues(assignment: Assignment) -> int:
+    return int((assignment.started.run.recovery or {}).get("manual_requeue_count", 0))
+
+
 def _describe_turn(assignment: Assignment, result: TurnResult) -> FinishedTurn:
     agent = assignment.agent
     return FinishedTurn(
         run_id=assignment.fence.run_id,
         attempt=assignment.fence.attempt,
+        requeues=_count_requeues(assignment),
         exit_code=result.exit_code,
         output_blob=result.output_blob,
         output_cut=result.output_cut,

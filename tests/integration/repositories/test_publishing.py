@@ -69,6 +69,14 @@ def test_recovery_after_the_push_keeps_the_commit_and_a_persons_next_one(tmp_pat
     assert len(session.server.pull_requests) == 1
 
 
+def test_requeue_repeats_the_turn_also_after_a_lost_attempt(session):
+    session.run("echo 1 >> app")
+    assert session.requeue("echo 2 >> app").turns == 1
+    assert session.requeue("echo 3 >> app", during=session.die).turns == 2
+    result = session.requeue("echo 4 >> app", kill_at=lambda: lines(session)[-1] == "4")
+    assert (result.attempts, result.turns, lines(session)[9:]) == (2, 1, ["1", "2", "3", "3", "4"])
+
+
 def test_detached_head_is_refused_until_the_agent_returns(session):
     session.run("echo 1 > one")
     published = session.run("echo 2 > two").commit
