@@ -64,6 +64,12 @@ class Clone(Protocol):
     def list_omitted(self) -> list[str]:
         """Return the paths that differ from the head, and that the repository's own rules do not ignore."""
 
+    def lacks_files(self, tree: str, head: str) -> bool:
+        """Return whether a file of `tree` is missing from the directory, although no commit since `head` removed it."""
+
+    def restore_tracked(self, paths: Collection[str]) -> list[str]:
+        """Check out the tracked files that are missing at or below these paths, and return their names."""
+
     def write_turn_note(self, text: str) -> None:
         """Store a note about the finished turn with the files."""
 

@@ -130,7 +130,7 @@ class PublishedSession:
         (root / "bin/ssh").chmod(0o755)
         self.repository = GitRepository(url=f"ssh://127.0.0.1{self.server.path}", api_secret="TOKEN", **fields)
         self.stored, self.disk, self.runs, self.requeues = None, "first", 0, 0
-        self.paused = []
+        self.paused, self.unsaved, self._omitted = [], (), ()
         self._steps_left, self._result = None, Result()
 
     @property
@@ -170,9 +170,12 @@ class PublishedSession:
         return result
 
     def move(self):
-        """Continue on the other worker, from the last snapshot."""
+        """Continue on the other worker, from the last snapshot, which lacks the directories in `unsaved`."""
         self.disk = "second" if self.disk == "first" else "first"
         _copy(self.root / "snapshot", self.work)
+        self._omitted = tuple(each for each in self.unsaved if (self.work / each).exists())
+        for each in self._omitted:
+            shutil.rmtree(self.work / each)
 
     def shell(self, script):
         env = {"PATH": os.environ["PATH"], "HOME": str(self.work.with_name("home")), "GIT_EDITOR": "true", **self.env}
@@ -195,7 +198,8 @@ class PublishedSession:
         workflow = RepositoryWorkflow(
             session, run_id, self.repository, clone=clone, remote=remote, forge=self.server, tools=self
         )
-        if workflow.prepare(lost_directories=False, requeues=self.requeues) is None and script is not None:
+        omitted, self._omitted = self._omitted, ()
+        if workflow.prepare(omitted=omitted, requeues=self.requeues) is None and script is not None:
             result.turns += 1
             done = self.shell(script)
             assert done.returncode == 0, done.stdout + done.stderr

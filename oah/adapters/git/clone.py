@@ -6,7 +6,7 @@ import contextlib
 import json
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
@@ -75,6 +75,12 @@ g ls-files -oz --directory --no-empty-directory --exclude-per-directory=.gitigno
 g ls-files -mz | tr '\\0' '\\n' | while IFS= read -r path; do
   [ "$(g hash-object --no-filters -- "$path" 2>/dev/null)" = "$(g rev-parse ":0:$path")" ] || printf '%s\\0' "$path"
 done
+"""
+_LIST_MISSING = """
+export GIT_INDEX_FILE="$PWD/.git/oah-index"
+rm -f .git/oah-index .git/oah-index.lock
+trap 'rm -f .git/oah-index' EXIT
+g read-tree "$1" && g ls-files -dz
 """
 # Runs before the branch moves to commit $1. A setup's or check's file gives way to that commit's version, and the setup
 # is then due again. Conversions are turned off for files that they alone make different, which git would not move.
@@ -185,6 +191,19 @@ class GitClone:
     def list_omitted(self) -> list[str]:
         """Return the paths that differ from the head, and that the repository's own rules do not ignore."""
         return sorted(filter(None, self.shell(_LIST_OMITTED).split("\0")))
+
+    def lacks_files(self, tree: str, head: str) -> bool:
+        """Return whether a file of `tree` is missing from the directory, although no commit since `head` removed it."""
+        removed = self.shell('g diff-tree -r -z --name-only --diff-filter=D "$1" HEAD', head).split("\0")
+        return bool(set(self.shell(_LIST_MISSING, tree).split("\0")) - {"", *removed})
+
+    def restore_tracked(self, paths: Collection[str]) -> list[str]:
+        """Check out the tracked files that are missing at or below these paths, and return their names."""
+        prefixes = tuple(f"{path}/" for path in paths)
+        missing = sorted({each for each in self.shell("g ls-files -dz").split("\0") if f"{each}/".startswith(prefixes)})
+        if missing:
+            self.shell("g checkout-index -q -u -z --stdin", stdin=os.fsencode("".join(f"{each}\0" for each in missing)))
+        return missing
 
     def write_turn_note(self, text: str) -> None:
         """Store a note about the finished turn with the files."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -79,14 +79,15 @@ class RepositoryWorkflow:
         self._saved_head: str | None = None
 
     def prepare(
-        self, *, lost_directories: bool, requeues: int, may_resume: bool = True
+        self, *, omitted: Sequence[str], requeues: int, may_resume: bool = True
     ) -> tuple[FinishedTurn, str] | None:
         """Create the clone if it is missing, follow the server, and run the setup if needed.
 
         Returns the turn and its reply if an earlier attempt of this run has finished it on these files, and the run
-        has not been requeued manually since. `requeues` counts those requeues.
+        has not been requeued manually since. `requeues` counts those requeues. `omitted` has the paths that were left
+        out of a snapshot that this attempt has restored.
         """
-        finished = self._find_finished_turn(requeues, may_resume=may_resume)
+        finished = self._find_finished_turn(requeues, omitted, may_resume=may_resume)
         if not self._clone.exists():
             with self._tools.step("checkout", self.repository.url) as data:
                 data["output"] = self._retry(lambda: self._remote.check_out(self._state.base_commit or None))
@@ -94,12 +95,14 @@ class RepositoryWorkflow:
                 if self._state.pushes:
                     self._retry(lambda: self._sync.run(pushing=False))
         else:
+            if omitted:
+                self._restore_tracked(omitted)
             self._clone.finish_command()
             if not self._state.base_commit:
                 self._update(base_commit=self._clone.adopt())
             if finished is None:
                 self._pull()
-        self._set_up_if_needed(lost_directories=lost_directories)
+        self._set_up_if_needed(lost_directories=bool(omitted))
         if self._state.check != "not_run":  # If this attempt ends early, its files are unchecked.
             self._tools.save(replace(self._state, check="not_run", checked_tree=None))
         return finished
@@ -109,7 +112,10 @@ class RepositoryWorkflow:
         fix_turns = self.check.fix_turns if self.check else 0
         if (known := self._state.finished_turn) is not None and known.fix_turns == fix_turns:
             return  # This attempt has resumed after that turn.
-        note = json.dumps({"run": turn.run_id, "attempt": turn.attempt, "fix_turns": fix_turns, "reply": reply})
+        fields = {"run": turn.run_id, "attempt": turn.attempt, "fix_turns": fix_turns, "reply": reply}
+        with contextlib.suppress(AgentError):  # The check or the commit reports a clone that git cannot read.
+            fields["files"] = [self._clone.tree(), self._clone.head()]
+        note = json.dumps(fields)
         self._clone.write_turn_note(note)
         self._record.state = replace(
             self._state, finished_turn=replace(turn, digest=_digest(note), fix_turns=fix_turns)
@@ -175,20 +181,38 @@ class RepositoryWorkflow:
     def _state(self) -> Checkout:
         return self._record.state
 
-    def _find_finished_turn(self, requeues: int, *, may_resume: bool) -> tuple[FinishedTurn, str] | None:
+    def _find_finished_turn(
+        self, requeues: int, omitted: Sequence[str], *, may_resume: bool
+    ) -> tuple[FinishedTurn, str] | None:
         turn = self._state.finished_turn
         if turn is None:
             return None
         is_current = (turn.run_id, turn.requeues) == (self._run_id, requeues)
         note = self._clone.read_turn_note() if may_resume and is_current and self._clone.exists() else ""
-        if _digest(note) != turn.digest:
+        if _digest(note) != turn.digest or (omitted and self._lacks_files(note)):
             self._record.state = replace(self._state, finished_turn=None)
+            if is_current:  # The next attempt on this disk could not tell that the files are incomplete.
+                self._update()
             return None
         if self.check is not None:
             self.check = replace(self.check, fix_turns=turn.fix_turns)
         for text in turn.warnings:
             self._tools.warn(text)
         return turn, json.loads(note)["reply"]
+
+    def _lacks_files(self, note: str) -> bool:
+        """Return whether a file that the turn left for the commit is missing, or may be."""
+        with contextlib.suppress(AgentError, KeyError):
+            return self._clone.lacks_files(*json.loads(note)["files"])
+        return True
+
+    def _restore_tracked(self, omitted: Sequence[str]) -> None:
+        """Bring back the tracked files that a snapshot left out, because the next commit would delete them."""
+        if restored := self._clone.restore_tracked(omitted):
+            self._record.warn(
+                "the snapshot left out tracked files, which were restored from git without any unstaged edits: "
+                + policy.name_files(restored)
+            )
 
     def _pull(self) -> None:
         """Follow the server if possible. The agent can work without it, and is the one to resolve a conflict."""

@@ -70,7 +70,7 @@ class RepositorySteps:
         # An upload that is written again here would undo the finished turn's edits of that file.
         rewrites = session.has_uploads and self.context.store.uploads.missing_from(session.id, place.state.place)
         if finished := assignment.workflow.prepare(
-            lost_directories=bool(place.omitted), requeues=_count_requeues(assignment), may_resume=not rewrites
+            omitted=place.omitted, requeues=_count_requeues(assignment), may_resume=not rewrites
         ):
             _resume_after(assignment, *finished)
 

@@ -69,6 +69,31 @@ def test_recovery_after_the_push_keeps_the_commit_and_a_persons_next_one(tmp_pat
     assert len(session.server.pull_requests) == 1
 
 
+@pytest.mark.parametrize(
+    ("script", "turns", "changes"),
+    [
+        ("echo new > dist/app", 2, {"dist/app"}),
+        ("mkdir -p build; echo new > build/new", 2, {"build/new"}),
+        ("mkdir -p cache; echo x > cache/x; git rm -rq dist", 1, {"dist/app", "dist/other"}),
+    ],
+)
+def test_turn_is_repeated_if_the_snapshot_omits_its_files(tmp_path, script, turns, changes):
+    session = PublishedSession(tmp_path, {".gitignore": b"cache\n"}, check="true")
+    session.server.on("main", "mkdir dist; echo old | tee dist/app dist/other")
+    session.unsaved = ("build", "cache", "dist")
+    result = session.run(script, kill_at=0, move=True)
+    assert (result.error, result.turns, session.server.changes()) == (None, turns, changes)
+
+
+def test_tracked_files_that_the_snapshot_omits_are_not_published_as_deleted(session):
+    session.server.on("main", "mkdir dist; echo old | tee dist/app distant")
+    session.unsaved = ("dist",)
+    session.run("rm distant", publish=False)
+    session.move()
+    assert session.run("true").warned("restored", "`dist/app`")
+    assert session.server.changes() == {"distant"}
+
+
 def test_requeue_repeats_the_turn_also_after_a_lost_attempt(session):
     session.run("echo 1 >> app")
     assert session.requeue("echo 2 >> app").turns == 1
