@@ -178,7 +178,8 @@ def merge_main(edits):
 
 
 @pytest.mark.parametrize("style", ["merge", "squash"])
-def test_restart_keeps_the_edits_in_a_merge_commit(session, style):
+def test_restart_keeps_the_edits_in_a_merge_commit(tmp_path, style):
+    session = PublishedSession(tmp_path)
     session.run(edit(1, "agent"))
     session.server.on("main", f"{edit(9, 'main')}; echo old > caller; echo x > unwanted")
     fix = f"{merge_main('echo fixed > caller; git rm -qf unwanted')}; {COMMIT} Fix"
