@@ -6,13 +6,14 @@ import contextlib
 import json
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
 from typing import IO
 
 from oah.adapters.git.command import BASE_REF, OBJECT_ID, git_environment, shell_prelude
+from oah.adapters.git.merges import EXTRACT_OWN_CHANGES
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
@@ -75,6 +76,12 @@ g ls-files -mz | tr '\\0' '\\n' | while IFS= read -r path; do
   [ "$(g hash-object --no-filters -- "$path" 2>/dev/null)" = "$(g rev-parse ":0:$path")" ] || printf '%s\\0' "$path"
 done
 """
+_LIST_MISSING = """
+export GIT_INDEX_FILE="$PWD/.git/oah-index"
+rm -f .git/oah-index .git/oah-index.lock
+trap 'rm -f .git/oah-index' EXIT
+g read-tree "$1" && g ls-files -dz
+"""
 # Runs before the branch moves to commit $1. A setup's or check's file gives way to that commit's version, and the setup
 # is then due again. Conversions are turned off for files that they alone make different, which git would not move.
 _PREPARE_MOVE = r"""
@@ -110,12 +117,24 @@ g diff --cached --quiet || { echo 'the index has staged changes' >&2; exit 1; }
   { g cherry-pick --abort 2>/dev/null; exit 1; }
 """
 # Move the commits that are in none of the other arguments' histories onto $1. A temporary commit joins those histories.
+# A rebase omits merge commits, so it gets a list of commits in which their own changes take their place.
 # Git reports success even if the uncommitted files then conflict.
-_REBASE = """
+_REBASE = r"""
 onto=$1
-upstream=$(g commit-tree --no-gpg-sign -m upstream $(printf -- '-p %s\\n' "$@" | sort -u) "$onto^{tree}") || exit
-g rebase -q --autostash --no-autosquash --no-gpg-sign --onto "$onto" "$upstream" >&2 ||
-  { g rebase --abort 2>/dev/null; exit 1; }
+upstream=$(g commit-tree --no-gpg-sign -m upstream $(printf -- '-p %s\n' "$@" | sort -u) "$onto^{tree}") || exit
+set --
+if [ -n "$(g rev-list -1 --merges "$upstream..HEAD")" ]; then
+  commits=$(g rev-list --reverse --topo-order --parents --right-only --cherry-pick "$upstream...HEAD") || exit
+  picks=$(echo "$commits" | while read -r commit _ merged; do
+    [ -z "$merged" ] || commit=$(extract_own_changes "$commit" </dev/null) || exit
+    [ -z "$commit" ] || echo "pick $commit"
+  done) || exit
+  printf 'noop\n%s\n' "$picks" > .git/oah-paths || exit
+  export GIT_SEQUENCE_EDITOR='cp .git/oah-paths'
+  set -- --interactive --empty=drop
+fi
+g -c rebase.missingCommitsCheck=ignore rebase -q "$@" --autostash --no-autosquash --no-gpg-sign \
+  --onto "$onto" "$upstream" >&2 || { g rebase --abort 2>/dev/null; exit 1; }
 [ -z "$(g ls-files -u)" ] || { g reset -q --hard "$before" && g stash pop -q --index; exit 1; }
 """
 
@@ -172,6 +191,19 @@ class GitClone:
     def list_omitted(self) -> list[str]:
         """Return the paths that differ from the head, and that the repository's own rules do not ignore."""
         return sorted(filter(None, self.shell(_LIST_OMITTED).split("\0")))
+
+    def lacks_files(self, tree: str, head: str) -> bool:
+        """Return whether a file of `tree` is missing from the directory, although no commit since `head` removed it."""
+        removed = self.shell('g diff-tree -r -z --name-only --diff-filter=D "$1" HEAD', head).split("\0")
+        return bool(set(self.shell(_LIST_MISSING, tree).split("\0")) - {"", *removed})
+
+    def restore_tracked(self, paths: Collection[str]) -> list[str]:
+        """Check out the tracked files that are missing at or below these paths, and return their names."""
+        prefixes = tuple(f"{path}/" for path in paths)
+        missing = sorted({each for each in self.shell("g ls-files -dz").split("\0") if f"{each}/".startswith(prefixes)})
+        if missing:
+            self.shell("g checkout-index -q -u -z --stdin", stdin=os.fsencode("".join(f"{each}\0" for each in missing)))
+        return missing
 
     def write_turn_note(self, text: str) -> None:
         """Store a note about the finished turn with the files."""
@@ -231,8 +263,11 @@ class GitClone:
         self._move(_PICK, commit, *picks)
 
     def rebase(self, onto: str, *, without: Sequence[str]) -> None:
-        """Move the uncommitted changes, and the commits that are in no history of `without`, onto a commit."""
-        self._move(_REBASE, onto, *without)
+        """Move the uncommitted changes, and the commits that are in no history of `without`, onto a commit.
+
+        A merge commit's own changes become an ordinary commit.
+        """
+        self._move(EXTRACT_OWN_CHANGES + _REBASE, onto, *without)
 
     def lacks_submodule_commit(self, path: str, commit: str) -> bool:
         """Return whether a submodule is checked out and cannot be updated to a commit."""

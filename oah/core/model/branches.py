@@ -15,7 +15,8 @@ class Commit:
 
     Attributes:
         authorship: The author's address and timestamp, which an amendment or a rebase keeps.
-        files: The new blob of each changed path. A merge commit has none.
+        files: The new blob of each changed path. For a merge commit, these are the paths that differ from the automatic
+            merge. They are read only if a push could replace that commit.
     """
 
     id: str
@@ -81,3 +82,7 @@ class Branches:
     def list_changes(self, ids: set[str]) -> list[Commit]:
         """Return those of the commits that change files, oldest first."""
         return [each for each in reversed(list(self.commits.values())) if each.id in ids and each.files]
+
+    def list_merges(self, ids: set[str]) -> list[Commit]:
+        """Return those of the commits that have several parents, newest first."""
+        return [each for each in self.commits.values() if each.id in ids and len(each.parents) > 1]

@@ -69,6 +69,39 @@ def test_recovery_after_the_push_keeps_the_commit_and_a_persons_next_one(tmp_pat
     assert len(session.server.pull_requests) == 1
 
 
+@pytest.mark.parametrize(
+    ("script", "turns", "changes"),
+    [
+        ("echo new > dist/app", 2, {"dist/app"}),
+        ("mkdir -p build; echo new > build/new", 2, {"build/new"}),
+        ("mkdir -p cache; echo x > cache/x; git rm -rq dist", 1, {"dist/app", "dist/other"}),
+    ],
+)
+def test_turn_is_repeated_if_the_snapshot_omits_its_files(tmp_path, script, turns, changes):
+    session = PublishedSession(tmp_path, {".gitignore": b"cache\n"}, check="true")
+    session.server.on("main", "mkdir dist; echo old | tee dist/app dist/other")
+    session.unsaved = ("build", "cache", "dist")
+    result = session.run(script, kill_at=0, move=True)
+    assert (result.error, result.turns, session.server.changes()) == (None, turns, changes)
+
+
+def test_tracked_files_that_the_snapshot_omits_are_not_published_as_deleted(session):
+    session.server.on("main", "mkdir dist; echo old | tee dist/app distant")
+    session.unsaved = ("dist",)
+    session.run("rm distant", publish=False)
+    session.move()
+    assert session.run("true").warned("restored", "`dist/app`")
+    assert session.server.changes() == {"distant"}
+
+
+def test_requeue_repeats_the_turn_also_after_a_lost_attempt(session):
+    session.run("echo 1 >> app")
+    assert session.requeue("echo 2 >> app").turns == 1
+    assert session.requeue("echo 3 >> app", during=session.die).turns == 2
+    result = session.requeue("echo 4 >> app", kill_at=lambda: lines(session)[-1] == "4")
+    assert (result.attempts, result.turns, lines(session)[9:]) == (2, 1, ["1", "2", "3", "3", "4"])
+
+
 def test_detached_head_is_refused_until_the_agent_returns(session):
     session.run("echo 1 > one")
     published = session.run("echo 2 > two").commit
@@ -138,6 +171,70 @@ def test_later_work_that_conflicts_with_the_base_is_kept_and_the_remedy_works(se
     assert (result.code, result.warned("started without")) == ("publish_conflict", True)
     assert session.run(result.error.hint.split("`")[1] + " -X theirs").error is None
     assert (session.server.changes(), lines(session)[0]) == ({"app"}, "agent")
+
+
+def merge_main(edits):
+    return f"git merge -q --no-ff --no-commit origin/main 2>&1; {edits}"
+
+
+@pytest.mark.parametrize("style", ["merge", "squash"])
+def test_restart_keeps_the_edits_in_a_merge_commit(tmp_path, style):
+    session = PublishedSession(tmp_path)
+    session.run(edit(1, "agent"))
+    session.server.on("main", f"{edit(9, 'main')}; echo old > caller; echo x > unwanted")
+    fix = f"{merge_main('echo fixed > caller; git rm -qf unwanted')}; {COMMIT} Fix"
+    session.run(f"echo 1 > one; {COMMIT} One; {fix}; echo later >> caller; {COMMIT} Later; echo 2 > two", publish=False)
+    session.server.merge(style, delete=True)
+    session.server.on("main", edit(1, "edited"))
+    assert session.run("grep fixed caller").warnings == []
+    assert session.server.subjects() == ["One", "Fix", "Later", "Run 3"]
+    assert session.server.changes() == {"one", "caller", "unwanted", "two"}
+
+
+@pytest.mark.parametrize("fix", ["echo fixed > caller", "git rm -qf caller"])
+def test_agents_rebase_keeps_a_persons_edits_in_a_merge_commit(session, fix):
+    session.run(edit(1, "agent"))
+    session.server.on("main", "echo old > caller")
+    session.server.on(BRANCH, f"{merge_main(fix)}; {COMMIT} Fix")
+    result = session.run("git rebase -q origin/main")
+    assert (result.warned("were kept", "Fix"), session.server.changes()) == (True, {"app", "caller"})
+
+
+def test_merge_commit_that_a_person_pushes_during_a_rebase_is_kept(session):
+    session.run(edit(1, "agent"))
+    session.server.on("main", "echo old > caller")
+    fix = merge_main("echo fixed > caller")
+    assert session.run("git rebase -q origin/main", during=lambda: session.server.on(BRANCH, fix)).error is None
+    assert session.server.changes() == {"app", "caller"}
+
+
+def test_rebase_may_drop_a_merge_commit_without_edits(session):
+    session.run(f"{edit(1, 'agent')}; git mv app renamed")
+    session.server.on("main", edit(3, "main"))
+    session.server.on(BRANCH, "git merge -q --no-edit origin/main")
+    result = session.run("git rebase -q origin/main; sed -i 1s/agent/again/ renamed")
+    assert (result.warned("Merge"), session.server.subjects()) == (False, ["Run 1", "Run 2"])
+
+
+def test_persons_forced_push_keeps_the_edits_in_the_agents_merge_commit(session):
+    session.run("echo 1 > one")
+    session.server.on("main", "echo x > later")
+    amend = "git commit -q --amend -m Reworded"
+    assert session.run(merge_main("echo 2 > two"), during=lambda: session.server.on(BRANCH, amend)).error is None
+    assert (session.server.changes(), session.server.subjects()) == ({"one", "two"}, ["Reworded", "Run 2"])
+
+
+def test_edits_in_a_merge_commit_that_conflict_with_the_base_are_kept(session):
+    session.run("echo 1 > one")
+    session.server.on("main", "echo old > caller")
+    session.run(f"{merge_main('echo fixed > caller')}; {COMMIT} Fix; echo 2 > two", publish=False)
+    merge = session.shell("git rev-parse HEAD").stdout[:12]
+    session.server.merge("squash", delete=True)
+    session.server.on("main", "echo other > caller")
+    result = session.run("grep fixed caller; test -e two")
+    assert (result.code, merge in result.error.hint, session.server.head()) == ("publish_conflict", True, None)
+    assert session.run(result.error.hint.split("`")[1] + " -X ours; echo both > caller").error is None
+    assert session.server.changes() == {"caller", "two"}
 
 
 def test_setups_edit_gives_way_to_the_base_and_the_setup_runs_again(tmp_path):
