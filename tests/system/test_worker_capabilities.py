@@ -58,7 +58,7 @@ def test_worker_runs_an_agent_and_removes_its_home(deployment, short_tmp, start_
 
     assert fleet.client.wait(run, timeout=60)["status"] == "completed"
     assert fleet.client.output(run).strip() == "10002"
-    (marker,) = fleet.data_dir.rglob("marker")
+    (marker,) = fleet.data_dir.glob(f"homes/*/{session}/cache/marker")
     fleet.client.close_session(session)
     eventually(lambda: not marker.exists(), within=30, description="the closed session's home is removed")
 

@@ -108,7 +108,7 @@ def format_summary(state: DemoState, *, elapsed: float) -> Iterator[str]:
     if state.killed_worker is not None:
         after = f"{state.recovered_after:.1f} s" if state.recovered_after is not None else "never"
         yield f"{state.killed_worker} was killed; {len(recovered)} run(s) recovered, the target run after {after}"
-    casts = sorted(state.data_dir.rglob("*.cast"))
+    casts = sorted((state.data_dir / "blobs").rglob("*.cast"))
     yield f"recordings: {len(casts)} in {state.data_dir}"
     best = [cast for cast in casts if state.victim in str(cast)] or casts
     if best:

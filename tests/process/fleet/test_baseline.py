@@ -1,8 +1,8 @@
 """Test that Redis keys, history and dead letters do not grow with completed work.
 
 The remaining keys are bounded by configuration: `epoch`, `seq`, `rings` (per lane and class), `ws:…` (per workspace),
-`lanes` and `wake:…` (per lane), `workers`, `worker:…`, `claim:…` and `control:…` (per live worker), `leader` and
-`rq:…`.
+`lanes` and `wake:…` (per lane), `offers:…` and `offered:…` (per pool), `workers`, `worker:…`, `claim:…` and
+`control:…` (per live worker), `leader` and `rq:…`.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ SESSIONS, RUNS = 45, 225
 RETENTION_DAYS = 3 / 86_400
 """Shortened retention for events and recordings, in days."""
 INCARNATION = re.compile(r"(worker-\d)\.[0-9a-z]+")
-HINTS = re.compile(r":(wake|control|lanes|leader|claim)\b|^rq:")
+HINTS = re.compile(r":(wake|control|lanes|leader|claim|offers|offered)\b|^rq:")
 """Transient keys, bounded as described in the module docstring."""
 BOUNDED = re.compile(
-    r"^(oah:\{0\}:(epoch|seq|rings|ws:[\w-]+|lanes|wake:.+|claim:worker-\d)"
+    r"^(oah:\{0\}:(epoch|seq|rings|ws:[\w-]+|lanes|wake:.+|offer(s|ed):default|claim:worker-\d)"
     r"|oah:\{g\}:(workers|worker:worker-\d|control:worker-\d|leader|served|deployment)|rq:.+)$"
 )
 

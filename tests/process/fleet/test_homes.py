@@ -81,10 +81,10 @@ def last(arena: FleetHarness, run: str) -> tuple[str, str | None, str | None]:
 
 
 def wait_for_tool_call(arena: FleetHarness, session: str, run: str) -> None:
-    roots = (arena.fleet.data_dir, arena.fleet.data_dir.parent / "d2", arena.fleet.data_dir.parent / "s")
+    roots = (arena.fleet.data_dir / "homes", *(arena.fleet.data_dir.parent / name for name in ("d2/homes", "s")))
 
     def calls() -> bool:
-        records = [each for root in roots for each in root.glob(f"**/{session}/.diary/*/*.jsonl")]
+        records = [each for root in roots for each in root.glob(f"*/{session}/.diary/*/*.jsonl")]
         return any(
             "[[first" in (text := each.read_text()) and '"call"' in text.rsplit("[[first")[-1] for each in records
         )

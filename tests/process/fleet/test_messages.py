@@ -70,7 +70,7 @@ class Agent:
     def diary(self) -> list[str]:
         """Return the diary agent's inputs in order."""
         texts = []
-        for record in self.fleet.data_dir.glob(f"**/{self.session}/.diary/*/*.jsonl"):
+        for record in self.fleet.data_dir.glob(f"homes/*/{self.session}/.diary/*/*.jsonl"):
             for line in record.read_text().splitlines():
                 entry = json.loads(line)
                 if entry["type"] == "user":

@@ -235,8 +235,8 @@ def test_a_hundred_agents_leak_no_descriptor_in_worker_or_host(own_host: PtyHost
     before = processes.descriptors(os.getpid()), processes.descriptors(own_host.host_pid)
     for _ in range(100):
         once()
-    # Descriptors left by earlier tests may close meanwhile.
-    assert processes.descriptors(os.getpid()) <= before[0]
+    # Descriptors left by earlier tests may close meanwhile, and the resource monitor opens one briefly for each sample.
+    eventually(lambda: processes.descriptors(os.getpid()) <= before[0], description="no descriptor stays open")
     assert processes.descriptors(own_host.host_pid) == before[1]
     assert own_host.live_agent_ids() == ()
     assert processes.children(own_host.host_pid) == []
