@@ -108,7 +108,7 @@ def places(scene: OutageHarness, session: str, lane: Lane) -> list[tuple[Key, st
             continue
         for worker in [*scene.worker_ids().values()] if "wid" in key.parts else [""]:
             parts = {"sid": session, "lane": str(lane), "class": "interactive", "ws": "default", "wid": worker}
-            parts |= {"p": lane.profile, "n": "1"}
+            parts |= {"p": lane.profile, "n": "1", "pool": lane.pool}
             for group in ("ws:default", f"profile:{lane.profile}", "all") if "group" in key.parts else ("",):
                 found.append((key, key.build(*({**parts, "group": group}[part] for part in key.parts))))
     return sorted(found, key=lambda place: place[0].name != "poison")  # Poison index first, so it lists the rest.

@@ -30,7 +30,7 @@ _WRONG_HERE = {"durability"}
 """Doctor findings that are expected on test servers."""
 OPEN = "('queued', 'running', 'waiting_tool')"
 TABLES = ("runs", "run_attempts", "run_events", "sessions", "session_owners")
-_KEPT = ("epoch", "seq", "lanes", "rings", "ws:", "poison", "wake:")
+_KEPT = ("epoch", "seq", "lanes", "rings", "ws:", "poison", "wake:", "offers:", "offered:")
 """Prefixes of counter, setting and hint keys that may remain in an idle shard."""
 
 
