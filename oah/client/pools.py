@@ -49,7 +49,7 @@ class PoolCalls(ClientBase):
             name: Name of the pool.
 
         Returns:
-            The metric, whose `value` is ready plus running work in slots.
+            The metric, whose `value` is ready plus running work, plus blocked slots.
 
         Raises:
             Unavailable: If the value might be too low.

@@ -71,9 +71,9 @@ def get_pool(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
 def get_pool_metric(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a pool's load for an autoscaler.
 
-    `value` is ready plus running work, in slots. It is at least 1 while an agent waits for input, and 0 only if
-    stopping the pool would interrupt nothing. Returns 503 if the value might be too low, so that the autoscaler keeps
-    the current size.
+    `value` is the number of slots that ready and running work needs, plus idle slots that their workers cannot fill. It
+    is at least 1 while an agent waits for input, and 0 only if stopping the pool would interrupt nothing. Returns 503
+    if the value might be too low, so that the autoscaler keeps the current size.
     """
     return json_response(pool_metric_document(_build_pool_service(state).get_reliable_view(pool)))
 

@@ -106,7 +106,7 @@ class PoolLoad(TypedDict):
 class PoolMetric(PoolLoad):
     """A pool's load for an autoscaler."""
 
-    value: Annotated[int, "Ready plus running work; 0 only if the pool can stop safely."]
+    value: Annotated[int, "Ready plus running work, plus blocked slots; 0 only if the pool can stop safely."]
 
 
 class Pool(PoolLoad):

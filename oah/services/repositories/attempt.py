@@ -44,7 +44,7 @@ class AttemptTools(Progress, Protocol):
 
 
 class CheckoutRecord:
-    """Holds the checkout's state, and stores each change."""
+    """A session's repository state, such as its base and published commits. `store` and `update` also save it."""
 
     def __init__(self, state: Checkout, tools: AttemptTools) -> None:
         self.state = state
