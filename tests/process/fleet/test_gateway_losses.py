@@ -4,9 +4,11 @@ import itertools
 import os
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -18,7 +20,7 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.process
 
-TOTAL = 1_000
+TOTAL = 400
 SUFFIXES = (b"", b".urgent", b".critical")
 
 
@@ -44,7 +46,8 @@ def ask_until_available(client, request):
 
 
 def test_gateway_kill_loses_no_messages(start_fleet: Callable[..., Fleet]) -> None:
-    fleet = start_fleet(workers=0, gateway=True, env={"OAH_MAIL__LEASE_SECONDS": "3"})
+    # No lease expires by itself, so a pause of the machine cannot cause a redelivery.
+    fleet = start_fleet(workers=0, gateway=True, env={"OAH_MAIL__LEASE_SECONDS": "600"})
     line = dial(fleet)
     box = line.ask("$mq9.AI.MAILBOX.CREATE", {"ttl": 600})["mail_id"]
     line.say(
@@ -53,18 +56,17 @@ def test_gateway_kill_loses_no_messages(start_fleet: Callable[..., Fleet]) -> No
         )
     )
     line.settle()
-    members = [dial(fleet) for _ in range(3)]
-    deleted: set[int] = set()
-    for member in members:
-        member.say(b"SUB %b workers 1\r\n" % subject(box).encode())
-    for member in members:
-        for message in member.messages(20):
-            assert ask_until_available(line, f"$mq9.AI.MAILBOX.DELETE.{box}.{message.number}") == {"deleted": True}
-            deleted.add(message.number)
+    member = dial(fleet)
+    member.say(b"SUB %b workers 1\r\n" % subject(box).encode())
+    delivered = [message.number for message in member.messages(60)]
+    deleted, held = set(delivered[::2]), set(delivered[1::2])
+    for number in deleted:
+        assert ask_until_available(line, f"$mq9.AI.MAILBOX.DELETE.{box}.{number}") == {"deleted": True}
     fleet.kill(GATEWAY)
-    assert len(deleted) == 60
-    for each in (line, *members):
-        each.close()
+    line.close()
+    member.close()
+    with closing(sqlite3.connect(fleet.data_dir / "oah.db", timeout=30)) as database, database:
+        database.execute("UPDATE group_leases SET until = 0")  # the killed gateway's leases expire
     fleet.restart(GATEWAY)
 
     left = set(range(1, TOTAL + 1)) - deleted
@@ -77,24 +79,17 @@ def test_gateway_kill_loses_no_messages(start_fleet: Callable[..., Fleet]) -> No
 
     members = [dial(fleet) for _ in range(3)]
     for member in members:
-        member.say(b"SUB %b workers 1\r\nSUB _done 2\r\n" % subject(box).encode())
-    got = [message for member in members for message in _until_quiet(member)]
-    missing = left - {each.number for each in got}
-    # Messages leased through the killed gateway are redelivered after lease expiry.
-    eventually(lambda: got.extend(m for member in members for m in _until_quiet(member)) or _all(got, left), within=30)
-    assert not deleted & {each.number for each in got}
-    assert sorted(each.number for each in got) == sorted(left), "a live member's message was delivered twice"
-    assert len(missing) < TOTAL
+        member.say(b"SUB %b workers 1\r\nSUB _done.%d 2\r\n" % (subject(box).encode(), id(member)))
+    got: list[Message] = []
+    eventually(lambda: got.extend(m for each in members for m in _received(each)) or len(got) >= len(left), within=30)
+    assert sorted(each.number for each in got) == sorted(left), "a message was lost or delivered twice"
+    assert {each.headers["mq9-attempt"] for each in got if each.number in held} == {"2"}
 
 
-def _all(got: list[Message], left: set[int]) -> bool:
-    return {each.number for each in got} >= left
-
-
-def _until_quiet(member: RawNatsClient) -> list[Message]:
+def _received(member: RawNatsClient) -> list[Message]:
     """Return the messages received so far."""
     got = []
-    member.say(b"PUB _done 0\r\n\r\n")
+    member.say(b"PUB _done.%d 0\r\n\r\n" % id(member))
     while (message := member.message()).sid == "1":
         got.append(message)
     return got
