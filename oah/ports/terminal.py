@@ -194,7 +194,7 @@ class AgentHost(Protocol):
 
         `on_lost` runs in its own thread after each host failure, once the agents are killed and a new host is running.
         `on_frozen` runs in the reader thread when the deadman detects a stall and freezes all agents. It should trigger
-        an immediate SQL liveness mark; without one, the agents are killed after one safety margin.
+        an immediate SQL liveness mark; without one, the agents are killed after three safety margins.
         """
 
     def stop(self) -> bool:

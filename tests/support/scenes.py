@@ -277,7 +277,13 @@ class RunTracker:
             for run, row in self.rows(runs).items()
             if (row["status"], row["attempt"], row["recovery_attempts"]) != (status, 1, 0)
         }
-        assert not wrong, f"{len(wrong)} of {len(runs)} were interrupted: {list(wrong.values())[:5]}"
+        assert not wrong, f"{len(wrong)} of {len(runs)} were interrupted: {self._errors()} {list(wrong.values())[:2]}"
+
+    def _errors(self) -> list[str]:
+        """Return the workers' last error lines, which usually name the cause of an interruption."""
+        fleet = self.scene.fleet
+        workers = [name for name in fleet.pids if name.startswith("worker")]
+        return [line for name in workers for line in fleet.lines(name) if " ERROR " in line][-4:]
 
     def check_invariants(self) -> None:
         """Assert that all runs ended in order, with no overlapping agents in a session."""

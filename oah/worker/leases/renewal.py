@@ -32,6 +32,8 @@ class HealthMonitor:
         self._context = context
         self._lock = threading.Lock()
         self._requested_at: dict[str, float] = {}
+        self._overdue_at: dict[str, float] = {}
+        """When each witness first found the host's acknowledgement overdue."""
         self._unconfirmed_since: dict[str, float] = {}
         self._progress_at = self._checked_at = context.clock.boottime()
         self.stopped = False
@@ -46,10 +48,7 @@ class HealthMonitor:
         self._context.telemetry.gauge("oah_witness_age_seconds", 0.0, witness=witness)
 
     def check(self, witness: str) -> bool:
-        """Check health before a renewal or mark. Return False if it must be skipped.
-
-        Passes can run back to back, so the host gets one full period from the first unacknowledged request.
-        """
+        """Check health before a renewal or mark. Return False if it must be skipped."""
         now = self._context.clock.boottime()
         age = now - self._unconfirmed_since.setdefault(witness, now)
         self._context.telemetry.gauge("oah_witness_age_seconds", age, witness=witness)
@@ -59,15 +58,24 @@ class HealthMonitor:
             if host.live_agent_ids():
                 host.abandon("the worker's main loop is stalled")
             return False
-        with self._lock:
-            requested_at = self._requested_at.get(witness)
-            silent = requested_at is not None and bool(host.live_agent_ids()) and host.acknowledged_at() < requested_at
-            if requested_at is None or not silent:
-                self._requested_at[witness] = now
-        if requested_at is not None and silent and now - requested_at >= rules.period.total_seconds():
-            host.abandon("the PTY host acknowledged no deadline for a full renewal period")
+        if self._is_host_hung(witness, now):
+            host.abandon("the PTY host stopped acknowledging deadlines")
         host.extend({})  # request an acknowledgement for the next pass to check
         return True
+
+    def _is_host_hung(self, witness: str, now: float) -> bool:
+        """Return whether an acknowledgement was found a period overdue, and is still missing half a period later.
+
+        The first period may have been a pause of the whole machine, in which the host could not answer.
+        """
+        host, period = self._context.agent_host, self._context.rules.period.total_seconds()
+        with self._lock:
+            requested_at = self._requested_at.get(witness)
+            if requested_at is None or not host.live_agent_ids() or host.acknowledged_at() >= requested_at:
+                self._requested_at[witness] = now
+                self._overdue_at.pop(witness, None)
+                return False
+            return now - requested_at >= period and now - self._overdue_at.setdefault(witness, now) >= period / 2
 
     def _discount_suspension(self, now: float) -> None:
         """Restart the timers if neither confirmation thread has run either, as when the machine slept."""

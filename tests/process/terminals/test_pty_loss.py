@@ -180,7 +180,7 @@ def _start_again(host: Any, frozen: list[float]) -> None:
     host._on_frozen = lambda: frozen.append(boottime())
 
 
-def test_frozen_trees_die_one_margin_later_when_no_mark_comes(tmp_path: Path) -> None:
+def test_frozen_trees_die_when_no_mark_comes(tmp_path: Path) -> None:
     with pty_host(tmp_path, margin=1.0) as host:
         process = host.spawn(spec("bash", "-c", TREE.format(sleep_argument(7210))))
         eventually(lambda: len(sleeping_pids(7210)) == 3, description="three sleeps")

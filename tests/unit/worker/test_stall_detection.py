@@ -42,7 +42,7 @@ def test_rapid_passes_give_host_full_period() -> None:
 def test_frequent_checks_do_not_delay_host_timeout() -> None:
     clock = ManualClock()
     watch, host = make_monitor(clock)
-    for _ in range(12):
+    for _ in range(18):
         watch.check("mark")
         watch.report_progress()
         clock.seconds += PERIOD / 10
@@ -77,3 +77,29 @@ def test_suspend_of_the_whole_worker_is_not_a_hang():
     clock.seconds += 3600
     assert watch.check("renew") and watch.check("mark")
     assert host.called("abandon") == 0
+
+
+def test_short_pause_of_the_machine_is_not_a_hang():
+    clock, acknowledged = ManualClock(), [0.0]
+    watch, host = make_monitor(clock, acknowledged_at=[lambda: acknowledged[0]])
+    for _ in range(3):
+        assert watch.check("mark")
+        clock.seconds += 1.5 * PERIOD  # the pause begins before the host answers
+        watch.report_progress()
+        assert watch.check("mark") and watch.check("mark")
+        acknowledged[0] = clock.seconds
+        clock.seconds += PERIOD
+        watch.report_progress()
+    assert host.called("abandon") == 0
+
+
+def test_hung_host_is_abandoned_two_periods_after_the_request():
+    clock = ManualClock()
+    watch, host = make_monitor(clock)
+    abandoned = []
+    for _ in range(3):
+        watch.report_progress()
+        watch.check("mark")
+        abandoned.append(host.called("abandon"))
+        clock.seconds += PERIOD
+    assert abandoned == [0, 0, 1]

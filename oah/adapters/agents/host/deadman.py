@@ -5,7 +5,7 @@ Timestamps are CLOCK_BOOTTIME seconds. There are two rules:
 - A tree is killed at its deadline unless the deadline was extended.
 - If a clock reading is more than half a margin late, after subtracting planned sleep and the host's own CPU time, the
   host was suspended. All trees are then frozen. They are killed unless a SQL mark that began after the freeze arrives
-  within one margin. An older mark that was buffered in the socket does not prove ownership. A frozen tree
+  within three margins. An older mark that was buffered in the socket does not prove ownership. A frozen tree
   can do no harm, so its deadline waits for that mark, which extends it if no other worker has taken the session.
 """
 
@@ -13,6 +13,8 @@ from __future__ import annotations
 
 TICK = 0.25
 """Maximum sleep between checks, in seconds."""
+FROZEN_MARGINS = 3
+"""How many margins frozen trees wait for a mark. The overload that stalled the host often fails the first marks too."""
 
 
 class Deadman:
@@ -23,6 +25,7 @@ class Deadman:
 
     def __init__(self, *, margin: float, now: float, used: float, enabled: bool = True) -> None:
         self.margin = margin
+        self._frozen_limit = FROZEN_MARGINS * margin
         self.enabled = enabled
         self.deadlines: dict[str, float] = {}
         self.frozen_since: float | None = None
@@ -44,7 +47,7 @@ class Deadman:
 
     def plan_sleep(self, now: float) -> float:
         """Record and return the seconds to sleep until the next deadline, at most `TICK`."""
-        due = [self.frozen_since + self.margin] if self.frozen_since is not None else []
+        due = [self.frozen_since + self._frozen_limit] if self.frozen_since is not None else []
         if self.enabled and not due:
             due.extend(self.deadlines.values())
         self._sleep = max(0.0, min([TICK, *(timestamp - now for timestamp in due)]))
@@ -69,7 +72,7 @@ class Deadman:
 
     def try_thaw(self, begun: float, now: float) -> bool:
         """End the freeze if a SQL mark that started at `begun` permits it. Return whether the trees may resume."""
-        if self.frozen_since is None or begun <= self._thaw_after or now > self.frozen_since + self.margin:
+        if self.frozen_since is None or begun <= self._thaw_after or now > self.frozen_since + self._frozen_limit:
             return False
         self.frozen_since = None
         return True
@@ -79,7 +82,7 @@ class Deadman:
         if not self.enabled:
             return []
         if self.frozen_since is not None:
-            if now < self.frozen_since + self.margin:
+            if now < self.frozen_since + self._frozen_limit:
                 return []
             self.frozen_since = None
             return [(agent_id, "late") for agent_id in self.deadlines]

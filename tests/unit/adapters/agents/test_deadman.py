@@ -57,13 +57,20 @@ def test_only_mark_started_after_freeze_resumes_agents() -> None:
     assert deadman.overdue(106.5) == []
 
 
-def test_frozen_agents_are_killed_after_margin_without_mark() -> None:
+def test_frozen_agents_are_killed_after_three_margins_without_mark() -> None:
     deadman = make()
     deadman.freeze(105.0)
-    assert deadman.overdue(105.9) == []
-    assert deadman.plan_sleep(105.9) <= 0.1 + 1e-6
-    assert not deadman.try_thaw(105.5, 106.1)
-    assert sorted(deadman.overdue(106.0)) == [("a", "late"), ("b", "late")]
+    assert deadman.overdue(107.9) == []
+    assert deadman.plan_sleep(107.9) <= 0.1 + 1e-6
+    assert not deadman.try_thaw(105.5, 108.1)
+    assert sorted(deadman.overdue(108.0)) == [("a", "late"), ("b", "late")]
+
+
+def test_retried_mark_resumes_agents() -> None:
+    deadman = make()
+    deadman.freeze(105.0)
+    assert deadman.overdue(107.0) == []
+    assert deadman.try_thaw(107.0, 107.5)
 
 
 def test_second_freeze_needs_newer_mark_but_keeps_deadline() -> None:
@@ -71,7 +78,7 @@ def test_second_freeze_needs_newer_mark_but_keeps_deadline() -> None:
     deadman.freeze(105.0)
     deadman.freeze(105.8)
     assert not deadman.try_thaw(105.5, 105.9)
-    assert sorted(deadman.overdue(106.0)) == [("a", "late"), ("b", "late")]
+    assert sorted(deadman.overdue(108.0)) == [("a", "late"), ("b", "late")]
 
 
 def test_deadline_of_a_frozen_tree_waits_for_the_mark() -> None:
