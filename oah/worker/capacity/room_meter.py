@@ -71,7 +71,7 @@ class RoomMeter:
         return {each: room if each == large or not room.runs else Room(0, Limit.MEMORY) for each, room in rooms.items()}
 
     def _read_view(self) -> capacity.View:
-        rules, waiting = self._context.rules, len(self._waiting)
+        rules, waiting = self._context.rules, self._waiting.load
         return capacity.View(
             slots=rules.slots,
             used=self._slots.used,

@@ -170,7 +170,7 @@ class Claimer:
 
     @property
     def _excess_waiting(self) -> int:
-        return count_excess_waiting(len(self._waiting), self._context.rules.waiting)
+        return count_excess_waiting(self._waiting.load, self._context.rules.waiting)
 
     @property
     def _parents_wait(self) -> bool:

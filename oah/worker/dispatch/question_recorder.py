@@ -36,6 +36,10 @@ class QuestionRecorder:
         """Whether any automatic answers have yet to be recorded."""
         return bool(self._answers)
 
+    def announce(self, item: SuspendedAttempt) -> None:
+        """Count a run as waiting before its question is recorded, so that no new run takes its place. Thread-safe."""
+        self._waiting.announce(item.fence.session_id)
+
     def queue_answer(self, answered: AutoAnswer) -> None:
         """Queue an automatic answer for recording. Thread-safe."""
         with self._lock:
@@ -64,6 +68,7 @@ class QuestionRecorder:
         ended: list[SettledSession] = []
         for item, reply in zip(items, replies, strict=True):
             if not reply.after.applied:
+                self._waiting.withdraw(item.fence.session_id)
                 refused(item.fence, item.waited.agent)
                 continue
             kind = item.waited.question.kind.value

@@ -112,6 +112,9 @@ class Settler:
         """Queue attempt results. During a known SQL outage, spool them to disk first."""
         if self._store_unavailable:
             self._spool(results)
+        for result in results:
+            if isinstance(result, SuspendedAttempt):
+                self._questions.announce(result)
         with self._lock:
             self._results.extend(results)
         self._wake()

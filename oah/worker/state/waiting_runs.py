@@ -50,6 +50,8 @@ class WaitingRuns:
         self._ending: dict[SessionId, Assignment] = {}
         self._lent: dict[SessionId, Assignment] = {}
         """Runs waiting for their children. Their turns continue in threads that hold no slot."""
+        self._announced: set[SessionId] = set()
+        """Sessions whose run has left its slot, and whose question is not yet stored."""
         self._enqueued_at: dict[SessionId, float] = {}
         self._off_screen: set[SessionId] = set()
         """Sessions whose question was off screen in the last pass. A single miss may be a repaint."""
@@ -60,9 +62,20 @@ class WaitingRuns:
 
     # --- registry ---
 
+    def announce(self, session_id: SessionId) -> None:
+        """Count a run that is about to leave its slot with a question, until `put` or `withdraw`."""
+        with self._lock:
+            self._announced.add(session_id)
+
+    def withdraw(self, session_id: SessionId) -> None:
+        """Stop counting an announced run whose question SQL refused."""
+        with self._lock:
+            self._announced.discard(session_id)
+
     def put(self, assignment: Assignment) -> None:
         """Add a run whose question has been stored in SQL."""
         with self._lock:
+            self._announced.discard(assignment.fence.session_id)
             self._waiting[assignment.fence.session_id] = assignment
 
     def add_child_wait(self, assignment: Assignment) -> None:
@@ -120,6 +133,12 @@ class WaitingRuns:
         """The number of runs waiting for their children."""
         with self._lock:
             return len(self._lent)
+
+    @property
+    def load(self) -> int:
+        """The number of runs that count against the waiting limit, including the announced ones."""
+        with self._lock:
+            return len(self._announced) + len(self._waiting) + len(self._ending) + len(self._lent)
 
     def __len__(self) -> int:
         with self._lock:

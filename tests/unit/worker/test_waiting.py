@@ -288,3 +288,15 @@ def test_rule_answers_mid_turn_and_is_recorded() -> None:
     assert control(auto_answer.ASK_ALWAYS).answer(QUESTION) is None and notifications == []
     assert control(auto_answer.Rules(profile=(rule,))).answer(QUESTION) == "1"
     assert (notifications[0].fence, notifications[0].rule, notifications[0].how) == (harness.fence, "yes", "allowed")
+
+
+@pytest.mark.parametrize(("result", "load"), [(settled(), 1), (refused(), 0)])
+def test_run_counts_as_waiting_before_its_question_is_stored(result, load):
+    harness = WaitingHarness()
+    service = SimpleNamespace(record_questions=lambda questions: [RecordedQuestion(after=result, number=1)])
+    recorder = QuestionRecorder(harness.context, harness.table, harness.waiting, service)
+    item = SuspendedAttempt(harness.assignment, harness.assignment.waited)
+    recorder.announce(item)
+    assert harness.waiting.load == 1
+    recorder.record_questions([item], lambda fence, agent: None)
+    assert harness.waiting.load == load
