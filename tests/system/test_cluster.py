@@ -12,6 +12,7 @@ import yaml
 from psycopg.conninfo import conninfo_to_dict
 
 from oah.client import Client
+from oah.testing.profiles import TESTING_AGENTS
 from tests.support import eventually, real_agents
 from tests.support.cluster import guide
 from tests.support.cluster.control_plane import start_control_plane
@@ -275,3 +276,34 @@ def test_kustomize_overlay_uses_the_existing_secret_and_migrates_first(namespace
     ]
     oah.kubectl("wait job/oah-migrate --for=condition=complete --timeout=240s")
     oah.kubectl("apply -k deploy/kubernetes/overlays/production --dry-run=server")
+
+
+def test_pool_full_of_approvals_grows_and_a_rolling_update_fails_none(namespace):
+    oah = namespace("approvals")
+    oah.kubelet.mounts["/var/lib/oah/agents.d"] = TESTING_AGENTS
+    scaling = {"by": "controller", "minimum": 1, "maximum": 2}
+    oah.deploy(
+        {
+            "config": {"OAH_WORKER__WAITING": "1"},
+            "worker": {"kind": "Deployment", "slots": 1, "scaling": scaling},
+        }
+    )
+    oah.await_rollout("deploy")
+    client = oah.client
+    runs = [client.submit(client.create_session("inky")["id"], "[[permission]]\nhello")["id"] for _ in range(3)]
+
+    def asking_workers():
+        found = [client.run(run) for run in runs]
+        return all(run["status"] == "waiting_tool" for run in found) and {run["worker_id"] for run in found}
+
+    before = until(asking_workers, "the third run asks on a new worker")
+    assert len(before) == 2
+
+    oah.kubectl("rollout restart deploy/oah-worker-default")
+    oah.await_rollout("deploy/oah-worker-default")
+    until(lambda: (now := asking_workers()) and now.isdisjoint(before), "all runs ask again on updated workers")
+    for run in runs:
+        client.send_input(run, "1")
+    for run in runs:
+        assert client.wait(run, timeout=120)["status"] == "completed"
+        assert {each["outcome"] for each in client.attempts(run)} == {"released", "completed"}

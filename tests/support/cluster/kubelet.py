@@ -73,7 +73,7 @@ class Kubelet:
         self._plane, self._path = plane, f"/api/v1/namespaces/{namespace}/pods"
         self._hosts = disks / "hosts"
         self._hosts.touch()
-        self._mounts = mounts | {"/etc/hosts": self._hosts}
+        self.mounts = mounts | {"/etc/hosts": self._hosts}
         self._addresses = ipaddress.ip_network(
             f"127.{1 + secrets.randbelow(250)}.{secrets.randbelow(256)}.0/24"
         ).hosts()
@@ -132,7 +132,7 @@ class Kubelet:
                 document,
                 str(next(self._addresses)),
                 self.disks,
-                mounts=self._mounts,
+                mounts=self.mounts,
                 agent_bins=self.agent_bins,
             )
             self._pods[uid] = RunningPod(sandbox)
