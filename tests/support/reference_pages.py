@@ -107,7 +107,7 @@ def events() -> str:
 TABLES: dict[str, tuple[Path, Callable[[], str]]] = {
     "settings": (REFERENCE / "settings.md", settings),
     "metrics": (REFERENCE / "metrics.md", metrics),
-    "errors": (REFERENCE / "errors.md", lambda: _table("Code | HTTP | Example message", error_codes())),
+    "errors": (REFERENCE / "errors.md", lambda: _table("Code | HTTP | Cause | Remedy", error_codes())),
     "events": (REFERENCE / "events.md", events),
     "sdk": (REFERENCE / "sdk.md", sdk),
     "routes": (REFERENCE / "http.md", routes),
