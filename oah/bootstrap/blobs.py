@@ -45,6 +45,6 @@ def open_blobs_at(address: str, store: Store) -> Blobs:
         raise InvalidRequest(
             f"OAH_BLOBS_URL=s3://… needs the package {error.name}",
             code="invalid_settings",
-            hint='install OAH with the s3 extra: pip install ".[s3]"',
+            hint="install OAH again with the s3 extra; see docs/how-to/install.md",
         ) from error
     return S3Blobs(**location._asdict())

@@ -50,7 +50,7 @@ def open_cluster(settings: Settings) -> KubernetesClient:
         raise InvalidRequest(
             f"Kubernetes is configured, but {error.name} is not installed",
             code="invalid_settings",
-            hint="pip install 'oah[kubernetes]'",
+            hint="install OAH again with the kubernetes extra; see docs/how-to/install.md",
         ) from error
     section = settings.kubernetes
     options = ClusterOptions(

@@ -28,7 +28,7 @@ def build_trace_exporter(settings: TracingSettings, store: Store) -> TraceExport
         raise InvalidRequest(
             "OAH_TRACING__ENDPOINT needs the OpenTelemetry SDK and its OTLP exporter",
             code="invalid_settings",
-            hint='install OAH with the otel extra: pip install ".[otel]"',
+            hint="install OAH again with the otel extra; see docs/how-to/install.md",
         ) from error
     sink = OtlpSink(settings.endpoint, version=__version__)
     sampler = Sampler(settings.sample_ratio)

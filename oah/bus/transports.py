@@ -23,7 +23,10 @@ def validate_bus_url(url: str) -> str:
         raise InvalidRequest("the bus URL is malformed") from error
     if scheme in _NATS_SCHEMES:
         if find_spec("nats") is None:
-            raise InvalidRequest("a NATS bus URL requires the nats extra: pip install 'oah[nats]'")
+            raise InvalidRequest(
+                "a NATS bus URL requires the nats extra",
+                hint="install OAH again with the nats extra; see docs/how-to/install.md",
+            )
     elif scheme not in _REDIS_SCHEMES:
         expected = ", ".join(_REDIS_SCHEMES + _NATS_SCHEMES)
         raise InvalidRequest(

@@ -214,7 +214,7 @@ def test_without_the_extra_a_cluster_is_refused_in_one_line(kube: KubeApi, monke
     monkeypatch.setitem(sys.modules, "lightkube", None)
     with pytest.raises(InvalidRequest, match="is not installed") as caught:
         build_kubernetes_target(Settings())
-    assert caught.value.hint == "pip install 'oah[kubernetes]'"
+    assert "with the kubernetes extra" in caught.value.hint
 
 
 def test_kubernetes_adapters_are_imported_lazily() -> None:
