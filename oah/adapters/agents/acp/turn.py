@@ -168,6 +168,7 @@ class AcpTurn:
             self.collector.append_progress(text)
             self._terminal.display(text)
         elif kind in ("tool_call", "notice"):
+            self.collector.publish_progress()  # a message's event must precede that of the call which follows it
             self._terminal.display(f"\n[{kind}] {get_text(update, 'title')}\n")
 
     def _next_question(self, control: TurnControl) -> Question | None:

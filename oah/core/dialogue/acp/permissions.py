@@ -49,7 +49,7 @@ class PermissionPrompt:
             text=text if whole else text[:MAX_QUESTION_CHARACTERS] + "\n[... truncated ...]",
             choices=tuple(self._options),
             whole=whole,
-            edits=_list_edits(call),
+            edits=list_edits(call),
             commands=find_commands(call.get("rawInput")) if get_text(call, "kind") == "execute" else (),
         )
 
@@ -62,7 +62,7 @@ class PermissionPrompt:
         return self._options[choice]
 
 
-def _list_edits(call: Json) -> tuple[dict[str, str], ...]:
+def list_edits(call: Json) -> tuple[dict[str, str], ...]:
     """Return the call's file changes, or none if they are too large to store."""
     edits = tuple(
         {"path": get_text(each, "path"), "old": get_text(each, "oldText"), "new": get_text(each, "newText")}

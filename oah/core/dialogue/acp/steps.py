@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from oah.core.dialogue.acp.fields import Json, get_list, get_text
+from oah.core.dialogue.acp.permissions import list_edits
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 
 _OUTCOMES = {"completed": StepOutcome.COMPLETED, "failed": StepOutcome.FAILED}
@@ -92,7 +93,10 @@ def _awaits_input(call: Json) -> bool:
 
 
 def _describe_input(call: Json) -> Json:
-    return {"input": call.get("rawInput") or get_text(call, "title")}
+    if call.get("rawInput"):
+        return {"input": call["rawInput"]}
+    edits = list_edits(call)
+    return {"input": get_text(call, "title"), **({"edits": list(edits)} if edits else {})}
 
 
 def _describe_output(call: Json) -> Json:
