@@ -131,6 +131,7 @@ def session_document(session: Session, overview: SessionOverview) -> documents.S
         "first_prompt": overview.first_prompt,
         "activity": _activity(session, overview),
         "active_run_id": overview.active_run_id,
+        "last_run": _last_run_document(overview),
         "checkout": None if session.checkout is None else checkout_document(session.checkout),
         "forked_from": None if session.home is None else session.home.forked_from,
         "file_warnings": file_warning_documents(() if session.home is None else session.home.warnings),
@@ -140,6 +141,12 @@ def session_document(session: Session, overview: SessionOverview) -> documents.S
         "created_at": format_timestamp(session.created_at),
         "closed_at": format_timestamp(session.closed_at),
     }
+
+
+def _last_run_document(overview: SessionOverview) -> documents.LastRun | None:
+    if overview.last_run_id is None or overview.last_status is None:
+        return None
+    return {"id": overview.last_run_id, "status": overview.last_status, "error_code": overview.last_error_code}
 
 
 def _worktree_document(worktree: Worktree | None) -> documents.Worktree | None:

@@ -38,6 +38,14 @@ class WakeState(TypedDict):
     stopped: Annotated[str | None, "Why automatic wakes are disabled."]
 
 
+class LastRun(TypedDict):
+    """The state of a session's newest run."""
+
+    id: Annotated[str, "ID of the run."]
+    status: Annotated[str, "Status of the run."]
+    error_code: Annotated[str | None, "Code of the run's error."]
+
+
 class Session(SessionOptions):
     """A conversation with one agent. Its runs execute one at a time."""
 
@@ -64,6 +72,7 @@ class Session(SessionOptions):
     first_prompt: Annotated[str | None, "The first 200 characters of the oldest run's input."]
     activity: Annotated[Literal["working", "waiting", "queued", "idle"], "What the session is doing."]
     active_run_id: Annotated[str | None, "The run that is working or waiting."]
+    last_run: Annotated[LastRun | None, "The run that was submitted last."]
     checkout: Annotated[Checkout | None, "Null until a worker has checked out the repository."]
     file_warnings: Annotated[list[FileWarning], "Warnings of the latest run, and the latest loss of files."]
     home: Annotated[Home | None, "Location of the agent's session files."]

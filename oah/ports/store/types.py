@@ -309,11 +309,14 @@ class ListFilter:
 
 @dataclass(frozen=True, slots=True)
 class SessionOverview:
-    """The start of a session's first prompt, and its active run."""
+    """The start of a session's first prompt, its active run and its newest run."""
 
     first_prompt: str | None = None
     active_run_id: RunId | None = None
     active_status: str | None = None
+    last_run_id: RunId | None = None
+    last_status: str | None = None
+    last_error_code: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

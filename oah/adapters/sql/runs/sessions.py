@@ -99,11 +99,15 @@ class SessionRepository(Repository):
             return {row.id: row.workspace_id for row in connection.execute(statement)}
 
     def get_overviews(self, session_ids: Collection[SessionId]) -> dict[SessionId, SessionOverview]:
-        """Return the first prompt and the active run of each session."""
+        """Return the first prompt, the active run and the newest run of each session."""
         own = runs.c.session_id == sessions.c.id
         first = select(func.substr(runs.c.input, 1, 200)).where(own).order_by(runs.c.created_at, runs.c.id).limit(1)
         active = (select(column).where(own, text(ACTIVE)) for column in (runs.c.id, runs.c.status))
-        query = select(sessions.c.id, *(each.scalar_subquery() for each in (first, *active)))
+        last = (
+            select(column).where(own).order_by(runs.c.created_at.desc(), runs.c.id.desc()).limit(1)
+            for column in (runs.c.id, runs.c.status, runs.c.error_code)
+        )
+        query = select(sessions.c.id, *(each.scalar_subquery() for each in (first, *active, *last)))
         with self._database.read() as connection:
             rows = connection.execute(query.where(in_values(connection, sessions.c.id, session_ids)))
             return {session_id: SessionOverview(*fields) for session_id, *fields in rows}
