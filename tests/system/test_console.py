@@ -449,7 +449,7 @@ def test_edits_show_their_file_names_and_only_their_own_lines(page, client):
     page.goto(f"#/sessions/{session['id']}")
     expect(page.locator(".step small")).to_contain_text(["src/cart.py", "…/shop/src/cart.py", "/etc/hosts"])
     assert page.locator(".step small").first.inner_text() == "src/cart.py"
-    expect(page.locator(".question .line:not(.info) > span")).to_have_text(["+new", "-a", "+b", "-c", "+d", "-e"])
+    expect(page.locator(".question .line > span")).to_have_text(["+new", "-a", "+b", "-c", "+d", "-e"])
     client.cancel(run, force=True)
 
 
@@ -551,3 +551,46 @@ def test_phone_menu_scrolls_to_the_current_page(page):
             assert page.evaluate("scrollX") == 0
     finally:
         page.set_viewport_size(DESKTOP)
+
+
+def test_finished_turn_keeps_its_messages_and_shows_edits_as_diffs(page, client):
+    content = [{"type": "diff", "path": "cart.py", "oldText": "total = price\n", "newText": "total = cost\n"}]
+    edit = {"sessionUpdate": "tool_call", "toolCallId": "1", "kind": "edit", "status": "completed", "content": content}
+    script = [["say", "The **cause** is a typo."], ["update", edit], ["say", "Anything else?"]]
+    run = client.execute(json.dumps(script), session=client.create_session("coder"))
+    page.goto(f"#/sessions/{run['session_id']}")
+    expect(page.locator(".activity .markdown strong")).to_have_text("cause")
+    expect(page.locator("article .markdown")).to_have_text(["The cause is a typo.", "Anything else?"])
+    page.locator(".step summary").click()
+    expect(page.locator(".step mark")).to_have_text(["price", "cost"])
+
+
+def test_diff_opens_more_context_and_splits(page, client, tmp_path):
+    numbers = "".join(f"line {number}\n" for number in range(1, 61)).encode()
+    cwd = str(create_repository(tmp_path / "repository", {"a": numbers}))
+    run = submit(client, "shell", "sed -i 's/line 10$/line ten/' a", cwd=cwd)
+    page.goto(f"#/sessions/{run['session_id']}")
+    button(page, "Show 6 unchanged lines").click()
+    expect(page.locator(".line > span").first).to_have_text("line 1")
+    button(page, "Show the following lines").click()
+    expect(page.locator(".line > span").last).to_have_text("line 33")
+    for name in ("Wide", "Split"):
+        button(page, name).click()
+    expect(page.locator(".wide .pair:has(.bad) > .line > span")).to_have_text(["-line 10", "+line ten"])
+    for name in ("Wide", "Split"):
+        button(page, name).click()
+    expect(page.locator(".pair, .workbench.wide")).to_have_count(0)
+
+
+def test_prompt_takes_a_command_or_attachments_and_the_list_shows_the_outcome(page, client):
+    session = client.create_session("coder", title="Attached notes")
+    page.goto(f"#/sessions/{session['id']}")
+    page.get_by_label("Prompt").fill("/compact")
+    button(page, "Send").click()
+    expect(page.get_by_role("article")).to_contain_text("Completed")
+    page.locator("[type=file]").set_input_files({"name": "notes.txt", "mimeType": "text/plain", "buffer": b"hello"})
+    page.get_by_label("Prompt").fill(json.dumps([["respond", {"error": {"code": -32602, "message": "no"}}]]))
+    button(page, "Send").click()
+    expect(page.locator(".attached")).to_have_text("notes.txt")
+    page.goto("#/sessions?q=Attached notes")
+    expect(page.locator("[data-label=Outcome]")).to_have_text(re.compile("Failed.*Agent failed"))

@@ -1,10 +1,16 @@
 """Lint the files that ruff does not cover, and build the documentation site."""
 
+import json
+import shutil
 import subprocess
 
+from oah.api.app import ROUTERS
+from oah.api.openapi.document import build_openapi
 from tests.support.conda import conda_bin
 from tests.support.real_agents import node, npm
 from tests.support.source import ROOT
+
+TYPESCRIPT = ("openapi-typescript@7.13.0", "typescript@5.9.3")
 
 
 def run(*command):
@@ -20,6 +26,20 @@ def test_console_passes_the_javascript_linter(tmp_path):
     npm("install", "--no-audit", "--no-fund", "--prefix", str(tmp_path), "oxlint@1.99.0")
     linter = tmp_path / "node_modules/.bin/oxlint"
     run(node(), linter, "--deny-warnings", "--config", "oah/api/console/.oxlintrc.json", "oah/api/console")
+
+
+def test_console_modules_pass_their_unit_tests():
+    run(node(), "--test", *(ROOT / "tests/system/console").glob("*.test.mjs"))
+
+
+def test_console_agrees_with_the_openapi_types(tmp_path):
+    npm("install", "--no-audit", "--no-fund", "--prefix", str(tmp_path), *TYPESCRIPT)
+    shutil.copytree(ROOT / "oah/api/console/static", tmp_path / "static", ignore=shutil.ignore_patterns("vendor"))
+    shutil.copytree(ROOT / "tests/system/console", tmp_path, dirs_exist_ok=True)
+    (tmp_path / "openapi.json").write_text(json.dumps(build_openapi(ROUTERS, "0")))
+    tools = tmp_path / "node_modules/.bin"
+    run(node(), tools / "openapi-typescript", tmp_path / "openapi.json", "-o", tmp_path / "schema.ts")
+    run(node(), tools / "tsc", "--project", tmp_path / "jsconfig.json")
 
 
 def test_site_builds_without_broken_links():

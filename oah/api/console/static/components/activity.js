@@ -1,60 +1,75 @@
-// What the agent does during a run: its text and tool calls, live or from the record.
+// What the agent does during a run: its messages and tool calls, live or from the record.
 import { get } from "../lib/api.js";
-import { useRunEvents } from "../lib/events.js";
+import { foldRunEvents, useRunEvents } from "../lib/events.js";
 import { count } from "../lib/format.js";
-import { useResource } from "../lib/hooks.js";
+import { useApi, useResource } from "../lib/hooks.js";
 import { html, useState } from "../lib/preact.js";
+import { addEvent, findEdits, hasModelText, interleave, isVisible } from "../lib/turns.js";
 import { Badge, Code } from "./basics.js";
+import { Edit } from "./hunks.js";
+import { Markdown } from "./markdown.js";
 import { describeStep } from "./timeline.js";
 
-const MAX_LIVE_CHARACTERS = 20_000;
 const RECENT = 8;
 
-const isVisible = ({ kind }) => kind === "tool" || kind === "step";
 const asText = (value) => (typeof value === "string" ? value : JSON.stringify(value, null, 2));
+
+function StepDetails({ data, outcome }) {
+  const edits = findEdits(data);
+  const input = !edits.length && (data.input?.command ?? data.input);
+  const parts = [input, !(edits.length && outcome === "completed") && data.output, data.error].filter(Boolean);
+  if (!edits.length && !parts.length) parts.push("No details were reported.");
+  return [
+    ...edits.map((edit) => html`<${Edit} edit=${edit} />`),
+    ...parts.map((part) => html`<${Code} text=${asText(part)} />`),
+  ];
+}
 
 function Step({ name, outcome, data = {} }) {
   const [open, setOpen] = useState(false);
-  const parts = [data.input?.command ?? data.input, data.output, data.error].filter(Boolean);
   return html`<details class="step" onToggle=${(event) => setOpen(event.target.open)}>
     <summary>
       <span class="clip">${name}<small class="after id">${describeStep(data) !== name && describeStep(data)}</small></span>
       <${Badge} state=${outcome ?? "running"} />
     </summary>
-    ${open && (parts.length ? parts : ["No details were reported."]).map((part) => html`<${Code} text=${asText(part)} />`)}
+    ${open && html`<${StepDetails} data=${data} outcome=${outcome} />`}
   </details>`;
 }
 
-function Entries({ entries }) {
+/** Show all messages, and the recent or unsuccessful steps. `markdown` says that a model wrote the messages. */
+function Entries({ entries, markdown }) {
   const [all, setAll] = useState(false);
   const shown = entries.filter(
-    ({ outcome }, index) => all || index >= entries.length - RECENT || ["failed", "denied"].includes(outcome),
+    ({ text, outcome }, index) =>
+      all || (text && markdown) || index >= entries.length - RECENT || ["failed", "denied"].includes(outcome),
   );
   if (!entries.length) return null;
+  const message = (text) => (markdown ? html`<${Markdown} text=${text} />` : html`<p class="text">${text}</p>`);
   return html`<div class="activity">
     ${
       shown.length < entries.length &&
       html`<button class="quiet" onClick=${() => setAll(true)}>Show ${count(entries.length - shown.length, "earlier step")}</button>`
     }
-    ${shown.map((entry) => (entry.text ? html`<p class="text">${entry.text.trim()}</p>` : html`<${Step} key=${entry.step ?? entry.number} ...${entry} />`))}
+    ${shown.map((entry) => (entry.text ? message(entry.text.trim()) : html`<${Step} key=${entry.step ?? entry.number} ...${entry} />`))}
   </div>`;
 }
 
-function addEvent(entries, { type, data }) {
-  if (type === "run.started") return [];
-  if (type === "run.step_started" && isVisible(data)) return [...entries, data];
-  if (type === "run.step_finished")
-    return entries.map((each) =>
-      each.step === data.step ? { ...each, ...data, data: { ...each.data, ...data.data } } : each,
-    );
-  if (type !== "run.output" || !data.text) return entries;
-  const earlier = entries.at(-1)?.text ?? "";
-  return [...(earlier ? entries.slice(0, -1) : entries), { text: (earlier + data.text).slice(-MAX_LIVE_CHARACTERS) }];
+export function LiveActivity(/** @type {Props} */ { run }) {
+  const entries = useRunEvents(run.id, addEvent, []);
+  const agent = useApi("agents", {}, 0).data?.items.find(({ name }) => name === run.agent);
+  return html`<${Entries} entries=${entries} markdown=${agent?.options.includes("model")} />`;
 }
 
-export const LiveActivity = ({ run }) => html`<${Entries} entries=${useRunEvents(run.id, addEvent, [])} />`;
+/** Load the steps of a finished run's last attempt, with the messages between them. */
+async function loadEntries(run) {
+  const { items } = await get(`runs/${run.id}/steps`);
+  const steps = items.filter((step) => isVisible(step) && step.attempt === run.attempt);
+  if (!steps.length || !hasModelText(run)) return steps;
+  const [entries, { output }] = await Promise.all([foldRunEvents(run.id, addEvent, []), get(`runs/${run.id}/result`)]);
+  return interleave(steps, entries, output ?? "");
+}
 
-export function PastActivity({ run }) {
-  const steps = useResource(`${run.id} ${run.ended_at}`, () => get(`runs/${run.id}/steps`), 0).data?.items ?? [];
-  return html`<${Entries} entries=${steps.filter((step) => isVisible(step) && step.attempt === run.attempt)} />`;
+export function PastActivity(/** @type {Props} */ { run }) {
+  const entries = useResource(`${run.id} ${run.ended_at}`, () => loadEntries(run), 0).data ?? [];
+  return html`<${Entries} entries=${entries} markdown />`;
 }

@@ -11,7 +11,7 @@ import { ActionButton, Badge, Card, Empty, RunLink, SessionLink, Time } from "./
 import { Reply, RunNotices } from "./reply.js";
 import { Pager } from "./table.js";
 
-function Turn({ run, session, cursor }) {
+function Turn(/** @type {Props} */ { run, session, cursor }) {
   const full = useApi(run.input_truncated && `runs/${run.id}`, {}, 0).data ?? run;
   const [finished, queued, publishes] = [isFinished(run), run.status === "queued", run.publish?.skip_agent];
   async function fork() {
@@ -19,6 +19,7 @@ function Turn({ run, session, cursor }) {
   }
   return html`<article class="stack">
     <p class="bubble text">${full.input}</p>
+    ${run.attachments?.length > 0 && html`<div class="row attached">${run.attachments.map(({ name }) => html`<span class="chip">${name}</span>`)}</div>`}
     <div class="card padded stack">
       <div class="row spread">
         <div class="row"><strong>${publishes ? "OAH" : run.agent}</strong><${Badge} state=${run.status} /></div>
@@ -37,7 +38,7 @@ function Turn({ run, session, cursor }) {
   </article>`;
 }
 
-export function Conversation({ session, page, cursor }) {
+export function Conversation(/** @type {Props} */ { session, page, cursor }) {
   const element = useRef();
   useScrollMemory(`${session.id} ${cursor}`, element);
   return html`<div class="conversation" tabindex="0" ref=${element}>

@@ -1,5 +1,6 @@
 // Review a run's or a session's change: a file tree, each file's diff, and comments for the next prompt.
 import { get, getText } from "../lib/api.js";
+import { can } from "../lib/auth.js";
 import { useDraft } from "../lib/drafts.js";
 import { count, number } from "../lib/format.js";
 import { submitOnControlEnter, useResource } from "../lib/hooks.js";
@@ -28,7 +29,7 @@ function Comment({ comment, onChange }) {
   </div>`;
 }
 
-function FileContent({ file: { path, patch }, source, session }) {
+function FileContent({ file: { path, patch, change }, source, session, split, filesOf }) {
   const [comments, setComments] = useComments(session);
   const loaded = useResource(path, () => patch ?? getText(`${source}/diff`, { path }), 0);
   // Another turn can put other code at the same line number. The first character is the diff's sign.
@@ -39,8 +40,10 @@ function FileContent({ file: { path, patch }, source, session }) {
     find(line, code) &&
     html`<${Comment} comment=${find(line, code)}
       onChange=${(changed) => setComments(comments.flatMap((each) => (each === find(line, code) ? changed : each)))} />`;
+  const route = `sessions/${filesOf}/files/${path.split("/").map(encodeURIComponent).join("/")}`;
+  const loadFile = filesOf && !["added", "deleted"].includes(change) && (() => getText(route));
   return html`<${Loaded} resource=${patch ? { data: patch } : loaded}>
-    ${(text) => html`<${Hunks} path=${path} patch=${text} onLine=${session && add} below=${below} />`}
+    ${(text) => html`<${Hunks} path=${path} patch=${text} split=${split} loadFile=${loadFile} onLine=${session && add} below=${below} />`}
   <//>`;
 }
 
@@ -82,7 +85,7 @@ function Tree({ files, prefix = "", ...props }) {
   return html`<ul>${[...groups].map((group) => html`<li>${entry(group)}</li>`)}</ul>`;
 }
 
-function Files({ files, source, session }) {
+function Files({ files, ...props }) {
   const [limit, setLimit] = useState(PAGE);
   const [selected, select] = useState();
   // Polling renders the page every few seconds, but a loaded diff does not change.
@@ -92,16 +95,29 @@ function Files({ files, source, session }) {
       files.length > 1 &&
       html`<nav class="tree" aria-label="Changed files"><${Tree} files=${files} expanded=${files.length <= PAGE} onSelect=${select} /></nav>`
     }
-      ${shown.map((file) => html`<${File} key=${file} file=${file} source=${source} session=${session} selected=${file === selected?.file && selected} />`)}
+      ${shown.map((file) => html`<${File} key=${file} file=${file} ...${props} selected=${file === selected?.file && selected} />`)}
       ${
         shown.length < files.length &&
         html`<footer><button onClick=${() => setLimit(limit + PAGE)}>Show more (${count(files.length - shown.length, "file")})</button></footer>`
       }`;
-  }, [files, limit, selected, session]);
+  }, [files, limit, selected, props.session, props.split, props.filesOf]);
 }
 
-/** Show a run's diff, or with `whole` its session's. `commentable` lets the reader comment on lines. */
-export function Diff({ run, whole, commentable }) {
+/** A button for a view option that lasts as long as the tab. Narrow screens have no room for these views. */
+export function ViewToggle({ name, label }) {
+  const [on, set] = useDraft(`view.${name}`, false);
+  return html`<button class="toggle" aria-pressed=${on} onClick=${() => set(!on)}>${label}</button>`;
+}
+
+export const useView = (name) => useDraft(`view.${name}`, false)[0] && matchMedia("(min-width: 1101px)").matches;
+
+/**
+ * Show a run's diff, or with `whole` its session's.
+ *
+ * `commentable` lets the reader comment on lines. `current` says that the session's files are the diff's new side.
+ */
+export function Diff(/** @type {Props} */ { run, whole, commentable, current, children }) {
+  const split = useView("split");
   const [diff, id] = whole ? [run.session_diff, run.session_id] : [run.diff, run.id];
   const source = `${whole ? "sessions" : "runs"}/${id}`;
   const files = useResource(`${source} ${run.ended_at}`, () => (diff?.files ? get(`${source}/diff/files`) : null), 0);
@@ -110,10 +126,17 @@ export function Diff({ run, whole, commentable }) {
     const hint = diff ? (diff.error ?? "No files changed.") : "A run in a git repository gets a diff when it ends.";
     return html`<${Card}>${warning}<${Empty} title="No diff" hint=${hint} /><//>`;
   }
-  const actions = html`<${Counts} ...${diff} /><${Download} path="${source}/diff" name="${id}.patch" />`;
+  const actions = html`<${Counts} ...${diff} />${children}<${ViewToggle} name="split" label="Split" />
+    <${Download} path="${source}/diff" name="${id}.patch" />`;
+  const props = {
+    source,
+    split,
+    session: commentable && run.session_id,
+    filesOf: current && can("run") && run.session_id,
+  };
   return html`<${Card} title="${count(diff.files, "file")} changed" actions=${actions}>
     ${warning}
     ${diff.contains_secret && files.data && html`<${Notice} tone="warn" title="Contains a secret">Remove it before you share this change.<//>`}
-    <${Loaded} resource=${files}>${({ items }) => html`<${Files} files=${items} source=${source} session=${commentable && run.session_id} />`}<//>
+    <${Loaded} resource=${files}>${({ items }) => html`<${Files} files=${items} ...${props} />`}<//>
   <//>`;
 }

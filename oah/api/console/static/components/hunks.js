@@ -1,65 +1,84 @@
 // The highlighted lines of one file's diff.
-import { number } from "../lib/format.js";
-import { highlightLines } from "../lib/highlight.js";
+import { addContext, buildRows, editHunks, matchesFile, pairRows, patchHunks } from "../lib/diff-rows.js";
+import { count, number, shortenPath } from "../lib/format.js";
+import { renderTokens, tokenizeLines } from "../lib/highlight.js";
+import { useAction } from "../lib/hooks.js";
 import { html, useMemo, useState } from "../lib/preact.js";
-import "../vendor/diff/diff.min.js";
+import { ErrorNotice } from "./basics.js";
 
-const { parsePatch, structuredPatch } = globalThis.Diff;
 const PAGE = 1000;
+const CONTEXT_STEP = 20;
 const TONES = { "+": "good", "-": "bad", "\\": "neutral" };
 
-function buildRows(hunks, path) {
-  return hunks.flatMap(({ oldStart: before, newStart: after, lines }) => {
-    const side = (signs) => lines.filter((line) => signs.includes(line[0])).map((line) => line.slice(1));
-    const [old, now] = ["- ", "+ "].map((signs) =>
-      highlightLines(side(signs).join("\n"), path.split(/[./]/).pop()).values(),
-    );
-    const heading = { tone: "info", content: `@@ -${before} +${after} @@` };
-    const rows = lines.map((text) => ({
-      text,
-      tone: TONES[text[0]],
-      content: text.slice(1),
-      ...("- ".includes(text[0]) && { before: before++, content: old.next().value }),
-      ...("+ ".includes(text[0]) && { after: after++, content: now.next().value }),
-    }));
-    return [heading, ...rows];
+/** Return the hunks with the context that the reader has opened, and an action that opens more of one gap. */
+function useContext(hunks, loadFile) {
+  const [{ file, opened }, setState] = useState({ file: undefined, opened: [] });
+  const open = useAction(async (gap) => {
+    const lines = file ?? (await loadFile()).replace(/\n$/, "").split("\n");
+    if (!matchesFile(hunks, lines)) throw new Error("the file has changed since this diff was taken");
+    setState({ file: lines, opened: Object.assign([...opened], { [gap]: (opened[gap] ?? 0) + CONTEXT_STEP }) });
   });
+  const widened = useMemo(() => addContext(hunks, file, opened), [hunks, opened]);
+  const last = widened.at(-1);
+  const continues = last && (file ? last.newStart + last.newLines <= file.length : last.lines.at(-1)[0] === " ");
+  return { widened, continues, open };
 }
 
-/** A fragment may end inside a line. Ending both sides alike avoids a "No newline" note without adding an empty line. */
-function compare(edit) {
-  const sides = [edit.old ?? "", edit.new ?? ""];
-  const end = sides.some((text) => text && !text.endsWith("\n")) ? "\n" : "";
-  return structuredPatch("", "", ...sides.map((text) => text && text + end));
-}
-
-/** Show a git `patch` or an `edit` with old and new text. `onLine` makes the line numbers buttons. */
-export function Hunks({ path, patch, edit, onLine, below }) {
+/**
+ * Show a git `patch` or an `edit` with old and new text, in one column or `split` into two.
+ *
+ * `onLine` makes the line numbers buttons. `loadFile` returns the file's new text, so that the reader can see more of it.
+ */
+export function Hunks({ path, patch, edit, split, loadFile, onLine, below }) {
   const [limit, setLimit] = useState(PAGE);
-  const rows = useMemo(() => {
-    const files = edit ? [compare(edit)] : parsePatch(patch);
-    return buildRows(
-      files.flatMap(({ hunks }) => hunks),
-      path,
-    );
-  }, [patch, edit?.old, edit?.new]);
-  function line(row) {
+  const hunks = useMemo(() => (edit ? editHunks(edit) : patchHunks(patch)), [patch, edit?.old, edit?.new]);
+  const { widened, continues, open } = useContext(hunks, loadFile);
+  const entries = useMemo(() => {
+    const tokenize = (text) => tokenizeLines(text, path.split(/[./]/).pop());
+    return widened.flatMap((hunk, gap) => {
+      const rows = buildRows(hunk, tokenize);
+      return [...(hunk.hidden ? [{ gap, hidden: hunk.hidden }] : []), ...(split ? pairRows(rows) : rows)];
+    });
+  }, [widened, split]);
+
+  const labelOf = (row) => (row.after ? `line ${row.after}` : row.before && `removed line ${row.before}`);
+  const comment = (row) => labelOf(row) && below?.(labelOf(row), row.text);
+  function line(row, sides) {
+    if (!row) return html`<div class="line absent"></div>`;
     // An edit may be a fragment of its file, so its line numbers are unknown.
-    const numbers = !edit && html`<i>${row.before}</i><i>${row.after}</i>`;
-    const label = row.after ? `line ${row.after}` : row.before && `removed line ${row.before}`;
-    return html`<div class="line ${row.tone ?? ""}">
-        ${
-          onLine && label
-            ? html`<button class="numbers" aria-label="Comment on ${label}" onClick=${() => onLine(label, row.text)}>${numbers}</button>`
-            : html`<div class="numbers">${numbers}</div>`
-        }
-        <span>${row.text?.[0]}${row.content}</span>
-      </div>
-      ${label && below?.(label, row.text)}`;
+    const [numbers, label] = [!edit && sides.map((name) => html`<i>${row[name]}</i>`), labelOf(row)];
+    return html`<div class="line ${TONES[row.text[0]] ?? ""}">
+      ${
+        onLine && label
+          ? html`<button class="numbers" aria-label="Comment on ${label}" onClick=${() => onLine(label, row.text)}>${numbers}</button>`
+          : html`<div class="numbers">${numbers}</div>`
+      }
+      <span>${row.text[0]}${renderTokens(row.tokens)}</span>
+    </div>`;
   }
-  return html`${rows.slice(0, limit).map(line)}
+  const gapLine = (gap, text) =>
+    loadFile
+      ? html`<button class="gap info" disabled=${open.busy} onClick=${() => open.run(gap)}>Show ${text}</button>`
+      : html`<div class="gap info">${text}</div>`;
+  function show(entry) {
+    if (entry.hidden) return gapLine(entry.gap, count(entry.hidden, "unchanged line"));
+    if (!split) return [line(entry, ["before", "after"]), comment(entry)];
+    const [left, right] = entry;
+    return html`<div class="pair">${line(left, ["before"])}${line(right, ["after"])}</div>
+      ${[...new Set(entry)].filter(Boolean).map(comment)}`;
+  }
+  return html`<${ErrorNotice} error=${open.error} />
+    ${entries.slice(0, limit).map(show)}
     ${
-      rows.length > limit &&
-      html`<p class="padded"><button onClick=${() => setLimit(limit + PAGE)}>Show more (${number(rows.length - limit)} lines)</button></p>`
+      entries.length > limit
+        ? html`<p class="padded"><button onClick=${() => setLimit(limit + PAGE)}>Show more (${number(entries.length - limit)} lines)</button></p>`
+        : loadFile && continues && gapLine(hunks.length, "the following lines")
     }`;
 }
+
+/** Show an agent's change to one file, given as `{path, old, new}`. An approval shows the `whole` path. */
+export const Edit = ({ edit, whole }) =>
+  html`<details class="diff edit card" open>
+    <summary title=${edit.path}>${whole ? edit.path : shortenPath(edit.path)}</summary>
+    <${Hunks} path=${edit.path} edit=${edit} />
+  </details>`;

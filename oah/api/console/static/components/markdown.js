@@ -1,5 +1,5 @@
 // Render untrusted Markdown. Only marked's lexer is used, so no HTML string is ever parsed.
-import { decodeEntities, highlightLines } from "../lib/highlight.js";
+import { decodeEntities, renderTokens, tokenizeLines } from "../lib/highlight.js";
 import { html, useMemo } from "../lib/preact.js";
 import { lexer } from "../vendor/marked/marked.esm.js";
 import { ActionButton, Code, ExternalLink } from "./basics.js";
@@ -21,7 +21,7 @@ function link(token) {
 /** Highlighted code. Browsers offer the clipboard only over HTTPS and on localhost. */
 export const Source = ({ text, language }) =>
   html`<div class="source">
-    <${Code} text=${highlightLines(text, language).map((line) => [line, "\n"])} />
+    <${Code} text=${tokenizeLines(text, language).map((line) => [renderTokens(line), "\n"])} />
     ${navigator.clipboard && html`<${ActionButton} label="Copy" action=${() => navigator.clipboard.writeText(text)} />`}
   </div>`;
 

@@ -39,7 +39,7 @@ export function SessionFields() {
   const repositories = useApi("repositories", { workspace: workspace.id }, 0).data?.items ?? [];
   const { agent, repository } = workspace.defaults ?? {};
   const choices = agents
-    .toSorted((a, b) => !a.workers - !b.workers || b.recommended - a.recommended)
+    .toSorted((a, b) => Number(!a.workers) - Number(!b.workers) || Number(b.recommended) - Number(a.recommended))
     .map(({ name, workers, recommended }) => [
       name,
       name + (workers ? (recommended ? " (recommended)" : "") : " (no worker)"),

@@ -33,7 +33,7 @@ function Player({ library, cast }) {
   return html`<div class="player" ref=${element}></div>`;
 }
 
-function Recording({ run, attempts, attempt = attempts.at(-1) }) {
+function Recording(/** @type {Props} */ { run, attempts, attempt = attempts.at(-1) }) {
   const path = `runs/${run.id}/transcript`;
   const recording = useResource(attempt, () => Promise.all([loadPlayer(), getText(path, { attempt })]), 0);
   const choose = (event) => navigate(withQuery({ attempt: event.target.value }));
@@ -46,7 +46,7 @@ function Recording({ run, attempts, attempt = attempts.at(-1) }) {
   <//>`;
 }
 
-export function Playback({ run, query }) {
+export function Playback(/** @type {Props} */ { run, query }) {
   function show({ items }) {
     const attempts = items.filter((each) => each.recording && each.ended_at).map((each) => each.attempt);
     if (attempts.length) return html`<${Recording} run=${run} attempts=${attempts} attempt=${query.attempt} />`;

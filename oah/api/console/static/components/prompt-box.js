@@ -1,9 +1,11 @@
 // Send, queue or steer a prompt, together with the comments on the diff.
 import { newIdempotencyKey, post } from "../lib/api.js";
 import { useDraft } from "../lib/drafts.js";
+import { count } from "../lib/format.js";
 import { submitOnControlEnter, useAction } from "../lib/hooks.js";
-import { html, useMemo } from "../lib/preact.js";
+import { html, useMemo, useRef, useState } from "../lib/preact.js";
 import { navigate, withQuery } from "../lib/router.js";
+import { findCommand } from "../lib/turns.js";
 import { ActionButton, Card, ErrorNotice } from "./basics.js";
 import { useComments } from "./diff.js";
 import { Source } from "./markdown.js";
@@ -25,15 +27,36 @@ export function UnsentPrompt({ id }) {
   return input && html`<${Card} title="Unsent prompt" padded><${Source} text=${input} /><//>`;
 }
 
+const encodeFile = (file) =>
+  new Promise((resolve, reject) => {
+    const reader = new FileReader();
+    reader.onload = () => resolve({ name: file.name, data: String(reader.result).split("base64,")[1] ?? "" });
+    reader.onerror = () => reject(new Error(`${file.name} cannot be read`));
+    reader.readAsDataURL(file);
+  });
+
+/** Return the files to send with the prompt, and a function that adds some. A file replaces one of the same name. */
+function useAttachments() {
+  const [files, setFiles] = useState([]);
+  const add = (added) => setFiles([...new Map([...files, ...added].map((file) => [file.name, file])).values()]);
+  return { files, setFiles, add };
+}
+
 /** `active` is the ID of the session's active run, if it has one. */
 export function PromptBox({ id, active }) {
   const { text, setText, drafts, comments, setComments, input } = usePrompt(id);
+  const { files, setFiles, add } = useAttachments();
+  const picker = useRef();
+  const command = findCommand(input);
   // Sending the same draft again after a lost response must not create a second run.
-  const key = useMemo(newIdempotencyKey, [input]);
+  const key = useMemo(newIdempotencyKey, [input, files]);
   const send = useAction(async (on_busy) => {
-    const receipt = await post(`sessions/${id}/runs`, { input, on_busy }, { "idempotency-key": key + on_busy });
+    const attachments = await Promise.all(files.map(encodeFile));
+    const body = { input, on_busy, attachments, command: Boolean(command) && on_busy !== "steer" };
+    const receipt = await post(`sessions/${id}/runs`, body, { "idempotency-key": key + on_busy });
     setText("");
     setComments([]);
+    setFiles([]);
     navigate(withQuery({}));
     return receipt.delivery && receipt.delivery !== "queued" && "Sent to the running turn.";
   });
@@ -45,13 +68,32 @@ export function PromptBox({ id, active }) {
     <span class="clip"><code>${comment.path}, ${comment.line}</code> ${comment.text}</span>
     <button type="button" class="quiet" onClick=${() => setComments(drafts.filter((each) => each !== comment))}>Remove</button>
   </div>`;
-  return html`<form id="prompt" class="card padded stack" onSubmit=${onSubmit}>
-    ${comments.map(pending)}
+  const attached = (file) => html`<div class="pending">
+    <span class="clip"><code>${file.name}</code> ${count(file.size, "byte")}</span>
+    <button type="button" class="quiet" onClick=${() => setFiles(files.filter((each) => each !== file))}>Remove</button>
+  </div>`;
+  function onFiles(event) {
+    const { files: given, types } = event.dataTransfer ?? event.clipboardData;
+    if (!given.length || (event.clipboardData && types.includes("text/plain"))) return;
+    event.preventDefault();
+    add(given);
+  }
+  function onPick({ target }) {
+    add(target.files);
+    target.value = "";
+  }
+  const hint = command ? `Runs ${command} as a command` : "Ctrl+Enter to send";
+  return html`<form id="prompt" class="card padded stack" onSubmit=${onSubmit} onDrop=${onFiles} onPaste=${onFiles}>
+    ${comments.length + files.length > 0 && html`<div class="extras">${comments.map(pending)}${files.map(attached)}</div>`}
     <textarea aria-label="Prompt" placeholder="Send a prompt…" rows="2" required=${!comments.length} readonly=${send.busy}
       value=${text} onInput=${(event) => setText(event.target.value)} onKeyDown=${submitOnControlEnter} />
     <${ErrorNotice} error=${send.error} />
     <div class="row spread">
-      <small role="status">${(active && !input && send.result) || "Ctrl+Enter to send"}</small>
+      <div class="row">
+        <input ref=${picker} type="file" multiple hidden onChange=${onPick} />
+        <button type="button" onClick=${() => picker.current.click()}>Attach</button>
+        <small role="status">${(active && !input && send.result) || hint}</small>
+      </div>
       <div class="row">
         ${
           active &&

@@ -5,13 +5,13 @@ import { useDraft } from "../lib/drafts.js";
 import { useAction, useApi, withValues } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { Code, ErrorNotice, Loaded, Time } from "./basics.js";
-import { Hunks } from "./hunks.js";
+import { Edit } from "./hunks.js";
 
 const LASTING = /always|never|don.t ask|auto.accept|auto mode|bypass|allow all|(this|the) session/i;
 
 export const needsAnswer = (run) => run.wait_reason?.code === "waiting_input";
 
-function Choices({ question: { choices, kind }, answer }) {
+function Choices(/** @type {Props} */ { question: { choices, kind }, answer }) {
   const isLasting = ({ words }) => kind === "permission" && LASTING.test(words);
   const style = (choice) => (isLasting(choice) ? "lasting" : /^yes/i.test(choice.words) ? "primary" : "");
   const button = (choice) =>
@@ -20,7 +20,7 @@ function Choices({ question: { choices, kind }, answer }) {
     ${choices.some(isLasting) && html`<div class="row"><small>Also for later requests:</small>${choices.filter(isLasting).map(button)}</div>`}`;
 }
 
-function AnswerForm({ run, question }) {
+function AnswerForm(/** @type {Props} */ { run, question }) {
   // The number keeps a late click from answering the agent's next question.
   const answer = useAction((input) => post(`runs/${run.id}/input`, { input, question: question?.number }));
   const resume = useAction(() => post(`runs/${run.id}/resume`));
@@ -48,18 +48,24 @@ function AnswerForm({ run, question }) {
 }
 
 export function Question({ id }) {
-  function show(run) {
+  function show(/** @type {Doc<"RunDetail">} */ run) {
     const { question } = run;
     if (!needsAnswer(run)) return null;
     const text = question?.text ?? run.wait_reason.message;
     const [, tool, request = text] = /^(Allow this tool call .*)\n([^]*)/.exec(text) ?? [];
+    const edits = question?.edits ?? [];
+    const isPath = (line) => edits.some(({ path }) => line === path);
+    const details = request
+      .split("\n")
+      .filter((line) => !isPath(line))
+      .join("\n");
     return html`<div class="question stack">
       <div class="row spread">
         <strong>${tool ?? (question?.kind === "permission" ? "Permission requested" : "Input requested")}</strong>
         ${question?.deadline && html`<small>Expires <${Time} at=${question.deadline} /></small>`}
       </div>
-      <${Code} text=${request} />
-      ${question?.edits?.map((edit) => html`<details class="diff card" open><summary>${edit.path}</summary><${Hunks} path=${edit.path} edit=${edit} /></details>`)}
+      ${details && html`<${Code} text=${details} />`}
+      ${edits.map((edit) => html`<${Edit} edit=${edit} whole />`)}
       ${question?.incomplete && html`<p class="muted">This may be only part of the request.</p>`}
       <${AnswerForm} key="${run.attempt} ${question?.number}" run=${run} question=${question} />
     </div>`;

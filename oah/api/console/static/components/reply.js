@@ -3,19 +3,17 @@ import { get } from "../lib/api.js";
 import { isFinished, sentence, words } from "../lib/format.js";
 import { useResource } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
+import { hasModelText } from "../lib/turns.js";
 import { LiveActivity } from "./activity.js";
 import { Code, Download, ExternalLink, Loaded, Notice } from "./basics.js";
 import { Markdown } from "./markdown.js";
 import { needsAnswer, Question } from "./question.js";
 
-/** Sources that hold a model's own text. Command output and screen text keep their layout instead. */
-const MARKDOWN_SOURCES = ["transcript", "acp"];
-
-function FinalReply({ run }) {
+function FinalReply(/** @type {Props} */ { run }) {
   const result = useResource(`${run.id} ${run.ended_at}`, () => get(`runs/${run.id}/result`), 0);
-  function show({ output, output_complete, result_source }) {
+  function show(/** @type {Doc<"RunResult">} */ { output, output_complete, result_source }) {
     if (!output) return html`<p class="muted">No reply.</p>`;
-    return html`<${MARKDOWN_SOURCES.includes(result_source) ? Markdown : Code} text=${output} fromEnd=${Boolean(run.error)} />
+    return html`<${hasModelText({ result_source }) ? Markdown : Code} text=${output} fromEnd=${Boolean(run.error)} />
       ${
         !output_complete &&
         html`<${Download} label="Download full output" path="runs/${run.id}/output" name="${run.id}.txt" />`
@@ -24,7 +22,8 @@ function FinalReply({ run }) {
   return html`<${Loaded} resource=${result}>${show}<//>`;
 }
 
-export const Reply = ({ run }) => html`<${isFinished(run) ? FinalReply : LiveActivity} run=${run} />`;
+export const Reply = (/** @type {Props} */ { run }) =>
+  html`<${isFinished(run) ? FinalReply : LiveActivity} run=${run} />`;
 
 const KEY_ADVICE =
   "The server does not use exported variables or your login. Store the provider's key with “oah secret set NAME”, " +
@@ -37,12 +36,12 @@ function notice(tone, reason) {
   return html`<${Notice} tone=${tone} title=${title}>${message.slice(repeated?.length)}<//>`;
 }
 
-function Publication({ branch, commit, pull_request_url: link }) {
+function Publication(/** @type {Doc<"Publication">} */ { branch, commit, pull_request_url: link }) {
   if (!commit) return html`<${Notice} tone="neutral" title="No change to publish" />`;
   return html`<${Notice} tone="good" title="Pushed ${commit.slice(0, 8)}">${link ? html`<${ExternalLink} to=${link}>${link}<//>` : branch}<//>`;
 }
 
-export const RunNotices = ({ run }) =>
+export const RunNotices = (/** @type {Props} */ { run }) =>
   html`${notice(run.status === "cancelled" ? "neutral" : "bad", run.error)}
     ${run.error?.code === "provider_authentication" && html`<${Notice} tone="info" title="Supply a key">${KEY_ADVICE}<//>`}
     ${run.file_warnings?.map((warning) => notice("warn", warning))}

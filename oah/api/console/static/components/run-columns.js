@@ -3,12 +3,13 @@ import { elapsed, words } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { Badge, RunLink, SessionLink, Time } from "./basics.js";
 
-function status(run) {
+function status(/** @type {Doc<"ListedRun">} */ run) {
   const reason = run.wait_reason ?? run.error;
   return html`<${Badge} state=${run.recovery?.state === "quarantined" ? "quarantined" : run.status} />
     ${reason && html`<small class="after" title=${reason.message}>${words(reason.code)}</small>`}`;
 }
 
+/** @type {Columns<"ListedRun">} */
 export const RUN_COLUMNS = {
   Run: (run) => html`<${RunLink} id=${run.id} />`,
   Status: status,

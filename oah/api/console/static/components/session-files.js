@@ -18,7 +18,7 @@ const Viewer = ({ name, route }) =>
     <//>
   <//>`;
 
-export function SessionFiles({ session, query: { path = "" } }) {
+export function SessionFiles(/** @type {Props} */ { session, query: { path = "" } }) {
   const parts = path.split("/").filter(Boolean);
   const link = (target) => withQuery({ path: target.join("/") });
   function actions({ name, size }) {
@@ -28,6 +28,7 @@ export function SessionFiles({ session, query: { path = "" } }) {
       <${Download} path=${route} name=${name} />
     </div>`;
   }
+  /** @type {Columns<"FileEntry">} */
   const columns = {
     Name: ({ name, type }) =>
       html`<span class="clip">${type === "directory" ? html`<a href=${link([...parts, name])}>${name}/</a>` : name}</span>`,

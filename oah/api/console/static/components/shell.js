@@ -12,6 +12,7 @@ import { Icon } from "./icon.js";
 import { needsAnswer } from "./question.js";
 
 function focusFilters(event) {
+  /** @type {HTMLElement} */
   const filter = document.querySelector(".filters :is(input, select)");
   if (event.key !== "/" || !filter || event.target.closest("input, select, textarea, dialog")) return;
   event.preventDefault();
@@ -26,7 +27,7 @@ function Page({ section, route }) {
   return html`<${page} id=${route.id} query=${route.query} />`;
 }
 
-function Account({ identity }) {
+function Account(/** @type {Props} */ { identity }) {
   const button = (label, icon, onClick) =>
     html`<button class="quiet" aria-label=${label} title=${label} onClick=${onClick}><${Icon} name=${icon} /></button>`;
   return html`<div class="account">
@@ -40,7 +41,7 @@ function Account({ identity }) {
   </div>`;
 }
 
-export function Shell({ sections, route, identity }) {
+export function Shell(/** @type {Props} */ { sections, route, identity }) {
   const [main, menu] = [useRef(), useRef()];
   const loadWaiting = () => get("runs", { status: "waiting_tool", limit: 99 });
   const { data, error } = useResource("approvals", loadWaiting, undefined, { inBackground: true });

@@ -91,7 +91,7 @@ function connect(terminal, runId, { write, onStatus, onControlLost }) {
   };
 }
 
-function Screen({ Terminal, run }) {
+function Screen(/** @type {Props} */ { Terminal, run }) {
   const element = useRef();
   const terminal = useRef();
   const [write, setWrite] = useState(false);
@@ -118,7 +118,7 @@ function Screen({ Terminal, run }) {
   <//>`;
 }
 
-export function LiveTerminal({ run }) {
+export function LiveTerminal(/** @type {Props} */ { run }) {
   const library = useResource("xterm", () => import("../vendor/xterm/xterm.mjs"), 0);
   const watched = useRef(false); // The last screen stays visible when the run ends.
   watched.current ||= !isFinished(run);

@@ -1,20 +1,22 @@
 // A run's attempts and steps on one time axis.
 import { get } from "../lib/api.js";
-import { elapsed, isFinished, millis, number, words, workerName } from "../lib/format.js";
+import { elapsed, isFinished, millis, number, shortenPath, words, workerName } from "../lib/format.js";
 import { useResource } from "../lib/hooks.js";
 import { html, useState } from "../lib/preact.js";
 import { Badge, Card, Json, Loaded, toneOf } from "./basics.js";
 
 const PAGE = 200;
 
-/** Drop the session's directory or other leading directories, so that a clipped line still shows the file's name. */
-const shortenPath = (path) => path.replace(/^\/.*?\/ses_\w{26}\//, "").replace(/^\/.+((?:\/[^/]+){3})$/, "…$1");
-
-export function describeStep({ input }) {
+export function describeStep(/** @type {{input?: any}} */ { input }) {
   const path = typeof input?.file_path === "string" && shortenPath(input.file_path);
   return [input?.command, input?.cmd, path, input].find((value) => typeof value === "string");
 }
 
+/**
+ * @param {Doc<"ListedRun">} run
+ * @param {Doc<"Attempt">[]} attempts
+ * @param {Doc<"Step">[]} steps
+ */
 function buildSpans(run, attempts, steps) {
   const queued = {
     name: "Submitted",
@@ -44,7 +46,7 @@ function buildSpans(run, attempts, steps) {
   ].sort((a, b) => millis(a.start) - millis(b.start));
 }
 
-function Span({ span, run }) {
+function Span(/** @type {Props} */ { span, run }) {
   const origin = millis(run.created_at);
   const percent = (at) => Math.min(99, (100 * (millis(at) - origin)) / (millis(run.ended_at) - origin || 1));
   const bar = { marginLeft: `${percent(span.start)}%`, width: `${percent(span.end) - percent(span.start)}%` };
@@ -59,7 +61,7 @@ function Span({ span, run }) {
   </details>`;
 }
 
-export function Timeline({ run }) {
+export function Timeline(/** @type {Props} */ { run }) {
   const [limit, setLimit] = useState(PAGE);
   const load = () => Promise.all([get(`runs/${run.id}/attempts`), get(`runs/${run.id}/steps`)]);
   function show([attempts, steps]) {

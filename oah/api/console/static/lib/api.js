@@ -12,7 +12,9 @@ export const token = {
 export class ApiError extends Error {
   constructor(status, problem) {
     super(problem.detail ?? `The API responded with status ${status}.`);
-    Object.assign(this, { status, code: problem.code, hint: problem.hint });
+    this.status = status;
+    this.code = problem.code;
+    this.hint = problem.hint;
   }
 
   get disconnected() {
@@ -29,6 +31,12 @@ export function apiUrl(path, query = {}) {
   return url;
 }
 
+/**
+ * Send a request, and throw `ApiError` unless it succeeds.
+ * @param {string} method
+ * @param {URL | string} url
+ * @param {{body?: object, headers?: object, signal?: AbortSignal, secret?: string}} [options]
+ */
 export async function request(
   method,
   url,
@@ -51,6 +59,7 @@ export async function request(
   throw error;
 }
 
+/** @type {<Path extends string>(path: Path, query?: object) => Promise<Fetched<Path>>} */
 export const get = async (path, query) => (await request("GET", apiUrl(path, query))).json();
 export const getText = async (path, query) => (await request("GET", apiUrl(path, query))).text();
 export const post = async (path, body = {}, headers) => (await request("POST", apiUrl(path), { body, headers })).json();

@@ -13,6 +13,14 @@ async function* readBatches(response) {
   }
 }
 
+/** Fold all events of a finished run with `reduce`. */
+export async function foldRunEvents(id, reduce, initial) {
+  let state = initial;
+  for await (const events of readBatches(await request("GET", apiUrl(`runs/${id}/events`))))
+    state = events.reduce(reduce, state);
+  return state;
+}
+
 /** Fold a run's events with `reduce`. A hidden tab disconnects, because a browser allows few connections per host. */
 export function useRunEvents(id, reduce, initial) {
   const [state, setState] = useState(initial);

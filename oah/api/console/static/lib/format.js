@@ -6,21 +6,50 @@ export const workerName = (id) => id?.replace(/\.[0-9a-f]{8,}$/, "");
 export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 export const words = (code) => sentence(code.toLowerCase().replaceAll("_", " "));
 export const number = (value) => value?.toLocaleString("en") ?? NONE;
+export const compact = (value) => value.toLocaleString("en", { notation: "compact" });
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const dollars = (value) => (value == null ? NONE : `$${value.toFixed(value > 0 && value < 0.1 ? 4 : 2)}`);
 export const mebibytes = (bytes) => (bytes == null ? NONE : `${number(Math.round(bytes / 2 ** 20))} MiB`);
 export const sum = (items, pick) => items.reduce((total, item) => total + (pick(item) ?? 0), 0);
 export const isFinished = (run) => !["queued", "running", "waiting_tool"].includes(run.status);
 
+/** Drop the session's directory or other leading directories, so that a clipped line still shows the file's name. */
+export const shortenPath = (path) => path.replace(/^\/.*?\/ses_\w{26}\//, "").replace(/^\/.+((?:\/[^/]+){3})$/, "…$1");
+
+/** Return the fields of a session's repository, which may be given as a plain address. */
+export const repositoryOf = (/** @type {Doc<"Session">} */ { repository }) =>
+  typeof repository === "string" ? { url: repository, check: undefined } : repository;
+
+/** Return the last two parts of a repository's address, such as "team/shop". */
+export const repositoryName = (url) =>
+  url
+    .replace(/(\.git)?\/*$/, "")
+    .split(/[/:]/)
+    .slice(-2)
+    .join("/");
+
 export const sessionState = ({ state, activity }) => (activity === "idle" && state !== "open" ? state : activity);
 
-export function sessionTitle({ title, first_prompt }) {
+/** Return what a session is doing, or else how its last run ended. */
+export const sessionOutcome = (/** @type {Doc<"Session">} */ session) =>
+  (session.activity === "idle" && session.last_run?.status) || sessionState(session);
+
+/** Return why a session is held or what went wrong in it, if anything. */
+export function sessionAttention(/** @type {Doc<"Session">} */ { activity, last_run, holds, checkout, file_warnings }) {
+  if (holds.length) return `Held: ${holds.map(({ reason }) => words(reason).toLowerCase()).join(", ")}`;
+  if (activity !== "idle") return undefined;
+  if (last_run?.error_code && last_run.status !== "cancelled") return words(last_run.error_code);
+  if (checkout?.check === "failed") return "Check failed";
+  return file_warnings.length ? words(file_warnings[0].code) : undefined;
+}
+
+export function sessionTitle(/** @type {Partial<Doc<"Session">>} */ { title, first_prompt }) {
   const [line] = (first_prompt ?? "").trim().split("\n");
   return title || (line.length > 70 ? `${line.slice(0, 69)}…` : line);
 }
 
 export function tokens({ input_tokens: input, output_tokens: output }) {
-  return input == null && output == null ? NONE : (input + output).toLocaleString("en", { notation: "compact" });
+  return input == null && output == null ? NONE : compact(input + output);
 }
 
 export function duration(seconds) {

@@ -9,9 +9,9 @@ const decoder = document.createElement("textarea");
 export const decodeEntities = (text) =>
   text.replace(/&#?\w+;/g, (reference) => Object.assign(decoder, { innerHTML: reference }).textContent);
 
-/** Return the content of each line. `language` is a name or a file extension. */
-export function highlightLines(text, language) {
-  if (!hljs.getLanguage(language) || text.length > MAX_LENGTH) return text.split("\n");
+/** Return the `{text, name}` tokens of each line. `language` is a name or a file extension. */
+export function tokenizeLines(text, language) {
+  if (!hljs.getLanguage(language) || text.length > MAX_LENGTH) return text.split("\n").map((text) => [{ text }]);
   const [lines, classes] = [[[]], []];
   for (const [part, name] of hljs
     .highlight(text, { language })
@@ -19,7 +19,12 @@ export function highlightLines(text, language) {
     if (name) classes.push(name);
     else if (part === "</span>") classes.pop();
     else if (part === "\n") lines.push([]);
-    else lines.at(-1).push(html`<span class=${classes.at(-1)}>${decodeEntities(part)}</span>`);
+    else lines.at(-1).push({ text: decodeEntities(part), name: classes.at(-1) });
   }
   return lines;
 }
+
+export const renderTokens = (tokens) =>
+  tokens.map(({ text, name, changed }) =>
+    name || changed ? html`<${changed ? "mark" : "span"} class=${name}>${text}<//>` : text,
+  );

@@ -20,8 +20,12 @@ export function useWindowEvent(name, listener) {
  *
  * While the tab is visible, reloads every `every` ms and after each action. With `every` 0, loads until the API has
  * answered. An error keeps the last data. `inBackground` also polls in a hidden tab.
+ * @template Data
+ * @param {string} key
+ * @param {() => Data} load
+ * @returns {Resource<Awaited<Data>>}
  */
-export function useResource(key, load, every = POLL_MS, { inBackground } = {}) {
+export function useResource(key, load, every = POLL_MS, { inBackground = false } = {}) {
   const [state, setState] = useState({});
   useEffect(() => {
     const unmounted = new AbortController();
@@ -33,8 +37,8 @@ export function useResource(key, load, every = POLL_MS, { inBackground } = {}) {
       if (document.hidden && data && !inBackground) return;
       const [number, started] = [++latest, performance.now()];
       const { value, error } = await Promise.resolve(load()).then(
-        (value) => ({ value }),
-        (error) => ({ error }),
+        (value) => ({ value, error: undefined }),
+        (error) => ({ value: undefined, error }),
       );
       if (unmounted.signal.aborted || number !== latest) return;
       data = value ?? data;
@@ -57,11 +61,17 @@ export function useResource(key, load, every = POLL_MS, { inBackground } = {}) {
   return state.key === key ? state : {};
 }
 
-/** Poll an API route. A falsy path loads nothing. */
+/**
+ * Poll an API route. A falsy path loads nothing.
+ * @type {<Path extends string>(path: Path | false, query?: object, every?: number) => Resource<Fetched<Path>>}
+ */
 export const useApi = (path, query, every) =>
   useResource(JSON.stringify([path, query]), () => (path ? get(path, query) : null), path ? every : 0);
 
-/** Load the page of a list that the URL's parameters select. */
+/**
+ * Load the page of a list that the URL's parameters select.
+ * @type {<Path extends string>(path: Path, query?: object) => Resource<Fetched<Path>>}
+ */
 export const useList = (path, query) => useApi(path, { limit: 50, ...query, tab: null });
 
 /** Return `{run, busy, error, result}` for an action. Polled data reloads after it. */

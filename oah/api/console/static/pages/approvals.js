@@ -8,7 +8,7 @@ import { sessionTitle, shortId } from "../lib/format.js";
 import { useApi, useList } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 
-function Approval({ run }) {
+function Approval(/** @type {Props} */ { run }) {
   const session = useApi(`sessions/${run.session_id}`, {}, 0).data;
   const details = html`<small>${run.agent} · ${workspaceName(run.workspace_id)}</small><${RunLink} id=${run.id} />`;
   const title = sessionTitle(session ?? {}) || `Session ${shortId(run.session_id)}`;

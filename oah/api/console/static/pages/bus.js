@@ -10,7 +10,7 @@ const COLUMNS = {
   Messages: ([, messages]) => number(messages),
 };
 
-function Status(status) {
+function Status(/** @type {Doc<"BusStatus">} */ status) {
   const box = (name) =>
     html`<${Card} title=${words(name)}>
       <${Table} rows=${Object.entries(status[name])} columns=${COLUMNS} empty="No messages" />

@@ -27,6 +27,7 @@ const slots = (used, total) => html`<${Meter} value=${used} max=${total} label="
 function Pools() {
   const actions = ({ pool, workers, cordoned }) =>
     commands("pool", pool, pool, { cordon: cordoned < workers, uncordon: cordoned, drain: workers });
+  /** @type {Columns<"Pool">} */
   const columns = {
     Pool: (row) => html`<strong>${row.pool}</strong>`,
     Workers: (row) => number(row.workers),
@@ -42,7 +43,7 @@ function Pools() {
   <//>`;
 }
 
-function workerState(worker) {
+function workerState(/** @type {Doc<"Worker">} */ worker) {
   return html`<${Badge} state=${["draining", "cordoned"].find((flag) => worker[flag]) ?? worker.state} />
     ${worker.pressure.length > 0 && html`<br /><small>Blocked by ${worker.pressure.join(", ")}</small>`}`;
 }
@@ -50,6 +51,7 @@ function workerState(worker) {
 function Workers() {
   const actions = ({ id, name, cordoned, draining }) =>
     commands("worker", id, name, { cordon: !cordoned, uncordon: cordoned, drain: !draining });
+  /** @type {Columns<"Worker">} */
   const columns = {
     Worker: (row) => html`<strong>${row.name}</strong><br /><small>${row.host}</small>`,
     State: workerState,
@@ -69,6 +71,7 @@ function Workers() {
 
 function Decisions({ cursor }) {
   const view = (row) => openDialog(html`<${Dialog} title="Scaling decision"><${Json} value=${row} /><//>`);
+  /** @type {Columns<"ScaleDecision">} */
   const columns = {
     Time: (row) => html`<${Time} at=${row.at} />`,
     Pool: (row) => row.pool,

@@ -8,6 +8,7 @@ import { useApi, useList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { href } from "../lib/router.js";
 
+/** @type {Columns<"Mailbox">} */
 const COLUMNS = {
   Address: (row) =>
     html`<a class="id" href=${href(`mailboxes/${row.address}`, { workspace: row.workspace_id })}>${row.address}</a>`,
@@ -38,6 +39,7 @@ const Message = ({ path, seq, workspace }) =>
 
 export function Mailbox({ id, query }) {
   const path = `mailboxes/${id}/messages`;
+  /** @type {Columns<"MessageSummary">} */
   const columns = {
     Number: (row) => row.seq,
     Priority: (row) => row.priority,

@@ -34,7 +34,7 @@ function Slots() {
     note=${workers && `on ${count(workers.length, "worker")}`} to="#/fleet" />`;
 }
 
-function Activity({ activity: { queued, running, waiting, buckets }, minutes }) {
+function Activity(/** @type {Props} */ { activity: { queued, running, waiting, buckets }, minutes }) {
   const runs = (status) => href("runs", { status });
   const total = (field) => number(sum(buckets, (bucket) => bucket[field]));
   const period = PERIODS[minutes].toLowerCase();
@@ -120,6 +120,7 @@ async function loadUsage() {
 }
 
 function Usage() {
+  /** @type {Columns<"WorkspaceUsage">} */
   const columns = {
     Workspace: (row) => workspaceName(row.workspace_id),
     Tokens: (row) => tokens(row.usage),

@@ -25,7 +25,7 @@ import { html } from "../lib/preact.js";
 
 const QUARANTINED = { recovery_state: "quarantined" };
 
-function Summary({ counts, reasons, ...times }) {
+function Summary(/** @type {Doc<"RecoveryOverview">} */ { counts, reasons, ...times }) {
   const stat = (state, note) =>
     html`<${Stat} label=${words(state)} value=${number(counts[state] ?? 0)} note=${note}
       to="#/runs?recovery_state=${state}" />`;
@@ -54,6 +54,7 @@ function Summary({ counts, reasons, ...times }) {
 function Quarantine({ query }) {
   const [runs, selection] = useSelectableList("runs", { cursor: query.cursor, ...QUARANTINED });
   const { Run, Prompt, Agent } = RUN_COLUMNS;
+  /** @type {Columns<"ListedRun">} */
   const columns = {
     Run,
     Reason: (run) => words(run.recovery?.reason ?? "unknown"),
@@ -91,6 +92,7 @@ function DeadLetters({ query }) {
     code: { label: "Error code" },
     workspace: workspaceFilter(),
   };
+  /** @type {Columns<"DeadLetter">} */
   const columns = {
     Subject: ({ kind, subject }) => (kind === "run" ? html`<${RunLink} id=${subject} />` : shortId(subject)),
     Kind: (row) => words(row.kind),
@@ -117,6 +119,7 @@ function AuditLog({ query }) {
     subject: { label: "Subject" },
     workspace: workspaceFilter(),
   };
+  /** @type {Columns<"AuditRecord">} */
   const columns = {
     Time: (row) => html`<${Time} at=${row.at} />`,
     Action: (row) => html`<code>${row.action}</code>`,

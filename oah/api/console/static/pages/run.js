@@ -1,4 +1,5 @@
 // One run: its reply, timeline, diff, terminal and recording.
+import { PastActivity } from "../components/activity.js";
 import {
   Badge,
   Card,
@@ -22,7 +23,7 @@ import { dollars, duration, isFinished, mebibytes, NONE, number, shortId, words,
 import { useApi } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 
-function Summary({ run }) {
+function Summary(/** @type {Props} */ { run }) {
   const session = useApi(`sessions/${run.session_id}`, {}, 0).data;
   const facts = {
     Session: html`<${SessionLink} id=${run.session_id} />`,
@@ -52,7 +53,7 @@ function Summary({ run }) {
   return html`<div class="detail">
     <div class="stack">
       <${Card} title="Prompt" padded><p class="text">${run.input}</p><//>
-      <${Card} title="Reply" padded><${Reply} run=${run} /><//>
+      <${Card} title="Reply" padded>${isFinished(run) && html`<${PastActivity} run=${run} />`}<${Reply} run=${{ ...run, agent: session?.agent }} /><//>
       <${Timeline} run=${run} />
     </div>
     <div class="stack">
@@ -66,7 +67,7 @@ function Summary({ run }) {
 
 const TABS = { summary: Summary, diff: Diff, terminal: LiveTerminal, playback: Playback };
 
-function RunView({ run }) {
+function RunView(/** @type {Props} */ { run }) {
   const [operation, scope] = isFinished(run) ? [REQUEUE, "operate"] : [CANCEL, "run"];
   return html`<${PageHeader} title="Run ${shortId(run.id)}" state=${run.status} description=${html`<span
     class="id">${run.id}</span>`}>

@@ -31,7 +31,7 @@ function NewScheduleButton() {
   <//>`;
 }
 
-function Actions({ schedule: { id, paused } }) {
+function Actions(/** @type {Props} */ { schedule: { id, paused } }) {
   return html`<${ActionButton} label="Run now" action=${() => post(`schedules/${id}/trigger`)} />
     <${ActionButton} label=${paused ? "Resume" : "Pause"} action=${() => patch(`schedules/${id}`, { paused: !paused })} />`;
 }
@@ -41,6 +41,7 @@ const LastRun = ({ id }) =>
   html`<${Time} at=${useApi(`schedules/${id}/firings`, { limit: 1 }, 60_000).data?.items[0]?.at} />`;
 
 export function Schedules({ query }) {
+  /** @type {Columns<"Schedule">} */
   const columns = {
     Name: (row) => html`<a href=${href(`schedules/${row.id}`)}>${row.name}</a>`,
     State: (row) => html`<${Badge} state=${stateOf(row)} />`,
@@ -57,6 +58,7 @@ export function Schedules({ query }) {
     <${Card}><${PagedTable} resource=${useList("schedules", query)} columns=${columns} empty="No schedules" /><//>`;
 }
 
+/** @type {Columns<"Firing">} */
 const FIRING_COLUMNS = {
   Time: (row) => html`<${Time} at=${row.at} />`,
   Outcome: (row) => html`<${Badge} state=${row.outcome} />`,

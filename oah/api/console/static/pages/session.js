@@ -15,12 +15,12 @@ import {
 } from "../components/basics.js";
 import { Conversation } from "../components/conversation.js";
 import { ConfirmButton } from "../components/dialog.js";
-import { Diff } from "../components/diff.js";
+import { Diff, useView, ViewToggle } from "../components/diff.js";
 import { PromptBox, UnsentPrompt } from "../components/prompt-box.js";
 import { SessionFiles } from "../components/session-files.js";
 import { post, remove } from "../lib/api.js";
 import { can, workspaceName } from "../lib/auth.js";
-import { dollars, sessionState, sessionTitle, shortId, tokens, words } from "../lib/format.js";
+import { compact, dollars, repositoryOf, sessionState, sessionTitle, shortId, tokens, words } from "../lib/format.js";
 import { useAction, useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { href, withQuery } from "../lib/router.js";
@@ -29,12 +29,13 @@ const TURNS_PER_PAGE = 20;
 
 const isWritable = (session) => can("run") && session.state === "open";
 
-function Publishing({ session: { id, checkout, repository }, writable }) {
+function Publishing(/** @type {Props} */ { session, writable }) {
+  const { id, checkout } = session;
   const publish = useAction((pull_request) => post(`sessions/${id}/publish`, { pull_request }));
   const link = checkout.pull_request_url;
   return html`<div class="row spread">
     <div class="row">
-      ${repository.check && html`<${Badge} state="check_${checkout.check}" />`}
+      ${repositoryOf(session).check && html`<${Badge} state="check_${checkout.check}" />`}
       ${link && html`<${ExternalLink} to=${link}>View pull request<//>`}
     </div>
     ${
@@ -50,33 +51,37 @@ function Publishing({ session: { id, checkout, repository }, writable }) {
   <${ErrorNotice} error=${publish.error} />`;
 }
 
-function Changes({ session, latest, query }) {
+function Changes(/** @type {Props} */ { session, latest, query }) {
   const chosen = useApi(query.run && `runs/${encodeURIComponent(query.run)}`, {}, 0).data;
   // A newer diff waits while a comment is being typed, because it would replace the text area.
   const shown = useRef(latest);
   if (!document.activeElement?.closest(".comment")) shown.current = latest;
   const runs = shown.current;
   const whole = runs.find((each) => each.session_diff);
-  const run = chosen ?? whole ?? runs.find((each) => each.diff?.files) ?? runs.find((each) => each.diff) ?? {};
+  const run = chosen ?? whole ?? runs.find((each) => each.diff?.files) ?? runs.find((each) => each.diff);
   return html`${session.checkout && html`<${Publishing} session=${session} writable=${isWritable(session)} />`}
     ${
-      run.id &&
+      run &&
       run !== whole &&
       html`<small class="row spread">
       Changes of run ${shortId(run.id)}${whole && html`<a href=${withQuery({ run: null })}>Show the whole session</a>`}
     </small>`
     }
-    <div class="review"><${Diff} run=${run} whole=${run === whole} commentable=${isWritable(session)} /></div>`;
+    <div class="review">
+      <${Diff} run=${run ?? {}} whole=${run === whole} commentable=${isWritable(session)} current=${run === whole || run?.id === runs[0]?.id}>
+        <${ViewToggle} name="wide" label="Wide" />
+      <//>
+    </div>`;
 }
 
-function Details({ session }) {
+function Details(/** @type {Props} */ { session }) {
   const facts = {
     Agent: session.agent,
     Model: session.model,
     Workspace: workspaceName(session.workspace_id),
     Pool: session.pool,
     Held: session.holds.length > 0 && session.holds.map(({ reason }) => words(reason)).join(", "),
-    Repository: session.repository?.url,
+    Repository: repositoryOf(session)?.url,
     "Base commit": session.checkout?.base_commit.slice(0, 12),
     "Forked from": session.forked_from && html`<${SessionLink} id=${session.forked_from} />`,
     Directory: session.directory ?? session.cwd,
@@ -91,16 +96,31 @@ function Details({ session }) {
   return html`<${Card} padded><${Facts} items=${facts} /><//>`;
 }
 
-function SessionView({ session, query: { cursor } }) {
+/** Show the session's cost, and the workspace's budget if it limits cost or tokens. */
+function Spending(/** @type {Props} */ { session: { usage, workspace_id } }) {
+  const budget = useApi(`workspaces/${workspace_id}/usage`, {}, 30_000).data?.budget;
+  const parts = [
+    usage.cost_usd != null && dollars(usage.cost_usd),
+    usage.output_tokens != null && `${tokens(usage)} tokens`,
+    budget?.max_cost_usd != null &&
+      `workspace budget: ${dollars(budget.used.cost_usd ?? 0)} of ${dollars(budget.max_cost_usd)}`,
+    budget?.max_tokens != null && `workspace budget: ${tokens(budget.used)} of ${compact(budget.max_tokens)} tokens`,
+  ];
+  return parts.filter(Boolean).map((part) => ` · ${part}`);
+}
+
+function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
   const { id, holds } = session;
   const newest = useApi("runs", { session: id, limit: TURNS_PER_PAGE });
   const older = useApi(cursor && "runs", { session: id, cursor, limit: TURNS_PER_PAGE });
   const latest = newest.data?.items ?? [];
   const toggle = holds.some(({ reason }) => reason === "paused") ? "resume" : "pause";
   const inGit = session.repository || session.worktree || latest.some((run) => run.diff);
+  // The wide view hides the conversation, which holds the agent's question.
+  const wide = useView("wide") && inGit && session.activity !== "waiting" && (tab ?? "changes") === "changes";
   const tabs = { ...(inGit && { changes: Changes }), details: Details, ...(can("run") && { files: SessionFiles }) };
   return html`<${PageHeader} title=${sessionTitle(session) || `Session ${shortId(id)}`} state=${sessionState(session)}
-      description=${html`<span class="id">${id}</span>`}>
+      description=${html`<span class="id">${id}</span><${Spending} session=${session} />`}>
       <a class="button" href=${href("runs", { session: id })}>List runs</a>
       ${
         isWritable(session) &&
@@ -109,8 +129,8 @@ function SessionView({ session, query: { cursor } }) {
           text="A closed session cannot take prompts, publish or be reopened." action=${() => remove(`sessions/${id}`)} />`
       }
     <//>
-    <div class="workbench ${inGit ? "even" : ""}">
-      <div class="stack">
+    <div class="workbench ${wide ? "wide" : inGit ? "even" : ""}">
+      <div class="stack talk">
         <${Loaded} resource=${cursor ? older : newest}>${(page) => html`<${Conversation} session=${session} page=${page} cursor=${cursor} />`}<//>
         <${isWritable(session) ? PromptBox : UnsentPrompt} id=${id} active=${session.active_run_id} />
       </div>

@@ -1,5 +1,5 @@
 // The list of sessions.
-import { Badge, Card, Labels, PageHeader, SessionLink, Time } from "../components/basics.js";
+import { Badge, Card, ExternalLink, Labels, PageHeader, SessionLink, Time } from "../components/basics.js";
 import { NewSessionButton } from "../components/new-session.js";
 import {
   Filters,
@@ -11,9 +11,41 @@ import {
   workspaceColumn,
   workspaceFilter,
 } from "../components/table.js";
-import { number, sessionState, sessionTitle, tokens } from "../lib/format.js";
+import {
+  dollars,
+  repositoryName,
+  repositoryOf,
+  sessionAttention,
+  sessionOutcome,
+  sessionTitle,
+  tokens,
+} from "../lib/format.js";
 import { useList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
+
+function Title(/** @type {Props} */ { session }) {
+  const { id, labels } = session;
+  return html`<a class="clip" href="#/sessions/${id}">${sessionTitle(session) || "No prompts yet"}</a>
+    <small class="clip">
+      <${SessionLink} id=${id} /> · ${session.agent} ${Object.keys(labels).length > 0 && html`<${Labels} values=${labels} />`}
+    </small>`;
+}
+
+function Outcome(/** @type {Props} */ { session }) {
+  const { state, queued_count: queued, last_run } = session;
+  const notes = [sessionAttention(session), queued > 0 && `${queued} queued`, state !== "open" && last_run && state];
+  return html`<${Badge} state=${sessionOutcome(session)} /><small class="clip">${notes.filter(Boolean).join(" · ")}</small>`;
+}
+
+function Change(/** @type {Props} */ { session }) {
+  const [repository, { checkout }] = [repositoryOf(session), session];
+  const link = checkout?.pull_request_url;
+  return html`<span title=${repository.url}>${repositoryName(repository.url)}</span>
+    <small class="row">
+      ${repository.check && checkout && html`<${Badge} state="check_${checkout.check}" />`}
+      ${link ? html`<${ExternalLink} to=${link}>Pull request #${link.split("/").pop()}<//>` : checkout?.published_commit && "Pushed"}
+    </small>`;
+}
 
 export function Sessions({ query }) {
   const fields = {
@@ -24,15 +56,14 @@ export function Sessions({ query }) {
     workspace: workspaceFilter(),
     since: SINCE,
   };
+  /** @type {Columns<"Session">} */
   const columns = {
-    Session: (row) => html`<${SessionLink} id=${row.id} />`,
-    Title: (row) => html`<a class="clip" href="#/sessions/${row.id}">${sessionTitle(row) || "No prompts yet"}</a>`,
-    State: (row) => html`<${Badge} state=${sessionState(row)} />`,
-    Agent: (row) => row.agent,
+    Session: (row) => html`<${Title} session=${row} />`,
+    Outcome: (row) => html`<div><${Outcome} session=${row} /></div>`,
+    Repository: (row) => row.repository && html`<div><${Change} session=${row} /></div>`,
     Workspace: workspaceColumn(),
-    Labels: (row) => html`<div class="wrap"><${Labels} values=${row.labels} /></div>`,
-    Queued: (row) => number(row.queued_count),
     Tokens: (row) => tokens(row.usage),
+    Cost: (row) => dollars(row.usage.cost_usd),
     Created: (row) => html`<${Time} at=${row.created_at} />`,
   };
   return html`<${PageHeader} title="Sessions" description="Conversations with agents. Each runs one prompt at a time.">

@@ -18,7 +18,7 @@ async function requireUnused(kind, name, workspace) {
   if (items.some((each) => each.name === name)) throw new Error(`The name ${name} is already in use.`);
 }
 
-function RepositoryForm({ workspace, stored = {}, ...button }) {
+function RepositoryForm({ workspace, stored = /** @type {any} */ ({}), ...button }) {
   async function save({ name, ...fields }) {
     if (!stored.name) await requireUnused("repositories", name, workspace);
     await put(item("repositories", name), withoutBlanks({ ...stored, name: "", ...fields }), { workspace });
@@ -42,6 +42,7 @@ function Repositories({ workspace }) {
     <${ConfirmButton} label="Delete" title="Delete ${row.name}?" text="Its sessions and its secret are kept."
       action=${() => remove(item("repositories", row.name), { workspace })} />
   </div>`;
+  /** @type {Columns<"RepositoryOptions">} */
   const columns = {
     Name: (row) => row.name,
     URL: (row) => clipped(row.url),
@@ -68,6 +69,7 @@ function Secrets({ workspace }) {
     ${form("Replace", name)}
     <${ConfirmButton} label="Delete" title="Delete ${name}?" text="Runs that need it will fail." action=${() => remove(item("secrets", name), { workspace })} />
   </div>`;
+  /** @type {Columns<"Secret">} */
   const columns = {
     Name: (row) => clipped(row.name),
     Updated: (row) => Time({ at: row.updated_at }),
@@ -83,6 +85,7 @@ function Keys({ workspace }) {
     <${Field} label="Name" name="name" required />
     <${Field} label="Scope" name="scope" options=${stateOptions("run", "read", "operate", "manage")} />
   <//>`;
+  /** @type {Columns<"ApiKey">} */
   const columns = {
     Name: (row) => clipped(row.name),
     Scopes: (row) => row.scopes.join(", "),
@@ -102,6 +105,7 @@ function Webhooks({ workspace, query }) {
   const create = html`<${FormButton} label="Add webhook" reveals action=${({ url }) => post("webhooks", { url, workspace })}>
     <${Field} label="URL" name="url" type="url" required />
   <//>`;
+  /** @type {Columns<"Webhook">} */
   const columns = {
     URL: (row) => clipped(row.url),
     State: (row) => html`<${Badge} state=${row.active ? "active" : "paused"} />`,
@@ -118,7 +122,7 @@ function Webhooks({ workspace, query }) {
 
 function Budget({ workspace }) {
   const path = `workspaces/${workspace}/budget`;
-  function show({ budget, usage }) {
+  function show(/** @type {Doc<"WorkspaceUsage">} */ { budget, usage }) {
     const actions = html`<${FormButton} label="Set budget" action=${(values) => put(path, withoutBlanks(values))}>
         <${Field} label="Period" name="period" options=${stateOptions(budget?.period ?? "month", "month", "week", "day")} />
         <${Field} label="Tokens" name="max_tokens" type="number" min="0" defaultValue=${budget?.max_tokens} />

@@ -1,0 +1,32 @@
+import assert from "node:assert/strict";
+import test from "node:test";
+import * as format from "../../../oah/api/console/static/lib/format.js";
+
+const IDLE = { state: "open", activity: "idle", holds: [], file_warnings: [], last_run: null };
+const describe = (changes) =>
+  [format.sessionOutcome, format.sessionAttention].map((each) => each({ ...IDLE, ...changes }));
+
+test("a session shows its activity, or else its last run's outcome", () => {
+  const failed = { status: "failed", error_code: "push_rejected" };
+  assert.deepEqual(describe({}), ["idle", undefined]);
+  assert.deepEqual(describe({ last_run: failed }), ["failed", "Push rejected"]);
+  assert.deepEqual(describe({ last_run: failed, activity: "working" }), ["working", undefined]);
+  assert.deepEqual(describe({ last_run: { status: "completed" }, checkout: { check: "failed" } }), [
+    "completed",
+    "Check failed",
+  ]);
+  assert.deepEqual(describe({ activity: "queued", holds: [{ reason: "paused" }] }), ["queued", "Held: paused"]);
+});
+
+test("a repository is named by the end of its address", () => {
+  for (const url of ["https://git.example.test/team/shop.git", "git@example.test:team/shop.git", "/srv/team/shop/"])
+    assert.equal(format.repositoryName(url), "team/shop");
+});
+
+test("durations use the two largest units", () => {
+  assert.deepEqual([0.25, 9.5, 61, 3660, 90_000].map(format.duration), ["250ms", "9.5s", "1m 1s", "1h 1m", "1d 1h"]);
+});
+
+test("small costs keep their digits, and an unknown cost is not zero", () => {
+  assert.deepEqual([0.0123, 1.5, 0, null].map(format.dollars), ["$0.0123", "$1.50", "$0.00", format.NONE]);
+});
