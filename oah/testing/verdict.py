@@ -10,7 +10,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -25,6 +25,8 @@ _REQUESTED_STOP_REASONS = {"interrupt", "rollback", "parent"}
 _LINES = re.compile(r"(\d+) lines")
 _FILE_DIGESTS = re.compile(r"oah-files (\w+) (\w+)")
 _FILE_LOSSES = {"files_lost", "files_outdated", "files_not_restored"}
+WAIT_BOUND_SECONDS = 30.0
+"""The longest that an eligible run may wait while a worker that could take it has room."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,12 +44,20 @@ class Promise:
     grandchild: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class WaitSample:
+    """The eligible runs for which a worker had room, mapped to their sessions, `seconds` after the last sample."""
+
+    seconds: float
+    startable: Mapping[str, str]
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
     """Data collected after the system has become idle.
 
     `cancels` holds (run ID, response `result`) pairs in request order. `residue` describes leaked resources. `figures`
-    maps each metric name to its value by source.
+    maps each metric name to its value by source. `waits` holds samples from a time without faults, oldest first.
     """
 
     promises: Sequence[Promise]
@@ -60,6 +70,7 @@ class Facts:
     cancels: Sequence[tuple[str, str]] = ()
     residue: Sequence[str] = ()
     figures: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
+    waits: Sequence[WaitSample] = ()
 
 
 def find_violations(facts: Facts) -> list[Violation]:
@@ -79,7 +90,18 @@ def find_violations(facts: Facts) -> list[Violation]:
         found += rule(facts)
     for text in facts.residue:
         found.append(Violation("residue", "", text))
-    return [*found, *find_lost_files(facts.runs), *disagreements(facts.figures)]
+    return [*found, *find_lost_files(facts.runs), *find_stalls(facts.waits), *disagreements(facts.figures)]
+
+
+def find_stalls(samples: Iterable[WaitSample], bound: float = WAIT_BOUND_SECONDS) -> Iterator[Violation]:
+    """Yield a violation for each run that could have started throughout more than `bound` seconds."""
+    waited: dict[str, float] = {}
+    for sample in samples:
+        before = waited
+        waited = {run: before[run] + sample.seconds if run in before else 0.0 for run in sample.startable}
+        for run, seconds in waited.items():
+            if seconds > bound >= before.get(run, 0.0):
+                yield Violation("stalled", sample.startable[run], f"{run} waited {seconds:g} s beside a free worker")
 
 
 def find_lost_files(runs: Sequence[Row]) -> Iterator[Violation]:

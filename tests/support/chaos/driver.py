@@ -7,7 +7,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
@@ -60,7 +60,8 @@ def run_plan(plan: Plan, *, keep: Path | None = None, **settings: str) -> ChaosR
     open_environment = open_failover_environment if plan.replicated else open_chaos_environment
     with open_environment(**settings) as stage:
         try:
-            _run_and_check(stage, plan, story)
+            with closing(Users(plan, stage.fleet.url, stage.fleet.key, str(stage.ledger), stage.log)) as users:
+                _run_and_check(stage, plan, users, story)
         except BaseException:
             story.violations.append(Violation("driver", "", f"the driver failed: {sys.exc_info()[1]!r}"))
             if not isinstance(sys.exc_info()[1], Exception):
@@ -74,8 +75,7 @@ def run_plan(plan: Plan, *, keep: Path | None = None, **settings: str) -> ChaosR
     return story
 
 
-def _run_and_check(stage: ChaosEnvironment, plan: Plan, story: ChaosResult) -> None:
-    users = Users(plan, stage.fleet.url, stage.fleet.key, str(stage.ledger), stage.log)
+def _run_and_check(stage: ChaosEnvironment, plan: Plan, users: Users, story: ChaosResult) -> None:
     witness = StateInspector(stage)
     _inject_faults(stage, plan, users)
     stage.heal()
@@ -105,6 +105,7 @@ def _run_and_check(stage: ChaosEnvironment, plan: Plan, story: ChaosResult) -> N
     story.summary = (
         f"seed {plan.seed}: {len(stage.actions) // 2} harms, {len(users.client_results.runs)} runs {dict(statuses)},"
         f" starts {dict(starts)}, refused {dict(Counter(users.client_results.refused.values()))},"
+        f" questions {sum(row['type'] == 'run.waiting_tool' for row in facts.events)},"
         f" quiet {took:.0f} s after healing"
     )
     for session in sorted({violation.session for violation in story.violations if violation.session})[:4]:

@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -17,9 +18,11 @@ import psycopg
 from psycopg.rows import dict_row
 
 from oah.client import Client
+from oah.core.policy.recovery import is_suspect
+from oah.errors import Unavailable
 from oah.testing import processes
 from oah.testing.ledger import read_ledger
-from oah.testing.verdict import Facts, Promise, disagreements
+from oah.testing.verdict import Facts, Promise, WaitSample, disagreements
 from tests.support.chaos.plan import CONTROLLERS, Plan
 from tests.support.chaos.stage import ChaosEnvironment
 from tests.support.chaos.users import ClientResults
@@ -39,6 +42,8 @@ class StateInspector:
 
     def __init__(self, stage: ChaosEnvironment) -> None:
         self.stage = stage
+        self._waits: list[WaitSample] = []
+        self._sampled_at = time.monotonic()
 
     def sql(self, statement: str, *arguments: object) -> list[dict[str, Any]]:
         """Rows of a query."""
@@ -55,9 +60,31 @@ class StateInspector:
 
         def quiet() -> bool:
             self.stage.supervise()
+            with contextlib.suppress(Unavailable):
+                self._sample_waits()
             return not self.open_runs() and not self.sql("SELECT * FROM session_owners")
 
         eventually(quiet, within=within, every=0.3, description="all runs have ended and all sessions are released")
+
+    def _sample_waits(self) -> None:
+        """Record the runs that could start now. A long gap counts as one second, since it also stalled the fleet."""
+        free = [
+            each
+            for each in self.stage.fleet.client.workers()
+            if each["weight"] < each["slots"] and not (each["cordoned"] or each["draining"] or each["pressure"])
+        ]
+        active = self.sql(f"SELECT * FROM runs WHERE status IN {OPEN} AND worker_id IS NOT NULL")
+        with_suspect = {row["worker_id"] for row in active if is_suspect(row["recovery_attempts"], row["recovery"])}
+        startable = {
+            row["id"]: row["session_id"]
+            for row in self.sql(_ELIGIBLE)
+            for worker in free
+            if worker["pool"] == row["pool"]
+            and row["owner"] in (None, worker["id"])
+            and not (worker["id"] in with_suspect and is_suspect(row["recovery_attempts"], row["recovery"]))
+        }
+        before, self._sampled_at = self._sampled_at, time.monotonic()
+        self._waits.append(WaitSample(min(self._sampled_at - before, 1.0), startable))
 
     # Reported statistics
 
@@ -196,6 +223,7 @@ class StateInspector:
             cancels=[(run, str(answer.get("result"))) for run, answer in client_results.cancels],
             residue=residue,
             figures=figures,
+            waits=self._waits,
         )
 
     def story(self, session: str) -> str:
@@ -217,6 +245,13 @@ class StateInspector:
         return "\n".join(parts)
 
 
+_ELIGIBLE = """
+SELECT r.id, r.session_id, r.recovery_attempts, r.recovery, s.pool, o.worker_id AS owner
+FROM runs r JOIN sessions s ON s.id = r.session_id LEFT JOIN session_owners o ON o.session_id = s.id
+WHERE r.status = 'queued' AND NOT r.deferred AND s.held = 0 AND NOT EXISTS (
+  SELECT FROM runs other WHERE other.session_id = s.id AND (other.status IN ('running', 'waiting_tool')
+    OR other.status = 'queued' AND other.position < r.position))
+"""
 _RUNS_OF = """
 SELECT id, position, status, attempt, queued_reason, worker_id, deferred, due_at, dispatched_epoch, error_code,
   stop_reason, recovery_attempts, failed_attempts, input FROM runs WHERE session_id = %s ORDER BY position

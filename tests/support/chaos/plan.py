@@ -247,7 +247,9 @@ def _action(chance: random.Random, at: float, length: float) -> Action:
 
 # Workload generation
 
-SESSIONS_PER_POOL = (("ledger", 5), ("shell", 3))
+ASKING = "asking"
+"""Profile of an agent whose every run waits for an approval."""
+SESSIONS_PER_POOL = (("ledger", 5), ("shell", 3), (ASKING, 2))
 RUNS_PER_SECOND = 3.5
 
 
@@ -268,17 +270,20 @@ def _plan_submits(
     at, found = 0.0, list[PlannedSubmit]()
     while at < seconds:
         session = chance.randrange(len(conversations))
-        found.append(_plan_submit(chance, len(found), at, session, conversations[session].agent == "shell"))
+        found.append(_plan_submit(chance, len(found), at, session, conversations[session].agent))
         at += chance.expovariate(RUNS_PER_SECOND)
     return found
 
 
-def _plan_submit(chance: random.Random, number: int, at: float, session: int, shell: bool) -> PlannedSubmit:
+def _plan_submit(chance: random.Random, number: int, at: float, session: int, agent: str) -> PlannedSubmit:
     """Generate a submit, enabling each optional feature with a small probability."""
-    text = f"{chance.choice((0.05, 0.2, 0.4, 0.8, 0.8, 2, 4, 8, 10)) * chance.uniform(0.8, 1.2):.3f}"
+    seconds = 3 * LEASE if chance.random() < 0.03 else chance.choice((0.05, 0.2, 0.4, 0.8, 0.8, 2, 4, 8, 10))
+    text = '[["ask", "make deploy"]]' if agent == ASKING else f"{seconds * chance.uniform(0.8, 1.2):.3f}"
+    if agent != ASKING and seconds > LEASE:
+        text += f" grow={chance.choice((20, 100))}"
     fields: dict[str, Any] = {"class": chance.choice(("interactive", "interactive", "subagent", "background"))}
     may, ordered, parent, cancel_after = set[str](), True, None, None
-    if not shell and chance.random() < 0.25:  # A warm shell legitimately keeps its child processes.
+    if agent == "ledger" and chance.random() < 0.25:  # A warm shell legitimately keeps its child processes.
         text += " grandchild"
     if chance.random() < 0.1:
         fields["delay_seconds"] = round(chance.uniform(0.3, 4), 2)
@@ -288,7 +293,7 @@ def _plan_submit(chance: random.Random, number: int, at: float, session: int, sh
     if chance.random() < 0.12:
         cancel_after = chance.choice((0.0, 0.005, 0.02, 0.5, 2.0)) * chance.uniform(0.2, 1.0)
         may.add("cancelled")
-    if not shell and chance.random() < 0.12:
+    if agent == "ledger" and chance.random() < 0.12:
         text += f" fail={chance.choice((1, 2, 9))}"
         retries = chance.choice((0, 2, 2))
         fields |= {"max_retries": retries, "retry": {"initial_seconds": 0.3, "jitter": 0}}

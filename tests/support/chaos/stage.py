@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import signal
+import sys
 import tempfile
 import threading
 import time
@@ -14,11 +16,13 @@ from pathlib import Path
 from typing import Any
 
 from oah.cli.supervisor.stack import describe_exit, free_port
+from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import OahError
 from oah.testing import processes
 from oah.testing.fleet import Fleet
 from oah.testing.profiles import install_testing_agents
-from tests.support.chaos.plan import CONTROLLERS, LEASE, NEAR, POOLS, Action, FaultKind, resource_of
+from tests.support import acp_agent
+from tests.support.chaos.plan import ASKING, CONTROLLERS, LEASE, NEAR, POOLS, Action, FaultKind, resource_of
 from tests.support.proxy import Loss, Proxy
 from tests.support.scenes import StoreProxies, create_store_proxies
 from tests.support.shifted_clock import ShiftedPostgres, ShiftedRedis, shifted_postgres
@@ -252,6 +256,8 @@ def create_fleet(
 ) -> Fleet:
     """Build the fleet under test. `near` holds additional settings for `worker-1`."""
     install_testing_agents(directory / "d")
+    argv = json.dumps([sys.executable, "-I", "-S", acp_agent.__file__])
+    (directory / "d" / PROFILES_DIR / f"{ASKING}.toml").write_text(f'name = "{ASKING}"\nkind = "acp"\nargv = {argv}\n')
     own: dict[str, dict[str, str]] = {name: {"OAH_WORKER__POOL": pool} for name, pool in POOLS.items()}
     own["worker-1"] |= near
     own |= {name: {"OAH_CONTROLLER__PORT": str(free_port())} for name in CONTROLLERS}

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import heapq
+import random
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 from oah.client import Client
 from oah.client.transport import Transport
-from oah.errors import RequestError, Unavailable
+from oah.errors import Conflict, RequestError, Unavailable
 from tests.support.arena import ledger_line
-from tests.support.chaos.plan import Plan, PlannedSubmit
+from tests.support.chaos.plan import LEASE, Plan, PlannedSubmit
 
 USERS = 3
 LISTENED = 3
@@ -47,6 +49,7 @@ class Users:
         self._log = log
         self._began = 0.0
         self._give_up = threading.Event()
+        self._closed = threading.Event()
         with Client(url, key) as client:
             for each in plan.conversations:
                 made = client.create_session(each.agent, pool=each.pool, env={"OAH_LEDGER": ledger})
@@ -62,6 +65,11 @@ class Users:
             thread.start()
         for session in self.client_results.event_numbers:
             threading.Thread(target=self._listen, args=(session,), daemon=True).start()
+        threading.Thread(target=self._approve, daemon=True).start()
+
+    def close(self) -> None:
+        """Stop streaming and approving."""
+        self._closed.set()
 
     def finish(self, *, within: float) -> None:
         """Wait for all requests to finish, giving up after `within` seconds."""
@@ -73,18 +81,34 @@ class Users:
             thread.join(20)
 
     def _listen(self, session: str) -> None:
-        """Stream a session's events indefinitely, resuming after disconnects."""
+        """Stream a session's events, resuming after disconnects."""
         event_numbers = self.client_results.event_numbers[session]
-        while True:
+        while not self._closed.is_set():
             try:
                 with Client(*self._reach, retries=1) as client:
                     for event in client.stream(session, after=event_numbers[-1] if event_numbers else None):
                         event_numbers.append(event.number)
             except Unavailable:
-                self._give_up.wait(0.2)
+                self._closed.wait(0.2)
             except Exception as error:
                 self.client_results.errors.append(f"stream of {session}: {type(error).__name__} {error}")
                 return
+
+    def _approve(self) -> None:
+        """Approve each question after a delay, which is sometimes longer than a lease."""
+        chance, due = random.Random(self._plan.seed), dict[tuple[str, int], float]()
+        with Client(*self._reach, retries=1) as client:
+            while not self._closed.wait(0.3):
+                try:
+                    for run in client.runs(status="waiting_tool"):
+                        delay = chance.choice((0, 0, 1, 3, 1.5 * LEASE))
+                        if due.setdefault((run["id"], run["attempt"]), time.monotonic() + delay) <= time.monotonic():
+                            with suppress(Conflict):  # it has an answer, or its worker was lost
+                                client.send_input(run["id"], "Yes")
+                except Unavailable:
+                    continue
+                except Exception as error:
+                    self.client_results.errors.append(f"approval: {type(error).__name__} {error}")
 
     def _live(self, number: int) -> None:
         agenda: list[tuple[float, int, Callable[[], None]]] = []

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from oah.testing.ledger import Line
-from oah.testing.verdict import Facts, Promise, disagreements, find_lost_files, find_violations, unexplained
+from oah.testing.verdict import Facts, Promise, WaitSample, disagreements, find_lost_files, find_violations, unexplained
 from tests.support.chaos.plan import FaultKind, make_plan
 
 Change = dict[str, Any]
@@ -195,3 +195,11 @@ def test_run_must_start_on_its_predecessors_files_or_warn(found: str, code: str,
     first = run("r1", 1, started_at=1, result="oah-files a b")
     second = run("r2", 2, started_at=2, result=f"oah-files {found} c", report={"file_warnings": [{"code": code}]})
     assert len(list(find_lost_files([second, first]))) == count
+
+
+@pytest.mark.parametrize(
+    ("history", "stalled"), [("aaaa", 0), ("aaaaa", 1), ("aaaaaaa", 1), ("aaa-aaa", 0), ("aaabbb", 0)]
+)
+def test_run_that_waits_beside_a_free_worker_is_a_stall(history, stalled):
+    waits = [WaitSample(10, {} if name == "-" else {name: "s"}) for name in history]
+    assert [each.kind for each in find_violations(valid_history(waits=waits))] == ["stalled"] * stalled
