@@ -57,6 +57,7 @@ class RunCommandHandler:
     def on_parked(self, session_id: SessionId, after: RunTransitionResult) -> None:
         """Close a warm agent if its session is closed and has no more eligible runs."""
         if session_id in self._closed and after.waiting is None:
+            self._closed.discard(session_id)  # The session may be reopened.
             self._evict(session_id)
 
     def _request_kill(self, command: WorkerCommand) -> None:

@@ -56,6 +56,7 @@ class AgentLauncher:
         self._warm_agents = parked
         self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
         self._deny_patterns: WeakKeyDictionary[Agent, tuple[str, ...]] = WeakKeyDictionary()
+        self._options: WeakKeyDictionary[Agent, SessionOptions] = WeakKeyDictionary()
         self._agent_numbers = itertools.count(int(context.ids.nonce()[:11], 16))
         """Starts at a random value, so that agent IDs differ between workers."""
 
@@ -81,7 +82,7 @@ class AgentLauncher:
         else:
             _close(agent)
             agent = self._launch(assignment, entry, env)
-            kind = agent.resume_info.kind
+            kind, self._options[agent] = agent.resume_info.kind, session.options
             if agent.resume_info.resumable:
                 self._deny_patterns[agent] = patterns
         self._secrets.record(assignment, agent, env)
@@ -105,7 +106,9 @@ class AgentLauncher:
     def _reuse(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]
     ) -> bool:
-        """Bind a warm agent to the run, unless it must restart to get new deny rules or secrets."""
+        """Bind a warm agent to the run, unless it must restart to get new options, deny rules or secrets."""
+        if self._options.get(agent, options := assignment.started.session.options) != options:
+            return False
         if self._deny_patterns.get(agent, patterns) != patterns or not self._secrets.refresh(assignment, agent, env):
             return False
         if (place := self._homes.get(agent)) is not None:
