@@ -81,4 +81,6 @@ class ApiContext:
     """Limits on the child runs and sessions that agents may create."""
     subagent_reserve: int = 1
     """Target number of free slots while subagent runs are waiting."""
+    home_retention: timedelta | None = None
+    """How long a closed session can be reopened, or None for no limit."""
     version: str = "0"

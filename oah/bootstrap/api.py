@@ -32,9 +32,11 @@ from oah.bootstrap.secrets_key import list_unreadable_secrets, report_key_proble
 from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.webhooks import build_webhook_limits
 from oah.bootstrap.workdir import build_session_files
+from oah.controller.config import build_retention_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.ids import WorkerId
 from oah.core.policy.children import ChildAllowlist, ChildBounds
+from oah.core.policy.retention import get_home_retention
 from oah.errors import Unavailable
 from oah.ports.store.jobs import JobQueue, NullJobQueue
 from oah.ports.store.protocol import SubmitLimits
@@ -152,6 +154,7 @@ def _build_api_context(
         profile_weight=resources.slot_weights(),
         children=_build_child_rules(settings.children),
         subagent_reserve=settings.scale.subagent_reserve,
+        home_retention=get_home_retention(build_retention_rules(settings)),
         version=__version__,
     )
 

@@ -24,6 +24,7 @@ class RunFilters(TypedDict, total=False):
     recovery_state: str | None
     run_class: str | None
     agent: str | None
+    cwd: str | None
     label: str | Sequence[str] | Mapping[str, str] | None
     created_after: datetime | str | None
     since: datetime | timedelta | str | None

@@ -61,6 +61,7 @@ class AsyncClient:
     session = awaitable(Client.session)
     update_session = awaitable(Client.update_session)
     close_session = awaitable(Client.close_session)
+    reopen_session = awaitable(Client.reopen_session)
     session_queue = awaitable(Client.session_queue)
     pause_session = awaitable(Client.pause_session)
     resume_session = awaitable(Client.resume_session)

@@ -139,19 +139,23 @@ class SessionCalls(ClientBase):
 
         Args:
             session_id: ID of the session.
-            **changes: New values for `title`, `labels`, `metadata` or `wake`.
+            **changes: New values for `title`, `labels`, `metadata`, `wake`, `model`, `effort` or `permissions`.
 
         Returns:
             The updated session.
+
+        Raises:
+            Conflict: `session_busy` if the model, effort or permissions would change while a run is active.
         """
         return self._fetch(documents.Session, "PATCH", f"/v1/sessions/{quote_id(session_id)}", body=changes)
 
-    def close_session(self, session_id: Ref, *, cancel: bool = False) -> documents.Session:
+    def close_session(self, session_id: Ref, *, cancel: bool = False, keep_agent: bool = False) -> documents.Session:
         """Close a session to new runs.
 
         Args:
             session_id: ID of the session.
             cancel: Cancel its active and queued runs.
+            keep_agent: Leave its idle agent running until the worker's timeout, in case the session is reopened.
 
         Returns:
             The updated session.
@@ -159,8 +163,22 @@ class SessionCalls(ClientBase):
         Raises:
             Conflict: If a run is active and `cancel` is false.
         """
-        params = {"cancel": "true"} if cancel else None
+        params = omit_none(cancel="true" if cancel else None, keep_agent="true" if keep_agent else None) or None
         return self._fetch(documents.Session, "DELETE", f"/v1/sessions/{quote_id(session_id)}", params=params)
+
+    def reopen_session(self, session_id: Ref) -> documents.Session:
+        """Let a closed session accept runs again. An open session is left as it is.
+
+        Args:
+            session_id: ID of the session.
+
+        Returns:
+            The updated session.
+
+        Raises:
+            Conflict: `session_expired` if the retention period of the session's home has passed.
+        """
+        return self._fetch(documents.Session, "POST", f"/v1/sessions/{quote_id(session_id)}/reopen")
 
     def session_queue(self, session_id: Ref) -> list[documents.Run]:
         """List a session's active and queued runs.

@@ -8,6 +8,8 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 Permissions = Literal["read_only", "ask", "edit", "all"]
 """What an agent may do without asking, from least to most."""
+CHANGEABLE_OPTIONS = ("model", "effort", "permissions")
+"""The session options that can change between runs."""
 
 
 class McpServer(TypedDict):

@@ -22,6 +22,9 @@ Labels = Annotated[
 Search = Annotated[
     str | None, Query(max_length=200, pattern=r"^[^\x00]*$", description="Text in a prompt, title or ID.")
 ]
+Cwd = Annotated[
+    str | None, Query(max_length=4096, pattern=r"^[^\x00]*$", description="Only sessions with exactly this `cwd`.")
+]
 Since = Annotated[str | None, Query(max_length=64, description=f"Created at or after this time. {_TIME_FORMS}")]
 Until = Annotated[str | None, Query(max_length=64, description=f"Created before this time. {_TIME_FORMS}")]
 
@@ -33,12 +36,14 @@ async def parse_list_filter(
     since: Since = None,
     until: Until = None,
     q: Search = None,
+    cwd: Cwd = None,
 ) -> ListFilter:
     """Parse the shared filters. Raises `InvalidRequest`."""
     now = api_state.context.clock.now()
     return ListFilter(
         search=q and q.strip(),
         agent=agent,
+        cwd=cwd,
         labels=tuple(map(_parse_label, label or ())),
         since=_parse_time("since", since, now),
         until=_parse_time("until", until, now),

@@ -125,12 +125,14 @@ def get_session(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> R
 
 @router.patch("/{session_id}", **returns(documents.Session), **needs_scope(Scope.RUN))
 def update_session(session_id: PathId, body: SessionChanges, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Update a session's title, labels, metadata or wake mode."""
+    """Update a session's title, labels, metadata, wake mode, model, effort or permissions.
+
+    The last three apply from the next run, and null removes them. Changing them returns 409 while a run is active.
+    """
     changes = body.model_dump(exclude_unset=True)
     context = api_state.context
-    session = sessions.update(
-        context.store.sessions, SessionId(session_id), caller.workspace_id, changes, rules=context.rules
-    )
+    found = context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)
+    session = sessions.update(context.store, context.broker, found, changes, rules=context.rules, by=caller.actor)
     return json_response(_describe(api_state, session))
 
 
@@ -141,6 +143,7 @@ def close_session(
     caller: Caller,
     *,
     cancel: Annotated[bool, Query(description="Cancel the active and queued runs.")] = False,
+    keep_agent: Annotated[bool, Query(description="Leave an idle agent running until its timeout.")] = False,
 ) -> Response:
     """Close a session to new runs. Returns 409 if a run is active, unless `cancel=true`."""
     context = api_state.context
@@ -154,7 +157,17 @@ def close_session(
         cancelling=cancel,
         by=caller.actor,
         children_of=None if caller.fence is None else caller.fence.run_id,
+        keep_agent=keep_agent,
     )
+    return json_response(_describe(api_state, session))
+
+
+@router.post("/{session_id}/reopen", **returns(documents.Session), **needs_scope(Scope.RUN))
+def reopen_session(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
+    """Let a closed session accept runs again. Returns 409 once the retention period of its home has passed."""
+    context = api_state.context
+    found = context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)
+    session = sessions.reopen(context.store, found, home_retention=context.home_retention)
     return json_response(_describe(api_state, session))
 
 

@@ -13,11 +13,12 @@ from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.core.model.ids import KeyId, SessionId
 from oah.core.model.message import WakeMode
 from oah.core.model.workspace import Scope
+from oah.core.options import Permissions
 from oah.core.parsing.names import normalize_name
 from oah.core.policy.recovery import Strategy
 from oah.core.specs.base import Body, Number
 from oah.core.specs.run import RunSpec
-from oah.core.specs.session import SessionDefaults, SessionSpec, WorktreeBody
+from oah.core.specs.session import MODEL_PATTERN, Effort, SessionDefaults, SessionSpec, WorktreeBody
 from oah.errors import InvalidRequest, NotFound
 
 _ID = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}\Z")
@@ -77,6 +78,9 @@ class SessionChanges(Body):
     labels: dict[str, str] = Field(default_factory=dict, description="Labels to filter by.")
     metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
     wake: WakeMode = Field(default=WakeMode.LAZY, description="`eager` starts the agent when a message arrives.")
+    model: str | None = Field(default=None, pattern=MODEL_PATTERN, description="Name of the model.")
+    effort: Effort | None = Field(default=None, description="Reasoning effort.")
+    permissions: Permissions | None = Field(default=None, description="What the agent may do without asking.")
 
 
 class RunBody(RunSpec):

@@ -14,6 +14,9 @@ from oah.core.specs.agent import McpServerBody, ServerName
 from oah.core.specs.base import Body, Restricted
 from oah.core.specs.repository import RepositoryChoice
 
+Effort = Literal["low", "medium", "high", "xhigh", "max"]
+MODEL_PATTERN = r"^[A-Za-z0-9][!-~]{0,255}$"
+
 
 class SecretRef(BaseModel):
     """A reference to a secret, resolved for each run."""
@@ -43,10 +46,8 @@ class SessionSpec(Body):
         default=None, description="Push the session's branch after each completed run, or also open a pull request."
     )
     env: dict[str, str | SecretRef] = Field(default_factory=dict, description="Environment variables for the agent.")
-    model: str | None = Field(default=None, pattern=r"^[A-Za-z0-9][!-~]{0,255}$", description="Name of the model.")
-    effort: Literal["low", "medium", "high", "xhigh", "max"] | None = Field(
-        default=None, description="Reasoning effort."
-    )
+    model: str | None = Field(default=None, pattern=MODEL_PATTERN, description="Name of the model.")
+    effort: Effort | None = Field(default=None, description="Reasoning effort.")
     instructions: str | None = Field(default=None, max_length=30_000, description="Text to add to the system prompt.")
     permissions: Permissions | None = Field(default=None, description="What the agent may do without asking.")
     mcp_servers: dict[ServerName, McpServerBody] = Field(default={}, max_length=50, description="MCP servers by name.")

@@ -369,6 +369,12 @@ class SessionStore(Protocol):
         """
         ...
 
+    def reopen_session(
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, within: timedelta | None
+    ) -> Session:
+        """Open a session again. Raises Conflict `session_expired` if it closed more than `within` ago."""
+        ...
+
     def pause_unfinished(self) -> dict[SessionId, list[RunId]]:
         """Pause every session with unfinished runs or pending messages, and return the runs of each in queue order."""
         ...

@@ -303,6 +303,7 @@ class ListFilter:
     labels: tuple[tuple[str, str | None], ...] = ()
     since: datetime | None = None
     until: datetime | None = None
+    cwd: str | None = None
     search: str | None = None
     """Text that a prompt, the session's title or an ID must contain, ignoring case."""
 

@@ -1,7 +1,7 @@
 """Delete the directories of closed sessions after their retention period.
 
-A closed session never reopens, and one without an owner has no running agent. A directory with no session row is
-deleted only once it is that old itself, so restoring an older database does not destroy recent homes.
+A session cannot be reopened after that period, and one without an owner has no running agent. A directory with no
+session row is deleted only once it is that old itself, so restoring an older database does not destroy recent homes.
 """
 
 from __future__ import annotations

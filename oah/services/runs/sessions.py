@@ -1,4 +1,4 @@
-"""Create, update, close, pause and resume sessions."""
+"""Create, update, close, reopen, pause and resume sessions."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import hashlib
 import json
 from collections.abc import Callable, Mapping
+from datetime import timedelta
 from typing import Any
 
 from oah.core.model.home import Worktree, is_valid_git_ref
@@ -13,6 +14,7 @@ from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 from oah.core.model.session import HoldReason, Session, SessionState
+from oah.core.options import CHANGEABLE_OPTIONS
 from oah.core.policy import admission
 from oah.core.policy.agent_options import require_support
 from oah.core.policy.session_defaults import PROBE_LABEL, apply_defaults
@@ -121,15 +123,22 @@ def check_worktree(worktree: Worktree) -> None:
 
 
 def update(
-    store: SessionStore,
-    session_id: SessionId,
-    workspace_id: WorkspaceId | None,
-    changes: Mapping[str, Any],
-    *,
-    rules: admission.Rules,
+    store: Store, broker: Broker, session: Session, changes: Mapping[str, Any], *, rules: admission.Rules, by: str
 ) -> Session:
-    """Update a session's editable fields. Raises `NotFound`, `InvalidRequest` or `PayloadTooLarge`."""
-    return store.update_session(session_id, workspace_id, validate_fields(changes, rules))
+    """Update a session's editable fields.
+
+    Raises `NotFound`, `InvalidRequest`, `PayloadTooLarge`, or `Conflict` (`session_busy`) for an option of the agent.
+    """
+    options = {name: value for name, value in changes.items() if name in CHANGEABLE_OPTIONS}
+    fields = validate_fields({name: value for name, value in changes.items() if name not in options}, rules)
+    if options:
+        agent, chosen = session.lane.profile, {name: value for name, value in options.items() if value is not None}
+        require_support(agent, chosen, rules.agent_options.get(agent))
+        fields["options"] = options
+    updated = store.sessions.update_session(session.id, session.workspace_id, fields)
+    if updated.options != session.options:  # A worker of 0.3.0 or earlier does not compare the options itself.
+        _close_warm_agent(store.commands, broker, session.id, by=by)
+    return updated
 
 
 def validate_fields(changes: Mapping[str, Any], rules: admission.Rules) -> dict[str, Any]:
@@ -163,6 +172,7 @@ def close(
     cancelling: bool,
     by: str,
     children_of: RunId | None = None,
+    keep_agent: bool = False,
 ) -> Session:
     """Close a session to new runs.
 
@@ -176,8 +186,18 @@ def close(
         announce(store, broker, epoch, store.cancellations.cancel_session(session_id, by=by, children_of=children_of))
     else:
         store.sessions.close_session(session_id, workspace_id)
-    _close_warm_agent(store.commands, broker, session_id, by=by)
+    if not keep_agent:
+        _close_warm_agent(store.commands, broker, session_id, by=by)
     return store.sessions.get_session(session_id, workspace_id)
+
+
+def reopen(store: Store, session: Session, *, home_retention: timedelta | None) -> Session:
+    """Let a closed session accept runs again.
+
+    Raises `Forbidden` (`pool_reserved`), or `Conflict` (`session_expired`) once retention may delete its home.
+    """
+    require_pool(store.access, session.lane.pool, session.workspace_id)
+    return store.sessions.reopen_session(session.id, session.workspace_id, within=home_retention)
 
 
 def _close_warm_agent(store: CommandStore, broker: Broker, session_id: SessionId, *, by: str) -> None:

@@ -27,6 +27,8 @@ def list_conditions(
     conditions = [_has_label(connection, key, value) for key, value in where.labels]
     if where.agent is not None:
         conditions.append(sessions.c.agent == where.agent)
+    if where.cwd is not None:
+        conditions.append(sessions.c.cwd == where.cwd)
     if conditions and table is not sessions:
         conditions = [exists().where(sessions.c.id == table.c.session_id, *conditions)]
     if where.since is not None:

@@ -1,4 +1,4 @@
-"""Create, update, hold and close sessions."""
+"""Create, update, hold, close and reopen sessions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import Connection, Text, bindparam, cast, func, insert, null, select, text, update
 
-from oah.adapters.sql.columns import MICROSECOND, in_values, now
+from oah.adapters.sql.columns import MICROSECOND, from_us, in_values, now
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import encode_json, require_storable
@@ -25,7 +25,7 @@ from oah.ports.store.protocol import Page
 from oah.ports.store.types import ListFilter, SessionOverview
 
 WORKSPACE_INDEX = SESSION_COLUMNS.index("workspace_id")
-UPDATABLE_FIELDS = frozenset({"title", "labels", "metadata", "cwd", "env", "session_ref", "wake"})
+UPDATABLE_FIELDS = frozenset({"title", "labels", "metadata", "cwd", "env", "session_ref", "wake", "options"})
 
 
 def insert_session(connection: Connection, session: Session) -> None:
@@ -153,7 +153,10 @@ class SessionRepository(Repository):
     def update_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any]
     ) -> Session:
-        """Update the session fields listed in `UPDATABLE_FIELDS`."""
+        """Update the session fields listed in `UPDATABLE_FIELDS`. `options` are merged, and None removes one.
+
+        Raises `Conflict` with code `session_busy` if options would change while a run is active.
+        """
         if unknown := set(changes) - UPDATABLE_FIELDS:
             raise InvalidRequest(f"cannot update session fields: {', '.join(sorted(unknown))}")
         values = dict(changes)
@@ -164,6 +167,8 @@ class SessionRepository(Repository):
             else:
                 require_storable(**{name: value})
         with self._locked_session(session_id, workspace_id) as transaction:
+            if "options" in values:
+                values["options"] = _merge_options(transaction, session_id, values["options"]) or null()
             if values:
                 transaction.connection.execute(update(sessions).where(sessions.c.id == session_id).values(**values))
             return _get_session(transaction.connection, session_id, workspace_id)
@@ -177,6 +182,23 @@ class SessionRepository(Repository):
             if transaction.hot.active_sessions([session_id]):
                 raise Conflict(f"session {session_id} has an active run", code="session_busy", hint="cancel it first")
             transitions.close_session(transaction, session_id)
+            return _get_session(transaction.connection, session_id, workspace_id)
+
+    def reopen_session(
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, within: timedelta | None
+    ) -> Session:
+        """Open a session again. Raises `Conflict` (`session_expired`) if it closed more than `within` ago."""
+        with self._locked_session(session_id, workspace_id) as transaction:
+            closed_at = _get_session(transaction.connection, session_id, workspace_id).closed_at
+            current = from_us(transaction.read_queue_state(session_id).now_us)
+            if closed_at is not None and within is not None and closed_at + within <= current:
+                raise Conflict(
+                    f"session {session_id} was closed on {closed_at:%Y-%m-%d}, and its conversation is no longer kept",
+                    code="session_expired",
+                    hint="start a new session; a session that stays open is kept",
+                )
+            reopened = update(sessions).where(sessions.c.id == session_id).values(state="open", closed_at=None)
+            transaction.connection.execute(reopened)
             return _get_session(transaction.connection, session_id, workspace_id)
 
     def hold_session(
@@ -217,6 +239,18 @@ class SessionRepository(Repository):
             if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
                 raise NotFound(f"session {session_id} not found")
             yield transaction
+
+
+def _merge_options(transaction: Transaction, session_id: SessionId, changes: Mapping[str, Any]) -> dict[str, Any]:
+    stored = transaction.connection.scalar(select(sessions.c.options).where(sessions.c.id == session_id)) or {}
+    merged = {name: value for name, value in {**stored, **changes}.items() if value is not None}
+    if merged != stored and transaction.hot.active_sessions([session_id]):
+        raise Conflict(
+            f"session {session_id} has an active run, which would keep its {' and '.join(changes)}",
+            code="session_busy",
+            hint="wait for the run, or cancel it",
+        )
+    return merged
 
 
 _SESSION_BY_ID = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == bindparam("id"))

@@ -136,6 +136,15 @@ def close(connection: Connection, /, session_id: str, *, cancel: bool, as_json: 
 @click.argument("session_id", metavar="SESSION")
 @json_option
 @pass_connection
+def reopen(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
+    """Let a closed session accept runs again."""
+    _report(connection.client.reopen_session(session_id), as_json=as_json)
+
+
+@session.command()
+@click.argument("session_id", metavar="SESSION")
+@json_option
+@pass_connection
 def pause(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
     """Stop starting runs in a session.
 
