@@ -23,6 +23,7 @@ _LOCATIONS = {
     "db": "commands.admin.database:db",
     "dead-letter": "commands.failures.dead_letters:dead_letter",
     "doctor": "doctor.command:doctor",
+    "down": "commands.start.down:down",
     "exec": "commands.start.execute:execute",
     "gateway": "commands.messaging.gateways:gateway",
     "job": "commands.failures.jobs:job",

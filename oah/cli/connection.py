@@ -152,6 +152,16 @@ class Connection:
         named = self.settings.model_fields_set & {"api_url", "api_key", "database_url", "redis_url"}
         return bool(self._url or named) or is_inside_run() or self._open_client is not _open_client
 
+    @property
+    def url_is_given(self) -> bool:
+        """Whether the command line or the calling program has chosen the server."""
+        return self._url is not None or self._open_client is not _open_client
+
+    @property
+    def data_dir(self) -> Path:
+        """The configured data directory, or that of the enclosing project's `oah up`."""
+        return self._server.data_dir
+
     @cached_property
     def settings(self) -> Settings:
         """The effective settings. Raises InvalidRequest."""

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from oah.client import Client
 
 COMMAND_GROUPS = {
-    "Get started": "exec up console login logout doctor top",
+    "Get started": "exec up down console login logout doctor top",
     "Run agents": "session run agent schedule usage",
     "Messages and events": "mailbox message webhook bus gateway",
     "Handle failures": "requeue recovery quarantine dead-letter job",

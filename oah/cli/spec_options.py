@@ -215,13 +215,14 @@ def merge_specs(*specs: Mapping[str, Any]) -> Spec:
     return merged
 
 
-def reject_session_options(*other_flags: str) -> None:
+def reject_session_options(*other_flags: str, allowed: Collection[str] = (), cause: str = "--session") -> None:
     """Raise a usage error if the command, which uses an existing session, has options for a new one."""
     values = click.get_current_context().params
-    flags = [option.flag for option in SESSION_OPTIONS if option.to_spec(values.get(option.parameter))]
+    options = (option for option in SESSION_OPTIONS if option.path[0] not in allowed)
+    flags = [option.flag for option in options if option.to_spec(values.get(option.parameter))]
     flags += [flag for flag in other_flags if values[flag.removeprefix("--").replace("-", "_")]]
     if flags:
-        raise click.UsageError(f"{', '.join(flags)} cannot be combined with --session")
+        raise click.UsageError(f"{', '.join(flags)} cannot be combined with {cause}")
 
 
 def to_submit_arguments(run_spec: Spec) -> dict[str, Any]:

@@ -14,6 +14,8 @@ from oah.cli.supervisor.stack import ChildExit, LocalStack, describe_exit
 if TYPE_CHECKING:
     from types import FrameType
 
+    from oah.cli.supervisor.session_workers import SessionWorkers
+
 _COLOURS = ("cyan", "green", "yellow", "magenta", "blue", "bright_cyan", "bright_green", "bright_yellow")
 
 
@@ -75,11 +77,21 @@ def report_child_exit(child_exit: ChildExit, lines: LogOutput) -> None:
             lines(child_exit.name, f"  {line}")
 
 
-def stop_stack(stack: LocalStack, lines: LogOutput, interrupts: InterruptCounter, *, grace: float) -> None:
+def stop_stack(
+    stack: LocalStack,
+    lines: LogOutput,
+    interrupts: InterruptCounter,
+    *,
+    grace: float,
+    session_workers: SessionWorkers | None = None,
+) -> None:
     """Stop all children. A further signal skips the grace period."""
     seen = max(1, interrupts.count)
     lines.log("stopping: " + ", ".join(stack.running()))
-    killed = stack.stop(grace=grace, hurry=lambda: interrupts.count > seen)
+    stack.terminate()
+    if session_workers is not None:
+        session_workers.stop(grace=grace, hurry=lambda: interrupts.count > seen)
+    killed = stack.wait_stopped(grace=grace, hurry=lambda: interrupts.count > seen)
     if killed:
         lines.log("killed after the grace period: " + ", ".join(killed))
     lines.log("stopped")

@@ -132,6 +132,12 @@ class SupervisedProcess:
                 self.last_lines.append(line)
                 self._sink(self.name, line)
 
+    def send(self, data: bytes) -> None:
+        """Write to the lifeline pipe of a child that expects it. The data is dropped if the child has exited."""
+        assert self._lifeline is not None
+        with contextlib.suppress(BrokenPipeError), open(self._lifeline, "wb", closefd=False) as pipe:
+            pipe.write(data)
+
     def signal(self, number: signal.Signals) -> None:
         """Signal the process but not its group, because agents are shut down separately."""
         if self._process is not None and self._process.poll() is None:

@@ -10,10 +10,8 @@ import json
 import os
 import signal
 import socket
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
@@ -37,6 +35,8 @@ SERVER = "server"
 WORKER = "worker"
 """Prefix of worker names."""
 EMBEDDED_URL = "embedded://"
+EXEC_LOCK_FILE = "exec.lock"
+"""Exists in a data directory that `oah exec` has used."""
 
 RESTART_BACKOFF = Backoff(first=timedelta(seconds=0.5), cap=timedelta(seconds=30))
 ADMIN_KEY_WAIT_SECONDS = 5.0
@@ -283,7 +283,7 @@ class LocalStack:
 
         The wait for the key is limited to a few seconds, because none is created if the database already has keys.
         """
-        if not self._is_api_ready():
+        if fetch_page(self.plan, "/readyz") is None:
             return False
         self._api_ready_at = self._api_ready_at if self._api_ready_at is not None else self._clock()
         return key_path(self.plan.data_dir).exists() or self._clock() - self._api_ready_at > ADMIN_KEY_WAIT_SECONDS
@@ -292,17 +292,6 @@ class LocalStack:
         """Return whether at least one worker accepts runs, or no worker process is wanted."""
         pids = self.worker_pids()
         return not self.worker_names or any(is_ready(self.plan.data_dir, name, pid) for name, pid in pids.items())
-
-    def _is_api_ready(self) -> bool:
-        """Request `/readyz` on a plain socket, because urllib would add 8 MiB to the supervisor."""
-        url = urlsplit(self.plan.url)
-        try:
-            with socket.create_connection((url.hostname, self.plan.port), timeout=2) as connection:
-                connection.sendall(f"GET /readyz HTTP/1.0\r\nHost: {url.netloc}\r\n\r\n".encode())
-                with connection.makefile("rb") as response:
-                    return response.read().split()[1:2] == [b"200"]
-        except OSError:
-            return False
 
     def wait_ready(self, *, within: float, every: float = 0.05, workers: bool = False) -> None:
         """Block until the API and optionally a worker are ready. Raises `Unavailable` on a timeout or an exit."""
@@ -345,23 +334,6 @@ class LocalStack:
                 self.start_one(name)
         return exits
 
-    @contextmanager
-    def supervised(self) -> Iterator[None]:
-        """Restart dead children from a thread. The caller must not use the stack within the block."""
-        done = threading.Event()
-
-        def supervise() -> None:
-            while not done.wait(0.5):
-                self.restart_dead()
-
-        thread = threading.Thread(target=supervise, name="supervisor", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            done.set()
-            thread.join()
-
     def _record_exit(self, child: SupervisedProcess, restart: _RestartState, now: float) -> ChildExit:
         code = child.wait(1)
         if code == 0 and now - child.started_at >= DRAINED_SECONDS:
@@ -389,6 +361,12 @@ class LocalStack:
         SIGTERM, then SIGKILL two seconds later. The embedded server is stopped if no other process uses it.
         """
         self.terminate()
+        return self.wait_stopped(grace=grace, hurry=hurry, every=every)
+
+    def wait_stopped(
+        self, *, grace: float, hurry: Callable[[], bool] = lambda: False, every: float = 0.05
+    ) -> list[str]:
+        """Do the part of `stop` that follows `terminate`."""
         deadline = self._clock() + grace
         while self.running() and self._clock() < deadline and not hurry():
             time.sleep(every)
@@ -408,6 +386,19 @@ class LocalStack:
 
             stop_if_unused(self.plan.data_dir)
         return remaining
+
+
+def fetch_page(plan: StackPlan, path: str, *, key: str | None = None) -> bytes | None:
+    """Return the body of a successful GET, or None. A plain socket is used, because urllib would add 8 MiB."""
+    url, authorization = urlsplit(plan.url), f"Authorization: Bearer {key}\r\n" if key else ""
+    try:
+        with socket.create_connection((url.hostname, plan.port), timeout=2) as connection:
+            connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {url.netloc}\r\n{authorization}\r\n".encode())
+            with connection.makefile("rb") as response:
+                head, _, body = response.read().partition(b"\r\n\r\n")
+    except OSError:
+        return None
+    return body if head.split()[1:2] == [b"200"] else None
 
 
 def describe_exit(code: int | None) -> str:

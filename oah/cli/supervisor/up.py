@@ -18,7 +18,9 @@ import click
 
 from oah.adapters.processes.state_file import PoolStateFile
 from oah.cli.errors import Exit, OneLineErrors, print_error
+from oah.cli.supervisor.exec_sessions import ExecSessions
 from oah.cli.supervisor.log_output import InterruptCounter, LogOutput, report_child_exit, stop_stack
+from oah.cli.supervisor.session_workers import SessionWorkers
 from oah.cli.supervisor.stack import EMBEDDED_URL, WORKER, ChildExit, LocalStack, StackPlan, key_path, shell_hint
 from oah.cli.supervisor.worker_pool import LocalWorkerPool
 from oah.runtime.running_stack import publish_settings
@@ -68,6 +70,8 @@ def _run(config: SupervisorConfig) -> Exit:
     if config.scaled_pool is not None:
         state_file = PoolStateFile(plan.data_dir, config.scaled_pool)
         worker_pool = LocalWorkerPool(stack, state_file, output.log, count=plan.workers, prefix=WORKER)
+    session_workers = SessionWorkers(plan, sink=output)
+    exec_sessions = ExecSessions(plan, session_workers, output.log, has_workers=bool(plan.workers or worker_pool))
     interrupts = InterruptCounter()
     interrupts.install()
     broker = EMBEDDED_URL if plan.redis_url == EMBEDDED_URL else None  # Another URL may contain a password.
@@ -76,9 +80,11 @@ def _run(config: SupervisorConfig) -> Exit:
             plan.data_dir, {"api_url": plan.url, "gateway_port": plan.gateway_port, "redis_url": broker}
         ):
             stack.start()
+            exec_sessions.start()
             return _supervise(stack, output, interrupts, worker_pool, config.bus_url)
     finally:
-        stop_stack(stack, output, interrupts, grace=config.grace_seconds)
+        exec_sessions.stop()
+        stop_stack(stack, output, interrupts, grace=config.grace_seconds, session_workers=session_workers)
 
 
 def _supervise(

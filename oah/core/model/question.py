@@ -15,6 +15,7 @@ _YES = (
     *("yes, i accept", "yes, manually approve edits", "use this mcp server", "trust all and continue"),
 )
 _NO = ("no", "deny", "reject", "cancel", "don't allow", "do not allow", "n")
+_REFUSAL = re.compile(r"(?:no|n)\s*[,:;.-]\s*(\S.*)", re.IGNORECASE | re.DOTALL)
 _SHORTCUT = re.compile(r" \((?:\w|esc|enter)\)$")
 
 
@@ -107,6 +108,11 @@ class Question:
             chosen.append(choice)
             del parts[0]
         return list(dict.fromkeys(chosen)), ",".join(parts).strip()
+
+    def read_refusal(self, answer: str) -> str | None:
+        """Return the reason in an answer such as `no, use logging` to a permission request, if it is not a choice."""
+        match = _REFUSAL.fullmatch(answer.strip())
+        return match[1] if match and self.kind is DialogKind.PERMISSION and not self.accepts(answer) else None
 
     def accepts(self, answer: str) -> bool:
         """Return whether the answer is valid for this question."""

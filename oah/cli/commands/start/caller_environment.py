@@ -38,6 +38,7 @@ _INHERITED = (
     *("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO", "GIT_SSL_CAPATH"),
     *("GIT_AUTHOR_NAME", "GIT_AUTHOR_EMAIL", "GIT_COMMITTER_NAME", "GIT_COMMITTER_EMAIL"),
 )
+_PLACES = ("HOME", "PATH", "XDG_CONFIG_HOME", "GIT_CONFIG_GLOBAL")
 _MAX_VARIABLE_BYTES = 130_000
 """Linux allows 128 KiB per variable."""
 _SETTINGS_DIRECTORY = "oah.settings_directory"
@@ -55,11 +56,18 @@ class CallerEnvironment:
         self._directory_variable = self._layout.variable if self._layout else ""
         self.exported = {name: os.environ[name] for name in self._names if os.environ.get(name)}
 
-    def session_fields(self, spec: Mapping[str, Any], default_env: Mapping[str, Any]) -> dict[str, Any]:
-        """Return a new session's `env` with the provider variables, and its `metadata`. Raises InvalidRequest."""
+    def session_fields(
+        self, spec: Mapping[str, Any], default_env: Mapping[str, Any], *, shared: bool = False
+    ) -> dict[str, Any]:
+        """Return a new session's `env` with the provider variables, and its `metadata`. Raises InvalidRequest.
+
+        On a `shared` server, a session with a key of its own gets none: that key was not meant for their endpoint.
+        """
         env = spec.get("env", {})
         passed = {name: value for name, value in self._refer_to_keys().items() if name not in env}
         own = {name: value for name, value in {**default_env, **env}.items() if name in self._names}
+        if shared and any(map(is_key, own)):
+            return {}
         chosen = [name for name in own if is_endpoint(name) and name not in passed]
         if any(is_key(name) and name not in passed for name in own):
             self._protect_default_key(own, passed)
@@ -118,6 +126,11 @@ class CallerEnvironment:
         secrets = {SECRET_PREFIX + name: value for name, value in (self.exported | logins).items()}
         return {CALLER_SECRET: caller, **secrets}
 
+    def variables(self) -> dict[str, str | None]:
+        """Return the variables on which `worker_secrets` and the agent's program depend, with None for unset ones."""
+        names = (*_PLACES, *_INHERITED, *self._names, *(self._layout.env if self._layout else ()))
+        return {name: os.environ.get(name) for name in names}
+
     def explain_key(self, session: Document, *, private: bool) -> str | None:
         """Say how to give the agent a valid key, or return None if its profile names no variable for one."""
         names = [name for name in self._names if is_key(name)]
@@ -133,7 +146,7 @@ class CallerEnvironment:
         if given:
             return f"check the session's {' and '.join(given)}; `oah secret set NAME` replaces a stored key"
         return (
-            f"a running server does not read your environment; run `oah secret set {names[0]}`, "
+            f"this session does not get your environment; run `oah secret set {names[0]}`, "
             f"then start a new session with --secret {names[0]}"
         )
 

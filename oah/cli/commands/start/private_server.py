@@ -1,48 +1,50 @@
-"""The server that `oah exec` runs for one prompt if the user has none.
+"""The server that `oah exec` runs if the user has none.
 
-It keeps its data in the project's `.oah`, so history, rules and kept sessions last. Each session has a pool of its
-own. Several commands can therefore share the directory, and a worker with the caller's keys takes no other work.
+It keeps its data in the project's `.oah`, so history, rules and sessions last. Each session has a pool of its own.
+Several commands can therefore share the directory, and a worker with the caller's keys takes no other work.
+
+In a script, the server ends with the command. In a terminal, it stays for the next prompt.
 """
 
 from __future__ import annotations
 
 import fcntl
-import itertools
+import hashlib
 import os
-import secrets
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
-from dataclasses import replace
+import sys
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
+import oah
 from oah.cli.commands.start.caller_environment import CallerEnvironment
-from oah.cli.commands.start.up import prepare_data_dir
+from oah.cli.commands.start.local_profiles import find_profile, stamp_program
 from oah.cli.connection import Connection, load_settings, read_admin_key
-from oah.cli.supervisor.stack import LocalStack, StackPlan, allow_repositories, free_port, is_port_in_use
+from oah.cli.supervisor import idle_server
+from oah.cli.supervisor.control import SupervisorLink
+from oah.cli.supervisor.private_stack import PrivateStack
+from oah.cli.supervisor.session_workers import IDLE_SECONDS, WorkerRequest
+from oah.cli.supervisor.stack import EXEC_LOCK_FILE, StackPlan, free_port, is_port_in_use
 from oah.core.dialogue.profiles import PROFILES_DIR
-from oah.core.policy.agent_choice import choose_agent
 from oah.core.policy.caller import POOL_PREFIX
-from oah.errors import InvalidRequest, OahError
+from oah.errors import OahError
+from oah.runtime.credentials import credentials_path
 
 if TYPE_CHECKING:
     from oah.cli.output import Document
     from oah.client import Client
-    from oah.core.dialogue.config.profile import Profile
     from oah.settings import Settings
 
 _DATA_GROUPS = ("secret", "repo", "workspace", "usage")
 _DATA_COMMANDS = (
     *(f"run {name}" for name in ("list", "show", "diff", "logs", "result", "steps", "attempts")),
-    *(f"session {name}" for name in ("list", "show", "diff", "apply", "fork", "close", "upload")),
+    *(f"session {name}" for name in ("list", "show", "diff", "apply", "fork", "close", "reopen", "upload")),
 )
 _SETUP_COMMANDS = ("secret set", "repo add", "workspace update")
 _WORKER_COMMANDS = ("session publish", "session files", "session download")
-_LOCK_FILE = "exec.lock"
-_START_SECONDS = 120
-_STOP_SECONDS = 15
+_PLAN_ENV = {"OAH_CONTROLLER__PORT": "0", "OAH_WORKER__DRAIN_GRACE_SECONDS": "0"}
 
 
 def finds_server(connection: Connection) -> bool:
@@ -57,105 +59,138 @@ def finds_server(connection: Connection) -> bool:
         return False
 
 
-def load_local_profiles(settings: Settings) -> dict[str, Profile]:
-    """Return the built-in profiles and those of the data directory."""
-    from oah.adapters.agents.profiles import read_catalogue
-
-    return read_catalogue(settings.data_dir / PROFILES_DIR).profiles
-
-
-def choose_installed(
-    profiles: Mapping[str, Profile], installed: Collection[str], configured: Collection[str] = ()
-) -> str:
-    """Choose among the recommended profiles. Raises InvalidRequest."""
-    from oah.core.dialogue.config.profile import list_recommended
-
-    return choose_agent(list_recommended(profiles), installed, configured)
+def find_private_data_dir(settings: Settings) -> Path:
+    """Return the configured data directory, or else the project's."""
+    return settings.data_dir if "data_dir" in settings.model_fields_set else _find_project() / ".oah"
 
 
 def start_for_command(connection: Connection) -> Client | None:
-    """Start a private server if the current command can work on the data that `oah exec` has left."""
+    """Use a private server if the current command can work on the data that `oah exec` has left."""
     context = click.get_current_context(silent=True)
     if context is None:  # another thread
         return None
     group, command = context.find_root().invoked_subcommand, " ".join(context.command_path.split()[-2:])
     if not (group in _DATA_GROUPS or command in (*_DATA_COMMANDS, *_WORKER_COMMANDS)):
         return None
-    server = PrivateServer(connection.settings, context.with_resource(ExitStack()))
-    has_data = (server.settings.data_dir / _LOCK_FILE).exists()
-    if not (has_data or command in _SETUP_COMMANDS) or finds_server(connection):
+    server = PrivateServer(find_private_data_dir(connection.settings), context.with_resource(ExitStack()))
+    if not (server.has_data or command in _SETUP_COMMANDS) or finds_server(connection):
         return None
-    client = server.start()
+    client = server.start(with_worker=command in _WORKER_COMMANDS)
     if command in _WORKER_COMMANDS:
         session = client.session(context.params["session_id"])
         if session["pool"].startswith(POOL_PREFIX):
-            server.serve(session)
+            server.serve(build_request(session, server.data_dir))
     return client
 
 
+def build_request(session: Document, data_dir: Path) -> WorkerRequest:
+    """Describe the worker that this user's environment calls for. Raises InvalidRequest."""
+    profile = find_profile(data_dir, session["agent"])
+    caller = CallerEnvironment(session["agent"], profile)
+    secrets = caller.worker_secrets(session, data_dir)
+    return WorkerRequest(session=session, variables=caller.variables(), secrets=secrets, program=stamp_program(profile))
+
+
+def leads_terminal() -> bool:
+    """Return whether a person typed this command: it leads its terminal's foreground process group, outside CI."""
+    with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
+        return os.tcgetpgrp(terminal.fileno()) == os.getpid() and not os.environ.get("CI")
+    return False
+
+
 class PrivateServer:
-    """An API with a controller, and one worker. `cleanup` stops them, and they also exit with this process."""
+    """A command's use of a private server. `cleanup` ends it."""
 
-    def __init__(self, settings: Settings, cleanup: ExitStack) -> None:
-        named = "data_dir" in settings.model_fields_set
-        self.settings = settings if named else load_settings(data_dir=_find_project() / ".oah")
-        self._cleanup = cleanup
-        self._profiles = load_local_profiles(self.settings)
-        ports = dict.fromkeys(("OAH_CONTROLLER__PORT", "OAH_WORKER__PORT"), "0")
-        self._plan = StackPlan(self.settings.data_dir, workers=0, port=free_port(), one_server=True, env=ports)
+    def __init__(self, data_dir: Path, cleanup: ExitStack) -> None:
+        self.data_dir, self._cleanup = data_dir, cleanup
+        self._link: SupervisorLink | None = None
+        self._stack: PrivateStack | None = None
 
-    def start(self) -> Client:
-        """Start the API and return a client for it. Raises Unavailable."""
+    @classmethod
+    def find_idle(cls, cleanup: ExitStack) -> PrivateServer | None:
+        """Return the server that an earlier command with the same settings has left, without loading the settings."""
+        server = cls(Path(os.environ.get("OAH_DATA_DIR") or _find_project() / ".oah").absolute(), cleanup)
+        return server if server._join() else None
+
+    @property
+    def has_data(self) -> bool:
+        """Whether the directory has the results of an earlier command."""
+        return (self.data_dir / EXEC_LOCK_FILE).exists()
+
+    @property
+    def stays(self) -> bool:
+        """Whether the server outlasts this command."""
+        return self._link is not None
+
+    def start(self, *, with_worker: bool, stay: bool = False) -> Client:
+        """Join the idle server or start one, and return a client for it. Raises Unavailable."""
+        if self._link is None:
+            self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with (self.data_dir / EXEC_LOCK_FILE).open("w") as lock:  # Only one command creates the database and keys.
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                if not self._join():
+                    self._launch(with_worker=with_worker, stay=stay)
         from oah.client import Client
 
-        data_dir = self.settings.data_dir
-        click.echo(f"starting a private server for this command, with its data in {data_dir}", err=True)
-        data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._name = self._cleanup.enter_context(_reserve_name(data_dir))
-        log = self._cleanup.enter_context((data_dir / f"{self._name}.log").open("w", encoding="utf-8", buffering=1))
-        self._stack = LocalStack(self._plan, sink=lambda name, line: print(name, line, file=log))
-        self._cleanup.callback(self._stack.stop, grace=_STOP_SECONDS)
-        with (data_dir / _LOCK_FILE).open("w") as lock:  # Only one command creates the database and the admin key.
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            prepare_data_dir(self.settings)
-            self._stack.start()
-            self._stack.wait_ready(within=_START_SECONDS)
-        return self._cleanup.enter_context(Client(self._plan.url, read_admin_key(data_dir)))
+        url = self._link.url if self._link else self._require_stack().plan.url
+        return self._cleanup.enter_context(Client(url, read_admin_key(self.data_dir)))
 
-    def choose_agent(self) -> str:
-        """Return the installed coding agent, or among several the one with a key. Raises InvalidRequest."""
-        installed = [name for name in self._profiles if self._find_fault(name) is None]
-        configured = [name for name in installed if self._describe_caller(name).exported]
-        return choose_installed(self._profiles, installed, configured)
+    def serve(self, request: WorkerRequest) -> None:
+        """Get a ready worker for a session. Raises Unavailable."""
+        if self._link is not None:
+            self._link.serve(request)
+            return
+        self._require_stack().workers.acquire_ready(request)
+        self._cleanup.enter_context(self._require_stack().maintained())
 
-    def session_fields(self, agent: str, spec: Mapping[str, Any], default_env: Mapping[str, Any]) -> dict[str, Any]:
-        """Return a new session's pool, and the fields that come from the caller. Raises InvalidRequest."""
-        if fault := self._find_fault(agent):
-            raise InvalidRequest(f"cannot run the agent '{agent}': {fault}", code="program_not_found")
-        fields = self._describe_caller(agent).session_fields(spec, default_env)
-        return {"pool": POOL_PREFIX + secrets.token_hex(6), **fields}
+    def _require_stack(self) -> PrivateStack:
+        assert self._stack is not None  # set by `start`
+        return self._stack
 
-    def serve(self, session: Document) -> None:
-        """Start the worker for a session. Raises InvalidRequest or Unavailable."""
-        values = self._describe_caller(session["agent"]).worker_secrets(session, self.settings.data_dir)
-        keys = {f"OAH_SECRET_{name}": value for name, value in values.items()}
-        worker = {"POOL": session["pool"], "DRAIN_GRACE_SECONDS": "0", "CHECK_PROFILES": "program"}
-        env = {**self._plan.env, **keys, **{f"OAH_WORKER__{name}": value for name, value in worker.items()}}
-        env |= allow_repositories(self.settings, *([session["worktree"]["repo"]] if session["worktree"] else []))
-        self._stack.plan = replace(self._plan, env=env)
-        self._stack.want_workers([self._name])
-        self._stack.wait_ready(within=_START_SECONDS, workers=True)
-        self._cleanup.enter_context(self._stack.supervised())
+    def _join(self) -> bool:
+        """Connect to the idle server. Stop it instead if it has other settings or another version."""
+        link = SupervisorLink.connect(self.data_dir)
+        if link is None:
+            return False
+        if link.fingerprint == _compute_fingerprint(self.data_dir):
+            self._link = link
+            self._cleanup.callback(link.close)
+        elif link.fingerprint is None:  # oah up
+            link.close()
+        else:
+            link.stop(wait=False)
+        return self._link is not None
 
-    def _describe_caller(self, agent: str) -> CallerEnvironment:
-        return CallerEnvironment(agent, self._profiles.get(agent))
+    def _launch(self, *, with_worker: bool, stay: bool) -> None:
+        plan = StackPlan(self.data_dir, workers=0, port=free_port(), one_server=True, env=_PLAN_ENV)
+        _validate_secrets_key(self.data_dir)
+        if stay:
+            with suppress(OSError):  # Some file systems have no sockets.
+                idle_server.launch(plan, _compute_fingerprint(self.data_dir))
+                lifetime = f"it stops after {IDLE_SECONDS // 60} idle minutes, or with `oah down`"
+                click.echo(f"starting a private server with its data in {self.data_dir}; {lifetime}", err=True)
+            if self._join():
+                return
+        click.echo(f"starting a private server for this command, with its data in {self.data_dir}", err=True)
+        self._stack = self._cleanup.enter_context(PrivateStack(plan, with_worker=with_worker))
+        self._stack.wait_ready()
 
-    def _find_fault(self, agent: str) -> str | None:
-        from oah.adapters.agents.version_probe import VersionProbe
-        from oah.bootstrap.agent_path import agent_path
 
-        profile = self._profiles.get(agent)
-        return None if profile is None else VersionProbe(agent_path(self.settings)).locate(profile).fault
+def _validate_secrets_key(data_dir: Path) -> None:
+    from oah.cli.commands.start.up import validate_secrets_key
+
+    validate_secrets_key(load_settings(data_dir=data_dir))
+
+
+def _compute_fingerprint(data_dir: Path) -> str:
+    """Digest the version of OAH and everything that a server reads only at its start."""
+    variables = sorted(each for each in os.environ.items() if each[0].upper().startswith("OAH_"))
+    files = [Path(oah.__file__), Path(os.environ.get("OAH_CONFIG") or "oah.toml"), credentials_path()]
+    stamps = []
+    for file in (*files, *sorted((data_dir / PROFILES_DIR).glob("*.toml"))):
+        with suppress(OSError):
+            stamps.append((str(file.absolute()), file.stat().st_ctime_ns))
+    return hashlib.sha256(ascii((oah.__version__, sys.executable, variables, stamps)).encode()).hexdigest()
 
 
 def _find_project() -> Path:
@@ -163,16 +198,3 @@ def _find_project() -> Path:
     here = Path.cwd()
     roots = (each for each in (here, *here.parents) if (each / ".git").exists() and each.stat().st_uid == os.geteuid())
     return here if (here / ".oah").is_dir() else next(roots, here)
-
-
-@contextmanager
-def _reserve_name(data_dir: Path) -> Iterator[str]:
-    """Hold the first free worker name. Reusing names lets a worker clean up after a killed predecessor."""
-    for number in itertools.count(1):
-        with (data_dir / f"exec-{number}.lock").open("w") as lock:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                continue
-            yield f"exec-{number}"
-            return

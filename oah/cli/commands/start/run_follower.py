@@ -23,7 +23,7 @@ _ALLOW = auto_answer.Rules(auto_answer.PERMISSION_RULES["all"])
 
 
 class RunFollower:
-    """Follows one run. `shown` is the live output printed so far."""
+    """Follows one run. `shown` is the live output printed so far, and `refusal` the reason for a refused request."""
 
     def __init__(
         self, client: Client, run_id: str, answers: StandardInput, *, approve: bool, quiet: bool, shared: bool
@@ -32,8 +32,9 @@ class RunFollower:
         self._answers, self._shared = answers, shared
         self._client, self._run_id = client, run_id
         self._approve, self._quiet = approve, quiet
-        self._mid_line = False
+        self._mid_line, self._asked = False, 0
         self.shown = ""
+        self.refusal: str | None = None
 
     def follow(self) -> None:
         """Return when the run has ended."""
@@ -70,12 +71,12 @@ class RunFollower:
         if self._approve and isinstance(decision, auto_answer.Approve) and self._send(decision.choice, question):
             return
         self._answers.discard_typed()
-        self._print_line("\n".join(format_question(question)) if question["number"] else format_cell(question["text"]))
+        self._print_question(question)
         approves = any(choice.key not in FORM_ACTIONS for choice in parsed.choices)
         try:
             while True:
                 answer = self._answers.read_answer(lambda: self._open_question() == question, approves=approves)
-                if answer is None or self._send(answer, question):
+                if answer is None or self._refuse(parsed.read_refusal(answer)) or self._send(answer, question):
                     return
         except (EOFError, OSError):
             if self._shared:
@@ -83,6 +84,24 @@ class RunFollower:
             elif question["number"]:
                 print_error("nobody can answer this question", hint="use a terminal, --yes or --permissions")
                 self._client.cancel(self._run_id)
+
+    def _print_question(self, question: Document) -> None:
+        if not question["number"]:
+            self._print_line(format_cell(question["text"]))
+            return
+        self._asked += 1
+        # The question's own number counts all steps, and only `oah run input --question` needs it.
+        lines = format_question({**question, "number": self._asked, "deadline": None})
+        if question["kind"] == "permission" and not question.get("free"):
+            lines.append("  or: no, WHAT TO DO INSTEAD")
+        self._print_line("\n".join(lines))
+
+    def _refuse(self, reason: str | None) -> bool:
+        """End the turn if the user gave a reason. A plain refusal would let the agent go on without knowing it."""
+        if reason is not None:
+            self.refusal = reason
+            self._client.cancel(self._run_id)
+        return reason is not None
 
     def _open_question(self) -> Document | None:
         """Return the agent's dialog, or the wait that a script has announced, which has no number."""

@@ -77,12 +77,17 @@ def _replace_taken_ports(settings: Settings) -> dict[str, int]:
     return ports
 
 
-def prepare_data_dir(settings: Settings) -> None:
-    """Create the database and the key for secrets on the first start. Raises Conflict for a malformed key."""
+def validate_secrets_key(settings: Settings) -> None:
+    """Raise Conflict if the key for secrets is malformed."""
     from oah.adapters.system.cipher import AesCipher
 
     keys = None if settings.secrets_key is None else settings.secrets_key.get_secret_value()
     AesCipher(keys, settings.data_dir).validate_keys()
+
+
+def prepare_data_dir(settings: Settings) -> None:
+    """Create the database and the key for secrets on the first start. Raises Conflict for a malformed key."""
+    validate_secrets_key(settings)
     _create_default_database(settings)
     _create_secrets_key(settings)
 

@@ -82,7 +82,7 @@ def describe_unapplied_rules(agent: str) -> str | None:
         if not read_user_settings(layout).restricts:
             return None
     return (
-        f"a running server does not apply your rules in {find_settings_directory(layout)}; "
+        f"the worker of this session does not apply your rules in {find_settings_directory(layout)}; "
         "give the workspace its own with `oah workspace update --answers`"
     )
 

@@ -1,0 +1,69 @@
+"""Create the session of an `oah exec`, or prepare an existing one."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from oah.cli.arguments import omit_unset
+from oah.cli.connection import is_inside_run
+from oah.core.options import CHANGEABLE_OPTIONS
+
+if TYPE_CHECKING:
+    from oah.cli.commands.start.exec_server import ExecServer
+    from oah.cli.output import Document
+    from oah.cli.spec_options import Spec
+    from oah.client import Client
+
+
+def open_session(server: ExecServer, *, session_spec: Spec, keep: bool, **options: Any) -> tuple[Document, bool]:
+    """Return an open session, and whether to close it afterwards. A session that was open stays open."""
+    session: Document
+    if options["resume"]:
+        session = server.conversations.find_last(agent=session_spec.get("agent"), workspace=options["workspace"])
+        click.echo(f"continuing session {session['id']} with {session['agent']}", err=True)
+    elif options["session"] is not None:
+        session = server.client.session(options["session"])
+    else:
+        session = _create(server, session_spec, no_cwd=options["no_cwd"], workspace=options["workspace"])
+        server.conversations.remember(session)
+        return session, not (keep or "repository" in session)  # Only an open session can publish its work.
+    was_open = session["state"] == "open"
+    changes = {name: session_spec[name] for name in CHANGEABLE_OPTIONS if name in session_spec}
+    if changes:
+        session = server.client.update_session(session["id"], **changes)
+    if not was_open:
+        session = server.client.reopen_session(session["id"])
+    server.conversations.remember(session)
+    return session, not (keep or was_open)
+
+
+def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | None) -> Document:
+    _set_directory(spec, no_cwd=no_cwd, local=server.local)
+    needs_defaults = server.takes_callers_keys or "agent" not in spec
+    defaults = _get_workspace_defaults(server.client, workspace) if needs_defaults else {}
+    agent = spec.get("agent") or defaults.get("agent")
+    if agent is None and not is_inside_run():
+        agent = spec["agent"] = server.choose_agent()
+        click.echo(f"using the agent {agent}", err=True)
+    spec |= server.session_fields(str(agent), spec, defaults)
+    return server.client.create_session(**spec, **omit_unset(workspace=workspace))
+
+
+def _get_workspace_defaults(client: Client, workspace: str | None) -> Document:
+    if is_inside_run():
+        return {}
+    return client.workspace(workspace or client.identity()["workspace_id"] or "default").get("defaults") or {}
+
+
+def _set_directory(session_spec: Spec, *, no_cwd: bool, local: bool) -> None:
+    directories = no_cwd + len(session_spec.keys() & {"cwd", "worktree", "repository"})
+    if directories > 1:
+        raise click.UsageError("pass only one of --cwd, --no-cwd, --worktree and --repo")
+    if not directories and not is_inside_run():
+        if local:
+            session_spec["cwd"] = os.getcwd()
+        else:
+            click.echo("the API is remote, so the agent works in a directory on the worker", err=True)

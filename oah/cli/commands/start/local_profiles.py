@@ -1,0 +1,73 @@
+"""Look up the agent profiles and programs of this machine."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Collection
+from contextlib import suppress
+from functools import cached_property
+from importlib import resources
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from oah.cli.commands.start.caller_environment import CallerEnvironment
+from oah.core.dialogue import profiles as builtin
+from oah.core.policy.agent_choice import choose_agent
+
+if TYPE_CHECKING:
+    from oah.core.dialogue.config.profile import Profile
+    from oah.settings import Settings
+
+
+def find_profile(data_dir: Path, name: str) -> Profile | None:
+    """Return one profile. The others are loaded only if necessary, because that would slow down every prompt."""
+    file = resources.files(builtin) / f"{name}.toml"
+    if file.is_file() and not any((data_dir / builtin.PROFILES_DIR).glob("*.toml")):
+        from oah.core.dialogue.config.profile import parse_profile
+
+        return parse_profile(file.read_text(encoding="utf-8"), source=file.name)
+    return _load_profiles(data_dir).get(name)
+
+
+def _load_profiles(data_dir: Path) -> dict[str, Profile]:
+    from oah.adapters.agents.profiles import read_catalogue
+
+    return read_catalogue(data_dir / builtin.PROFILES_DIR).profiles
+
+
+def stamp_program(profile: Profile | None) -> str:
+    """Return a text that changes when the profile's program is replaced or updated."""
+    if profile is not None and profile.argv and (found := shutil.which(profile.argv[0])):
+        with suppress(OSError):
+            return f"{os.path.realpath(found)} {os.stat(found).st_ctime_ns}"
+    return ""
+
+
+class InstalledAgents:
+    """The agents whose programs a worker with these settings finds."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+
+    @cached_property
+    def _profiles(self) -> dict[str, Profile]:
+        return _load_profiles(self._settings.data_dir)
+
+    def choose(self, served: Collection[str] = (), *, local: bool) -> str:
+        """Return the available coding agent, or among several the one with a key. Raises InvalidRequest.
+
+        `served` names the agents of a running server. With `local`, the user's own programs and keys count too.
+        """
+        from oah.core.dialogue.config.profile import list_recommended
+
+        own = [name for name, profile in self._profiles.items() if local and self.find_fault(profile) is None]
+        configured = [name for name, each in self._profiles.items() if local and CallerEnvironment(name, each).exported]
+        return choose_agent(list_recommended(self._profiles), {*served, *own}, configured)
+
+    def find_fault(self, profile: Profile) -> str | None:
+        """Return why the profile's program cannot be run, or None if it can."""
+        from oah.adapters.agents.version_probe import VersionProbe
+        from oah.bootstrap.agent_path import agent_path
+
+        return VersionProbe(agent_path(self._settings)).locate(profile).fault

@@ -1,0 +1,225 @@
+"""The socket through which commands reach the supervisor of a data directory: `oah up` or an idle private server.
+
+Provider keys pass only through this socket, and only between processes of one user. A command also proves that it can
+read the data directory, because some sandboxes hide files but not sockets. Each message is one line of JSON.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import socket
+import struct
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Protocol
+
+from oah.cli.supervisor.session_workers import WorkerRequest
+from oah.errors import Unavailable
+
+if TYPE_CHECKING:
+    from oah.cli.supervisor.session_workers import SessionWorker
+
+SOCKET_FILE = "supervisor.sock"
+_TOKEN_FILE = "supervisor.token"
+_REPLY_SECONDS = 180
+
+
+class Supervisor(Protocol):
+    """The operations that a supervisor offers to commands. Each is called in the connection's own thread."""
+
+    def describe(self) -> Mapping[str, Any]:
+        """Wait until the API is ready, and return its `url` and the supervisor's `fingerprint`. Raises Unavailable."""
+
+    def acquire(self, request: WorkerRequest) -> SessionWorker:
+        """Return a ready worker. Raises Unavailable."""
+
+    def release(self, worker: SessionWorker, *, finished: bool) -> None:
+        """End the use of a worker. `finished` is false if the command was killed."""
+
+    def shut_down(self) -> None:
+        """Begin to stop."""
+
+
+@contextmanager
+def _short_path(data_dir: Path) -> Iterator[str]:
+    """Yield a name for the directory that fits a socket address."""
+    descriptor = os.open(data_dir, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        yield f"/proc/self/fd/{descriptor}"
+    finally:
+        os.close(descriptor)
+
+
+def _is_own(connection: socket.socket) -> bool:
+    _, uid, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    return bool(uid == os.geteuid())
+
+
+def listen(data_dir: Path) -> socket.socket:
+    """Create the socket in place of any earlier one. Raises OSError."""
+    listener = socket.socket(socket.AF_UNIX)
+    try:
+        with _short_path(data_dir) as directory:
+            new = Path(directory, f"supervisor.{secrets.token_hex(4)}")
+            new.touch(0o600)
+            new.write_text(secrets.token_hex(32), encoding="ascii")
+            new.replace(new.with_name(_TOKEN_FILE))
+            listener.bind(str(new))
+            new.chmod(0o600)
+            listener.listen()
+            new.replace(new.with_name(SOCKET_FILE))
+    except OSError:
+        listener.close()
+        raise
+    return listener
+
+
+def read_token(data_dir: Path) -> str:
+    """Return the token of the latest supervisor, or an empty text if there is none."""
+    try:
+        return (data_dir / _TOKEN_FILE).read_text(encoding="ascii", errors="replace")
+    except OSError:
+        return ""
+
+
+class ControlServer:
+    """Answers commands in background threads. `commands` is the number that are connected."""
+
+    def __init__(
+        self, listener: socket.socket, token: str, supervisor: Supervisor, on_leave: Callable[[], None]
+    ) -> None:
+        self._listener, self._token, self._supervisor, self._on_leave = listener, token, supervisor, on_leave
+        self._lock = threading.Lock()
+        self._accepting = True
+        self._watchers: list[socket.socket] = []
+        self.commands = 0
+        threading.Thread(target=self._accept, name="control", daemon=True).start()
+
+    def close(self) -> None:
+        """Refuse further commands. Afterwards, `commands` only falls."""
+        with self._lock, suppress(OSError):
+            self._accepting = False
+            self._listener.shutdown(socket.SHUT_RDWR)
+
+    def _accept(self) -> None:
+        with suppress(OSError), self._listener:
+            while True:
+                connection, _ = self._listener.accept()
+                threading.Thread(target=self._admit, args=(connection,), name="command", daemon=True).start()
+
+    def _admit(self, connection: socket.socket) -> None:
+        with suppress(OSError, ValueError), closing(_Channel(connection)) as channel:
+            token = str(channel.receive().get("token")).encode()
+            with self._lock:
+                if not (
+                    self._accepting and _is_own(connection) and secrets.compare_digest(token, self._token.encode())
+                ):
+                    return
+                self.commands += 1
+            try:
+                self._answer(channel)
+            except Unavailable as error:
+                channel.send(error=error.message, hint=error.hint)
+            finally:
+                self._on_leave()
+                with self._lock:
+                    self.commands -= 1
+
+    def _answer(self, channel: _Channel) -> None:
+        channel.send(**self._supervisor.describe())
+        message = channel.receive()
+        if "serve" in message:
+            worker, finished = self._supervisor.acquire(WorkerRequest(**message["serve"])), False
+            try:
+                channel.send(ready=True)
+                finished = "done" in channel.receive()
+            finally:
+                self._supervisor.release(worker, finished=finished)
+        elif "stop" in message:
+            self._watchers.append(channel.socket.dup())  # The command sees this close when the process exits.
+            self._supervisor.shut_down()
+            channel.send(stopping=True)
+
+
+class _Channel:
+    def __init__(self, connection: socket.socket) -> None:
+        self.socket = connection
+        self._lines = connection.makefile("rb")
+
+    def send(self, **fields: Any) -> None:
+        self.socket.sendall(json.dumps(fields).encode() + b"\n")
+
+    def receive(self) -> dict[str, Any]:
+        """Return the next message, or an empty one if the other side has closed the connection."""
+        return dict(json.loads(self._lines.readline() or "{}"))
+
+    def close(self) -> None:
+        self._lines.close()
+        self.socket.close()
+
+
+class SupervisorLink:
+    """A command's connection to a supervisor, which keeps a private server running.
+
+    Attributes:
+        url: The API's base URL.
+        fingerprint: Identifies a private server's version and settings. None for `oah up`.
+        has_workers: Whether the supervisor is meant to run agents on this machine.
+    """
+
+    def __init__(self, channel: _Channel, greeting: Mapping[str, Any]) -> None:
+        self._channel = channel
+        self.url = str(greeting["url"])
+        self.fingerprint: str | None = greeting.get("fingerprint")
+        self.has_workers = bool(greeting.get("has_workers", True))
+
+    @classmethod
+    def connect(cls, data_dir: Path) -> SupervisorLink | None:
+        """Return a link if this user runs a supervisor on the directory. Raises Unavailable if its API failed."""
+        channel, link = _Channel(socket.socket(socket.AF_UNIX)), None
+        try:
+            with suppress(OSError, ValueError), _short_path(data_dir) as directory:
+                channel.socket.settimeout(_REPLY_SECONDS)
+                channel.socket.connect(f"{directory}/{SOCKET_FILE}")
+                if _is_own(channel.socket):
+                    channel.send(token=read_token(data_dir))
+                    greeting = _check(channel.receive())
+                    link = cls(channel, greeting) if "url" in greeting else None
+        finally:
+            if link is None:
+                channel.close()
+        return link
+
+    def serve(self, request: WorkerRequest) -> None:
+        """Get a ready worker until `close`. Raises Unavailable."""
+        with suppress(OSError):
+            self._channel.send(serve=asdict(request))
+            if _check(self._channel.receive()):
+                return
+        raise Unavailable("the server stopped before the session's worker was ready", hint="run the command again")
+
+    def stop(self, *, wait: bool) -> None:
+        """Stop the supervisor. A private server first lets its other commands finish."""
+        with suppress(OSError):
+            self._channel.send(stop=True)
+            self._channel.socket.settimeout(None if wait else _REPLY_SECONDS)
+            while self._channel.receive() and wait:
+                pass
+        self._channel.close()
+
+    def close(self) -> None:
+        """Report that the command has finished."""
+        with suppress(OSError):
+            self._channel.send(done=True)
+        self._channel.close()
+
+
+def _check(reply: dict[str, Any]) -> dict[str, Any]:
+    if "error" in reply:
+        raise Unavailable(reply["error"], hint=reply.get("hint"))
+    return reply

@@ -1,0 +1,118 @@
+"""Serve the sessions of `oah exec` from `oah up`.
+
+A command asks for a worker with its keys and rules. A prompt from the console or the API starts one on demand: with the
+variables of the session's last command if `oah up` has seen it, and otherwise with those of `oah up` itself.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from oah.cli.connection import read_admin_key
+from oah.cli.supervisor.control import ControlServer, listen, read_token
+from oah.cli.supervisor.session_workers import SessionWorker, SessionWorkers, WorkerRequest
+from oah.cli.supervisor.stack import EXEC_LOCK_FILE, StackPlan, fetch_page
+from oah.core.policy.caller import POOL_PREFIX
+from oah.errors import Unavailable
+
+_POLL_SECONDS = 1.0
+_RETRY_SECONDS = 15.0
+_REMEMBERED_SESSIONS = 1_000
+_WORK_FIELDS = ("ready", "running", "waiting", "unserved", "bound")
+
+
+class ExecSessions:
+    """The `Supervisor` of `oah up`. `has_workers` is false if the user has asked for no local workers."""
+
+    def __init__(
+        self, plan: StackPlan, workers: SessionWorkers, report: Callable[[str], None], *, has_workers: bool
+    ) -> None:
+        self._plan, self._workers, self._report, self._has_workers = plan, workers, report, has_workers
+        self._variables: dict[str, Mapping[str, str | None]] = {}
+        self._tried_at: dict[str, float] = {}
+        self._stopped = threading.Event()
+        self._control: ControlServer | None = None
+
+    def start(self) -> None:
+        """Accept commands and watch the queues. A private server on the same directory notices this and exits."""
+        try:
+            listener = listen(self._plan.data_dir)
+        except OSError as error:
+            self._report(f"oah exec cannot pass its keys to this server: {error}")
+        else:
+            self._control = ControlServer(listener, read_token(self._plan.data_dir), self, lambda: None)
+        threading.Thread(target=self._watch, name="exec-sessions", daemon=True).start()
+
+    def stop(self) -> None:
+        """Refuse commands, and tell the workers to drain."""
+        self._stopped.set()
+        if self._control is not None:
+            self._control.close()
+        self._workers.terminate()
+
+    def describe(self) -> Mapping[str, Any]:
+        """See `Supervisor`."""
+        return {"url": self._plan.url, "has_workers": self._has_workers}
+
+    def acquire(self, request: WorkerRequest) -> SessionWorker:
+        """See `Supervisor`."""
+        (self._plan.data_dir / EXEC_LOCK_FILE).touch()
+        self._variables[request.session["pool"]] = request.variables
+        for pool in list(self._variables)[:-_REMEMBERED_SESSIONS]:
+            self._variables.pop(pool, None)
+        return self._workers.acquire_ready(request)
+
+    def release(self, worker: SessionWorker, *, finished: bool) -> None:
+        """See `Supervisor`. The run of a killed command continues, as on any server."""
+        self._workers.release(worker, keep=True)
+        if finished:
+            self._workers.prepare()
+
+    def shut_down(self) -> None:
+        """See `Supervisor`."""
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    def _watch(self) -> None:
+        while not self._stopped.wait(_POLL_SECONDS):
+            if (self._plan.data_dir / EXEC_LOCK_FILE).exists():
+                with suppress(Unavailable, OSError, ValueError):  # No worker is stopped while its load is unknown.
+                    self._poll()
+
+    def _poll(self) -> None:
+        pools = [each for each in self._get("/v1/pools")["items"] if each["pool"].startswith(POOL_PREFIX)]
+        busy = {each["pool"]: each for each in pools if not each["sure"] or any(each[name] for name in _WORK_FIELDS)}
+        self._workers.maintain(busy)
+        now = time.monotonic()
+        self._tried_at = {pool: at for pool, at in self._tried_at.items() if pool in busy and now - at < _RETRY_SECONDS}
+        unserved = {pool for pool, load in busy.items() if not (load["workers"] or self._workers.serves(pool))}
+        if wanted := unserved - self._tried_at.keys():
+            self._tried_at |= dict.fromkeys(wanted, now)
+            self._adopt(wanted)
+
+    def _adopt(self, pools: set[str]) -> None:
+        runs = self._get("/v1/runs?status=queued&limit=200")["items"]
+        for session_id in dict.fromkeys(run["session_id"] for run in runs):
+            session = self._get(f"/v1/sessions/{session_id}")
+            pool, request = session["pool"], WorkerRequest(session=session)
+            # Anyone can name a pool, so another workspace does not get this user's keys by doing so.
+            if pool in pools and (pool in self._variables or session["workspace_id"] == "default"):
+                self._report(f"starting a worker for session {session_id}")
+                worker = self._workers.acquire(replace(request, variables=self._variables.get(pool, {})))
+                self._workers.release(worker, keep=True)
+                pools.discard(pool)
+            if not pools:
+                return
+
+    def _get(self, path: str) -> Any:
+        body = fetch_page(self._plan, path, key=read_admin_key(self._plan.data_dir))
+        if body is None:
+            raise Unavailable(f"the API did not return {path}")
+        return json.loads(body)

@@ -1,0 +1,116 @@
+"""The private server that stays for a few minutes after an `oah exec` in a terminal.
+
+It exits when it has been idle, when a command stops it, or when another supervisor takes over its data directory.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Mapping
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from oah.cli.supervisor.control import ControlServer, listen, read_token
+from oah.cli.supervisor.log_output import InterruptCounter
+from oah.cli.supervisor.private_stack import PrivateStack
+from oah.cli.supervisor.session_workers import IDLE_SECONDS, SessionWorker, WorkerRequest
+from oah.cli.supervisor.stack import StackPlan
+from oah.core.policy.caller import POOL_PREFIX
+from oah.errors import Unavailable
+
+_MODULE = "oah.cli.supervisor.idle_server"
+
+
+def launch(plan: StackPlan, fingerprint: str) -> None:
+    """Start the server in the background. Its socket accepts commands at once. Raises OSError."""
+    with listen(plan.data_dir) as listener:
+        config = {"plan": asdict(plan), "fingerprint": fingerprint, "token": read_token(plan.data_dir)}
+        # The launcher forks, so that the server is no child of this command and holds none of its files.
+        subprocess.run(
+            [sys.executable, "-P", "-m", _MODULE, str(listener.fileno()), str(plan.data_dir)],
+            input=json.dumps(config, default=os.fspath).encode(),
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            pass_fds=(listener.fileno(),),
+            start_new_session=True,
+            check=False,
+        )
+
+
+class IdleServer:
+    """The `Supervisor` of a private server."""
+
+    def __init__(self, stack: PrivateStack, fingerprint: str, listener: socket.socket, token: str) -> None:
+        self._stack, self._fingerprint, self._token = stack, fingerprint, token
+        self._started = threading.Event()
+        self._failure: Unavailable | None = None
+        self._stopping = False
+        self._used_at = time.monotonic()
+        self._control = ControlServer(listener, token, self, self._record_use)
+
+    def run(self, interrupts: InterruptCounter) -> None:
+        """Serve commands until it is time to exit."""
+        try:
+            self._stack.wait_ready()
+        except Unavailable as error:
+            self._failure, self._used_at = error, time.monotonic() - IDLE_SECONDS + 1  # Commands can still ask.
+        self._started.set()
+        while not interrupts.count and not (self._stopping and not self._control.commands):
+            idle = not self._control.commands and time.monotonic() - self._used_at > IDLE_SECONDS
+            if idle or read_token(self._stack.plan.data_dir) != self._token:
+                self.shut_down()
+            self._stack.maintain()
+            interrupts.wait(0.05 if self._stopping else 0.25)
+        self._control.close()
+
+    def describe(self) -> Mapping[str, Any]:
+        """See `Supervisor`."""
+        self._started.wait()
+        if self._failure is not None:
+            self.shut_down()
+            raise self._failure
+        return {"url": self._stack.plan.url, "fingerprint": self._fingerprint}
+
+    def acquire(self, request: WorkerRequest) -> SessionWorker:
+        """See `Supervisor`."""
+        return self._stack.workers.acquire_ready(request)
+
+    def release(self, worker: SessionWorker, *, finished: bool) -> None:
+        """See `Supervisor`. A killed command leaves no agent working, and a shared pool gets no lasting worker."""
+        keep = finished and not self._stopping and str(worker.pool).startswith(POOL_PREFIX)
+        self._stack.workers.release(worker, keep=keep)
+        if keep:
+            self._stack.workers.prepare()
+
+    def shut_down(self) -> None:
+        """See `Supervisor`. The commands that are connected can finish."""
+        self._control.close()
+        self._stack.workers.stop_unused()
+        self._stopping = True
+
+    def _record_use(self) -> None:
+        self._used_at = time.monotonic()
+
+
+def main() -> None:
+    """Read the configuration from standard input, and run the server in a child process."""
+    config = json.load(sys.stdin)
+    if os.fork():
+        os._exit(0)
+    interrupts = InterruptCounter()
+    interrupts.install()
+    with PrivateStack(StackPlan(Path(config["plan"].pop("data_dir")), **config["plan"]), with_worker=True) as stack:
+        IdleServer(stack, config["fingerprint"], socket.socket(fileno=int(sys.argv[1])), config["token"]).run(
+            interrupts
+        )
+
+
+if __name__ == "__main__":
+    main()
