@@ -89,6 +89,7 @@ class AgentSpec:
         deny_patterns: The patterns of the deny rules, to be checked before every tool call.
         user_rules: The permission settings of a private server's user, for the profile's `options.user_rules`.
         home_files: Texts by path below the home, which are kept up to date. An empty text removes the file.
+        home_links: Targets of symbolic links by path below the home. An empty target removes the link.
         own_cwd: Whether `cwd` belongs to the session and is created if missing.
     """
 
@@ -112,6 +113,7 @@ class AgentSpec:
     deny_patterns: tuple[str, ...] = ()
     user_rules: Mapping[str, object] = field(default_factory=dict)
     home_files: Mapping[str, str] = field(default_factory=dict)
+    home_links: Mapping[str, str] = field(default_factory=dict)
     own_cwd: bool = False
     uid: int | None = None
     gid: int | None = None

@@ -50,6 +50,16 @@ class ConfinedFile:
             self._assign(descriptor)
             file.write(data)
 
+    def link_to(self, target: str) -> None:
+        """Make the name a symbolic link, or remove the link if `target` is empty. Anything but a link is kept."""
+        with suppress(FileNotFoundError), self._parent(create=bool(target)) as parent:
+            with suppress(OSError):
+                os.readlink(self.path.name, dir_fd=parent)
+                os.unlink(self.path.name, dir_fd=parent)
+            if target:
+                with suppress(FileExistsError):
+                    os.symlink(target, self.path.name, dir_fd=parent)
+
     def replace(self, data: bytes) -> None:
         """Create the file in place of any file or link with its name."""
         with suppress(FileNotFoundError):

@@ -7,7 +7,7 @@ import json
 import re
 import tomllib
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from oah.core.dialogue.acp.fields import get_object, get_text
 from oah.errors import InvalidRequest
@@ -69,15 +69,36 @@ def _anchor(rule: str, *, home: str, root: str) -> list[str]:
     return [rule, f"{tool}(/{(home if start == '~/' else root).rstrip('/')}/{path})"]
 
 
-def select_overridden(allow: list[str], level: str | None) -> list[str]:
-    """Return the allow rules that grant more than a permission level. An equal ask rule overrides each.
+def select_overridden(allow: list[str], level: str | None, checkout: str | None) -> tuple[list[str], bool]:
+    """Return the allow rules that grant more than a permission level, and whether to block reads outside `checkout`.
 
-    Rules for reading are left, because asking would also cover the working directory.
+    An equal ask rule overrides each of the rules. That does not suit a rule for reading that covers the checkout too,
+    because the agent would then ask about every file.
     """
     if level == "all":
-        return []
-    granted = (_READ_RULE, _LOCAL_EDIT_RULE) if level == "edit" else (_READ_RULE,)
-    return [rule for rule in allow if not any(pattern.match(rule) for pattern in granted)]
+        return [], False
+    reach = {rule: _find_reach(rule, checkout) for rule in allow if _READ_RULE.match(rule)}
+    overridden = [
+        rule
+        for rule in allow
+        if reach.get(rule, "outside") == "outside" and not (level == "edit" and _LOCAL_EDIT_RULE.match(rule))
+    ]
+    return overridden, "both" in reach.values()
+
+
+def _find_reach(rule: str, checkout: str | None) -> Literal["inside", "outside", "both"]:
+    """Return where a rule for reading applies, relative to the checkout."""
+    pattern = rule.partition("(")[2].removesuffix(")")
+    if pattern in ("", "*") or ".." in pattern.split("/"):
+        return "both"
+    if not pattern.startswith(("/", "~")):
+        return "inside"
+    if not pattern.startswith("//"):
+        return "outside"
+    fixed = re.split(r"[*?\[{]", pattern[1:])[0]
+    if checkout is not None and fixed.startswith(f"{checkout}/"):
+        return "inside"
+    return "both" if checkout is None or f"{checkout}/".startswith(fixed) else "outside"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -119,8 +140,8 @@ class _AllowRemover(ast.NodeTransformer):
         return node
 
 
-def parse_toml_endpoint(text: str, *, key: str) -> str:
-    """Return the address to which a `config.toml` sends the variable `key`, if it names one."""
+def parse_toml_endpoint(text: str, *, key: str | None) -> str:
+    """Return the address to which a `config.toml` sends the variable `key`, or for None the login, if it names one."""
     try:
         config: dict[str, Any] = tomllib.loads(text)
     except tomllib.TOMLDecodeError:  # The program may accept newer TOML, so assume that any address is in use.
@@ -128,4 +149,11 @@ def parse_toml_endpoint(text: str, *, key: str) -> str:
     provider = get_object(config, "model_providers", get_text(config, "model_provider"))
     if not provider:
         return get_text(config, "openai_base_url")
-    return get_text(provider, "base_url") if provider.get("env_key") == key else ""
+    is_sent = provider.get("env_key") == key if key else provider.get("requires_openai_auth")
+    return get_text(provider, "base_url") if is_sent else ""
+
+
+def format_login_provider(url: str) -> str:
+    """Return a `config.toml` that sends the stored login to an address."""
+    provider = f'name = "OpenAI", base_url = {json.dumps(url, ensure_ascii=False)}, requires_openai_auth = true'
+    return f'model_provider = "own-login"\nmodel_providers.own-login = {{{provider}}}\n'

@@ -16,3 +16,6 @@ class SettingsLayout:
     key: str
     endpoint: str
     env: Sequence[str] = ()
+    login: str = ""
+    login_variable: str = ""
+    links: Sequence[str] = ()

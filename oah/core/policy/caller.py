@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 
 from oah.core.model.session import EnvValue, Session
 from oah.core.parsing.masking import mask_text
@@ -18,8 +18,8 @@ POOL_PREFIX = "private-"
 SECRET_PREFIX = "CALLER_"
 CALLER_SECRET = "CALLER_ENVIRONMENT"
 """The worker's secret that holds the encoded `Caller`."""
-CHOSEN_ENDPOINTS = "oah.chosen_endpoints"
-"""Metadata key for the endpoint variables that a session got from an option or a default, not from the environment."""
+EXPORTED_ENDPOINTS = "oah.exported_endpoints"
+"""Metadata key for the endpoint variables that a session got from the environment, not from an option or a default."""
 
 
 def is_key(name: str) -> bool:
@@ -47,6 +47,9 @@ class Caller:
         exported: The provider variables that are set, with keys as secret references.
         env: Variables for every agent, such as the proxy. A session's own variables take precedence.
         home_files: Texts by path below an agent's home.
+        home_links: Targets of symbolic links by path below an agent's home.
+        login: The `env`, `home_files` and `home_links` that lead the agent to the user's stored login. The program
+            reads and refreshes it in place, so no copy can end up in a snapshot or outdate the user's token.
         rules: Permission settings for profiles with `options.user_rules`.
     """
 
@@ -55,6 +58,8 @@ class Caller:
     exported: Mapping[str, EnvValue] = field(default_factory=dict)
     env: Mapping[str, EnvValue] = field(default_factory=dict)
     home_files: Mapping[str, str] = field(default_factory=dict)
+    home_links: Mapping[str, str] = field(default_factory=dict)
+    login: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     rules: Mapping[str, object] = field(default_factory=dict)
 
     def encode(self) -> str:
@@ -65,6 +70,25 @@ class Caller:
     def decode(cls, text: str) -> Caller:
         """Deserialize the output of `encode`."""
         return cls(**json.loads(text))
+
+
+def apply_login(session: Session, caller: Caller) -> Caller:
+    """Add the user's stored login, unless the session has a key or another endpoint than the user's."""
+    keys = filter(is_key, caller.provider_env)
+    has_key = any(name in caller.exported or session.env.get(name, refer_to(name)) != refer_to(name) for name in keys)
+    endpoints = filter(is_endpoint, caller.provider_env)
+    if has_key or session.id != caller.session_id or not all(_agrees(session, caller, name) for name in endpoints):
+        return caller
+    return replace(
+        caller,
+        env={**caller.env, **caller.login.get("env", {})},
+        home_files={**caller.home_files, **caller.login.get("home_files", {})},
+        home_links={**caller.home_links, **caller.login.get("home_links", {})},
+    )
+
+
+def _agrees(session: Session, caller: Caller, endpoint: str) -> bool:
+    return str(session.env.get(endpoint, "")).rstrip("/") == str(caller.exported.get(endpoint, "")).rstrip("/")
 
 
 def combine_environment(session: Session, caller: Caller) -> dict[str, EnvValue]:
@@ -91,9 +115,9 @@ def combine_environment(session: Session, caller: Caller) -> dict[str, EnvValue]
 def _require_same_endpoint(session: Session, caller: Caller, keys: str) -> None:
     for name in filter(is_endpoint, caller.provider_env):
         stored, exported = session.env.get(name, ""), caller.exported.get(name, "")
-        if not exported and name in str(session.metadata.get(CHOSEN_ENDPOINTS, "")).split():
-            continue
-        if str(stored).rstrip("/") != str(exported).rstrip("/"):
+        if not exported and name not in str(session.metadata.get(EXPORTED_ENDPOINTS, "")).split():
+            continue  # The user chose it for this session. Release 0.3.0 recorded no origin, so assume the same.
+        if not _agrees(session, caller, name):
             raise AgentError(
                 f"{keys} was not sent, because {name} is {_describe(exported)} in your environment "
                 f"but {_describe(stored)} in the session",

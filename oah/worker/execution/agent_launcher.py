@@ -17,7 +17,7 @@ from oah.core.model.repository import session_branch
 from oah.core.model.session import Session
 from oah.core.options import SessionOptions
 from oah.core.policy import auto_answer
-from oah.core.policy.caller import CALLER_SECRET, POOL_PREFIX, Caller, combine_environment
+from oah.core.policy.caller import CALLER_SECRET, POOL_PREFIX, Caller, apply_login, combine_environment
 from oah.core.policy.repositories import with_git_instructions
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnResult
@@ -101,7 +101,7 @@ class AgentLauncher:
         if not session.lane.pool.startswith(POOL_PREFIX):
             return None
         encoded = self._context.secrets.get_secret(CALLER_SECRET, session.workspace_id)
-        return None if encoded is None else Caller.decode(encoded)
+        return None if encoded is None else apply_login(session, Caller.decode(encoded))
 
     def _reuse(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]
@@ -193,6 +193,7 @@ class AgentLauncher:
                 deny_patterns=self.answer_rules(session).deny_patterns,
                 user_rules=caller.rules if caller else {},
                 home_files=caller.home_files if caller and place else {},
+                home_links=caller.home_links if caller and place else {},
                 session_ref=session.session_ref,
                 fresh_because=fresh_because,
                 uid=self._context.rules.agent_uid,

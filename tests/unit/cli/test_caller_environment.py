@@ -12,7 +12,7 @@ from oah.adapters.agents.profiles import load_profiles
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.user_settings import describe_unapplied_rules
 from oah.core.dialogue.launch import Launch
-from oah.core.policy.caller import CALLER_SECRET, Caller, combine_environment
+from oah.core.policy.caller import CALLER_SECRET, Caller, apply_login, combine_environment
 from oah.errors import AgentError, InvalidRequest
 
 KEY, TOKEN, URL = "ANTHROPIC_API_KEY", "ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_BASE_URL"
@@ -50,8 +50,17 @@ class User:
         secrets = self.export(exported, session["agent"]).worker_secrets(shown, self.home)
         return Caller.decode(secrets[CALLER_SECRET]), secrets
 
+    def launch(self, session, exported):
+        """Update the agent's home as a worker does, and return it."""
+        caller, home = apply_login(SimpleNamespace(**session), self.serve(session, exported)[0]), self.home / "agent"
+        home.mkdir(exist_ok=True)
+        files = {"home_files": caller.home_files, "home_links": caller.home_links}
+        update_home_files(SimpleNamespace(home=home, uid=None, gid=None, **files))
+        return home
+
     def agent_env(self, session, exported):
         caller, secrets = self.serve(session, exported)
+        caller = apply_login(SimpleNamespace(**session), caller)
         values, env = secrets | {"STORED": "stored"}, combine_environment(SimpleNamespace(**session), caller)
         return {name: value if isinstance(value, str) else values[value["secret"]] for name, value in env.items()}
 
@@ -90,6 +99,77 @@ def test_each_prompt_gets_the_current_keys(user, first, own, second, expected):
 def test_key_is_not_sent_to_another_endpoint(user, first, own, second):
     with pytest.raises(AgentError, match=f"{KEY} was not sent, because {URL}"):
         user.agent_env(user.create(first, env=own), second)
+
+
+def test_session_of_an_earlier_release_keeps_the_endpoint_from_its_option(user):
+    session = {**user.create({KEY: "a"}, env={URL: A}), "metadata": {}}
+    assert user.agent_env(session, {KEY: "b"}) == {KEY: "b", URL: A}
+
+
+def test_stored_key_on_a_running_server_gets_no_exported_endpoint(user):
+    assert user.export({URL: B, TOKEN: "b"}).session_fields({"env": {KEY: STORED}}, {}, shared=True) == {}
+
+
+@pytest.mark.parametrize(
+    ("first", "own", "second", "applies"),
+    [
+        ({}, {}, {}, True),
+        ({URL: A}, {}, {URL: A}, True),
+        ({KEY: "a"}, {}, {}, True),
+        ({}, {}, {KEY: "a"}, False),
+        ({}, {KEY: STORED}, {}, False),
+        ({}, {URL: A}, {}, False),
+        ({URL: A}, {}, {}, False),
+    ],
+)
+def test_stored_login_applies_without_a_key_and_only_at_the_users_endpoint(user, first, own, second, applies):
+    user.write(".claude/.credentials.json", {})
+    env = user.agent_env(user.create(first, env=own), second)
+    assert env.get("CLAUDE_SECURESTORAGE_CONFIG_DIR") == (str(user.home / ".claude") if applies else None)
+
+
+def test_codex_login_is_linked_with_its_gateway_until_a_key_replaces_it(user):
+    user.write(".codex/auth.json", {})
+    provider = f'base_url = "{A}", requires_openai_auth = true'
+    user.write(".codex/config.toml", f'model_provider = "own"\nmodel_providers.own = {{{provider}}}')
+    session = user.create({}, agent="codex")
+    for _ in range(2):
+        directory = user.launch(session, {}) / ".codex"
+        assert (directory / "auth.json").readlink() == user.home / ".codex/auth.json"
+        assert provider in (directory / "config.toml").read_text()
+    user.launch(session, {"OPENAI_API_KEY": "a"})
+    assert list(directory.iterdir()) == []
+
+
+@pytest.mark.parametrize("as_option", [False, True])
+def test_codex_home_is_linked_without_its_allow_rules(user, as_option):
+    for name in ("auth.json", "config.toml"):
+        user.write(f"own/{name}", "")
+    user.write("own/rules/default.rules", "prefix_rule(['ls'])\nprefix_rule(['rm'], decision='forbidden')")
+    variable = {"CODEX_HOME": str(user.home / "own")}
+    session = user.create({}, agent="codex", env=variable) if as_option else user.create(variable, agent="codex")
+    directory = user.launch(session, {}) / ".codex"
+    assert user.agent_env(session, variable) == {}
+    assert sorted(path.name for path in directory.iterdir() if path.is_symlink()) == ["auth.json", "config.toml"]
+    rules = (directory / "rules/user.rules").read_text()
+    assert "'rm'" in rules and "'ls'" not in rules
+
+
+@pytest.mark.parametrize(
+    ("rule", "asked", "blocks"),
+    [
+        ("Read(src/**)", False, False),
+        ("Read(//project/src/**)", False, False),
+        ("Read(//etc/**)", True, False),
+        ("Read(//**)", False, True),
+        ("Read(../**)", False, True),
+        ("Grep", False, True),
+    ],
+)
+def test_loaded_rule_allows_no_read_outside_the_directory(user, rule, asked, blocks):
+    user.write("own/settings.json", {"permissions": {"allow": [rule]}})
+    rules = user.serve(user.create({"CLAUDE_CONFIG_DIR": str(user.home / "own")}, cwd="/project"), {})[0].rules
+    assert ("ask" in rules, "blockReadsOutsideWorkingDirectories" in rules) == (asked, blocks)
 
 
 def test_default_key_is_not_sent_to_an_exported_endpoint(user):
@@ -167,16 +247,10 @@ def test_codex_gets_current_rules_without_those_that_allow(user):
     forbid = "prefix_rule(['rm'], decision='forbidden')"
     user.write(RULES, f"prefix_rule(['ls'])\nprefix_rule(['git'], 'allow')\n{forbid}")
     session, copy = user.create({}, agent="codex"), user.home / "agent/.codex/rules/user.rules"
-    (user.home / "agent").mkdir()
-
-    def launch():
-        files = user.serve(session, {})[0].home_files
-        update_home_files(SimpleNamespace(home=user.home / "agent", home_files=files, uid=None, gid=None))
-
-    launch()
+    user.launch(session, {})
     assert [line for line in copy.read_text().splitlines() if "prefix_rule" in line] == [forbid]
     user.write(RULES, "")
-    launch()
+    user.launch(session, {})
     assert not copy.exists()
 
 
@@ -200,7 +274,7 @@ def test_unreadable_rules_stop_the_command(user, name, content):
 @pytest.mark.parametrize(
     ("private", "exported", "stored", "advice"),
     [
-        (True, {}, {}, f"export {KEY}, or start a new session with CLAUDE_CONFIG_DIR="),
+        (True, {}, {}, f"export {KEY}, or log in with the program itself"),
         (True, {TOKEN: "a"}, {}, f"check {TOKEN}"),
         (True, {}, {"CLAUDE_CONFIG_DIR": None}, "log in with the program"),
         (False, {KEY: "a"}, {}, f"run `oah secret set {KEY}`, then start a new session with --secret {KEY}"),
@@ -208,7 +282,7 @@ def test_unreadable_rules_stop_the_command(user, name, content):
     ],
 )
 def test_authentication_advice_fits_the_server(user, private, exported, stored, advice):
-    assert advice in user.export(exported).explain_key({"env": stored}, private=private)
+    assert advice in user.export(exported).explain_key({"env": stored, "metadata": {}}, private=private)
 
 
 @pytest.mark.parametrize(

@@ -66,7 +66,7 @@ def write_start_files(spec: AgentSpec, files: Sequence[StartFile]) -> None:
 
 
 def update_home_files(spec: AgentSpec) -> None:
-    """Write or remove the files in `spec.home_files`. A file from another source is kept. Raises OSError."""
+    """Write or remove `spec.home_files` and `spec.home_links`. A file from another source is kept. Raises OSError."""
     for path, text in spec.home_files.items():
         target = ConfinedFile(Path(spec.home), path, spec.uid, spec.gid)
         with suppress(OSError), target.open() as existing:
@@ -75,6 +75,9 @@ def update_home_files(spec: AgentSpec) -> None:
         if text:
             with suppress(FileExistsError, NotADirectoryError):  # A linked directory holds the user's own files.
                 target.create(_MANAGED_HEADER + os.fsencode(text))
+    for path, destination in spec.home_links.items():
+        with suppress(NotADirectoryError):
+            ConfinedFile(Path(spec.home), path, spec.uid, spec.gid).link_to(destination)
 
 
 def _remove_if_unchanged(target: ConfinedFile, content: bytes) -> None:

@@ -17,7 +17,7 @@ from oah.cli.commands.start.user_settings import (
 from oah.core.parsing.masking import mask_text
 from oah.core.policy.caller import (
     CALLER_SECRET,
-    CHOSEN_ENDPOINTS,
+    EXPORTED_ENDPOINTS,
     SECRET_PREFIX,
     Caller,
     is_endpoint,
@@ -77,12 +77,21 @@ class CallerEnvironment:
             self._require_configured_endpoint(own | passed)
         if passed:
             click.echo(f"passing {', '.join(passed)} from your environment to {self._agent}", err=True)
-        elif self._names and not env:
+        elif self._names and not env and not read_user_settings(self._layout).login:
             names = ", ".join(self._names)
             click.echo(f"your environment has none of the variables for {self._agent}: {names}", err=True)
-        facts = {CHOSEN_ENDPOINTS: " ".join(chosen), _SETTINGS_DIRECTORY: (own | passed).get(self._directory_variable)}
+        directory, variables = (own | passed).get(self._directory_variable), passed | env
+        facts = {EXPORTED_ENDPOINTS: " ".join(filter(is_endpoint, passed)), _SETTINGS_DIRECTORY: directory}
+        if (
+            self._layout
+            and self._layout.links
+            and isinstance(directory, str)
+            and self._layout.variable not in default_env
+        ):
+            # With the variable, the program would load the allow rules too.
+            facts[_SETTINGS_DIRECTORY] = os.path.abspath(variables.pop(self._layout.variable))
         metadata = {key: value for key, value in facts.items() if value and isinstance(value, str)}
-        return {"env": passed | env, **({"metadata": spec.get("metadata", {}) | metadata} if metadata else {})}
+        return {"env": variables, **({"metadata": spec.get("metadata", {}) | metadata} if metadata else {})}
 
     def _protect_default_key(self, own: Mapping[str, Any], passed: Mapping[str, Any]) -> None:
         for name in filter(is_endpoint, own.keys() & passed):
@@ -103,13 +112,18 @@ class CallerEnvironment:
 
     def worker_secrets(self, session: Document, data_dir: Path) -> dict[str, str]:
         """Return the secrets for the session's worker, and report unused settings. Raises InvalidRequest."""
-        checkout, loaded = _find_checkout(session), None
+        checkout, directory = _find_checkout(session), session["metadata"].get(_SETTINGS_DIRECTORY)
+        loaded = linked = None
         if self._layout and self._layout.variable in session["env"]:
-            loaded = Path(session["metadata"].get(_SETTINGS_DIRECTORY) or find_settings_directory(self._layout))
+            loaded = Path(directory or find_settings_directory(self._layout)).absolute()
+        elif self._layout and self._layout.links and directory:
+            linked = Path(directory)
         settings = read_user_settings(
-            self._layout, loaded=loaded and loaded.absolute(), checkout=checkout, level=session.get("permissions")
+            self._layout, loaded=loaded, linked=linked, checkout=checkout, level=session.get("permissions")
         )
-        _print_once(settings.notices, data_dir / _NOTICES_FILE)
+        has_key = any(is_key(name) and (name in self.exported or name in session["env"]) for name in self._names)
+        notices = [f"using your stored login for {self._agent}"] if settings.login and not has_key else []
+        _print_once((*notices, *settings.notices), data_dir / _NOTICES_FILE)
         names = (*_INHERITED, *(self._layout.env if self._layout else ()))
         inherited = {name: os.environ[name] for name in names if os.environ.get(name)}
         logins = {name: value for name, value in inherited.items() if name.upper() in _PROXIES and "@" in value}
@@ -119,6 +133,8 @@ class CallerEnvironment:
             exported=self._refer_to_keys(),
             env={**inherited, **{name: refer_to(name) for name in logins}},
             home_files={**settings.home_files, **read_git_identity(checkout)},
+            home_links=settings.home_links,
+            login=settings.login,
             rules=settings.rules,
         ).encode()
         if len(caller) > _MAX_VARIABLE_BYTES:
@@ -129,7 +145,8 @@ class CallerEnvironment:
     def variables(self) -> dict[str, str | None]:
         """Return the variables on which `worker_secrets` and the agent's program depend, with None for unset ones."""
         names = (*_PLACES, *_INHERITED, *self._names, *(self._layout.env if self._layout else ()))
-        return {name: os.environ.get(name) for name in names}
+        login = self._layout.login_variable if self._layout else ""
+        return {name: os.environ.get(name) for name in (*names, login) if name}
 
     def explain_key(self, session: Document, *, private: bool) -> str | None:
         """Say how to give the agent a valid key, or return None if its profile names no variable for one."""
@@ -137,24 +154,19 @@ class CallerEnvironment:
         if not names:
             return None
         given = [name for name in names if name in session["env"] or (private and name in self.exported)]
-        if self._directory_variable in session["env"]:
+        if self._directory_variable in session["env"] or _SETTINGS_DIRECTORY in session["metadata"]:
             return f"log in with the program itself, or start a new session without {self._directory_variable}"
         if private and given:
             return f"check {' and '.join(given)}, and run the command again"
         if private:
-            return f"export {names[0]}{self._suggest_login()}"
+            login = ", or log in with the program itself" if self._layout and self._layout.login else ""
+            return f"export {names[0]}{login}"
         if given:
             return f"check the session's {' and '.join(given)}; `oah secret set NAME` replaces a stored key"
         return (
             f"this session does not get your environment; run `oah secret set {names[0]}`, "
             f"then start a new session with --secret {names[0]}"
         )
-
-    def _suggest_login(self) -> str:
-        if self._layout is None:
-            return ""
-        login = f"{self._layout.variable}={find_settings_directory(self._layout)}"
-        return f", or start a new session with {login} to use your login"
 
     def _refer_to_keys(self) -> dict[str, Any]:
         return {name: refer_to(name) if is_key(name) else value for name, value in self.exported.items()}

@@ -7,13 +7,14 @@ import subprocess
 import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib import resources
 from pathlib import Path
 
 from oah.core.dialogue import profiles
 from oah.core.dialogue.user_settings import (
+    format_login_provider,
     parse_json_settings,
     parse_prefix_rules,
     parse_toml_endpoint,
@@ -35,6 +36,8 @@ class UserSettings:
         restricts: Whether the user has rules that deny or ask.
         rules: See `Caller`.
         home_files: See `Caller`.
+        home_links: See `Caller`.
+        login: See `Caller`. Empty if the user has no stored login.
         endpoints: The provider addresses in settings that the agent does not load, by variable.
         notices: Sentences about the settings that are not used as they are.
     """
@@ -43,6 +46,8 @@ class UserSettings:
     restricts: bool = False
     rules: Mapping[str, object] = field(default_factory=dict)
     home_files: Mapping[str, str] = field(default_factory=dict)
+    home_links: Mapping[str, str] = field(default_factory=dict)
+    login: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     endpoints: Mapping[str, str] = field(default_factory=dict)
     notices: tuple[str, ...] = ()
 
@@ -53,21 +58,58 @@ def find_settings_directory(layout: SettingsLayout) -> Path:
 
 
 def read_user_settings(
-    layout: SettingsLayout | None, *, loaded: Path | None = None, checkout: Path | None = None, level: str | None = None
+    layout: SettingsLayout | None,
+    *,
+    loaded: Path | None = None,
+    linked: Path | None = None,
+    checkout: Path | None = None,
+    level: str | None = None,
 ) -> UserSettings:
     """Read the settings that a profile's `user_settings` describes. Raises InvalidRequest if a file is unreadable.
 
     Args:
         layout: The profile's description, if it has one.
         loaded: The configuration directory that the session's agent loads itself, if any.
+        linked: The configuration directory whose `links` the session's agent gets, if any.
         checkout: The user's checkout, if the session has one.
         level: The session's permission level.
     """
     if layout is None:
         return UserSettings()
+    root = loaded or linked or find_settings_directory(layout)
     if layout.format == "prefix_rules":
-        return _read_prefix_rules(layout, loaded)
-    return _read_permission_lists(layout, loaded, checkout, level)
+        settings = _read_prefix_rules(layout, root, loaded=bool(loaded), linked=bool(linked))
+    else:
+        settings = _read_permission_lists(layout, loaded, checkout, level)
+    if loaded or not layout.login:
+        return settings
+    if linked:
+        present = {name: str(root / name) if (root / name).exists() else "" for name in (*layout.links, layout.login)}
+        return replace(settings, home_links={f"{layout.directory}/{name}": path for name, path in present.items()})
+    return _add_login(settings, layout, root)
+
+
+def _add_login(settings: UserSettings, layout: SettingsLayout, root: Path) -> UserSettings:
+    """Describe the way to the stored login, and what to remove from the home if the agent does not get it."""
+    link, config = f"{layout.directory}/{layout.login}", f"{layout.directory}/config.toml"
+    if layout.login_variable:
+        login = {"env": {layout.login_variable: os.environ.get(layout.login_variable) or str(root)}}
+        found = Path(login["env"][layout.login_variable], layout.login).is_file()
+        is_for_gateway = any(
+            os.environ.get(name, "").rstrip("/") != url.rstrip("/") for name, url in settings.endpoints.items()
+        )
+        return replace(settings, login=login if found and not is_for_gateway else {})
+    url = parse_toml_endpoint(_read(root / "config.toml"), key=None) or os.environ.get(layout.endpoint)
+    login = {
+        "home_links": {link: str(root / layout.login)},
+        "home_files": {config: format_login_provider(url) if url else ""},
+    }
+    return replace(
+        settings,
+        home_files={**settings.home_files, config: ""},
+        home_links={link: ""},
+        login=login if (root / layout.login).is_file() else {},
+    )
 
 
 def describe_unapplied_rules(agent: str) -> str | None:
@@ -96,30 +138,33 @@ def _read_permission_lists(
     # The agent loads a project's files too, but resolves `~` differently. A worktree lacks the untracked one.
     files = [checkout / layout.directory / f"settings{end}.json" for end in ("", ".local")] if checkout else []
     project = [parse(_read(file), source=str(file), root=str(checkout)) for file in files]
-    overridden = select_overridden(user.allow, level) if loaded else []
+    overridden, blocks = select_overridden(user.allow if loaded else [], level, str(checkout) if checkout else None)
     rules: dict[str, object] = {
         "deny": [rule for each in (user, *project) for rule in each.deny],
         "ask": [rule for each in (user, *project) for rule in each.ask] + overridden,
+        "blockReadsOutsideWorkingDirectories": blocks,
         "defaultMode": "default" if user.default_mode not in ("", "auto") else None,
     }
-    unused = ["permissions.allow"] * bool(overridden) if loaded else user.other
+    unused = ["permissions.allow"] * bool(overridden or blocks) if loaded else user.other
+    notices = [f"not using these settings in {path}: {', '.join(unused)}"] * bool(unused)
+    notices += [f"{path} allows reading anywhere, so OAH refuses reads outside the working directory"] * blocks
     return UserSettings(
         source=str(path),
         restricts=bool(user.deny or user.ask),
         rules={name: value for name, value in rules.items() if value},
         endpoints={layout.endpoint: user.endpoint} if user.endpoint and not loaded else {},
-        notices=(f"not using these settings in {path}: {', '.join(unused)}",) if unused else (),
+        notices=tuple(notices),
     )
 
 
-def _read_prefix_rules(layout: SettingsLayout, loaded: Path | None) -> UserSettings:
-    root = loaded or find_settings_directory(layout)
+def _read_prefix_rules(layout: SettingsLayout, root: Path, *, loaded: bool, linked: bool) -> UserSettings:
     files = [parse_prefix_rules(_read(path), source=str(path)) for path in _list_rules(root / "rules")]
     restricting, allows = "".join(each.restricting for each in files), any(each.allows for each in files)
     if loaded:
         notice = f"with {layout.variable}, the commands that {root}/rules allows always run without a question"
         return UserSettings(source=str(root / "rules"), notices=(notice,) if allows else ())
-    config = _read(path := root / "config.toml")
+    path = root / "config.toml"
+    config = "" if linked else _read(path)
     endpoint = parse_toml_endpoint(config, key=layout.key)
     unused = [str(path)] * bool(config.strip()) + [f"the allow rules in {root}/rules"] * allows
     return UserSettings(

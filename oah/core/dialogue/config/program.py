@@ -41,6 +41,12 @@ class UserSettingsTable(Schema):
     """Variable with the provider's address."""
     env: Strings = ()
     """Further variables to pass with the proxy and certificates."""
+    login: str = ""
+    """File in the settings directory with the stored login."""
+    login_variable: str = ""
+    """Variable that names the login's directory. Without one, the agent's home gets a link to the file."""
+    links: Strings = ()
+    """Entries to link into the agent's home instead of passing `variable`."""
 
 
 class VersionTable(Schema):
