@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-from oah.core.parsing.patch import FilePatch, split_patch
+from oah.core.parsing.patch import FilePatch, follow_rename, split_patch
 from oah.errors import Conflict, InvalidRequest
 
 _APPLY = ("apply", "--whitespace=nowarn")
@@ -19,56 +21,96 @@ _STAGE = ("update-index", "--add", "--remove", "-z", "--stdin")
 def apply_patch(patch: bytes, directory: Path, session_id: str) -> list[str]:
     """Merge a patch into the working tree around `directory`, and return the files that have conflicts.
 
-    Uncommitted edits take part in the merge, and the index stays as it is. Raises Conflict, with no file changed,
-    if git cannot merge the patch at all.
+    Uncommitted edits and renames take part in the merge, and the index stays as it is. Raises Conflict, with no file
+    changed, if git cannot merge the patch at all.
 
     The patch is the session's whole change, so it would conflict with its own earlier version. The effect of each call
     is therefore recorded, and the next call first takes back the files in which it is still intact.
     """
-    located = _git(directory, "rev-parse", "--show-toplevel", "--absolute-git-dir")
+    located = run_git(directory, "rev-parse", "--show-toplevel", "--absolute-git-dir")
     if located.returncode:
         raise InvalidRequest(f"{directory} is not in a git repository", hint="change to your checkout first")
     top, git_dir = map(Path, os.fsdecode(located.stdout).splitlines())
     record = git_dir / "oah-applied" / f"{session_id}.patch"
     earlier = split_patch(record.read_bytes()) if record.exists() else []
-    undone = [each for each in earlier if not _git(top, *_APPLY, "--reverse", stdin=each.text).returncode]
+    undone = [each for each in earlier if not run_git(top, *_APPLY, "--reverse", stdin=each.text).returncode]
     try:
-        paths = _list_paths(split_patch(patch))
+        given = split_patch(patch)
+        files = [_locate(each, top, git_dir) for each in given]
+        paths = _list_paths(files)
         before = _write_tree(top, paths)
-        conflicts = _merge(patch, top, git_dir)
+        conflicts = _merge(files, top, git_dir)
     except BaseException:
         for each in undone:
-            _git(top, *_APPLY, stdin=each.text)
+            run_git(top, *_APPLY, stdin=each.text)
         raise
     record.parent.mkdir(exist_ok=True)
-    record.write_bytes(_git(top, "diff-tree", "--binary", "--find-renames", before, _write_tree(top, paths)).stdout)
+    record.write_bytes(run_git(top, "diff-tree", "--binary", "--find-renames", before, _write_tree(top, paths)).stdout)
+    merged = zip(given, files, strict=True)
+    applied = {each.path: each.result_id for each, moved in merged if not (each.binary and moved.path in conflicts)}
+    record.with_suffix(".json").write_text(json.dumps(applied), encoding="ascii")
     return conflicts
 
 
-def _merge(patch: bytes, top: Path, git_dir: Path) -> list[str]:
-    # An earlier apply may already have deleted a file, which git would refuse to do again.
-    files = [
-        each
-        for each in split_patch(patch)
-        if os.path.lexists(top / (each.old_path or each.path))
-        or _git(top, "apply", "--reverse", "--check", stdin=each.text).returncode
-    ]
-    if not files:
-        return []
+def is_applied(file: FilePatch, checkout: Path, session_id: str) -> bool:
+    """Return whether the checkout has a file's change, or `apply_patch` has merged exactly this version into it."""
+    if not run_git(checkout, *_APPLY, "--reverse", "--check", stdin=file.text).returncode:
+        return True
+    git_dir = Path(os.fsdecode(run_git(checkout, "rev-parse", "--absolute-git-dir").stdout).strip())
+    record = git_dir / "oah-applied" / f"{session_id}.json"
+    applied = json.loads(record.read_bytes()).get(file.path) if record.exists() else None
+    return applied is not None and (file.result_id.startswith(applied) if applied else not file.result_id)
+
+
+def _locate(file: FilePatch, top: Path, git_dir: Path) -> FilePatch:
+    """Return the patch for the file's current name, if the checkout has renamed it."""
+    source = file.old_path or file.path
+    if file.change not in ("modified", "renamed") or os.path.lexists(top / source):
+        return file
+    # The last commit that touched the file either still has it, or has removed it.
+    last = run_git(top, "--literal-pathspecs", "rev-list", "-1", "HEAD", "--", source).stdout.decode().strip()
+    base = f"{last}^" if run_git(top, "cat-file", "-e", f"HEAD:{source}").returncode else "HEAD"
+    with _copy_index(git_dir) as index:
+        run_git(top, "add", "--all", "--intent-to-add", index=index)
+        options = ("--find-renames", "-l0", "--diff-filter=R", "--name-status", "-z")
+        fields = run_git(top, "diff", *options, base, "--", index=index).stdout.decode(errors="replace").split("\0")
+    name = dict(zip(fields[1::3], fields[2::3], strict=False)).get(source)
+    return file if name in (None, file.path) else follow_rename(file, str(name))
+
+
+@contextmanager
+def _copy_index(git_dir: Path) -> Iterator[str]:
     with tempfile.TemporaryDirectory() as scratch:
         index = os.path.join(scratch, "index")
         if (git_dir / "index").exists():
             shutil.copy2(git_dir / "index", index)
-        _git(top, *_STAGE, stdin=b"\0".join(_list_paths(files)), index=index)
-        merged = _git(top, *_APPLY, "--3way", stdin=b"".join(each.text for each in files), index=index)
-        unmerged = os.fsdecode(_git(top, "ls-files", "-uz", index=index).stdout).split("\0")[:-1]
+        yield index
+
+
+def _merge(patch: list[FilePatch], top: Path, git_dir: Path) -> list[str]:
+    # An earlier apply may already have deleted a file, which git would refuse to do again.
+    files = [
+        each
+        for each in patch
+        if os.path.lexists(top / (each.old_path or each.path))
+        or run_git(top, "apply", "--reverse", "--check", stdin=each.text).returncode
+    ]
+    if not files:
+        return []
+    with _copy_index(git_dir) as index:
+        run_git(top, *_STAGE, stdin=b"\0".join(_list_paths(files)), index=index)
+        merged = run_git(top, *_APPLY, "--3way", stdin=b"".join(each.text for each in files), index=index)
+        unmerged = os.fsdecode(run_git(top, "ls-files", "-uz", index=index).stdout).split("\0")[:-1]
     if merged.returncode and not unmerged:
         errors = [
             line for line in merged.stderr.decode(errors="replace").splitlines() if line.startswith(("error", "fatal"))
         ]
+        missing = [each.old_path or each.path for each in files if each.change != "added"]
+        missing = [path for path in missing if not os.path.lexists(top / path)]
+        fetch = "run `git fetch` if you lack the session's base commit, or apply it on a new branch from there"
         raise Conflict(
             f"the change does not apply, and no file was changed: {'; '.join(errors)}",
-            hint="run `git fetch` if you lack the session's base commit, or apply it on a new branch from there",
+            hint=f"restore {', '.join(missing)}, which your checkout no longer has" if missing else fetch,
         )
     return sorted({entry.partition("\t")[2] for entry in unmerged})
 
@@ -82,13 +124,14 @@ def _write_tree(top: Path, paths: list[bytes]) -> str:
     files = (path for path in paths if (top / os.fsdecode(path)).is_symlink() or (top / os.fsdecode(path)).is_file())
     with tempfile.TemporaryDirectory() as scratch:
         index = os.path.join(scratch, "index")
-        _git(top, *_STAGE, stdin=b"\0".join(files), index=index)
-        return _git(top, "write-tree", index=index).stdout.decode().strip()
+        run_git(top, *_STAGE, stdin=b"\0".join(files), index=index)
+        return run_git(top, "write-tree", index=index).stdout.decode().strip()
 
 
-def _git(
+def run_git(
     cwd: Path, *arguments: str, stdin: bytes = b"", index: str | None = None
 ) -> subprocess.CompletedProcess[bytes]:
+    """Run git as the user, optionally with another index. Raises InvalidRequest if git is missing."""
     env = {**os.environ, "LC_ALL": "C", **({"GIT_INDEX_FILE": index} if index else {})}
     try:
         return subprocess.run(("git", *arguments), cwd=cwd, env=env, input=stdin, capture_output=True, check=False)

@@ -22,10 +22,32 @@ class FilePatch:
     deletions: int
     text: bytes
 
+    @property
+    def result_id(self) -> str:
+        """The ID of the new content, which git may have shortened. Empty if the content does not change."""
+        match = re.search(rb"\nindex \w+\.\.(\w+)", self.text.partition(b"\n@@ ")[0])
+        return match[1].decode() if match else ""
+
 
 def split_patch(patch: bytes) -> list[FilePatch]:
     """Return the files of a patch that git wrote with its default prefixes, under their real names."""
     return [_parse_file(text) for text in re.split(b"(?m)^(?=" + _START + b")", patch) if text.startswith(_START)]
+
+
+def follow_rename(file: FilePatch, name: str) -> FilePatch:
+    """Return the patch of a modified or renamed file for a checkout in which its original is called `name`."""
+    source, target = name.encode(), (file.path if file.old_path else name).encode()
+    header, separator, hunks = file.text.partition(b"\n@@ ")
+    replaced = {b"--- ": _quote(b"a/" + source), b"+++ ": _quote(b"b/" + target), b"rename from ": _quote(source)}
+    lines = [_START + _quote(b"a/" + source) + b" " + _quote(b"b/" + target)]
+    for line in header.split(b"\n")[1:]:
+        prefix = next(filter(line.startswith, replaced), None)
+        lines.append(line if prefix is None else prefix + replaced[prefix])
+    return _parse_file(b"\n".join(lines) + separator + hunks)
+
+
+def _quote(name: bytes) -> bytes:
+    return b'"' + re.sub(rb'[^ -~]|["\\]', lambda match: b"\\%03o" % match[0][0], name) + b'"'
 
 
 def _parse_file(text: bytes) -> FilePatch:

@@ -181,6 +181,8 @@ def close(
     """
     session = store.sessions.get_session(session_id, workspace_id)
     if session.state is SessionState.CLOSED:
+        if not keep_agent:  # An earlier call may have kept it.
+            _close_warm_agent(store.commands, broker, session_id, by=by)
         return session
     if cancelling:
         announce(store, broker, epoch, store.cancellations.cancel_session(session_id, by=by, children_of=children_of))

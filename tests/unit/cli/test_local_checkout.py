@@ -3,6 +3,7 @@
 import pytest
 
 from oah.cli.local_checkout import apply_patch
+from oah.cli.local_worktree import LocalWorktree
 from oah.errors import Conflict
 from tests.support.git_repos import create_repository, git
 
@@ -87,3 +88,62 @@ def test_refused_follow_up_leaves_the_earlier_change(change):
     with pytest.raises(Conflict, match="missing"):
         apply_patch(follow_up(repo).replace(b"/a", b"/missing"), repo, "ses_1")
     assert git(repo, "status", "--short").splitlines() == [" M a", " D gone", "?? new"]
+
+
+@pytest.mark.parametrize("name", ["shop/basket", 'we"ird ä'])
+@pytest.mark.parametrize("committed", [False, True])
+def test_change_follows_a_renamed_file(change, name, committed):
+    repo, patch = change
+    later = follow_up(repo)
+    (repo / "shop").mkdir()
+    (repo / "a").rename(repo / name)
+    if committed:
+        git(repo, "add", "-A")
+        git(repo, "commit", "-qm", "Rename")
+    for each, line in ((patch, "agent"), (later, "second")):
+        assert apply_patch(each, repo, "ses_1") == []
+        assert ((repo / name).read_text(), (repo / "a").exists()) == (f"{line}\n2\n3\n4\n", False)
+
+
+def test_deleted_file_is_named_in_the_hint(change):
+    repo, patch = change
+    (repo / "a").unlink()
+    with pytest.raises(Conflict) as caught:
+        apply_patch(patch, repo, "ses_1")
+    assert caught.value.hint == "restore a, which your checkout no longer has"
+
+
+@pytest.fixture
+def worktree(change):
+    repo, patch = change
+    directory = repo.with_name("work")
+    git(repo, "worktree", "add", "-q", "--lock", "-b", "oah/ses_1", str(directory))
+    repo.with_name("patch").write_bytes(patch)
+    git(directory, "apply", "../patch")
+    return LocalWorktree("ses_1", repo, directory)
+
+
+@pytest.mark.parametrize("committed", [False, True])
+def test_work_counts_as_applied_until_it_changes_again(change, worktree, committed):
+    repo, patch = change
+    if committed:
+        git(worktree.directory, "add", "-A")
+        git(worktree.directory, "commit", "-qm", "Work")
+    assert worktree.list_unapplied() == ["a", "gone", "new"]
+    apply_patch(patch, repo, "ses_1")
+    (repo / "new").write_text("edited afterwards\n")
+    assert worktree.list_unapplied() == []
+    (worktree.directory / "a").write_text("more\n")
+    assert worktree.list_unapplied() == ["a"]
+    worktree.remove()
+    assert not worktree.exists() and len(git(repo, "worktree", "list").splitlines()) == 1
+
+
+def test_commits_of_a_deleted_directory_count_until_another_branch_has_them(worktree):
+    git(worktree.directory, "commit", "-qam", "Work")
+    git(worktree.repository, "worktree", "remove", "-ff", str(worktree.directory))
+    assert worktree.list_unapplied() == ["a", "gone"]
+    git(worktree.repository, "branch", "kept", worktree.branch)
+    assert worktree.list_unapplied() == []
+    worktree.remove()
+    assert not worktree.exists()

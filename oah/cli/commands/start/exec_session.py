@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from oah.cli.arguments import omit_unset
 from oah.cli.connection import is_inside_run
+from oah.cli.errors import print_warning
 from oah.core.options import CHANGEABLE_OPTIONS
 
 if TYPE_CHECKING:
@@ -42,6 +44,8 @@ def open_session(server: ExecServer, *, session_spec: Spec, keep: bool, **option
 
 def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | None) -> Document:
     _set_directory(spec, no_cwd=no_cwd, local=server.local)
+    if server.local and "worktree" in spec and "ref" not in spec["worktree"]:
+        _warn_about_uncommitted(Path(spec["worktree"]["repo"]))
     needs_defaults = server.takes_callers_keys or "agent" not in spec
     defaults = _get_workspace_defaults(server.client, workspace) if needs_defaults else {}
     agent = spec.get("agent") or defaults.get("agent")
@@ -50,6 +54,13 @@ def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | No
         click.echo(f"using the agent {agent}", err=True)
     spec |= server.session_fields(str(agent), spec, defaults)
     return server.client.create_session(**spec, **omit_unset(workspace=workspace))
+
+
+def _warn_about_uncommitted(repository: Path) -> None:
+    from oah.cli.local_worktree import has_uncommitted_changes
+
+    if has_uncommitted_changes(repository):
+        print_warning(f"the worktree starts at the last commit, without your uncommitted changes in {repository}")
 
 
 def _get_workspace_defaults(client: Client, workspace: str | None) -> Document:

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 _DATA_GROUPS = ("secret", "repo", "workspace", "usage")
 _DATA_COMMANDS = (
     *(f"run {name}" for name in ("list", "show", "diff", "logs", "result", "steps", "attempts")),
-    *(f"session {name}" for name in ("list", "show", "diff", "apply", "fork", "close", "reopen", "upload")),
+    *(f"session {name}" for name in ("list", "show", "diff", "apply", "discard", "fork", "close", "reopen", "upload")),
 )
 _SETUP_COMMANDS = ("secret set", "repo add", "workspace update")
 _WORKER_COMMANDS = ("session publish", "session files", "session download")

@@ -1,4 +1,4 @@
-"""Show, apply and publish the changes of runs and sessions."""
+"""Show, apply, discard and publish the changes of runs and sessions."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
 from oah.cli.output import Document, emit_json, format_cell, json_option
 from oah.cli.waiting import report_waiting
 from oah.core.parsing.patch import FilePatch, split_patch
+from oah.errors import Conflict, NotFound
 
+DISCARDED = "oah.discarded"
+"""Metadata key of a session whose worktree was deleted. `oah exec --continue` skips it."""
 _MAX_FILE_LINES = 120
 _MAX_PREVIEW_LINES = 200
 _MAX_FILE_BYTES = 20_000
@@ -57,7 +60,8 @@ def session_diff(connection: Connection, /, session_id: str, *, stat: bool) -> N
 def apply(connection: Connection, /, session_id: str) -> None:
     """Merge a session's change into the current checkout.
 
-    Your own edits are kept, and nothing is staged or committed. Exits with 1 if files have conflict markers.
+    Your own edits and renames are kept, and nothing is staged or committed. Exits with 1 if files have conflict
+    markers. Afterwards, `oah session discard` removes a session's worktree.
     """
     from oah.cli.local_checkout import apply_patch
 
@@ -67,6 +71,41 @@ def apply(connection: Connection, /, session_id: str) -> None:
     if conflicts:
         print_error(format_cell(f"resolve the conflicts in {', '.join(conflicts)} (a binary file keeps your version)"))
         click.get_current_context().exit(Exit.FAILED)
+
+
+@click.command()
+@click.argument("session_id", metavar="SESSION")
+@click.option("--force", is_flag=True, help="Also discard changes that were not applied.")
+@pass_connection
+def discard(connection: Connection, /, session_id: str, *, force: bool) -> None:
+    """Close a session, and delete its worktree and branch.
+
+    Run this on the machine that has the repository. Changes that are neither applied to it nor on another branch are
+    refused without --force. Ignored files are deleted.
+    """
+    from oah.cli.local_worktree import LocalWorktree
+
+    client = connection.client
+    session = client.session(session_id)
+    name = f"session {session['id']}"
+    if not session["worktree"]:
+        raise Conflict(f"{name} has no worktree", hint="close it with `oah session close`")
+    if session["active_run_id"] or session["queued_count"]:
+        raise Conflict(f"{name} has unfinished runs", code="session_busy", hint="wait for them, or cancel them")
+    directory = Path(session["directory"]) if session["directory"] else None
+    worktree = LocalWorktree(session["id"], Path(session["worktree"]["repo"]), directory)
+    if not worktree.exists():
+        raise NotFound(f"{name} has no worktree or branch in {worktree.repository} on this machine")
+    if not force and (unapplied := worktree.list_unapplied()):
+        listed = ", ".join(unapplied[:10]) + f" and {len(unapplied) - 10} more" * (len(unapplied) > 10)
+        raise Conflict(
+            format_cell(f"{name} has changes that were not applied: {listed}"),
+            hint=f"run `oah session apply {session['id']}`, or pass --force to lose them",
+        )
+    client.close_session(session["id"])
+    worktree.remove()
+    client.update_session(session["id"], metadata={**session["metadata"], DISCARDED: True})
+    click.echo(f"deleted the worktree and the branch {worktree.branch}")
 
 
 @click.command()

@@ -14,7 +14,7 @@ from oah.cli.arguments import (
     workspace_option,
 )
 from oah.cli.commands.work.attach import attach_session
-from oah.cli.commands.work.changes import apply, publish, session_diff
+from oah.cli.commands.work.changes import apply, discard, publish, session_diff
 from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection
@@ -42,7 +42,7 @@ def session() -> None:
 
 
 session.add_command(attach_session)
-for command in (send, messages, wake, files, upload, download, discard_uploads, session_diff, apply, publish):
+for command in (send, messages, wake, files, upload, download, discard_uploads, session_diff, apply, discard, publish):
     session.add_command(command)
 
 

@@ -1,0 +1,105 @@
+"""Inspect and remove a session's worktree and branch in the user's own repository."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from oah.cli.local_checkout import is_applied, run_git
+from oah.core.model.repository import session_branch
+from oah.core.parsing.patch import split_patch
+from oah.errors import Conflict
+
+_AGENT_EXIT_SECONDS = 30
+
+
+def has_uncommitted_changes(repository: Path) -> bool:
+    """Return whether a checkout has changes that a new worktree would lack."""
+    return repository.is_dir() and bool(run_git(repository, "--no-optional-locks", "status", "--porcelain").stdout)
+
+
+@dataclass(frozen=True, slots=True)
+class LocalWorktree:
+    """A session's worktree at `directory`, which is None before its first run."""
+
+    session_id: str
+    repository: Path
+    directory: Path | None
+
+    @property
+    def branch(self) -> str:
+        """The name of the session's branch."""
+        return session_branch(self.session_id)
+
+    @property
+    def _has_files(self) -> bool:
+        return self.directory is not None and (self.directory / ".git").exists()
+
+    @property
+    def _has_branch(self) -> bool:
+        return not run_git(self.repository, "show-ref", "--quiet", "--verify", f"refs/heads/{self.branch}").returncode
+
+    def exists(self) -> bool:
+        """Return whether the worktree or its branch is on this machine."""
+        return self.repository.is_dir() and (self._has_files or self._has_branch)
+
+    def list_unapplied(self) -> list[str]:
+        """Return the files whose changes are neither applied nor on another branch. Raises Conflict."""
+        versions, changed_submodules = [], []
+        tip = _read(self.repository, "rev-parse", f"refs/heads/{self.branch}") if self._has_branch else None
+        if self.directory is not None and self._has_files:
+            head = _read(self.directory, "rev-parse", "HEAD")
+            versions.append((head, _write_files(self.directory)))
+            entries = _read(self.directory, "status", "--porcelain=v2", "--ignore-submodules=none").splitlines()
+            fields = (entry.split(" ", 8) for entry in entries if entry.startswith("1 "))
+            changed_submodules = [each[8] for each in fields if each[2].startswith("S")]
+            if tip and not run_git(self.repository, "merge-base", "--is-ancestor", tip, head).returncode:
+                tip = None
+        if tip:
+            versions.append((tip, tip))
+        return sorted({*changed_submodules, *(path for each in versions for path in self._compare(*each))})
+
+    def _compare(self, commit: str, tree: str) -> list[str]:
+        """Return the unapplied files of `tree`, compared with the last ancestor of `commit` that another ref has."""
+        others = ("--not", f"--exclude={self.branch}", "--branches", "--remotes", "--tags", "HEAD")
+        own = _read(self.repository, "rev-list", "--first-parent", commit, *others).split()
+        base = f"{own[-1]}^" if own else commit
+        patch = _read_bytes(self.repository, "diff-tree", "--binary", "--full-index", "--find-renames", base, tree)
+        return [file.path for file in split_patch(patch) if not is_applied(file, self.repository, self.session_id)]
+
+    def remove(self) -> None:
+        """Delete the worktree and the branch. Raises Conflict."""
+        deadline = time.monotonic() + _AGENT_EXIT_SECONDS
+        # The sandbox leaves a link in the directory's place until the agent has exited.
+        while self.directory is not None and self.directory.is_symlink():
+            if time.monotonic() > deadline:
+                raise Conflict(f"the agent still uses {self.directory}", hint="run the command again")
+            time.sleep(0.05)
+        if self.directory is not None:
+            remove = _read if self._has_files else run_git  # Git may still list a directory that is gone.
+            remove(self.repository, "worktree", "remove", "--force", "--force", str(self.directory))
+        if self._has_branch:
+            _read(self.repository, "branch", "--delete", "--force", self.branch)
+
+
+def _write_files(directory: Path) -> str:
+    """Return the ID of a tree with the directory's current files, without the ignored ones."""
+    with tempfile.TemporaryDirectory() as scratch:
+        index = os.path.join(scratch, "index")
+        _read_bytes(directory, "read-tree", "HEAD", index=index)
+        _read_bytes(directory, "add", "--all", index=index)
+        return _read_bytes(directory, "write-tree", index=index).decode().strip()
+
+
+def _read(cwd: Path, *arguments: str) -> str:
+    return os.fsdecode(_read_bytes(cwd, *arguments)).strip()
+
+
+def _read_bytes(cwd: Path, *arguments: str, index: str | None = None) -> bytes:
+    done = run_git(cwd, *arguments, index=index)
+    if done.returncode:
+        raise Conflict(f"git {arguments[0]} failed in {cwd}: {done.stderr.decode(errors='replace').strip()}")
+    return done.stdout
