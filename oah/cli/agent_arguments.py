@@ -24,7 +24,8 @@ def _read_start(path: Path) -> bytes:
         raise ValueError(f"cannot read {path}: {error.strerror}") from None
 
 
-def _parse_attachment(text: str) -> Attachment:
+def parse_attachment(text: str) -> Attachment:
+    """Read a file to attach. A large one is referred to by its path. Raises ValueError."""
     path = Path(text).expanduser()
     data = _read_start(path)
     if len(data) <= MAX_INLINE_BYTES:
@@ -58,5 +59,5 @@ def unwrap_mcp_servers(document: dict[str, Any]) -> Any:
     return document.get("mcpServers", document)
 
 
-ATTACHMENT = Parsed("file", _parse_attachment)
+ATTACHMENT = Parsed("file", parse_attachment)
 JSON_DOCUMENT = Parsed("json|file", _parse_document)

@@ -97,7 +97,7 @@ def _parse_directory(text: str) -> str:
     return text if os.path.isabs(text) else os.path.abspath(os.path.expanduser(text.strip()))
 
 
-def _parse_worktree(text: str) -> dict[str, str]:
+def parse_worktree(text: str) -> dict[str, str]:
     """Parse `REPO[@REF]`. REF is required if the repository path contains `@`."""
     repo, _, ref = text.rpartition("@")
     worktree = {"repo": repo, "ref": ref} if repo else {"repo": text}
@@ -134,7 +134,7 @@ TIMEZONE = Parsed("zone", _parse_timezone)
 PAIR = Parsed("name=value", _parse_pair)
 SECRET = Parsed("variable[=secret_name]", _parse_secret)
 DIRECTORY = Parsed("directory", _parse_directory)
-WORKTREE = Parsed("repo[@ref]", _parse_worktree)
+WORKTREE = Parsed("repo[@ref]", parse_worktree)
 ADDRESS = Parsed("host:port", _parse_address)
 INPUT_FILE = click.Path(exists=True, dir_okay=False, allow_dash=True)
 

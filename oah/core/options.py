@@ -15,7 +15,7 @@ CHANGEABLE_OPTIONS = ("model", "effort", "permissions")
 class McpServer(TypedDict):
     """An MCP server, with either `command` or `url`. Responses mask the values of `env` and `headers`."""
 
-    type: NotRequired[Annotated[Literal["stdio", "http"], "Transport."]]
+    type: NotRequired[Annotated[Literal["stdio", "http", "sse"], "Transport."]]
     command: NotRequired[Annotated[str, "Program to start on the worker."]]
     args: NotRequired[Annotated[list[str], "Arguments of the program."]]
     env: NotRequired[Annotated[dict[str, str], "Environment variables of the program."]]

@@ -52,11 +52,26 @@ def plan_launch(table: OptionsTable, options: SessionOptions, env: Mapping[str, 
     if "permissions" in options:
         launch.add(getattr(table.permissions, options["permissions"]))
     if servers and table.mcp_servers is not None:
+        _require_expressible(servers, table.mcp_servers)
         variables: dict[str, str] = {}
         toml = {name: _move_values_to_env(each, variables) | _AWAIT_SERVER for name, each in launch.mcp_servers.items()}
         launch.add(table.mcp_servers, mcp_file, data=toml)
         launch.env |= variables
     return launch
+
+
+def _require_expressible(servers: Mapping[str, McpServer], table: LaunchTable) -> None:
+    """Raise AgentError `option_unsupported` for a server that `{toml}` cannot describe, or not without a leak."""
+    in_arguments = any("{toml}" in argument for argument in table.argv)
+    for name, server in servers.items() if in_arguments or "{toml}" in str(table.config) else ():
+        if server.get("type") == "sse":
+            raise AgentError(f"mcp_servers.{name}: the program does not support sse", code="option_unsupported")
+        if in_arguments and _VARIABLE.search(server.get("url", "")):
+            raise AgentError(
+                f"mcp_servers.{name}: a variable in the url would be visible on the program's command line",
+                code="option_unsupported",
+                hint="put secrets in headers, or use the program's ACP profile",
+            )
 
 
 def merge_config(base: Mapping[str, Any], extra: Mapping[str, Any]) -> dict[str, Any]:
@@ -79,7 +94,11 @@ def _expand_server(server: McpServer, env: Mapping[str, str]) -> McpServer:
         return {name: _VARIABLE.sub(lookup, value) for name, value in values.items()}
 
     if "url" in server:
-        return {"type": "http", "url": server["url"], "headers": expand(server.get("headers", {}))}
+        return {
+            "type": server.get("type", "http"),
+            "url": _VARIABLE.sub(lookup, server["url"]),
+            "headers": expand(server.get("headers", {})),
+        }
     command, *args = (_VARIABLE.sub(lookup, each) for each in (server["command"], *server.get("args", ())))
     return {"command": command, "args": args, "env": expand(server.get("env", {}))}
 

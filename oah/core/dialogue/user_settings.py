@@ -155,5 +155,5 @@ def parse_toml_endpoint(text: str, *, key: str | None) -> str:
 
 def format_login_provider(url: str) -> str:
     """Return a `config.toml` that sends the stored login to an address."""
-    provider = f'name = "OpenAI", base_url = {json.dumps(url, ensure_ascii=False)}, requires_openai_auth = true'
+    provider = f'name = "Gateway", base_url = {json.dumps(url, ensure_ascii=False)}, requires_openai_auth = true'
     return f'model_provider = "own-login"\nmodel_providers.own-login = {{{provider}}}\n'

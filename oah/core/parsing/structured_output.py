@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NoReturn
 
 if TYPE_CHECKING:
@@ -55,4 +56,14 @@ def _find_value(reply: str) -> Any:
             return json.loads(candidate)
         except (ValueError, RecursionError):
             continue
+    return _find_only_object(reply)
+
+
+def _find_only_object(reply: str) -> Any:
+    """Return the object within a text. A second or a broken one makes it unclear what the model meant."""
+    before, opening, rest = reply.partition("{")
+    with suppress(ValueError, RecursionError):
+        value, end = json.JSONDecoder().raw_decode(opening + rest)
+        if not (before.rstrip().endswith("[") or {"{", "}"} & set(rest[end - 1 :])):
+            return value
     raise ValueError("it is not JSON")

@@ -14,26 +14,21 @@ _VariableName = Annotated[str, Field(pattern=r"^[A-Za-z_][A-Za-z0-9_]*$")]
 
 
 class McpServerBody(Body):
-    """An MCP server. Except in `url`, `${NAME}` stands for a variable or secret in the session's `env`."""
+    """An MCP server. `${NAME}` stands for a variable or secret in the session's `env`."""
 
-    type: Literal["stdio", "http"] | None = Field(default=None, description="Transport. Implied by the other fields.")
+    type: Literal["stdio", "http", "sse"] | None = Field(
+        default=None, description="Transport. Implied by the other fields, except for `sse`."
+    )
     command: str | None = Field(default=None, min_length=1, description="Program to start on the worker.")
     args: list[str] = Field(default=[], description="Arguments of the program.")
     env: dict[_VariableName, str] = Field(default={}, description="Environment variables of the program.")
-    url: str | None = Field(default=None, pattern=r"^https?://", description="Address of an HTTP server.")
+    url: str | None = Field(default=None, pattern=r"^(https?://|\$\{)", description="Address of an HTTP server.")
     headers: dict[str, str] = Field(default={}, description="HTTP headers to send.")
-
-    @field_validator("url", mode="before")
-    @classmethod
-    def _refuse_variables(cls, url: object) -> object:
-        if isinstance(url, str) and "${" in url:
-            raise ValueError("variables are not expanded here; write the address out, and put secrets in headers")
-        return url
 
     @model_validator(mode="after")
     def _require_one_transport(self) -> Self:
         stdio = self.command or self.args or self.env or self.type == "stdio"
-        http = self.url or self.headers or self.type == "http"
+        http = self.url or self.headers or self.type in ("http", "sse")
         if (stdio and http) or not (self.command or self.url):
             raise ValueError("set either command (with args and env) or url (with headers)")
         return self

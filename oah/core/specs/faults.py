@@ -35,7 +35,9 @@ def summarize_faults(annotation: object, faults: Sequence[Mapping[str, Any]], *l
 
 
 def fault_message(fault: Mapping[str, Any]) -> str:
-    """Return an error's message without pydantic's prefix."""
+    """Return an error's message without pydantic's prefix and class names."""
+    if fault["type"] == "model_type":
+        return "Input should be an object"
     return str(fault["msg"]).removeprefix("Value error, ")
 
 

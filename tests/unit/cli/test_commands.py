@@ -8,6 +8,7 @@ import httpx
 import pytest
 from click.testing import CliRunner, Result
 
+from oah.cli.commands.work.run_batch import parse_batch
 from oah.cli.connection import Connection
 from oah.cli.main import oah
 from oah.client import Client, workers
@@ -660,3 +661,11 @@ def test_wait_children_fails_outside_a_run(call: Oah, monkeypatch: pytest.Monkey
     monkeypatch.delenv("OAH_RUN_KEY", raising=False)
     result, api = call("run", "wait-children")
     assert result.exit_code == 2 and "not inside a run" in result.stderr and not api.requests
+
+
+def test_batch_line_names_files_and_worktrees_as_the_options_do(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "notes.txt").write_text("hi")
+    [(_, request)] = parse_batch('{"input": "x", "attachments": ["notes.txt"], "worktree": ".@main"}', source="runs")
+    assert request["attachments"] == [{"name": "notes.txt", "data": "aGk="}]
+    assert request["worktree"] == {"repo": str(tmp_path), "ref": "main"}

@@ -47,8 +47,10 @@ class Handshake:
 
     def _build_settings(self, spec: AgentSpec, launch: Launch) -> Json:
         servers = list_mcp_servers(launch.mcp_servers)
-        if any("url" in each for each in servers) and not get_value(self.capabilities, "mcpCapabilities", "http"):
-            raise AgentError("the program does not support MCP servers over HTTP", code="option_unsupported")
+        for kind in sorted({str(each["type"]) for each in servers if "url" in each}):
+            if not get_value(self.capabilities, "mcpCapabilities", kind):
+                message = f"the program does not support MCP servers over {kind.upper()}"
+                raise AgentError(message, code="option_unsupported")
         return {
             "cwd": spec.cwd,
             "mcpServers": servers,

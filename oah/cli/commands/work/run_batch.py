@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from oah.cli.arguments import DURATION, INPUT_FILE, omit_unset, read_file, workspace_option
+from oah.cli.agent_arguments import parse_attachment
+from oah.cli.arguments import DURATION, INPUT_FILE, omit_unset, parse_worktree, read_file, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error
 from oah.cli.output import Document, emit_json, json_option
@@ -146,11 +147,21 @@ def _parse_request(value: object) -> dict[str, Any]:
         if name in request:
             raise ValueError(f"{name} is given twice")
         if item is not None:
-            request[name] = _parse_text_field(name, item) if isinstance(item, str) else item
+            request[name] = _parse_field(name, item)
     if not isinstance(request.get("input"), str):
         raise ValueError('expected a string, or an object with an "input" string')
     json.dumps(request, allow_nan=False, ensure_ascii=False).encode()  # Python parses values that cannot be sent.
     return request
+
+
+def _parse_field(name: str, value: object) -> object:
+    """Accept the text that a field's option takes, in addition to the API's form."""
+    if name == "attachments" and isinstance(value, list | str):
+        files = [value] if isinstance(value, str) else value
+        return [parse_attachment(each) if isinstance(each, str) else each for each in files]
+    if name == "worktree" and isinstance(value, str):
+        return parse_worktree(value)
+    return _parse_text_field(name, value) if isinstance(value, str) else value
 
 
 def _parse_text_field(name: str, text: str) -> object:

@@ -53,21 +53,49 @@ def test_mcp_secrets_stay_off_the_command_line():
         plan_launch(PROFILES["codex"].options, {"mcp_servers": servers}, {}, mcp_file="")
 
 
-def test_mcp_variables_are_expanded_in_the_command_and_refused_in_the_url():
+def test_mcp_variables_are_expanded_in_the_command():
     servers = {"db": {"command": "${BIN:-dbhub}", "args": ["--dsn=${DSN}", "$1"]}}
     launch = plan_launch(PROFILES["claude-code-acp"].options, {"mcp_servers": servers}, {"DSN": "a.db"}, mcp_file="")
     assert launch.mcp_servers == {"db": {"command": "dbhub", "args": ["--dsn=a.db", "$1"], "env": {}}}
-    for url in ("${BASE}/mcp", "https://b.test/mcp?key=${KEY}"):
-        with pytest.raises(InvalidRequest, match="variables are not expanded"):
-            SessionSpec.parse({"agent": "codex", "mcp_servers": {"b": {"url": url}}})
 
 
-@pytest.mark.parametrize("reply", ['{"a":"```"}', 'Here:\n{"a": "```"}', 'Here:\n```json\n{"a": "```"}\n```\nDone.'])
+@pytest.mark.parametrize(
+    ("server", "refusing"),
+    [
+        ({"type": "http", "url": "${BASE}/mcp"}, ["codex"]),
+        ({"type": "sse", "url": "https://b.test/mcp"}, ["codex", "codex-acp"]),
+    ],
+)
+def test_mcp_server_may_use_sse_or_a_variable_in_its_url(server, refusing):
+    options, env = SessionSpec.parse({"mcp_servers": {"b": server}}).options, {"BASE": "https://b.test"}
+    for agent in ("claude-code", "claude-code-acp", "codex", "codex-acp"):
+        if agent in refusing:
+            with pytest.raises(AgentError, match=r"mcp_servers\.b"):
+                plan_launch(PROFILES[agent].options, options, env, mcp_file="")
+        else:
+            launch = plan_launch(PROFILES[agent].options, options, env, mcp_file="")
+            assert launch.mcp_servers == {"b": {"type": server["type"], "url": "https://b.test/mcp", "headers": {}}}
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        '{"a":"```"}',
+        'Here:\n{"a": "```"}',
+        'Here:\n```json\n{"a": "```"}\n```\nDone.',
+        'The result [1] is {"a": "```"}',
+        '{"a": "```"}\nAsk if you need more.',
+    ],
+)
 def test_json_is_found_in_a_reply(reply):
     assert extract_json(reply, {"required": ["a"], "allOf": [{"$ref": "#"}]}) == '{"a": "```"}'
 
 
-@pytest.mark.parametrize("reply", ["", "Sorry.", '{"b": 1}', '{"a": NaN}', "[" * 50_000], ids=range(5))
+@pytest.mark.parametrize(
+    "reply",
+    ["", "Sorry.", '{"b": 1}', '{"a": NaN}', "[" * 50_000, 'Cut: {"b": {"a": 1}, ', '{"a": 1} or {"a": 2}'],
+    ids=range(7),
+)
 def test_invalid_reply_is_an_error(reply):
     with pytest.raises(ValueError, match=r"JSON|required"):
         extract_json(reply, {"required": ["a"]})
