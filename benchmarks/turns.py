@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.deployment import seconds
+from benchmarks.prompts import OAH, measure_prompts
 from benchmarks.report import Report, describe_machine, progress, table
 from oah.adapters.agents.profiles import load_profiles
 from oah.testing.fleet import Fleet
@@ -21,7 +22,6 @@ from tests.support.git_repos import create_repository
 from tests.support.mock_llm import mock_model
 
 PROMPT = "Say hello"
-OAH = Path(sys.executable).with_name("oah")
 
 
 def direct_commands(url: str) -> dict[str, list[str]]:
@@ -50,8 +50,28 @@ def compare(rounds: int, own: Callable[[], object], other: Callable[[], object])
     return [first, second, f"{first / second:.2f} ×"]
 
 
+def measure_without_server(rounds: int) -> list[list[object]]:
+    """Compare the README's prompts with a bare ACP client and with `claude -p`."""
+    agent = "claude-code-acp"
+    progress("oah exec without a server")
+    with tempfile.TemporaryDirectory() as name, mock_model() as model:
+        project = create_repository(Path(name, "project"), {"a": b""})
+        env = real_agents.environment(agent, model.url, Path(name))
+        env |= {"PATH": real_agents.path("claude-code", real_agents.package_of(agent))}
+        env |= {"HTTPS_PROXY": model.url, "NO_PROXY": "127.0.0.1"}
+        direct = {**env, "HOME": name, "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1"}
+        command = direct_commands(model.url)["claude-code"]
+        baselines: dict[str, Callable[[], object]] = {
+            "A bare ACP client": partial(run_bare_client, agent, project, env),
+            "`claude -p`": partial(
+                subprocess.run, command, cwd=project, env=direct, input=b"", capture_output=True, check=True
+            ),
+        }
+        return measure_prompts(rounds, PROMPT, env, baselines)
+
+
 def measure(*, quick: bool) -> Report:
-    """Measure warm turns, new sessions and one list command."""
+    """Measure warm turns, new sessions, one list command and prompts without a server."""
     rounds, rows = 1 if quick else 7, []
     path = real_agents.path("claude-code", "codex", *map(real_agents.package_of, ("claude-code-acp", "codex-acp")))
     machine = describe_machine()
@@ -99,4 +119,5 @@ def measure(*, quick: bool) -> Report:
         listing = partial(run, [OAH, "run", "list"], env=caller)
         imports = partial(run, [sys.executable, "-c", "import httpx, click"], env=caller)
         rows.append(["`oah run list`", "Importing httpx and click", *compare(rounds, listing, imports)])
+    rows += measure_without_server(rounds)
     return Report("\n\n".join([table(["Measure", "Baseline", "OAH, s", "Baseline, s", "Ratio"], rows), machine]))
