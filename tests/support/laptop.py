@@ -6,6 +6,7 @@ import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
+import pexpect
 import psutil
 
 from oah.cli.supervisor.stack import free_port
@@ -34,6 +35,19 @@ class Laptop:
                 process.terminate()
         assert process.returncode == code, output
         return subprocess.CompletedProcess(arguments, code, *output)
+
+    def type(self, *arguments, answers=()):
+        """Run `oah exec` as the foreground job of a terminal, and return what the terminal shows."""
+        command, shown = str(Path(sys.executable).with_name("oah")), ""
+        options = {"cwd": self.repository, "env": self.env, "encoding": "utf-8", "timeout": 200}
+        with pexpect.spawn(command, ["exec", *arguments], **options) as terminal:
+            for answer in answers:
+                terminal.expect_exact("answer: ")
+                shown += terminal.before
+                terminal.sendline(answer)
+            shown += terminal.read()
+            assert terminal.wait() == 0, shown
+        return shown
 
     def oah(self, *arguments):
         command = [Path(sys.executable).with_name("oah"), *arguments]

@@ -33,6 +33,10 @@ def test_later_commands_reach_the_results():
         session = re.search(r"--session (\w+)", done.stderr)[1]
         assert "n.txt" in laptop.oah("session", "files", session)
         laptop.oah("session", "apply", session)
+        laptop.oah("session", "discard", session)
+        assert not list(laptop.repository.glob(".git/worktrees/*")) + list(
+            laptop.repository.glob(".git/refs/heads/oah/*")
+        )
         assert ((laptop.repository / "n.txt").read_text(), laptop.processes()) == ("new\n", [])
 
 

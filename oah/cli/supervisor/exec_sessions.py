@@ -60,7 +60,8 @@ class ExecSessions:
 
     def describe(self) -> Mapping[str, Any]:
         """See `Supervisor`."""
-        return {"url": self._plan.url, "has_workers": self._has_workers}
+        can_watch = read_admin_key(self._plan.data_dir) is not None  # Otherwise, no worker would ever be found idle.
+        return {"url": self._plan.url, "has_workers": self._has_workers and can_watch}
 
     def acquire(self, request: WorkerRequest) -> SessionWorker:
         """See `Supervisor`."""

@@ -64,7 +64,7 @@ class IdleServer:
         self._started.set()
         while not interrupts.count and not (self._stopping and not self._control.commands):
             idle = not self._control.commands and time.monotonic() - self._used_at > IDLE_SECONDS
-            if idle or read_token(self._stack.plan.data_dir) != self._token:
+            if idle or not _has_directory() or read_token(self._stack.plan.data_dir) != self._token:
                 self.shut_down()
             self._stack.maintain()
             interrupts.wait(0.05 if self._stopping else 0.25)
@@ -97,6 +97,14 @@ class IdleServer:
 
     def _record_use(self) -> None:
         self._used_at = time.monotonic()
+
+
+def _has_directory() -> bool:
+    """Return whether the working directory still exists. No worker could start without it."""
+    try:
+        return bool(os.getcwd())
+    except FileNotFoundError:
+        return False
 
 
 def main() -> None:

@@ -153,8 +153,9 @@ class SessionWorkers:
             for worker in self._active:
                 if worker.pool in busy_pools and worker.process.running:
                     worker.used_at = now
-                elif worker.users and not worker.process.running and now - worker.process.started_at > _RESTART_SECONDS:
+                elif worker.users and not worker.process.running and now - worker.used_at > _RESTART_SECONDS:
                     assert worker.request is not None
+                    worker.used_at = now
                     worker.process.start()
                     _send(worker.process, worker.request)
             unused = [each for each in self._active if not each.users and each.used_at != now]

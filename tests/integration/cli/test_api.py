@@ -311,3 +311,18 @@ def test_failed_attempt_is_retried(session: str) -> None:
     assert lines["retry"].startswith("1 of 1 at ")
     assert call("run", "cancel", run_id).stdout == f"{run_id} removed\n"
     assert call("run", "submit", session, "echo next", "--wait").stdout == "next\n"
+
+
+def test_continue_reopens_the_directorys_last_conversation(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    assert "no conversation to continue" in call("exec", "-c", "true").stderr
+    first = document("exec", "--agent", "shell", "echo first > ~/note")["session_id"]
+    assert call("exec", "-c", "cat ~/note").stdout == "first\n"
+    assert document("session", "show", first)["state"] == "closed"
+    assert call("exec", "--agent", "shell", "--no-cwd", "echo second > ~/note; false").exit_code == 1
+    assert call("exec", "-c", "cat ~/note").stdout == "second\n"
+    assert call("exec", "--session", first, "--keep", "true").exit_code == 0
+    assert call("exec", "-c", "cat ~/note").stdout == "first\n"
+    assert document("session", "show", first)["state"] == "open"
+    assert "does not support model" in call("exec", "-c", "--model", "large", "true").stderr
+    assert "--title cannot be combined with --continue" in call("exec", "-c", "--title", "x", "true").stderr

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 ACTIVATED_PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 SETUP = re.compile(r"\. \.venv/bin/activate|(OAH_SECRET_\w+=\S+ )?oah up")
 REAL_AGENT = re.compile(
-    r"(npm|uv tool) install .*|export \w+_KEY=.*|oah exec '.*|oah exec --agent (codex|claude-code) .*"
+    r"(npm|uv tool) install .*|export \w+_KEY=.*|oah exec (-c )?'.*|oah exec --agent (codex|claude-code) .*"
 )
 
 

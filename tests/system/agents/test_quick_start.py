@@ -8,9 +8,11 @@ import time
 import pytest
 
 from oah.adapters.mock_model import Response
+from tests.support import eventually
 from tests.support.laptop import laptop as open_laptop
 from tests.support.mock_llm import TOKENS, WRONG_KEY, mock_model
 from tests.support.real_agents import PROGRAMS, package_of, path, program_of
+from tests.support.up import Up
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -71,6 +73,7 @@ def test_wrong_key_fails_with_the_providers_message(laptop):
 
 
 LOGINS = [
+    ("claude-code-acp", None),
     ("claude-code-acp", "CLAUDE_CONFIG_DIR"),
     ("claude-code", "CLAUDE_CODE_OAUTH_TOKEN"),
     ("claude-code-acp", "CLAUDE_CODE_OAUTH_TOKEN"),
@@ -78,19 +81,20 @@ LOGINS = [
 
 
 @pytest.mark.parametrize(("agent", "variable"), LOGINS if FULL else LOGINS[:1])
-def test_claude_subscription_needs_one_variable(laptop, model, variable):
+def test_claude_subscription_applies(laptop, model, variable):
     directory, token = laptop.home / ".claude", "dummy-subscription-token"
     directory.mkdir()
     login = {"accessToken": token, "expiresAt": int(time.time() + 86_400) * 1000, "scopes": ["user:inference"]}
     (directory / ".credentials.json").write_text(json.dumps({"claudeAiOauth": login}))
     del laptop.env["ANTHROPIC_API_KEY"]
-    laptop.env[variable] = token if variable.endswith("TOKEN") else str(directory)
+    if variable:
+        laptop.env[variable] = token if variable.endswith("TOKEN") else str(directory)
     assert laptop.exec("hello [[say:Hi.]]").stdout == "Hi.\n"
     assert model.requests_containing("hello")[0].key == token
 
 
 @pytest.mark.parametrize("agent", ["codex-acp"])
-def test_codex_login_needs_one_variable(laptop, model):
+def test_codex_home_supplies_the_login_but_approves_nothing(laptop, model):
     directory = laptop.home / ".codex"
     directory.mkdir()
     (directory / "auth.json").write_text('{"OPENAI_API_KEY": "dummy-stored-login"}')
@@ -98,7 +102,9 @@ def test_codex_login_needs_one_variable(laptop, model):
     (directory / "config.toml").write_text(f'model_provider = "mock"\nmodel_providers.mock = {{{provider}}}')
     del laptop.env["OPENAI_API_KEY"]
     laptop.env["CODEX_HOME"] = str(directory)
-    assert laptop.exec("hello [[say:Hi.]]").stdout == "Hi.\n"
+    write_file(directory / "rules/default.rules", 'prefix_rule(["touch"], decision="allow")')
+    done = laptop.exec(f"hello {model.plan(PROGRAMS['codex'].call_shell('touch one'), 'Hi.')}", input="yes\n")
+    assert (done.stdout, done.stderr.count("(permission)")) == ("Hi.\n", 1)
     assert model.requests_containing("hello")[0].key == "dummy-stored-login"
 
 
@@ -155,3 +161,32 @@ def test_codex_rules_apply_and_a_key_stays_with_its_endpoint(laptop, model):
     continue_session(laptop, done)
     assert "OPENAI_API_KEY was not sent" in laptop.exec("more", code=1).stderr
     assert {request.key for request in model.requests} == {"dummy-exported-key"}
+
+
+@pytest.mark.parametrize("agent", ["claude-code-acp", *(["codex-acp"] if FULL else [])])
+def test_conversation_moves_between_the_terminal_and_the_console(laptop, model, agent):
+    data_dir, up = laptop.repository / ".oah", None
+    laptop.env |= {"HTTPS_PROXY": model.url, "NO_PROXY": "127.0.0.1"}
+    try:
+        assert "oah down" in laptop.type("first-prompt")
+        plan = model.plan(PROGRAMS[program_of(agent)].call_shell("touch here"), "Done.")
+        shown = laptop.type("-c", "--model", "other-model", "--permissions", "ask", plan, answers=["no, use logging"])
+        assert "starting a private server" not in shown and not (laptop.repository / "here").exists()
+
+        up = Up(data_dir, "--workers", "0", "--no-gateway", env={**laptop.env, "OAH_LEASE_SECONDS": "30"})
+        up.wait_for("ready: ", within=120)
+        eventually(lambda: "idle_server" not in str(laptop.processes()), within=120, every=0.5)
+        with up.client as client:
+            [session] = client.sessions(state="closed")
+            run = client.submit(client.reopen_session(session["id"])["id"], "console-prompt")
+            assert client.wait(run["id"], timeout=200)["status"] == "completed"
+        laptop.type("-c", "last-prompt")
+        body = model.requests_containing("last-prompt")[-1].body
+        assert body["model"] == "other-model"
+        assert all(text in json.dumps(body) for text in ("first-prompt", "use logging", "console-prompt"))
+    finally:
+        laptop.oah("down")
+        if up is not None:
+            up.process.terminate()
+            up.process.wait(120)
+    eventually(lambda: not laptop.processes(), within=120, every=0.5)

@@ -1,9 +1,21 @@
 """The terminal shows everything that an answer approves."""
 
+import pytest
+
 from oah.cli.commands.work.run_steps import format_question
+from oah.core.model.question import Choice, DialogKind, Question
 
 
 def test_permission_shows_its_edit_without_control_characters():
     edit = {"path": "calc.py", "old": "def add():\n  a - b", "new": "def add():\n  a + b\x1b[2K"}
     lines = format_question({"number": 1, "kind": "permission", "text": "Edit?", "edits": [edit]})
     assert lines[2:7] == ["+++ calc.py", "@@ -1,2 +1,2 @@", " def add():", "-  a - b", "+  a + b [2K"]
+
+
+@pytest.mark.parametrize(
+    ("answer", "reason"),
+    [("no, use logging", "use logging"), ("N: b, c", "b, c"), ("no", None), ("no, and tell", None), ("note", None)],
+)
+def test_refusal_has_a_reason_only_if_it_is_no_choice(answer, reason):
+    choices = (Choice("1", "Yes"), Choice("2", "No, and tell the agent"))
+    assert Question(name="p", kind=DialogKind.PERMISSION, text="?", choices=choices).read_refusal(answer) == reason

@@ -28,6 +28,7 @@ from oah.runtime.running_stack import read_published_settings
 
 if TYPE_CHECKING:
     from oah.cli.output import Document
+    from oah.client import Client
 
 
 class ExecServer:
@@ -41,7 +42,7 @@ class ExecServer:
 
     def __init__(self, connection: Connection, cleanup: ExitStack, *, continues: bool) -> None:
         self._connection, self._cleanup = connection, cleanup
-        self._private = None if connection.url_is_given else PrivateServer.find_idle(cleanup)
+        self._private = None if connection.url_is_given or is_inside_run() else PrivateServer.find_idle(cleanup)
         if self._private is None and not finds_server(connection):
             self._private = PrivateServer(find_private_data_dir(connection.settings), cleanup)
             if continues and not self._private.has_data:
@@ -50,11 +51,17 @@ class ExecServer:
         self.local = not self.shared or is_local(connection.url)
         self.keeps_agent = self._has_callers_keys = False
         self._data_dir = self._private.data_dir if self._private else connection.data_dir
-        self.client = (
-            self._private.start(with_worker=True, stay=leads_terminal()) if self._private else connection.client
-        )
+        self.client = connection.client if self._private is None else self._start(self._private)
         name = str(self._data_dir) if self._private or self._is_own_up else connection.url
         self.conversations = Conversations(self.client, name, local=self.local)
+
+    def _start(self, server: PrivateServer) -> Client:
+        def preload() -> object:
+            from oah.client import Client
+
+            return Client, self._installed.profiles
+
+        return server.start(with_worker=True, stay=leads_terminal(), meanwhile=preload)
 
     @cached_property
     def _is_own_up(self) -> bool:

@@ -51,7 +51,8 @@ class InstalledAgents:
         self._settings = settings
 
     @cached_property
-    def _profiles(self) -> dict[str, Profile]:
+    def profiles(self) -> dict[str, Profile]:
+        """The built-in profiles and those of the data directory."""
         return _load_profiles(self._settings.data_dir)
 
     def choose(self, served: Collection[str] = (), *, local: bool) -> str:
@@ -61,9 +62,9 @@ class InstalledAgents:
         """
         from oah.core.dialogue.config.profile import list_recommended
 
-        own = [name for name, profile in self._profiles.items() if local and self.find_fault(profile) is None]
-        configured = [name for name, each in self._profiles.items() if local and CallerEnvironment(name, each).exported]
-        return choose_agent(list_recommended(self._profiles), {*served, *own}, configured)
+        own = [name for name, profile in self.profiles.items() if local and self.find_fault(profile) is None]
+        configured = [name for name, each in self.profiles.items() if local and CallerEnvironment(name, each).exported]
+        return choose_agent(list_recommended(self.profiles), {*served, *own}, configured)
 
     def find_fault(self, profile: Profile) -> str | None:
         """Return why the profile's program cannot be run, or None if it can."""

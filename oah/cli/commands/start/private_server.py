@@ -12,6 +12,7 @@ import fcntl
 import hashlib
 import os
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -110,7 +111,7 @@ class PrivateServer:
     def find_idle(cls, cleanup: ExitStack) -> PrivateServer | None:
         """Return the server that an earlier command with the same settings has left, without loading the settings."""
         server = cls(Path(os.environ.get("OAH_DATA_DIR") or _find_project() / ".oah").absolute(), cleanup)
-        return server if server._join() else None
+        return server if server._join(replace=False) else None
 
     @property
     def has_data(self) -> bool:
@@ -122,14 +123,17 @@ class PrivateServer:
         """Whether the server outlasts this command."""
         return self._link is not None
 
-    def start(self, *, with_worker: bool, stay: bool = False) -> Client:
-        """Join the idle server or start one, and return a client for it. Raises Unavailable."""
+    def start(self, *, with_worker: bool, stay: bool = False, meanwhile: Callable[[], object] = tuple) -> Client:
+        """Join the idle server or start one, and return a client for it. Raises Unavailable.
+
+        `meanwhile` is called while a new server loads.
+        """
         if self._link is None:
             self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
             with (self.data_dir / EXEC_LOCK_FILE).open("w") as lock:  # Only one command creates the database and keys.
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 if not self._join():
-                    self._launch(with_worker=with_worker, stay=stay)
+                    self._launch(meanwhile, with_worker=with_worker, stay=stay)
         from oah.client import Client
 
         url = self._link.url if self._link else self._require_stack().plan.url
@@ -147,21 +151,21 @@ class PrivateServer:
         assert self._stack is not None  # set by `start`
         return self._stack
 
-    def _join(self) -> bool:
-        """Connect to the idle server. Stop it instead if it has other settings or another version."""
+    def _join(self, *, replace: bool = True) -> bool:
+        """Connect to the idle server. If it has other settings or another version, `replace` stops it."""
         link = SupervisorLink.connect(self.data_dir)
         if link is None:
             return False
         if link.fingerprint == _compute_fingerprint(self.data_dir):
             self._link = link
             self._cleanup.callback(link.close)
-        elif link.fingerprint is None:  # oah up
+        elif link.fingerprint is None or not replace:  # `oah up` has no fingerprint.
             link.close()
         else:
             link.stop(wait=False)
         return self._link is not None
 
-    def _launch(self, *, with_worker: bool, stay: bool) -> None:
+    def _launch(self, meanwhile: Callable[[], object], *, with_worker: bool, stay: bool) -> None:
         plan = StackPlan(self.data_dir, workers=0, port=free_port(), one_server=True, env=_PLAN_ENV)
         _validate_secrets_key(self.data_dir)
         if stay:
@@ -169,10 +173,12 @@ class PrivateServer:
                 idle_server.launch(plan, _compute_fingerprint(self.data_dir))
                 lifetime = f"it stops after {IDLE_SECONDS // 60} idle minutes, or with `oah down`"
                 click.echo(f"starting a private server with its data in {self.data_dir}; {lifetime}", err=True)
+                meanwhile()
             if self._join():
                 return
         click.echo(f"starting a private server for this command, with its data in {self.data_dir}", err=True)
         self._stack = self._cleanup.enter_context(PrivateStack(plan, with_worker=with_worker))
+        meanwhile()
         self._stack.wait_ready()
 
 

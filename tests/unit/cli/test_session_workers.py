@@ -1,0 +1,145 @@
+"""Which session workers start, stay and stop, and how commands reach their supervisor."""
+
+import json
+import os
+import signal
+from types import SimpleNamespace
+
+import pytest
+
+from oah.cli.supervisor import control
+from oah.cli.supervisor.session_workers import IDLE_SECONDS, SessionWorkers, WorkerRequest
+from oah.cli.supervisor.stack import StackPlan
+from oah.errors import Unavailable
+from tests.support import eventually
+
+
+class Child:
+    """A process that exits at the first signal."""
+
+    pid = 1
+
+    def __init__(self, lifeline, env):
+        self.env, self.code = env, None
+        self.lifeline, self.stdout = open(os.dup(lifeline), "rb"), open(os.devnull, "rb")  # noqa: SIM115
+
+    def poll(self):
+        return self.code
+
+    def wait(self, timeout=None):
+        return self.code
+
+    def send_signal(self, number):
+        self.code = -number
+
+
+@pytest.fixture
+def stack(tmp_path):
+    state = SimpleNamespace(now=0.0, children=[])
+
+    def start(words, *, lifeline, env, cwd):
+        state.children.append(Child(lifeline, env))
+        return state.children[-1]
+
+    state.workers = SessionWorkers(StackPlan(tmp_path), sink=print, clock=lambda: state.now, starter=start)
+    state.running = lambda: [child.code is None for child in state.children]
+    yield state
+    state.workers.stop(grace=1)
+    for child in state.children:
+        child.lifeline.close()
+
+
+def request(pool="private-1", key="dummy-a"):
+    return WorkerRequest(session={"pool": pool}, secrets={"KEY": key})
+
+
+def use(stack, wanted):
+    stack.workers.release(stack.workers.acquire(wanted), keep=True)
+    stack.now += 1
+
+
+def test_prepared_worker_gets_its_keys_through_the_pipe_and_is_replaced_when_they_change(stack):
+    stack.workers.prepare()
+    use(stack, request())
+    use(stack, request())
+    [first] = stack.children
+    assert json.loads(first.lifeline.readline())["secrets"] == {"KEY": "dummy-a"} and "dummy-a" not in str(first.env)
+    use(stack, request(key="dummy-b"))
+    assert stack.running() == [False, True]
+
+
+def test_outdated_worker_stays_for_the_command_that_uses_it(stack):
+    first = stack.workers.acquire(request())
+    use(stack, request(key="dummy-b"))
+    assert stack.running() == [True, True]
+    stack.workers.release(first, keep=True)
+    assert stack.running() == [False, True]
+
+
+def test_idle_workers_are_limited_and_expire_unless_their_pool_has_work(stack):
+    for number in range(4):
+        use(stack, request(f"private-{number}"))
+    stack.workers.maintain({"private-0"})
+    assert stack.running() == [True, False, True, True]
+    stack.now += IDLE_SECONDS
+    stack.workers.maintain({"private-0"})
+    assert stack.running() == [True, False, False, False]
+
+
+def test_killed_worker_is_restarted_for_its_command(stack):
+    stack.workers.acquire(request())
+    stack.children[0].send_signal(signal.SIGKILL)
+    stack.now += 10
+    stack.workers.maintain()
+    assert json.loads(stack.children[1].lifeline.readline())["session"] == {"pool": "private-1"}
+
+
+class Supervisor:
+    def __init__(self):
+        self.released = []
+
+    def describe(self):
+        return {"url": "http://127.0.0.1:1"}
+
+    def acquire(self, wanted):
+        if not wanted.secrets["KEY"]:
+            raise Unavailable("no worker")
+        return wanted
+
+    def release(self, worker, *, finished):
+        self.released.append((worker, finished))
+
+
+@pytest.fixture
+def served(tmp_path):
+    data_dir, supervisor = tmp_path / ("long" * 40), Supervisor()
+    data_dir.mkdir()
+    server = control.ControlServer(control.listen(data_dir), control.read_token(data_dir), supervisor, lambda: None)
+    yield data_dir, supervisor, server
+    server.close()
+
+
+def test_command_holds_a_worker_until_it_ends(served):
+    data_dir, supervisor, server = served
+    link = control.SupervisorLink.connect(data_dir)
+    link.serve(request())
+    assert (server.commands, supervisor.released) == (1, [])
+    link.close()
+    eventually(lambda: not server.commands)
+    assert supervisor.released == [(request(), True)]
+    link = control.SupervisorLink.connect(data_dir)
+    with pytest.raises(Unavailable, match="no worker"):
+        link.serve(request(key=""))
+    link.close()
+
+
+def test_no_link_without_the_token_or_to_another_user_or_a_stopped_server(served, monkeypatch):
+    data_dir, _, server = served
+    with monkeypatch.context() as patch:
+        patch.setattr(control, "read_token", lambda _: "guessed")
+        assert control.SupervisorLink.connect(data_dir) is None
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+        assert control.SupervisorLink.connect(data_dir) is None
+    server.close()
+    assert control.SupervisorLink.connect(data_dir) is None
