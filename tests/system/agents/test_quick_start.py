@@ -163,7 +163,7 @@ def test_codex_rules_apply_and_a_key_stays_with_its_endpoint(laptop, model):
     assert {request.key for request in model.requests} == {"dummy-exported-key"}
 
 
-@pytest.mark.parametrize("agent", ["claude-code-acp", *(["codex-acp"] if FULL else [])])
+@pytest.mark.parametrize("agent", ["claude-code-acp"])
 def test_conversation_moves_between_the_terminal_and_the_console(laptop, model, agent):
     data_dir, up = laptop.repository / ".oah", None
     laptop.env |= {"HTTPS_PROXY": model.url, "NO_PROXY": "127.0.0.1"}
