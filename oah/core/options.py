@@ -8,12 +8,14 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 Permissions = Literal["read_only", "ask", "edit", "all"]
 """What an agent may do without asking, from least to most."""
+CHANGEABLE_OPTIONS = ("model", "effort", "permissions")
+"""The session options that can change between runs."""
 
 
 class McpServer(TypedDict):
     """An MCP server, with either `command` or `url`. Responses mask the values of `env` and `headers`."""
 
-    type: NotRequired[Annotated[Literal["stdio", "http"], "Transport."]]
+    type: NotRequired[Annotated[Literal["stdio", "http", "sse"], "Transport."]]
     command: NotRequired[Annotated[str, "Program to start on the worker."]]
     args: NotRequired[Annotated[list[str], "Arguments of the program."]]
     env: NotRequired[Annotated[dict[str, str], "Environment variables of the program."]]

@@ -17,7 +17,7 @@ from oah.core.model.repository import session_branch
 from oah.core.model.session import Session
 from oah.core.options import SessionOptions
 from oah.core.policy import auto_answer
-from oah.core.policy.caller import CALLER_SECRET, POOL_PREFIX, Caller, combine_environment
+from oah.core.policy.caller import CALLER_SECRET, POOL_PREFIX, Caller, apply_login, combine_environment
 from oah.core.policy.repositories import with_git_instructions
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnResult
@@ -56,6 +56,7 @@ class AgentLauncher:
         self._warm_agents = parked
         self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
         self._deny_patterns: WeakKeyDictionary[Agent, tuple[str, ...]] = WeakKeyDictionary()
+        self._options: WeakKeyDictionary[Agent, SessionOptions] = WeakKeyDictionary()
         self._agent_numbers = itertools.count(int(context.ids.nonce()[:11], 16))
         """Starts at a random value, so that agent IDs differ between workers."""
 
@@ -81,7 +82,7 @@ class AgentLauncher:
         else:
             _close(agent)
             agent = self._launch(assignment, entry, env)
-            kind = agent.resume_info.kind
+            kind, self._options[agent] = agent.resume_info.kind, session.options
             if agent.resume_info.resumable:
                 self._deny_patterns[agent] = patterns
         self._secrets.record(assignment, agent, env)
@@ -100,12 +101,14 @@ class AgentLauncher:
         if not session.lane.pool.startswith(POOL_PREFIX):
             return None
         encoded = self._context.secrets.get_secret(CALLER_SECRET, session.workspace_id)
-        return None if encoded is None else Caller.decode(encoded)
+        return None if encoded is None else apply_login(session, Caller.decode(encoded))
 
     def _reuse(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]
     ) -> bool:
-        """Bind a warm agent to the run, unless it must restart to get new deny rules or secrets."""
+        """Bind a warm agent to the run, unless it must restart to get new options, deny rules or secrets."""
+        if self._options.get(agent, options := assignment.started.session.options) != options:
+            return False
         if self._deny_patterns.get(agent, patterns) != patterns or not self._secrets.refresh(assignment, agent, env):
             return False
         if (place := self._homes.get(agent)) is not None:
@@ -190,6 +193,7 @@ class AgentLauncher:
                 deny_patterns=self.answer_rules(session).deny_patterns,
                 user_rules=caller.rules if caller else {},
                 home_files=caller.home_files if caller and place else {},
+                home_links=caller.home_links if caller and place else {},
                 session_ref=session.session_ref,
                 fresh_because=fresh_because,
                 uid=self._context.rules.agent_uid,
