@@ -514,13 +514,14 @@ def test_repository_field_takes_a_local_directory(page, tmp_path):
     assert (repository / "a").read_text() == "local\n"
 
 
-def test_closed_session_shows_the_unsent_prompt(page, client):
+def test_prompt_reopens_a_closed_session(page, client):
     session = client.create_session(agent="noop")
     page.goto(f"#/sessions/{session['id']}")
     page.get_by_label("Prompt").fill("keep this")
     client.close_session(session)
-    expect(page.locator(".card", has_text="Unsent prompt")).to_contain_text("keep this")
-    expect(button(page, "Send")).to_have_count(0)
+    button(page, "Reopen and send").click()
+    expect(page.get_by_role("article")).to_contain_text("keep this")
+    assert client.session(session)["state"] == "open"
 
 
 def test_new_schedule_keeps_its_prompt_until_it_is_saved(page):

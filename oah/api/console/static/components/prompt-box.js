@@ -6,9 +6,8 @@ import { submitOnControlEnter, useAction } from "../lib/hooks.js";
 import { html, useMemo, useRef, useState } from "../lib/preact.js";
 import { navigate, withQuery } from "../lib/router.js";
 import { findCommand } from "../lib/turns.js";
-import { ActionButton, Card, ErrorNotice } from "./basics.js";
+import { ActionButton, ErrorNotice } from "./basics.js";
 import { useComments } from "./diff.js";
-import { Source } from "./markdown.js";
 
 const formatComment = ({ path, line, code, text }) =>
   `Review comment on ${path}, ${line}:\n> ${code.slice(1)}\n${text}`;
@@ -19,12 +18,6 @@ function usePrompt(id) {
   const comments = drafts.filter((each) => each.text.trim());
   const input = [text, ...comments.map(formatComment)].filter(Boolean).join("\n\n");
   return { text, setText, drafts, comments, setComments, input };
-}
-
-/** Show the draft of a session that no longer takes prompts, so that it can be copied. */
-export function UnsentPrompt({ id }) {
-  const { input } = usePrompt(id);
-  return input && html`<${Card} title="Unsent prompt" padded><${Source} text=${input} /><//>`;
 }
 
 const encodeFile = (file) =>
@@ -42,8 +35,10 @@ function useAttachments() {
   return { files, setFiles, add };
 }
 
-/** `active` is the ID of the session's active run, if it has one. */
-export function PromptBox({ id, active }) {
+/** Sending a prompt to a closed session reopens it. */
+export function PromptBox(/** @type {Props} */ { session }) {
+  const { id, active_run_id: active } = session;
+  const closed = session.state !== "open";
   const { text, setText, drafts, comments, setComments, input } = usePrompt(id);
   const { files, setFiles, add } = useAttachments();
   const picker = useRef();
@@ -53,6 +48,7 @@ export function PromptBox({ id, active }) {
   const send = useAction(async (on_busy) => {
     const attachments = await Promise.all(files.map(encodeFile));
     const body = { input, on_busy, attachments, command: Boolean(command) && on_busy !== "steer" };
+    if (closed) await post(`sessions/${id}/reopen`);
     const receipt = await post(`sessions/${id}/runs`, body, { "idempotency-key": key + on_busy });
     setText("");
     setComments([]);
@@ -101,7 +97,7 @@ export function PromptBox({ id, active }) {
           <button value="steer" title="Add this to the running turn" disabled=${send.busy}>Steer</button>
           <button value="interrupt" title="Stop the running turn and send this" disabled=${send.busy}>Interrupt</button>`
         }
-        <button class="primary" value="enqueue" disabled=${send.busy}>${active ? "Queue" : "Send"}</button>
+        <button class="primary" value="enqueue" disabled=${send.busy}>${closed ? "Reopen and send" : active ? "Queue" : "Send"}</button>
       </div>
     </div>
   </form>`;

@@ -16,7 +16,7 @@ import {
 import { Conversation } from "../components/conversation.js";
 import { ConfirmButton } from "../components/dialog.js";
 import { Diff, useView, ViewToggle } from "../components/diff.js";
-import { PromptBox, UnsentPrompt } from "../components/prompt-box.js";
+import { PromptBox } from "../components/prompt-box.js";
 import { SessionFiles } from "../components/session-files.js";
 import { post, remove } from "../lib/api.js";
 import { can, workspaceName } from "../lib/auth.js";
@@ -68,7 +68,7 @@ function Changes(/** @type {Props} */ { session, latest, query }) {
     </small>`
     }
     <div class="review">
-      <${Diff} run=${run ?? {}} whole=${run === whole} commentable=${isWritable(session)} current=${run === whole || run?.id === runs[0]?.id}>
+      <${Diff} run=${run ?? {}} whole=${run === whole} commentable=${can("run")} current=${run === whole || run?.id === runs[0]?.id}>
         <${ViewToggle} name="wide" label="Wide" />
       <//>
     </div>`;
@@ -126,13 +126,13 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
         isWritable(session) &&
         html`<${ActionButton} label=${words(toggle)} action=${() => post(`sessions/${id}/${toggle}`)} />
         <${ConfirmButton} label="Close session" title="Close this session?"
-          text="A closed session cannot take prompts, publish or be reopened." action=${() => remove(`sessions/${id}`)} />`
+          text="A new prompt can reopen it until retention deletes its files." action=${() => remove(`sessions/${id}`)} />`
       }
     <//>
     <div class="workbench ${wide ? "wide" : inGit ? "even" : ""}">
       <div class="stack talk">
         <${Loaded} resource=${cursor ? older : newest}>${(page) => html`<${Conversation} session=${session} page=${page} cursor=${cursor} />`}<//>
-        <${isWritable(session) ? PromptBox : UnsentPrompt} id=${id} active=${session.active_run_id} />
+        ${can("run") && html`<${PromptBox} session=${session} />`}
       </div>
       <div class="stack"><${Tabs} tabs=${tabs} session=${session} latest=${latest} /></div>
     </div>`;
