@@ -99,6 +99,8 @@ class GitBaseline:
             index = self._redirect_writes()
             if not (continues and self._load()):
                 self._create(index)
+            elif not (self._directory / "config").exists():  # A checkpoint has brought the baseline from another host.
+                self._write_configuration()
         except (OSError, OahError) as error:
             self._summary = replace(self._summary, error=str(error))
 
