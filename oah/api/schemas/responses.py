@@ -269,6 +269,7 @@ def recovery_document(run: Run) -> documents.RunRecovery | None:
 
 def attempt_document(attempt: Attempt) -> documents.Attempt:
     """Serialize an attempt."""
+    continued = attempt.continued_from
     return {
         "run_id": attempt.run_id,
         "attempt": attempt.attempt,
@@ -276,6 +277,13 @@ def attempt_document(attempt: Attempt) -> documents.Attempt:
         "worker_id": attempt.worker_id,
         "agent": attempt.agent,
         "agent_reason": attempt.agent_reason,
+        "continued_from": None
+        if continued is None
+        else {
+            "attempt": continued.attempt,
+            "checkpoint_at": format_timestamp(continued.checkpoint_at),
+            "unknown_steps": list(continued.unknown_steps),
+        },
         "home": attempt.home,
         "recording": attempt.recording_blob,
         "started_at": format_timestamp(attempt.started_at),

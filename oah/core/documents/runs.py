@@ -184,6 +184,14 @@ class Cancellation(TypedDict):
     result: Annotated[Literal["removed", "signalled", "too_late"], "Effect on a queued, active or finished run."]
 
 
+class Continuation(TypedDict):
+    """Where an attempt took up an interrupted turn."""
+
+    attempt: Annotated[int, "The earlier attempt whose conversation it continued."]
+    checkpoint_at: Annotated[Timestamp | None, "Time of the restored checkpoint; null if the files were still on disk."]
+    unknown_steps: Annotated[list[int], "Tool steps whose outcome the agent was told to check."]
+
+
 class Attempt(TypedDict):
     """One start of a run."""
 
@@ -193,6 +201,7 @@ class Attempt(TypedDict):
     worker_id: Annotated[str, "ID of the worker."]
     agent: Annotated[str | None, "How the agent started: `warm`, `resumed`, `repaired` or `fresh`."]
     agent_reason: Annotated[str | None, "Why the agent started that way."]
+    continued_from: Annotated[Continuation | None, "Null unless the attempt continued an interrupted turn."]
     home: Annotated[str | None, "How the session's files reached the worker."]
     recording: Annotated[str | None, "Storage key of the terminal recording."]
     started_at: Annotated[Timestamp, "Start time."]

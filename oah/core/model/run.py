@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any
 
+from oah.core.model.checkpoint import Continuation
 from oah.core.model.home import SessionHome
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.record import record
@@ -235,6 +236,7 @@ class Attempt:
     """Why the agent started fresh (`first`, `home_lost`, `cwd_changed`, `no_record`, `transcript_broken`, `refused`,
     `rolled_back`), or how it resumed (`record_cut`, `forked`).
     """
+    continued_from: Continuation | None = None
 
 
 @dataclass(frozen=True, slots=True)

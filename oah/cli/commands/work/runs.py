@@ -301,6 +301,7 @@ def attempts(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
         ("STARTED", field("started_at")),
         ("ENDED", field("ended_at")),
         ("OUTCOME", field("outcome")),
+        ("CONTINUED", lambda attempt: (attempt.get("continued_from") or {}).get("attempt")),
     )
     print_list(connection.client.attempts(run_id), columns, as_json=as_json)
 
