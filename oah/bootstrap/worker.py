@@ -130,6 +130,7 @@ def build_worker(
             heartbeat=timedelta(seconds=section.heartbeat_seconds),
             home_wait=timedelta(seconds=settings.home_wait_seconds),
             cleanup=timedelta(seconds=settings.retention.every_seconds),
+            checkpoint=timedelta(seconds=section.checkpoint_seconds),
             agent_uid=section.agent_uid,
             agent_gid=section.agent_gid,
         ),

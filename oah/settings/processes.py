@@ -80,6 +80,8 @@ class WorkerSettings(Section):
     class_weights: ClassWeights = ClassWeights()
     subagent_reserve: int = Field(default=0, ge=0)
     """Slots reserved for subagent runs and runs resuming after an answer. At least one slot stays unreserved."""
+    checkpoint_seconds: float = Field(default=30, ge=0, le=86_400)
+    """Interval between the checkpoints of a turn, for agents that can continue one. With 0, only a drain takes one."""
     drain_grace_seconds: float = Field(default=60, ge=0)
     """How long a stopping worker lets its runs finish."""
     drain_then: AtDeadline = AtDeadline.REQUEUE

@@ -64,6 +64,8 @@ class WorkerRules:
     """How long a session waits for the absent host that has its local home."""
     cleanup: timedelta = timedelta(minutes=1)
     """Interval between cleanups of closed sessions' directories."""
+    checkpoint: timedelta = timedelta(seconds=30)
+    """Interval between the checkpoints of a turn, or zero for none."""
     agent_uid: int | None = None
     agent_gid: int | None = None
     """Agents run with this user and group ID. None keeps the worker's own."""
