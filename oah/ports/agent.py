@@ -13,6 +13,7 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Protocol
 
+from oah.core.model.checkpoint import OpenTurn, TurnProgress
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import Question
 from oah.core.model.record import record
@@ -50,6 +51,7 @@ class ResumeInfo:
         session_ref: The program's conversation ID, or None if not yet known.
         before: ID of the conversation that was abandoned, if any.
         resumable: Whether the profile supports resuming. If not, there is nothing to report.
+        open_turn: The run's interrupted turn, if the conversation has it and the program can continue it.
     """
 
     _: KW_ONLY
@@ -58,6 +60,7 @@ class ResumeInfo:
     session_ref: str | None = None
     before: str | None = None
     resumable: bool = False
+    open_turn: OpenTurn | None = None
 
 
 MAX_RESULT_BYTES = 1024 * 1024
@@ -135,6 +138,9 @@ class TurnRequest:
         one_line: Replace line breaks with spaces for programs that read one line at a time.
         goes_on: More input follows in this attempt, so keep the recording open while the agent is warm.
         delivered: Called once in the slot thread after verified or unverified delivery. Must not block.
+        turn: Identifies the run's own input in `ResumeInfo.open_turn`. Empty for other input.
+        continues: `input` is a notice that continues `ResumeInfo.open_turn`.
+        progressed: Called in the slot thread by drivers that can continue a turn. Must not block.
     """
 
     _: KW_ONLY
@@ -152,6 +158,9 @@ class TurnRequest:
     one_line: bool = False
     goes_on: bool = False
     delivered: Callable[[InjectionOutcome], None] = lambda outcome: None
+    turn: str = ""
+    continues: bool = False
+    progressed: Callable[[TurnProgress], None] = lambda progress: None
 
 
 class TurnControl(Protocol):

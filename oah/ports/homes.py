@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
 
+from oah.core.model.checkpoint import TurnPosition
 from oah.core.model.home import FileWarning, HomeRules, SessionHome
 from oah.core.model.ids import SessionId
 from oah.core.model.session import Session
@@ -26,6 +27,7 @@ class PreparedHome:
         lost: Why the conversation cannot be resumed here: `home_lost` or `cwd_changed`.
         tmp: The session's private temporary directory. A session that names its `cwd` has none.
         omitted: Paths that were left out of the snapshot just restored. Those in the home start with `~/`.
+        restored: Whether the home was replaced with that of a snapshot.
         forked: Whether another session saved that snapshot.
         warnings: How the directories differ from those that the last run left.
     """
@@ -37,6 +39,7 @@ class PreparedHome:
     lost: str | None = None
     tmp: str | None = None
     omitted: tuple[str, ...] = ()
+    restored: bool = False
     forked: bool = False
     warnings: tuple[FileWarning, ...] = ()
 
@@ -88,6 +91,27 @@ class Homes(Protocol):
 
         The snapshot of `place.state` is kept, in case the outcome does not commit. A failure raises nothing: it adds a
         warning and pins the session to this host.
+        """
+        ...
+
+    def checkpoint(
+        self, place: PreparedHome, session: Session, rules: HomeRules, position: TurnPosition, *, live: bool
+    ) -> SessionHome | None:
+        """Save a turn in progress, and return the state to record. Return None if snapshots do not cover the session.
+
+        `live` means that the agent may be changing files. `place.state` must have been recorded in SQL, because the
+        checkpoints before it are deleted. Raises AgentError `home_unavailable`, and the last checkpoint stays valid.
+        """
+        ...
+
+    def keep_restored(self, place: PreparedHome, session: Session, rules: HomeRules) -> None:
+        """Let a later attempt on this disk keep the restored directories, with their newer changes. Never raises."""
+        ...
+
+    def resume(self, place: PreparedHome, session: Session, rules: HomeRules, turn: str) -> TurnPosition | None:
+        """Return the position of the checkpoint on which the directories are based, if it belongs to this turn.
+
+        Also restores the baseline of the run's diff. Never raises.
         """
         ...
 

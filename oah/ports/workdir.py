@@ -87,6 +87,10 @@ class Snapshots(Protocol):
         """Return the working directory as the last run left it, or None if it was not saved."""
         ...
 
+    def find_settled(self, key: str, session_id: SessionId) -> str | None:
+        """Return the snapshot of the last run before a checkpoint, if any. Raises Conflict `snapshot_unavailable`."""
+        ...
+
     def copy(self, key: str, source: SessionId, target: SessionId) -> tuple[str, str | None]:
         """Copy a snapshot to a new session. Return its key there and the ID of the conversation in it.
 

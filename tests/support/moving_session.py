@@ -14,6 +14,7 @@ from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.homes.snapshots.access import BlobSnapshots
+from oah.core.model.checkpoint import TurnPosition
 from oah.core.model.home import HomeMode, HomeRules, Worktree, session_home_from_dict
 from oah.core.model.lane import Lane
 from oah.core.model.session import Session, SessionState
@@ -54,6 +55,19 @@ class MovingSession:
 
     def save(self, host, **options):
         return self.homes(host, **options).save(self.place, self.session, self.rules)
+
+    def checkpoint(self, host, *, live=True, record=True, turn="run_1/0/0"):
+        """Save the turn in progress. Without `record`, SQL does not get the result."""
+        position = TurnPosition(turn=turn, attempt=1, at=datetime.now(UTC), cwd=self.place.cwd, place=host)
+        home = self.homes(host).checkpoint(self.place, self.session, self.rules, position, live=live)
+        if record:
+            self.settle(home)
+            self.place = replace(self.place, state=home)
+        return home
+
+    def work(self, command):
+        """Run another command in the turn that `start` has begun."""
+        return shell(self.place.cwd, command, self.place.home)
 
     def settle(self, home):
         self.session = replace(self.session, home=session_home_from_dict(json.loads(json.dumps(home.to_dict()))))

@@ -15,8 +15,10 @@ import secrets
 import socket
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
+from oah.adapters.homes.checkpoints import Checkpoints
 from oah.adapters.homes.cleanup import list_homes, modified_at
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.layout import pinned, sidecar
@@ -26,6 +28,7 @@ from oah.adapters.homes.session_trees import SessionTrees, list_paths
 from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDamaged
 from oah.adapters.homes.snapshots.scan import TreeTooLarge, walk
 from oah.core.model.artifact import blob_generation
+from oah.core.model.checkpoint import TurnPosition
 from oah.core.model.home import (
     EMPTY_SNAPSHOT,
     FileWarning,
@@ -102,6 +105,7 @@ class DirectoryHomes:
             state=replace(state, warnings=carry_warnings(previous, recovered.warnings)),
             lost=lost,
             omitted=recovered.omitted,
+            restored=HOME in recovered.restored,
             forked=recovered.forked,
             warnings=tuple(recovered.warnings),
         )
@@ -137,17 +141,51 @@ class DirectoryHomes:
         except _FAILURES as error:
             return self._mark_unsaved(session, state, f"no snapshot was taken: {error}")
 
+    def checkpoint(
+        self, place: PreparedHome, session: Session, rules: HomeRules, position: TurnPosition, *, live: bool
+    ) -> SessionHome | None:
+        """See ports.homes.Homes."""
+        config, state = self._directories, place.state
+        if not (config.work_limit if session.cwd is None else rules.mode is HomeMode.ARCHIVED):
+            return None
+        trees = SessionTrees(config, self._blobs, session, rules)
+        try:
+            key = Checkpoints(config, trees, session.id).save(state, session.session_ref, rules, position, live=live)
+        except (*_FAILURES, TreeTooLarge) as error:
+            raise AgentError(str(error), code="home_unavailable") from error
+        self._collect(trees, state.snapshot, None)
+        return replace(state, snapshot=key, generation=blob_generation(key), archive=None, work=(), unsaved=False)
+
+    def keep_restored(self, place: PreparedHome, session: Session, rules: HomeRules) -> None:
+        """See ports.homes.Homes."""
+        if (key := place.state.snapshot) is not None:
+            SessionTrees(self._directories, self._blobs, session, rules).mark_checkpoint(key, key)
+
+    def resume(self, place: PreparedHome, session: Session, rules: HomeRules, turn: str) -> TurnPosition | None:
+        """See ports.homes.Homes."""
+        trees = SessionTrees(self._directories, self._blobs, session, rules)
+        try:
+            return Checkpoints(self._directories, trees, session.id).resume(place.state.snapshot or "", turn)
+        except _FAILURES as error:
+            log.warning("session %s: cannot read its checkpoint: %s", session.id, error)
+            return None
+
+    def _collect(self, trees: SessionTrees, recorded: str | None, history: timedelta | None) -> None:
+        with contextlib.suppress(*_FAILURES):
+            if recorded is not None and recorded in trees.store.keys:
+                trees.store.collect_checkpoints(recorded)
+                if history is not None:
+                    trees.store.collect(recorded, history)
+
     def _take_snapshot(self, trees: SessionTrees, session: Session, state: SessionHome) -> SessionHome:
-        parent, history = state.snapshot, self._directories.history
+        parent = state.snapshot
         saved = trees.save(
             parent,
             Snapshot({}, state.place, session.session_ref),
             generation=state.generation + 1,
             partial=not (state.archive or state.work),  # otherwise the tar archives remain the last good copy
         )
-        if history is not None and parent is not None and parent in trees.store.keys:
-            with contextlib.suppress(*_FAILURES):
-                trees.store.collect(parent, history)
+        self._collect(trees, parent, self._directories.history)
         warnings = [
             FileWarning(FileWarningCode.OMITTED, f"the snapshot leaves out {', '.join(paths)}, {reason}")
             for paths, reason in (

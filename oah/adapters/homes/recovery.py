@@ -1,4 +1,4 @@
-"""Bring a session's directories to the state that its last settled run left, or as close to it as possible."""
+"""Bring a session's directories to the state of its last settled run or checkpoint, or as close to it as possible."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Recovery:
         key = previous.snapshot or (previous.archive if name == HOME else " ".join(previous.work))
         only_copy = previous.mode is not HomeMode.ARCHIVED or not previous.is_saved or not key
         return self._trees.exists(name) and (
-            (self._same_host and only_copy) or (bool(key) and self._trees.saved_as(name) == key)
+            (self._same_host and only_copy) or (key is not None and key != "" and self._trees.is_based_on(name, key))
         )
 
     def _from_snapshot(self, key: str) -> Recovered:

@@ -71,6 +71,17 @@ class SessionTrees:
         except OSError:
             return None
 
+    def is_based_on(self, name: str, key: str) -> bool:
+        """Return whether this copy was last saved as `key`, or as a checkpoint after it that SQL has not recorded."""
+        saved_as = self.saved_as(name)
+        return saved_as == key or {saved_as, key} <= set(self._read_lineage(self.paths[name]))
+
+    def _read_lineage(self, path: Path) -> list[str]:
+        try:
+            return sidecar(path, "lineage").read_text(encoding="latin-1").split()
+        except OSError:
+            return []
+
     # Saving
 
     def save(self, parent_key: str | None, empty: Snapshot, *, generation: int, partial: bool) -> SavedSnapshot:
@@ -106,12 +117,19 @@ class SessionTrees:
 
     def _save_tree(self, name: str, path: Path, previous: Tree | None, generation: int, index: IndexWriter) -> Tree:
         if name == GIT_STATE:
-            self._export_git_state()
+            self.export_git_state()
         if previous is not None and not path.is_dir():
             raise FileNotFoundError(f"{path} has disappeared")
-        return save_tree(
-            self.store, path, self._tree_rules(name), previous=previous, generation=generation, index=index
-        )
+        return save_tree(self.store, path, self.tree_rules(name), previous=previous, generation=generation, index=index)
+
+    def mark_checkpoint(self, key: str, recorded: str | None) -> None:
+        """Note that this copy was saved as `key`. SQL may name it, `recorded` or any checkpoint between them."""
+        for path in self.paths.values():
+            known = self._read_lineage(path)
+            lineage = known[known.index(recorded) :] if recorded in known else [recorded or ""]
+            with contextlib.suppress(OSError):
+                _write_sidecar(path, "lineage", " ".join(dict.fromkeys((*lineage, key))))
+                _write_sidecar(path, "archive", key)
 
     def _mark_saved(self, key: str) -> None:
         for path in self.paths.values():
@@ -197,10 +215,10 @@ class SessionTrees:
     ) -> dict[str, SavedFiles]:
         if WORK in names and self.worktree is not None and self.exists(WORK):
             with contextlib.suppress(AgentError, OSError):  # captures what an interrupted attempt did in git
-                self._export_git_state()
+                self.export_git_state()
         copies = {}
         for name, path in self._with_git_state(names).items():
-            rules, tree = self._tree_rules(name), (trees or {}).get(name)
+            rules, tree = self.tree_rules(name), (trees or {}).get(name)
             if tree is not None and without_dropped:
                 rules = replace(rules, ignore=(*rules.ignore, *tree.dropped))
             copies[name] = SavedFiles(self.store, path, rules, tree)
@@ -227,10 +245,13 @@ class SessionTrees:
             paths[GIT_STATE] = self._config.worktrees.state_directory(paths[WORK])
         return paths
 
-    def _export_git_state(self) -> None:
+    def export_git_state(self) -> Path:
+        """Copy a worktree's git state to a directory that a snapshot can carry, and return that directory."""
         self._config.worktrees.export(self.paths[WORK], with_history=self._rules.mode is HomeMode.ARCHIVED)
+        return self._config.worktrees.state_directory(self.paths[WORK])
 
-    def _tree_rules(self, name: str) -> TreeRules:
+    def tree_rules(self, name: str) -> TreeRules:
+        """Return how a tree is saved."""
         config = self._config
         if name == HOME:
             exclude = (*HOME_CACHES, *self._rules.exclude)
@@ -242,6 +263,12 @@ class SessionTrees:
             ignore=() if self.worktree is None else (".git",),  # it points into this host's repository
             uid=config.uid,
         )
+
+
+def _write_sidecar(directory: Path, purpose: str, text: str) -> None:
+    draft = sidecar(directory, f"{purpose}-new")
+    draft.write_text(text, encoding="ascii")
+    draft.replace(sidecar(directory, purpose))
 
 
 def list_paths(trees: Mapping[str, Tree], select: Callable[[Tree], Sequence[str]]) -> tuple[str, ...]:

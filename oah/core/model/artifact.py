@@ -8,6 +8,8 @@ from __future__ import annotations
 import hashlib
 import re
 
+_CHECKPOINT_SUFFIX = ".checkpoint.snapshot"
+
 
 def recording_key(run_id: str, attempt: int) -> str:
     """Return the blob key of an attempt's terminal recording."""
@@ -39,9 +41,13 @@ def home_archive_prefix(session_id: str) -> str:
     return f"homes/{session_id}/"
 
 
-def snapshot_name(generation: int, timestamp: float, content: bytes) -> str:
-    """Name a snapshot within its session. Earlier releases delete only names that start with a digit."""
-    return f"s{generation:08d}-{int(timestamp)}-{hashlib.sha256(content).hexdigest()[:16]}.snapshot"
+def snapshot_name(generation: int, timestamp: float, content: bytes, *, checkpoint: bool = False) -> str:
+    """Name a snapshot within its session.
+
+    Releases up to 0.2.0 delete only names that start with a digit. To 0.3.0, a checkpoint is an ordinary snapshot.
+    """
+    suffix = _CHECKPOINT_SUFFIX if checkpoint else ".snapshot"
+    return f"s{generation:08d}-{int(timestamp)}-{hashlib.sha256(content).hexdigest()[:16]}{suffix}"
 
 
 def pack_name(generation: int, nonce: str) -> str:
@@ -52,6 +58,16 @@ def pack_name(generation: int, nonce: str) -> str:
 def is_snapshot_key(key: str) -> bool:
     """Return whether a blob key is that of a snapshot."""
     return key.endswith(".snapshot")
+
+
+def is_checkpoint_key(key: str | None) -> bool:
+    """Return whether a blob key is that of a snapshot which was taken before its run had ended."""
+    return key is not None and key.endswith(_CHECKPOINT_SUFFIX)
+
+
+def is_legacy_archive_key(key: str) -> bool:
+    """Return whether a blob below `home_archive_prefix` is a tar archive of a release up to 0.2.0."""
+    return not key.rpartition("/")[2].startswith(("s", "p"))
 
 
 def snapshot_timestamp(key: str) -> int:

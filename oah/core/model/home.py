@@ -61,6 +61,7 @@ class HomeRules:
         rebuilt: Globs of files that are deleted when those paths change, because the agent rebuilds them.
         same_cwd: Whether resuming requires the original working directory.
         worktree: Default for sessions that specify no working directory.
+        transcripts: Globs of the conversation's append-only files. Set only if the agent can continue a turn.
     """
 
     mode: HomeMode = HomeMode.LOCAL
@@ -69,6 +70,7 @@ class HomeRules:
     rebuilt: tuple[str, ...] = ()
     same_cwd: bool = True
     worktree: Worktree | None = None
+    transcripts: tuple[str, ...] = ()
 
 
 class FileWarningCode(StrEnum):
@@ -123,7 +125,7 @@ class SessionHome:
     Attributes:
         host: Host name, for display only.
         place: ID of the homes directory, used to compare locations.
-        snapshot: Blob key of the latest snapshot, or `EMPTY_SNAPSHOT`.
+        snapshot: Blob key of the latest snapshot or checkpoint, or `EMPTY_SNAPSHOT`.
         unsaved: Whether the directories have changes that the snapshot lacks.
         archive: Blob key of the home's tar archive, if a release up to 0.2.0 saved the session last.
         work: Blob keys of the working directory's tar archive. It may be outdated if `archive` is None.

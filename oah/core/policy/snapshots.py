@@ -6,7 +6,13 @@ import itertools
 from collections.abc import Collection, Iterable, Mapping
 from datetime import timedelta
 
-from oah.core.model.artifact import blob_generation, is_snapshot_key, snapshot_timestamp
+from oah.core.model.artifact import (
+    blob_generation,
+    is_checkpoint_key,
+    is_legacy_archive_key,
+    is_snapshot_key,
+    snapshot_timestamp,
+)
 from oah.core.policy.pressure import Usage
 
 HOME_CACHES = (
@@ -47,14 +53,28 @@ def choose_omissions(rebuildable: Mapping[str, int], *, excess: int) -> list[str
 
 
 def find_expired_snapshots(keys: Iterable[str], settled: str, *, now: float, window: timedelta) -> list[str]:
-    """Return the snapshots before `settled` that were replaced more than `window` ago.
+    """Return the snapshots before `settled` that were replaced more than `window` ago. Checkpoints replace none.
 
     A collection reads every remaining snapshot, so none is returned until a fair share has expired.
     """
-    history = sorted(key for key in keys if is_snapshot_key(key) and key <= settled)
+    history = sorted(key for key in keys if is_snapshot_key(key) and not is_checkpoint_key(key) and key <= settled)
     cutoff = now - window.total_seconds()
     expired = [key for key, successor in itertools.pairwise(history) if snapshot_timestamp(successor) <= cutoff]
     return expired if len(expired) * _COLLECTION_SHARE >= len(history) else []
+
+
+def find_replaced_checkpoints(keys: Collection[str], recorded: str) -> tuple[list[str], list[str]]:
+    """Return the checkpoints before the snapshot that SQL names, and the other blobs that a collection must examine.
+
+    Those are the blobs written since the last full snapshot before these checkpoints. No earlier one refers to them.
+    """
+    replaced = sorted(key for key in keys if is_checkpoint_key(key) and key < recorded)
+    if not replaced:
+        return [], []
+    full = (blob_generation(key) for key in keys if is_snapshot_key(key) and not is_checkpoint_key(key))
+    floor = max((each for each in full if each < blob_generation(replaced[0])), default=0)
+    recent = (key for key in keys if blob_generation(key) > floor and not is_legacy_archive_key(key))
+    return replaced, [key for key in recent if key not in replaced]
 
 
 def find_garbage(keys: Iterable[str], referenced: Collection[str], settled: str) -> list[str]:

@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from oah.core.model.checkpoint import Continuation
 from oah.core.model.home import FileWarning, SessionHome
 from oah.core.model.ids import SessionId
+from oah.core.model.usage import Usage
 from oah.ports.store.types import RunFence
 
 
@@ -50,6 +52,20 @@ class ConversationStore(Protocol):
 
         `pause` also holds the session. Returns False if fenced out.
         """
+        ...
+
+    def record_checkpoint(
+        self, fence: RunFence, home: SessionHome | None, usage: Usage, *, uploads_saved: bool = False
+    ) -> bool:
+        """Store a checkpoint, if there is one, and count the attempt's usage so far. Return False if fenced out.
+
+        Repeating the call or settling the attempt counts only the usage beyond that. `uploads_saved` deletes the
+        written uploads, which would otherwise replace the agent's edits on another host.
+        """
+        ...
+
+    def record_continuation(self, fence: RunFence, continuation: Continuation) -> bool:
+        """Record where the attempt took up an interrupted turn. Return False if fenced out."""
         ...
 
     def end_preferences(self, session_ids: Sequence[SessionId]) -> set[SessionId]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from dataclasses import dataclass, replace
 
-from oah.core.model.artifact import blob_generation
+from oah.core.model.artifact import blob_generation, is_checkpoint_key
 from oah.core.model.home import EMPTY_SNAPSHOT, SessionHome
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.session import Session
@@ -70,6 +70,8 @@ class ForkSession:
         if source.home is None:
             return EMPTY_SNAPSHOT
         snapshot = run.report.snapshot if run is not None else None if source.home.unsaved else source.home.snapshot
+        if snapshot is not None and is_checkpoint_key(snapshot):
+            snapshot = self.snapshots.find_settled(snapshot, source.id)
         if snapshot is None:
             raise Conflict(
                 f"{f'run {run_id}' if run else 'the latest run'} of session {source.id} has left no snapshot",

@@ -13,9 +13,11 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
+from oah.core.model.checkpoint import TurnProgress
 from oah.core.model.question import Question
 from oah.core.model.run import Outcome, Run, RunError, RunStatus
 from oah.core.model.timeout import TimeoutReason
+from oah.core.policy.continuation import turn_key
 from oah.errors import AgentError, InvalidRequest, LeaseError, OahError, Unavailable
 from oah.ports.agent import Agent, TurnRequest, TurnResult, TurnStatus
 from oah.ports.store.protocol import Settlement
@@ -24,6 +26,7 @@ from oah.worker.capacity.disk_eviction import must_free_directories
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.settler import Settler
 from oah.worker.execution.agent_launcher import AgentLauncher
+from oah.worker.execution.checkpoints import TurnCheckpoints
 from oah.worker.execution.failures import CLOSE_GRACE, FailureHandler
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.message_delivery import MessageDeliverer, NextAction
@@ -78,6 +81,7 @@ class AttemptExecutor:
             telemetry=context.telemetry,
         )
         self._files = AttemptFiles(context)
+        self._checkpoints = TurnCheckpoints(context, self._files)
         self._repositories = RepositorySteps(context, table, self._build_control, self._files)
         self._launcher = AgentLauncher(context, table, parked, self._reporter, self._files, self._repositories)
         self._settler = settler
@@ -103,6 +107,8 @@ class AttemptExecutor:
             else self._resume_attempt(assignment, started_at)
         )
         fence = assignment.fence
+        if not isinstance(ending, SuspendedAttempt):
+            self._checkpoints.stop(assignment)
         if ending is None:
             self._table.drop(fence.session_id, fence.token)
             return None
@@ -199,6 +205,7 @@ class AttemptExecutor:
         except Unavailable as error:
             log.warning("session %s: message delivery postponed: %s", assignment.fence.session_id, error)
             assignment.may_have_messages = False
+        self._checkpoints.prepare_notice(assignment, agent, kind)
         return self._run_turns(assignment, entry, agent, kind, started_at)
 
     def _abandon_attempt(
@@ -226,7 +233,7 @@ class AttemptExecutor:
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, started_at: float
     ) -> ExecutionResult | None:
         """Deliver pending messages one turn at a time, then the run's input unless it is a wake."""
-        if assignment.waited is None:
+        if assignment.waited is None and assignment.notice is None:  # Messages wait for an interrupted turn.
             self.messages.take_next(assignment)
         while True:
             result = self._next_turn(assignment, entry, agent, kind, started_at)
@@ -298,6 +305,7 @@ class AttemptExecutor:
         """Run one turn, converting exceptions to results."""
         fence, turn_started_at = assignment.fence, self._context.clock.monotonic()
         try:
+            self._checkpoints.start(assignment, agent)
             result = self._call_agent(assignment, entry, agent)
         except LeaseError:
             return self._handle_fenced(assignment, agent, kind, started_at)
@@ -309,6 +317,7 @@ class AttemptExecutor:
         self._count_truncations(result)
         if result.status is not TurnStatus.WAITING:
             self._settler.queue_steps(fence, assignment.steps.end_turn())
+            self._checkpoints.stop(assignment)
             self._reporter.add_turn(assignment, result)
         return result
 
@@ -355,11 +364,20 @@ class AttemptExecutor:
         run, message = assignment.started.run, assignment.current_message
         own = {} if assignment.workflow is None else {"goes_on": True}  # A failed check adds turns.
         more: dict[str, Any] = own if message is None else self.messages.build_turn_options(assignment, message)
+        is_own = message is None and assignment.follow_up is None
+        text = assignment.follow_up or assignment.notice or run.input
+
+        def record_progress(progress: TurnProgress) -> None:
+            assignment.progress = progress
+
         return TurnRequest(
             run_id=run.id,
             attempt=run.attempt,
-            input=assignment.follow_up or run.input if message is None else self.messages.format_input(message),
-            command=run.allows_command and message is None and assignment.follow_up is None,
+            input=text if message is None else self.messages.format_input(message),
+            command=run.allows_command and is_own,
+            turn=turn_key(run) if is_own else "",
+            continues=is_own and assignment.notice is not None,
+            progressed=record_progress,
             timeout=None if run.timeout is None else max(run.timeout - assignment.spent, timedelta(0)),
             deadline_in=time_until_deadline(self._context, assignment),
             idle=run.idle_timeout,

@@ -60,6 +60,11 @@ class AttemptReporter:
     def add_turn(self, assignment: Assignment, result: TurnResult) -> None:
         """Count the usage of a finished turn."""
         assignment.source = result.source
+        logged, assignment.progress = assignment.progress.usage, replace(assignment.progress, usage=UNKNOWN_USAGE)
+        if logged and not result.usage:  # A checkpoint may already have counted it.
+            result = replace(result, usage=logged)
+        if assignment.checkpoint_error is not None:
+            result = replace(result, warnings=(*result.warnings, f"a checkpoint failed: {assignment.checkpoint_error}"))
         if result.warnings:
             assignment.warnings = tuple(dict.fromkeys((*assignment.warnings, *result.warnings)))
         if result.usage is UNKNOWN_USAGE:

@@ -1,12 +1,16 @@
-"""Prepare a session's directories before an attempt, and save them after it."""
+"""Prepare a session's directories before an attempt, and save them during and after it."""
 
 from __future__ import annotations
 
 import logging
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
+from datetime import timedelta
 
+from oah.core.model.artifact import is_checkpoint_key
+from oah.core.model.checkpoint import TurnPosition
 from oah.core.model.home import FileWarning, FileWarningCode, SessionHome, carry_warnings
+from oah.core.policy.continuation import TRANSCRIPT_LAG, turn_key
 from oah.errors import AgentError, OahError
 from oah.ports.agent import AgentKind
 from oah.ports.homes import FILES_MISSING, PreparedHome
@@ -18,7 +22,7 @@ log = logging.getLogger(__name__)
 
 
 class AttemptFiles:
-    """Called from slot threads, under the session's lease."""
+    """Called from slot threads and their checkpoint threads, under the session's lease."""
 
     def __init__(self, context: WorkerContext) -> None:
         self._context = context
@@ -49,6 +53,10 @@ class AttemptFiles:
             raise
         if place.warnings:  # Recorded now, because a later attempt on this host could not tell.
             context.store.conversations.record_files(assignment.fence, place.state, place.warnings)
+        if is_checkpoint_key(place.state.snapshot):
+            position = context.homes.resume(place, session, rules, turn_key(assignment.started.run))
+            if position is not None and (place.restored or position.place != place.state.place):
+                assignment.restored = position
         return place
 
     def reuse(self, assignment: Assignment, place: PreparedHome) -> PreparedHome:
@@ -56,7 +64,7 @@ class AttemptFiles:
         home = assignment.started.session.home
         state = home if home is not None and home.place == place.state.place else place.state
         state = replace(state, bound=True, preferred=True, warnings=carry_warnings(home))
-        assignment.place = replace(place, state=state, lost=None, omitted=(), forked=False, warnings=())
+        assignment.place = replace(place, state=state, lost=None, omitted=(), restored=False, forked=False, warnings=())
         return assignment.place
 
     def finish(self, assignment: Assignment, settlement: Settlement) -> Settlement:
@@ -78,10 +86,16 @@ class AttemptFiles:
         """Save the work of an attempt whose run another worker will continue."""
         place, agent = assignment.place, assignment.agent
         session_ref = None if agent is None else agent.resume_info.session_ref
-        if place is None or (home := self._save(assignment, place, session_ref)) is None:
+        if place is None:
             return
+        conversations = self._context.store.conversations
         try:
-            self._context.store.conversations.record_files(assignment.fence, home, _added_warnings(place, home))
+            if self._save_stopped(assignment, session_ref):
+                return
+            if (home := self._save(assignment, place, session_ref)) is not None:
+                conversations.record_files(assignment.fence, home, _added_warnings(place, home))
+            if assignment.usage:
+                conversations.record_checkpoint(assignment.fence, None, assignment.usage)
         except OahError as error:
             log.warning("run %s: cannot record the interrupted turn's snapshot: %s", assignment.fence.run_id, error)
 
@@ -89,11 +103,78 @@ class AttemptFiles:
         """Save the files in the middle of an attempt, so that a later one starts from them. Raises Unavailable."""
         place, agent = assignment.place, assignment.agent
         session_ref = None if agent is None else agent.resume_info.session_ref
-        if place is None or (home := self._save(assignment, place, session_ref)) is None:
+        if place is None or self._save_stopped(assignment, session_ref):
+            return
+        if (home := self._save(assignment, place, session_ref)) is None:
             return
         home = replace(home, warnings=place.state.warnings)  # The last save of the attempt adds its own.
-        assignment.place = replace(place, state=home)
-        self._context.store.conversations.record_files(assignment.fence, home, ())
+        if self._context.store.conversations.record_files(assignment.fence, home, ()):
+            assignment.place = replace(place, state=home)
+
+    def takes_checkpoints(self, assignment: Assignment) -> bool:
+        """Return whether the attempt's agent has started, and can continue an interrupted turn."""
+        rules = self._context.home_rules(assignment.started.session.lane.profile)
+        return assignment.launched and rules is not None and bool(rules.transcripts)
+
+    def keep_restored(self, assignment: Assignment) -> None:
+        """Protect restored files once a turn starts on them. Until then, a repeated restore repeats their repairs."""
+        session, place = assignment.started.session, assignment.place
+        rules = self._context.home_rules(session.lane.profile)
+        if place is not None and place.restored and rules is not None:
+            self._context.homes.keep_restored(place, session, rules)
+            assignment.place = replace(place, restored=False)
+
+    def save_live(self, assignment: Assignment, session_ref: str | None) -> None:
+        """Record a checkpoint of the running turn. Its usage counts even if that fails. Raises OahError."""
+        try:
+            home = self._save_checkpoint(assignment, session_ref, live=True)
+        except AgentError:
+            self._record_checkpoint(assignment, None)
+            raise
+        self._record_checkpoint(assignment, home)
+
+    def _save_stopped(self, assignment: Assignment, session_ref: str | None) -> bool:
+        """Record a checkpoint while no turn runs. Return False if an ordinary save is needed. Raises Unavailable."""
+        if not self.takes_checkpoints(assignment):
+            return False
+        try:
+            home = self._save_checkpoint(assignment, session_ref, live=False)
+        except AgentError:
+            return False
+        if home is not None:
+            self._record_checkpoint(assignment, home)
+        return home is not None
+
+    def _save_checkpoint(self, assignment: Assignment, session_ref: str | None, *, live: bool) -> SessionHome | None:
+        session, place = assignment.started.session, assignment.place
+        rules = self._context.home_rules(session.lane.profile)
+        if rules is None or place is None:
+            return None
+        session = replace(session, session_ref=session_ref or session.session_ref)
+        position = self._find_position(assignment, place, live=live)
+        return self._context.homes.checkpoint(place, session, rules, position, live=live)
+
+    def _find_position(self, assignment: Assignment, place: PreparedHome, *, live: bool) -> TurnPosition:
+        """Until the model responds to the notice, the conversation is no further than the restored checkpoint."""
+        if assignment.restored is not None and not assignment.progress.answered:
+            return assignment.restored
+        run, clock = assignment.started.run, self._context.clock
+        now = clock.now()
+        if run.started_at is not None and assignment.begun_at is not None:
+            now = run.started_at + timedelta(seconds=clock.boottime() - assignment.begun_at)
+        at = now - TRANSCRIPT_LAG if live else now
+        return TurnPosition(turn=turn_key(run), attempt=run.attempt, at=at, cwd=place.cwd, place=place.state.place)
+
+    def _record_checkpoint(self, assignment: Assignment, home: SessionHome | None) -> None:
+        """Build on a checkpoint only once SQL has it, because the next save deletes the earlier ones."""
+        session, place = assignment.started.session, assignment.place
+        usage = assignment.usage + assignment.progress.usage.sanitized()
+        uploads_saved = home is not None and session.has_uploads and session.cwd is None
+        recorded = self._context.store.conversations.record_checkpoint(
+            assignment.fence, home, usage, uploads_saved=uploads_saved
+        )
+        if recorded and home is not None and place is not None:
+            assignment.place = replace(place, state=home)
 
     def _save(self, assignment: Assignment, place: PreparedHome, session_ref: str | None) -> SessionHome | None:
         session = assignment.started.session

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 
+from oah.core.model.checkpoint import TurnPosition, TurnProgress
 from oah.core.model.drain import AtDeadline
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.message import AgentMessage
@@ -36,6 +38,14 @@ class SuspendedTurn:
     number: int = 0
     since: float = 0.0
     """When the wait began, in monotonic seconds."""
+
+
+@dataclass(frozen=True, slots=True)
+class CheckpointThread:
+    """The thread that takes a turn's checkpoints. Only it changes the assignment's `place` until it has ended."""
+
+    thread: threading.Thread
+    stopped: threading.Event
 
 
 @dataclass(slots=True, eq=False)
@@ -99,6 +109,15 @@ class Assignment:
     """The agent's replies before that prompt."""
     finished_turn: TurnResult | None = None
     """The result of a turn that an earlier attempt completed, which stands in for the run's input."""
+    notice: str | None = None
+    """The text that replaces the run's input, because the agent continues an interrupted turn."""
+    restored: TurnPosition | None = None
+    """The position of the run's checkpoint, if the conversation comes from it and not from a surviving disk."""
+    progress: TurnProgress = field(default_factory=TurnProgress)
+    """The state of the current turn. Its usage moves to `usage` when the turn ends."""
+    checkpoints: CheckpointThread | None = None
+    checkpoint_error: str | None = None
+    """Why the latest failed checkpoint failed."""
 
     @property
     def only_publishes(self) -> bool:

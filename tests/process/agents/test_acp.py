@@ -13,6 +13,7 @@ import pytest
 from oah.adapters.agents.acp import pipes
 from oah.adapters.agents.host_client.connection import boottime
 from oah.adapters.agents.logs.checkpoint import REPEAT_NOTE
+from oah.core.model.checkpoint import OpenTurn
 from oah.errors import AgentError, InvalidRequest, LeaseError
 from oah.ports.agent import TurnRequest
 from oah.ports.store.commands import InputDelivery
@@ -25,6 +26,7 @@ PROGRAM = json.dumps([sys.executable, "-I", "-S", acp_agent.__file__])
 PROFILES = {
     "minimal": f"argv = {PROGRAM}",
     "full": f'argv = {PROGRAM}\nsteer = true\n[acp]\ntranscript = "{{ref}}.jsonl"\nmode = "ask"\nauth_method = "key"',
+    "continuing": f'argv = {PROGRAM}\n[acp]\ntranscript = "{{ref}}.jsonl"\ncontinues = true',
     "missing": 'argv = ["no-such-program"]',
     "crashing": 'argv = ["sh", "-c", "echo unknown flag >&2; exit 2"]',
     "silent": 'argv = ["sleep", "60"]\nready_seconds = 0.3',
@@ -221,6 +223,26 @@ def test_repeated_run_keeps_its_earlier_prompt_only_if_it_was_answered(
     assert repeated.output == "again" + (REPEAT_NOTE if kept else "")
     history = harness.turn(second, script(["history"])).output
     assert (history.startswith("one"), "exit" in history) == (True, kept)
+
+
+def test_continued_turn_survives_a_second_interruption_and_rolls_back_whole(harness: Bench, tmp_path: Path) -> None:
+    def reopen(**options):
+        return harness.open("continuing", home=str(tmp_path), session_ref=ref, **options)
+
+    def interrupt(agent, attempt, *actions, **options):
+        text = script(*actions, ["exit", 1])
+        request = TurnRequest(run_id="run_2", attempt=attempt, input=text, turn="key", **options)
+        return agent.run_turn(request, HeldTurn()).session_ref
+
+    first = harness.open("continuing", home=str(tmp_path))
+    harness.turn(first, "one")
+    ref = interrupt(first, 1, ["say", "half"])
+    for attempt, actions, answered_in in ((2, [], 1), (3, [["say", "more"]], 1), (4, [], 3)):
+        agent = reopen(run_id="run_2")
+        assert agent.resume_info.open_turn == OpenTurn("key", answered_in)
+        interrupt(agent, attempt, *actions, continues=True)
+    later = reopen(run_id="run_3", is_voided=lambda run: run == "run_2")
+    assert (later.resume_info.open_turn, harness.turn(later, script(["history"])).output) == (None, "one")
 
 
 def test_close_lets_the_program_exit_and_leaks_no_descriptor(harness: Bench) -> None:

@@ -32,6 +32,7 @@ from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.terminal.text import strip_escapes
 from oah.core.dialogue.turn_log import REFUSAL_WARNING
+from oah.core.model.checkpoint import TurnProgress
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.result_source import ResultSource
 from oah.core.model.step import StepOutcome
@@ -57,6 +58,8 @@ class AcpAgent(CodingAgent):
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
         self._checkpoint = Checkpoint(spec, self._rules.resume, None)
         self._prompted = False
+        self._closes_turn = False
+        """Whether other steps follow the turn in its attempt. They decide about repeating a completed turn."""
         self._prompt_capabilities: Json = {}
         self._opened_client: AcpClient | None = None
         self._turn: AcpTurn | None = None
@@ -108,6 +111,9 @@ class AcpAgent(CodingAgent):
         self._skip_backlog()
         if self.conversation.is_resuming:
             self._meter.skip_history()
+            if self._rules.continues:
+                open_turn = self._checkpoint.find_open_turn(self.signal_rules)
+                self.conversation.opening = replace(self.conversation.opening, open_turn=open_turn)
 
     def _build_env(self) -> dict[str, str]:
         """Return the options' variables. Their configuration extends any that the session or profile has."""
@@ -171,16 +177,13 @@ class AcpAgent(CodingAgent):
             return self._skip_turn(TurnStatus.FAILED, *fault)
         try:
             self.write_run_env(request.env)
-            files = load_attachments(self.spec, request)
+            files = [] if request.continues else load_attachments(self.spec, request)
             self._skip_backlog()
         except AgentError as error:
             return self.fail_turn(error)
         process = self.started_process
-        request = self.extend_prompt(self._checkpoint.mark_repeat(request))
+        request = self.extend_prompt(self._begin_checkpoint(request))
         blocks = [build_file_block(file.path.as_uri(), file.data, self._prompt_capabilities) for file in files]
-        first = not (self._prompted or self.conversation.is_resuming)
-        self._checkpoint.save(request.run_id, self.resume_info.session_ref, first=first)
-        self._checkpoint.set_answered(answered=False)
         self._prompted = True
         self.record_input(request.input)
         process.terminal.display(f"\n> {request.input}\n\n")
@@ -190,7 +193,7 @@ class AcpAgent(CodingAgent):
             self._client.prompt(request.input, blocks),
             TurnState(self._rules, command=request.command),
             meter=self._meter,
-            checkpoint=self._checkpoint,
+            on_progress=lambda progress: self._record_progress(request, progress),
             collector=self.create_collector(request, control, monitor),
             terminal=process.terminal,
             steering=self.steering,
@@ -199,6 +202,22 @@ class AcpAgent(CodingAgent):
         )
         request.delivered(InjectionOutcome.CONFIRMED)
         return self._drive(self._turn, monitor, control)
+
+    def _begin_checkpoint(self, request: TurnRequest) -> TurnRequest:
+        """Mark the start of a new turn. A continued one keeps its mark, so that a rollback removes all of it."""
+        self._closes_turn = request.goes_on
+        if request.continues:
+            return request
+        request = self._checkpoint.mark_repeat(request)
+        first = not (self._prompted or self.conversation.is_resuming)
+        self._checkpoint.save(request.run_id, self.resume_info.session_ref, first=first, turn=request.turn)
+        self._checkpoint.set_answered(answered=False)
+        return request
+
+    def _record_progress(self, request: TurnRequest, progress: TurnProgress) -> None:
+        if progress.answered:
+            self._checkpoint.set_answered(answered=True, attempt=request.attempt)
+        request.progressed(progress)
 
     def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
         """See ports.agent.Agent."""
@@ -233,6 +252,8 @@ class AcpAgent(CodingAgent):
         if result.status is TurnStatus.COMPLETED and turn.state.stopped_at_refusal(turn.prompt.response):
             warnings += (REFUSAL_WARNING,)
         result = self.stop_leftovers(replace(result, warnings=warnings), turn.signals)
+        if result.status is TurnStatus.COMPLETED and self._closes_turn:
+            self._checkpoint.close_turn()
         if outcome := _STEP_OUTCOMES.get(result.status):
             turn.state.steps.end_model_call(outcome)
         turn.report_steps(control)

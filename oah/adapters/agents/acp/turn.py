@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import time
 from collections import deque
+from collections.abc import Callable
 
 from oah.adapters.agents.acp.client import AcpClient, Call, UserRequest
 from oah.adapters.agents.drivers.output_collector import OutputCollector
 from oah.adapters.agents.drivers.steering_queue import SteeringMessage, SteeringQueue
 from oah.adapters.agents.drivers.turn_monitor import TurnMonitor
-from oah.adapters.agents.logs.checkpoint import Checkpoint
 from oah.adapters.agents.logs.reader import SignalReader
 from oah.adapters.agents.logs.tool_hook import ToolHook
 from oah.adapters.agents.terminal.io import PtyTerminal
@@ -19,7 +19,9 @@ from oah.core.dialogue.acp.forms import FormPrompt
 from oah.core.dialogue.acp.permissions import PermissionPrompt
 from oah.core.dialogue.acp.turn import TurnState
 from oah.core.dialogue.acp.usage import UsageMeter
+from oah.core.model.checkpoint import TurnProgress
 from oah.core.model.question import Question
+from oah.core.model.usage import UNKNOWN_USAGE
 from oah.errors import InvalidRequest
 from oah.ports.agent import TurnControl
 from oah.ports.store.commands import InputDelivery
@@ -44,7 +46,7 @@ class AcpTurn:
         state: TurnState,
         *,
         meter: UsageMeter,
-        checkpoint: Checkpoint,
+        on_progress: Callable[[TurnProgress], None],
         collector: OutputCollector,
         terminal: PtyTerminal,
         steering: SteeringQueue,
@@ -61,7 +63,8 @@ class AcpTurn:
         self._responded = self._extended = False
         self._client = client
         self._meter = meter
-        self._checkpoint = checkpoint
+        self._on_progress = on_progress
+        self._reported: tuple[bool, float] | None = None
         self._terminal = terminal
         self._steering = steering
         self._requests: deque[tuple[UserRequest, PermissionPrompt | FormPrompt]] = deque()
@@ -147,11 +150,16 @@ class AcpTurn:
                 self._terminal.display(f"\n[{prompt.question.kind}] {prompt.question.text}\n")
             else:
                 self._apply(message, monitor)
-        if self.state.answered:
-            self._checkpoint.set_answered(answered=True)
+        self._report_progress()
         self._settle_steering()
         self.collector.tick()
         return bool(messages)
+
+    def _report_progress(self) -> None:
+        signals, answered = self.signals, self.state.answered
+        if (current := (answered, signals.changed_at if signals else 0.0)) != self._reported:
+            self._reported = current
+            self._on_progress(TurnProgress(answered=answered, usage=signals.log.usage if signals else UNKNOWN_USAGE))
 
     def _build_prompt(self, request: UserRequest) -> PermissionPrompt | FormPrompt:
         if request.options is None:

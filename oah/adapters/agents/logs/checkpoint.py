@@ -20,6 +20,7 @@ from oah.core.dialogue.config.signals import SignalRules
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
 from oah.core.dialogue.turn_log import TurnLog
+from oah.core.model.checkpoint import OpenTurn
 from oah.ports.agent import AgentSpec, TurnRequest
 
 REPEAT_NOTE = " (An earlier attempt at this request was interrupted. Continue it, and do not redo finished steps.)"
@@ -45,14 +46,15 @@ class Checkpoint:
         self._file = ConfinedFile(Path(spec.home), _FILE, spec.uid, spec.gid)
         self._saved: dict[str, Any] = {}
         self._kept_run: str | None = None
+        self._turn_starts: dict[ConfinedFile, int] = {}
         self._logs = LogFiles(spec, Path(spec.home), signals.root if signals else "=".join(resume.root))
         patterns = (*signals.files, *signals.extra_files) if signals else (resume.record,)
         self._patterns = [each for each in patterns if each and not each.startswith(("{scratch}", "{stdout}"))]
 
-    def save(self, run_id: str, ref: str | None, *, first: bool) -> None:
+    def save(self, run_id: str, ref: str | None, *, first: bool, turn: str = "") -> None:
         """Record the transcript's size before a turn. `first` means that the conversation is still empty."""
         files = {file.name: [size, _digest(file, size)] for file, size in self._transcripts(ref).items()}
-        self._write({"run": run_id, "first": first, "files": files})
+        self._write({"run": run_id, "first": first, "files": files, "turn": turn})
         self._kept_run = None
 
     def mark_repeat(self, request: TurnRequest) -> TurnRequest:
@@ -64,10 +66,25 @@ class Checkpoint:
             return request
         return replace(request, input=request.input + REPEAT_NOTE)
 
-    def set_answered(self, *, answered: bool) -> None:
+    def set_answered(self, *, answered: bool, attempt: int = 0) -> None:
         """Record whether the model has responded in the saved turn, for drivers that do not read the transcript."""
-        if self._saved.get("answered") is not answered:
-            self._write({**self._saved, "answered": answered})
+        if (self._saved.get("answered"), self._saved.get("attempt")) != (answered, attempt):
+            self._write({**self._saved, "answered": answered, "attempt": attempt})
+
+    def close_turn(self) -> None:
+        """Record that the saved turn must not be continued."""
+        self._write({**self._saved, "turn": ""})
+
+    def find_open_turn(self, signals: SignalRules | None) -> OpenTurn | None:
+        """Return the turn that `restore` has left in the conversation, if the transcript has its prompt."""
+        turn, attempt = self._saved.get("turn"), self._saved.get("attempt")
+        if self._kept_run is None or not (turn and isinstance(turn, str) and attempt and isinstance(attempt, int)):
+            return None
+        for file, size in self._turn_starts.items():
+            for record in FileTail(file, size).read():
+                if signals is None or any(each.event == "prompt" and each.text() for each in signals.extract(record)):
+                    return OpenTurn(turn, attempt)
+        return None
 
     def _write(self, saved: dict[str, Any]) -> None:
         self._saved = saved
@@ -92,6 +109,8 @@ class Checkpoint:
         }
         repeated = run_id == self._spec.run_id
         self._kept_run = run_id if repeated else None
+        if repeated:
+            self._saved, self._turn_starts = saved, {file: size for file, (size, _) in files.items()}
         unanswered = repeated and (saved.get("answered") is False or self._is_unanswered(files))
         if not (unanswered if repeated else self._spec.is_voided(run_id)):
             return Rewind.UNCHANGED

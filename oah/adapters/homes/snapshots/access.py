@@ -39,6 +39,12 @@ class BlobSnapshots:
             return _SnapshotDirectory(SnapshotStore(self.blobs, session.id), home.snapshot, self.limit)
         return ArchivedDirectory(self.blobs, home.work, self.limit) if home.archive and home.work else None
 
+    def find_settled(self, key: str, session_id: SessionId) -> str | None:
+        """See ports.workdir.Snapshots."""
+        with _translate_errors("snapshot_unavailable"):
+            note = SnapshotStore(self.blobs, session_id).load(key).checkpoint
+        return key if note is None else note.settled
+
     def copy(self, key: str, source: SessionId, target: SessionId) -> tuple[str, str | None]:
         """See ports.workdir.Snapshots."""
         store = SnapshotStore(self.blobs, source)

@@ -12,11 +12,14 @@ import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
-from typing import NamedTuple
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from oah.core.model.checkpoint import TurnPosition
 
 CHUNK_BYTES = 512 * 1024
-HOME, WORK, GIT_STATE = "home", "work", "git"
-"""The names of a snapshot's trees."""
+HOME, WORK, GIT_STATE, BASELINE = "home", "work", "git", "baseline"
+"""The names of a snapshot's trees. Only a checkpoint has the baseline of its run's diff."""
 _VERSION = 1
 
 
@@ -97,12 +100,34 @@ class Tree:
 
 
 @dataclass(frozen=True, slots=True)
+class CheckpointNote:
+    """What a checkpoint adds to a snapshot.
+
+    Attributes:
+        settled: The snapshot that the session's last settled run left, if any.
+        baseline: The text that identifies the tree `BASELINE`, or an empty one if there is none.
+    """
+
+    position: TurnPosition
+    settled: str | None
+    baseline: str
+
+    @classmethod
+    def decode(cls, document: Mapping[str, Any]) -> CheckpointNote:
+        """Parse a note, ignoring added fields."""
+        fields = {name: document["position"][name] for name in TurnPosition.__slots__}
+        position = TurnPosition(**fields | {"at": datetime.fromisoformat(fields["at"])})
+        return cls(position, document["settled"], document["baseline"])
+
+
+@dataclass(frozen=True, slots=True)
 class Snapshot:
     """A session's trees, the storage ID of the host that saved them, and the ID of the agent's conversation."""
 
     trees: Mapping[str, Tree]
     place: str
     session_ref: str | None
+    checkpoint: CheckpointNote | None = None
 
     @property
     def packs(self) -> set[str]:
@@ -111,7 +136,7 @@ class Snapshot:
 
     def encode(self) -> bytes:
         """Serialize as JSON."""
-        return json.dumps({"version": _VERSION, **asdict(self)}).encode()
+        return json.dumps({"version": _VERSION, **asdict(self)}, default=datetime.isoformat).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> Snapshot:
@@ -120,7 +145,8 @@ class Snapshot:
         if document["version"] != _VERSION:
             raise ValueError(f"snapshot format {document['version']} needs a newer release of OAH")
         trees = {name: Tree(*(tree[field] for field in Tree.__slots__)) for name, tree in document["trees"].items()}
-        return cls(trees, document["place"], document["session_ref"])
+        note = document.get("checkpoint")
+        return cls(trees, document["place"], document["session_ref"], CheckpointNote.decode(note) if note else None)
 
 
 def hash_chunk(data: bytes) -> str:

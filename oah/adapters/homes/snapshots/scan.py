@@ -7,8 +7,8 @@ import fnmatch
 import os
 import re
 import stat
-from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
@@ -51,6 +51,7 @@ class TreeRules:
         exclude: Glob patterns of names to leave out.
         ignore: Paths that only have a meaning on this host.
         uid: If set, only this user's files are read.
+        growing: Glob patterns of paths that are saved only up to their entry in `sizes`, and not at all without one.
     """
 
     limit: int
@@ -58,6 +59,8 @@ class TreeRules:
     exclude: tuple[str, ...] = ()
     ignore: tuple[str, ...] = ()
     uid: int | None = None
+    growing: tuple[str, ...] = ()
+    sizes: Mapping[str, int] = field(default_factory=dict)
 
 
 def walk(root: Path, *, names: Collection[str] = (), paths: Collection[str] = ()) -> Iterator[Entry]:
@@ -78,6 +81,12 @@ def walk(root: Path, *, names: Collection[str] = (), paths: Collection[str] = ()
         os.close(directory)
 
 
+def measure_files(root: Path, rules: TreeRules, patterns: Collection[str]) -> dict[str, int]:
+    """Return the sizes of the files whose paths match the glob patterns. Raises TreeTooLarge or OSError."""
+    matches = compile_globs(patterns).match
+    return {each.path: each.status.st_size for each in walk(root, names=rules.exclude) if matches(each.path)}
+
+
 def compile_globs(patterns: Collection[str]) -> re.Pattern[str]:
     """Return an expression that matches any of the patterns, in which `*` also matches slashes."""
     return re.compile("|".join(map(fnmatch.translate, patterns)) or "(?!)")
@@ -86,7 +95,8 @@ def compile_globs(patterns: Collection[str]) -> re.Pattern[str]:
 def _walk(directory: int, prefix: str, skip: Callable[[str, str], bool]) -> Iterator[Entry]:
     if prefix.count("/") > _MAX_DEPTH or len(os.fsencode(prefix)) > _MAX_PATH_BYTES:
         raise TreeTooLarge(f"a path is deeper than {_MAX_DEPTH} directories or longer than {_MAX_PATH_BYTES} bytes")
-    for name in sorted(os.listdir(directory)):
+    # Git writes an object before the ref or index that names it, so a live copy reads them in the opposite order.
+    for name in sorted(os.listdir(directory), key=lambda each: (each == "objects", each)):
         try:
             status = os.stat(name, dir_fd=directory, follow_symlinks=False)
         except FileNotFoundError:
@@ -114,14 +124,14 @@ def _descend(entry: Entry, skip: Callable[[str, str], bool]) -> Iterator[Entry]:
         os.close(directory)
 
 
-def read_chunks(entry: Entry) -> Iterator[bytes]:
-    """Yield a file's content, up to the size that it has when opened. Raises OSError."""
+def read_chunks(entry: Entry, limit: int | None = None) -> Iterator[bytes]:
+    """Yield a file's content, up to `limit` or the size that it has when opened. Raises OSError."""
     file = os.open(entry.name, _OPEN, dir_fd=entry.parent)
     try:
         status = os.fstat(file)
         if not stat.S_ISREG(status.st_mode) or status.st_uid != entry.status.st_uid:
             raise PermissionError(errno.EPERM, "the file was replaced", entry.path)
-        remaining = status.st_size
+        remaining = status.st_size if limit is None else limit
         while remaining and (data := os.read(file, min(remaining, CHUNK_BYTES))):
             remaining -= len(data)
             yield data

@@ -6,13 +6,13 @@ import contextlib
 import functools
 import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 from oah.adapters.homes.snapshots.format import Chunk, Snapshot, SnapshotDamaged, Tree, hash_chunk
 from oah.core.model.artifact import blob_generation, home_archive_prefix, is_snapshot_key, snapshot_name
-from oah.core.policy.snapshots import find_expired_snapshots, find_garbage
+from oah.core.policy.snapshots import find_expired_snapshots, find_garbage, find_replaced_checkpoints
 from oah.errors import OahError
 from oah.ports.blobs import Blobs
 
@@ -68,7 +68,7 @@ class SnapshotStore:
     def commit(self, snapshot: Snapshot, generation: int) -> str:
         """Store a snapshot after its packs, and return its key."""
         data = snapshot.encode()
-        name = snapshot_name(generation, time.time(), data)
+        name = snapshot_name(generation, time.time(), data, checkpoint=snapshot.checkpoint is not None)
         self.write(name, data)
         return self._prefix + name
 
@@ -112,14 +112,22 @@ class SnapshotStore:
     def collect(self, settled: str, window: timedelta) -> None:
         """Delete expired snapshots, and then the packs that only they needed. `settled` is the one that SQL names."""
         expired = find_expired_snapshots(self.keys, settled, now=time.time(), window=window)
-        if not expired:
+        self._delete(expired, self.keys.difference(expired), settled)
+
+    def collect_checkpoints(self, recorded: str) -> None:
+        """Delete the checkpoints before the snapshot that SQL names, and then the packs that only they needed."""
+        self._delete(*find_replaced_checkpoints(self.keys, recorded), recorded)
+
+    def _delete(self, snapshots: Collection[str], others: Collection[str], recorded: str) -> None:
+        if not snapshots:
             return
         referenced: set[str] = set()
-        for key in set(self.newest_first()).difference(expired):
+        for key in filter(is_snapshot_key, others):
             # If one is unreadable, this raises before anything is deleted: a newer owner may have collected it.
             referenced.update(self._prefix + pack for pack in Snapshot.decode(self._read(key)).packs)
-        for key in (*expired, *find_garbage(self.keys, referenced, settled)):
+        for key in (*snapshots, *find_garbage(others, referenced, recorded)):
             self._blobs.delete(key)
+            self.keys.discard(key)
 
     def _fetch(self, key: str) -> bytes:
         data = self._blobs.get(key)

@@ -13,7 +13,15 @@ from pathlib import Path
 
 from oah.adapters.homes.snapshots.format import Chunk, Node, Tree, hash_chunk
 from oah.adapters.homes.snapshots.index import NO_SIGNATURE, IndexWriter, index_path, is_recent, read_index, signature
-from oah.adapters.homes.snapshots.scan import Entry, TreeRules, TreeTooLarge, is_git_lock, read_chunks, walk
+from oah.adapters.homes.snapshots.scan import (
+    Entry,
+    TreeRules,
+    TreeTooLarge,
+    compile_globs,
+    is_git_lock,
+    read_chunks,
+    walk,
+)
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.core.model.artifact import pack_name
 from oah.core.policy.snapshots import choose_omissions, rebuildable_directory
@@ -146,10 +154,12 @@ class _Scanner:
     def scan(self, dropped: list[str]) -> Iterator[tuple[str, str]]:
         """Yield paths with their manifest lines."""
         skipped = {*self._rules.ignore, *dropped}
+        is_growing = compile_globs(self._rules.growing).match
         for entry in walk(self._directory, names=self._rules.exclude, paths=skipped):
             if entry.skipped and entry.path not in skipped:
                 self.excluded.append(entry.path)
-            if entry.skipped or is_git_lock(entry):
+            unmeasured = entry.path not in self._rules.sizes and stat.S_ISREG(entry.status.st_mode)
+            if entry.skipped or is_git_lock(entry) or (unmeasured and is_growing(entry.path)):
                 continue
             try:
                 yield entry.path, self._describe(entry)
@@ -160,9 +170,10 @@ class _Scanner:
 
     def _describe(self, entry: Entry) -> str:
         entry_signature = signature(entry.path, entry.status)
-        line = self._lines.pop(entry_signature, None)
+        is_cut = self._rules.sizes.get(entry.path, entry.status.st_size) != entry.status.st_size
+        line = None if is_cut else self._lines.pop(entry_signature, None)
         if line is None:
-            if is_recent(entry.status):
+            if is_cut or is_recent(entry.status):
                 entry_signature = NO_SIGNATURE
             line = self._read(entry).encode()
         self._index.add(entry_signature, line)
@@ -178,7 +189,7 @@ class _Scanner:
             return Node(entry.path, status.st_mode, 0, [], os.readlink(entry.name, dir_fd=entry.parent))
         if status.st_size > self._rules.limit:
             raise TreeTooLarge(f"{entry.path!r} grew beyond {self._rules.setting} ({self._rules.limit})")
-        chunks = [self._content.add(data) for data in read_chunks(entry)]
+        chunks = [self._content.add(data) for data in read_chunks(entry, self._rules.sizes.get(entry.path))]
         return Node(entry.path, status.st_mode, min(max(status.st_mtime_ns, 0), _MAX_MTIME_NS), chunks, "")
 
 

@@ -5,24 +5,31 @@ It is written before the agent's first turn, so the session can be resumed even 
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Sequence
 from dataclasses import asdict, replace
+from datetime import datetime
 from typing import Any
 
-from sqlalchemy import select, update
+from sqlalchemy import Connection, select, update
 
-from oah.adapters.sql.db.rows import session_from_row
+from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.text import sanitize_optional_text, sanitize_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
-from oah.adapters.sql.schema.runs import run_attempts, runs, sessions
+from oah.adapters.sql.runs.uploads import delete_written_uploads
+from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, sessions
+from oah.adapters.sql.usage import record_reports
+from oah.core.model.checkpoint import CONTINUED_STEP, Continuation
 from oah.core.model.event import EventType
 from oah.core.model.home import FileWarning, SessionHome
-from oah.core.model.ids import SessionId
+from oah.core.model.ids import RunId, SessionId
 from oah.core.model.report import report_from_dict
+from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.session import HoldReason, SessionState
+from oah.core.model.usage import Usage
 from oah.ports.store.resume_state import OpenedAgent
-from oah.ports.store.types import RunFence
+from oah.ports.store.types import RunFence, Settlement
 
 
 class ConversationRepository(Repository):
@@ -110,6 +117,34 @@ class ConversationRepository(Repository):
                 transaction.hot.set_holds(session_id, {**holds, HoldReason.PAUSED.value: None})
         return True
 
+    def record_checkpoint(
+        self, fence: RunFence, home: SessionHome | None, usage: Usage, *, uploads_saved: bool = False
+    ) -> bool:
+        """See ports.store.resume_state.ConversationStore."""
+        with self._transaction([fence.session_id]) as transaction:
+            if not _is_active(transaction, fence):
+                return False
+            connection, is_session = transaction.connection, sessions.c.id == fence.session_id
+            if home is not None:
+                connection.execute(update(sessions).where(is_session).values(home=home.to_dict()))
+            if uploads_saved:
+                delete_written_uploads(connection, fence.session_id)
+            if usage:
+                stored = connection.execute(select(runs.c.report).where(runs.c.id == fence.run_id)).scalar()
+                report = report_from_dict(stored).with_open_usage(fence.attempt, usage)
+                record_reports(transaction, [Settlement(fence, Outcome(RunStatus.RUNNING, report=report))])
+        return True
+
+    def record_continuation(self, fence: RunFence, continuation: Continuation) -> bool:
+        """See ports.store.resume_state.ConversationStore."""
+        at = continuation.checkpoint_at
+        data = {**asdict(continuation), "checkpoint_at": None if at is None else at.isoformat()}
+        with self._transaction([fence.session_id]) as transaction:
+            if not _is_active(transaction, fence):
+                return False
+            transaction.append_step(fence.run_id, fence.attempt, "system", CONTINUED_STEP, data)
+        return True
+
     def end_preferences(self, session_ids: Sequence[SessionId]) -> set[SessionId]:
         """See ports.store.resume_state.ConversationStore."""
         portable: set[SessionId] = set()
@@ -131,6 +166,22 @@ class ConversationRepository(Repository):
         with self._database.read() as connection:
             paths = connection.execute(select(sessions.c.cwd).where(*inside).distinct()).scalars()
             return {SessionId(name) for path in paths for name in re.findall(r"ses_\w+", path)}
+
+
+def read_continuations(connection: Connection, run_id: RunId) -> dict[int, Continuation]:
+    """Return where a run's attempts took up an interrupted turn, by attempt."""
+    c, found = run_steps.c, {}
+    statement = select(c.attempt, c.data).where(c.run_id == run_id, c.kind == "system", c.name == CONTINUED_STEP)
+    for row in connection.execute(statement):
+        data = decode_description(row.data)
+        with contextlib.suppress(KeyError, TypeError, ValueError):  # A damaged row must not hide the attempts.
+            at = data["checkpoint_at"]
+            found[row.attempt] = Continuation(
+                attempt=data["attempt"],
+                checkpoint_at=None if at is None else datetime.fromisoformat(at),
+                unknown_steps=tuple(data["unknown_steps"]),
+            )
+    return found
 
 
 def _is_active(transaction: Transaction, fence: RunFence) -> bool:

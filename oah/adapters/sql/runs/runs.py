@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Select, case, func, null, select, update
@@ -25,6 +26,7 @@ from oah.adapters.sql.db.transaction import Repository, Transaction, build_write
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates, select_queued_count
+from oah.adapters.sql.runs.resume_state import read_continuations
 from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import (
@@ -107,7 +109,9 @@ class RunRepository(Repository):
             .order_by(run_attempts.c.attempt)
         )
         with self._database.read() as connection:
-            return [attempt_from_row(row) for row in connection.execute(statement)]
+            attempts = [attempt_from_row(row) for row in connection.execute(statement)]
+            continued = read_continuations(connection, run_id) if len(attempts) > 1 else {}
+        return [replace(each, continued_from=continued.get(each.attempt)) for each in attempts]
 
     def list_steps(self, run_id: RunId) -> list[Step]:
         """Return a run's steps in order."""

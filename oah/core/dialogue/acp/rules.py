@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Self
+
+from pydantic import model_validator
 
 from oah.core.dialogue.config.fields import HomePath, Selector, Strings, parse_table
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
@@ -21,6 +23,8 @@ class AcpRules(Schema):
     """Glob for the append-only file of conversation `{ref}`. Without it, a rollback starts a new conversation."""
     transcript_root: str = ""
     """`VARIABLE=DIRECTORY`, if a variable moves that start of `transcript`."""
+    continues: bool = False
+    """The program can load a live copy of `transcript`. OAH then takes checkpoints and continues interrupted turns."""
     config_env: str = ""
     """Variable that takes the options' `config` as JSON."""
     ignores_arguments: bool = False
@@ -39,6 +43,12 @@ class AcpRules(Schema):
     """As in `[resume]`."""
     notice_prefixes: Strings = ()
     """Text chunks that start so are not part of the reply."""
+
+    @model_validator(mode="after")
+    def _check_continues(self) -> Self:
+        if self.continues and not self.transcript:
+            raise ValueError("continues needs transcript, the glob for the conversation's file")
+        return self
 
     @property
     def resume(self) -> ResumeRules:

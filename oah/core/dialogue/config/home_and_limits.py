@@ -59,6 +59,7 @@ def parse_home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:
     """Build the home rules from the tables of a validated profile."""
     section, resume = table.get("home", {}), table.get("resume", {})
     moves = resume or table.get("acp", {})
+    transcript = moves.get("transcript", "") if moves.get("continues") else ""
     return HomeRules(
         mode=HomeMode(section.get("mode", default)),
         exclude=tuple(section.get("exclude", ())),
@@ -66,6 +67,7 @@ def parse_home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:
         rebuilt=tuple(moves.get("rebuilt", ())),
         same_cwd=bool(resume) and not resume.get("any_cwd", False),
         worktree=worktree_from_dict(table.get("worktree")),
+        transcripts=(transcript.replace("{ref}", "*").replace("**/", "*"),) if transcript else (),
     )
 
 

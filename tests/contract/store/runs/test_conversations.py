@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
+from oah.core.model.checkpoint import Continuation
 from oah.core.model.home import HomeMode, SessionHome
+from oah.core.model.report import RunReport
 from oah.core.model.run import Outcome, RunError, RunStatus
+from oah.core.model.session_file import Upload
+from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.ports.store.protocol import RetryPlan, Settlement, Store
 from oah.ports.store.resume_state import OpenedAgent
 from tests.support.store_driver import StoreDriver, fence_of
@@ -131,3 +135,37 @@ def test_stale_fence_cannot_record_opened_agent(store: Store, store_driver: Stor
     assert not [
         each for each in store.events.list_events(begun.session.id, after=0, limit=10) if each.type == "run.agent"
     ]
+
+
+def test_usage_of_checkpoints_counts_once_and_a_stale_attempt_is_fenced(
+    store: Store, store_driver: StoreDriver
+) -> None:
+    store_driver.submit()
+    first = store_driver.start()
+    for tokens in (10, 30, 30, 20):
+        assert store.conversations.record_checkpoint(fence_of(first), HOME, Usage(input_tokens=tokens))
+    store.attempts.release([fence_of(first)])
+    second = store_driver.start()
+    assert not store.conversations.record_checkpoint(fence_of(first), MOVED, Usage(input_tokens=999))
+    assert not store.conversations.record_continuation(fence_of(first), Continuation(attempt=1))
+    continuation = Continuation(attempt=1, checkpoint_at=datetime(2030, 1, 1, tzinfo=UTC), unknown_steps=(4, 6))
+    assert store.conversations.record_continuation(fence_of(second), continuation)
+    assert store.conversations.record_checkpoint(fence_of(second), None, Usage(input_tokens=5))
+    report = RunReport(usage=Usage(input_tokens=7, cost_usd=0.5))
+    store.attempts.settle([Settlement(fence_of(second), Outcome(RunStatus.COMPLETED, report=report))])
+
+    session, total = store.sessions.get_session(first.session.id, None), Usage(input_tokens=37, cost_usd=0.5)
+    assert (session.home, session.usage) == (HOME, total)
+    assert store.runs.get_run(first.run.id, None).report == RunReport(usage=total)
+    assert list(store.usage.usage_by_agent(session.workspace_id).values()) == [total]
+    assert [each.continued_from for each in store.runs.list_attempts(first.run.id)] == [None, continuation]
+
+
+def test_uploads_in_a_checkpoint_are_not_written_again(store: Store, store_driver: StoreDriver) -> None:
+    store_driver.submit()
+    begun = store_driver.start()
+    store.uploads.add(begun.session.id, Upload("written", b""))
+    store.uploads.mark_written(begun.session.id, list(store.uploads.missing_from(begun.session.id, "p1")), "p1")
+    store.uploads.add(begun.session.id, Upload("pending", b""))
+    assert store.conversations.record_checkpoint(fence_of(begun), HOME, UNKNOWN_USAGE, uploads_saved=True)
+    assert [each.path for each in store.uploads.missing_from(begun.session.id, "p2").values()] == ["pending"]
