@@ -1,0 +1,69 @@
+"""A real agent finishes one turn although its first worker loses its disk and its second is drained."""
+
+import shutil
+from contextlib import closing, suppress
+
+import pytest
+
+from oah.adapters.homes.snapshots.format import HOME, Node, SnapshotDamaged
+from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.sql.store import open_store
+from oah.core.policy.continuation import NOTICE_START
+from tests.support import eventually, real_agents
+from tests.support.mock_llm import TOKENS
+from tests.support.numbered_calls import PROMPT, NumberedCalls
+from tests.support.separate_disks import fleet_with_separate_disks
+
+pytestmark = pytest.mark.timeout(900)
+
+AGENT = "codex-acp"
+
+
+def read_saved_transcript(store, session):
+    snapshots = SnapshotStore(store.blobs, session)
+    with suppress(SnapshotDamaged):  # A later checkpoint has replaced this one.
+        home = snapshots.load(store.sessions.get_session(session, None).home.snapshot).trees[HOME]
+        nodes = [node for node in map(Node.decode, snapshots.read_manifest(home)) if node.path.endswith(".jsonl")]
+        return b"".join(chunk for node in nodes for chunk in snapshots.read_chunks(node.chunks)).decode()
+    return ""
+
+
+def test_turn_continues_after_a_lost_disk_and_a_drain(postgres_server, tmp_path):
+    def wait_for_checkpoint(call):
+        """Return the run's worker once the model is stalled before a call, and everything earlier is saved."""
+        eventually(lambda: call in model.calls, within=300, every=0.1)
+        eventually(lambda: f"finished-{call - 1}" in read_saved_transcript(store, session), within=120, every=0.5)
+        tokens = (call - 2) * TOKENS
+        eventually(lambda: store.runs.get_run(run_id, None).report.usage.output_tokens == tokens, within=60, every=0.5)
+        return client.attempts(run_id)[-1]["worker_id"]
+
+    env = {"PATH": real_agents.path(AGENT), "OAH_WORKER__CHECKPOINT_SECONDS": "2"}
+    with (
+        fleet_with_separate_disks(postgres_server, env) as fleet,
+        closing(open_store(fleet.plan.env["OAH_DATABASE_URL"])) as store,
+        closing(NumberedCalls(AGENT, 1, "git init -q; echo {n} >> f{n}", stalls=(4, 5))) as model,
+    ):
+        client, provider = fleet.client, real_agents.environment(AGENT, model.url, tmp_path)
+        session = client.create_session(AGENT, permissions="all", env=provider)["id"]
+        assert client.wait(client.submit(session, "Make a repository.")["id"], timeout=400)["status"] == "completed"
+        model.count = 5
+        client.upload_file(session, "f2", "uploaded\n")
+        run_id = client.submit(session, PROMPT)["id"]
+
+        worker = fleet.worker_of(wait_for_checkpoint(4))
+        fleet.kill(worker)
+        shutil.move(fleet.data_dir.with_name(worker), fleet.data_dir.with_name("lost"))
+        survivor = wait_for_checkpoint(5)
+        client.drain(survivor, deadline_seconds=0, stay=True)
+        eventually(lambda: client.attempts(run_id)[-1]["outcome"] == "released", within=120, every=0.5)
+        client.uncordon(survivor)
+
+        run = client.wait(run_id, timeout=400)
+        assert (run["error"], client.output(run_id), run["file_warnings"]) == (None, "All written.", [])
+        assert model.calls == [1, 2, 2, 3, 4, 4, 5, 5, 6]
+        assert (model.user_texts.count(PROMPT), model.user_texts.count(NOTICE_START)) == (1, 2)
+        assert [run["diff"][name] for name in ("since_attempt", "files", "insertions", "deletions")] == [1, 4, 4, 0]
+        assert run["usage"]["output_tokens"] == 5 * TOKENS
+        assert [step["attempt"] for step in client.steps(run_id) if step["kind"] == "tool"] == [1, 1, 2, 3]
+        continued = [each["continued_from"] and each["continued_from"]["attempt"] for each in client.attempts(run_id)]
+        assert continued == [None, 1, 2]
