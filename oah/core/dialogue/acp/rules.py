@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Self
-
-from pydantic import model_validator
+from typing import Any
 
 from oah.core.dialogue.config.fields import HomePath, Selector, Strings, parse_table
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
 from oah.core.parsing.validation import Schema
+from oah.errors import InvalidRequest
 
 
 class AcpRules(Schema):
@@ -44,12 +43,6 @@ class AcpRules(Schema):
     notice_prefixes: Strings = ()
     """Text chunks that start so are not part of the reply."""
 
-    @model_validator(mode="after")
-    def _check_continues(self) -> Self:
-        if self.continues and not self.transcript:
-            raise ValueError("continues needs transcript, the glob for the conversation's file")
-        return self
-
     @property
     def resume(self) -> ResumeRules:
         """The location of the transcript."""
@@ -59,4 +52,8 @@ class AcpRules(Schema):
 
 def parse_acp_rules(table: Mapping[str, Any], *, source: str) -> AcpRules:
     """Parse and validate the table. Raises InvalidRequest `invalid_profile`, naming the file and key."""
-    return parse_table(AcpRules, table, "acp", source)
+    rules = parse_table(AcpRules, table, "acp", source)
+    if rules.continues and not rules.transcript:
+        reason = "acp.continues needs transcript, the glob for the conversation's file"
+        raise InvalidRequest(f"profile {source}: {reason}", code="invalid_profile")
+    return rules
