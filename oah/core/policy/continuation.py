@@ -66,7 +66,7 @@ def write_notice(
     if cwd_left_behind:
         lines.append("You are on another machine, and the working directory was not copied. Check it for your changes.")
     if new_cwd is not None:
-        lines.append(f"The working directory is now {_quote(new_cwd)}.")
+        lines.append(f"The session's directory is now {_quote(new_cwd)}.")
     if omitted:
         lines.append(f"These paths were not restored: {_quote(list(omitted))}.")
     lines.append("Running commands and subagents were stopped, and shell state was reset.")
