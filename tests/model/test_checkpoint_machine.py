@@ -10,8 +10,7 @@ from dataclasses import replace
 import pytest
 
 from oah.errors import AgentError, Unavailable
-from tests.model.test_snapshot_machine import FailingBlobs, Killed
-from tests.support.moving_session import MovingSession
+from tests.support.moving_session import FailingBlobs, Killed, MovingSession
 
 HOSTS = "abc"
 STATE = "cat ~/talk.jsonl; echo files; cat *"

@@ -8,36 +8,14 @@ from datetime import timedelta
 
 import pytest
 
-from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.errors import AgentError, Unavailable
-from tests.support.moving_session import MovingSession, shell
+from tests.support.moving_session import FailingBlobs, Killed, MovingSession, shell
 
 HOSTS = "abc"
 STATE = """{ find . ~ -name .git -prune -o -type f -printf '%P %m ' -execdir sha1sum {} ';' | sort
     git log --format=%H; git ls-files --stage; } | sha1sum | cut -c-40"""
 EDITS = ("echo {n} >> f{k}", "rm -f f{k}", "mkdir -p d{k}; seq {n} > d{k}/x; chmod +x d{k}/x", "echo {n} >> ~/talk")
 GIT = (":", "git add -A", "git add -A; git commit -q --allow-empty -m {n}")
-
-
-class Killed(BaseException):
-    """Ends a save as a kill would, without its error handling."""
-
-
-class FailingBlobs(DirectoryBlobs):
-    error, remaining = None, 0
-
-    def _count(self):
-        self.remaining -= 1
-        if self.error is not None and self.remaining < 0:
-            raise self.error
-
-    def put(self, key, data):
-        self._count()
-        super().put(key, data)
-
-    def delete(self, key):
-        self._count()
-        return super().delete(key)
 
 
 class History:

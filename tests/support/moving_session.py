@@ -28,6 +28,27 @@ def shell(cwd, command, home="/nonexistent"):
     return subprocess.check_output(["sh", "-ec", command], cwd=cwd, env=env, text=True, errors="replace").split()
 
 
+class Killed(BaseException):
+    """Ends a save as a kill would, without its error handling."""
+
+
+class FailingBlobs(DirectoryBlobs):
+    error, remaining = None, 0
+
+    def _count(self):
+        self.remaining -= 1
+        if self.error is not None and self.remaining < 0:
+            raise self.error
+
+    def put(self, key, data):
+        self._count()
+        super().put(key, data)
+
+    def delete(self, key):
+        self._count()
+        return super().delete(key)
+
+
 class MovingSession:
     """If a host has a `repo` directory, the session works in a worktree of it."""
 
