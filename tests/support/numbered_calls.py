@@ -28,9 +28,10 @@ class NumberedCalls(MockModel):
             return Response("Too late.", wait=3600)
         if number > self.count:
             return Response("All written.")
-        tool, argument = ("exec_command", "cmd") if "codex" in self.agent else ("Bash", "command")
         command = f"{self.command.replace('{n}', str(number))}; printf 'finished-%s' {number}"
-        return Response(tool=tool, arguments={argument: command})
+        if "codex" in self.agent:
+            return Response(tool="exec_command", arguments={"cmd": command, "yield_time_ms": 30_000})
+        return Response(tool="Bash", arguments={"command": command})
 
     @property
     def user_texts(self):
