@@ -8,6 +8,7 @@ from typing import Any
 from oah.core.dialogue.config.fields import HomePath, Selector, Strings, parse_table
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
 from oah.core.parsing.validation import Schema
+from oah.errors import InvalidRequest
 
 
 class AcpRules(Schema):
@@ -21,6 +22,8 @@ class AcpRules(Schema):
     """Glob for the append-only file of conversation `{ref}`. Without it, a rollback starts a new conversation."""
     transcript_root: str = ""
     """`VARIABLE=DIRECTORY`, if a variable moves that start of `transcript`."""
+    continues: bool = False
+    """The program can load a live copy of `transcript`. OAH then takes checkpoints and continues interrupted turns."""
     config_env: str = ""
     """Variable that takes the options' `config` as JSON."""
     ignores_arguments: bool = False
@@ -49,4 +52,8 @@ class AcpRules(Schema):
 
 def parse_acp_rules(table: Mapping[str, Any], *, source: str) -> AcpRules:
     """Parse and validate the table. Raises InvalidRequest `invalid_profile`, naming the file and key."""
-    return parse_table(AcpRules, table, "acp", source)
+    rules = parse_table(AcpRules, table, "acp", source)
+    if rules.continues and not rules.transcript:
+        reason = "acp.continues needs transcript, the glob for the conversation's file"
+        raise InvalidRequest(f"profile {source}: {reason}", code="invalid_profile")
+    return rules
