@@ -68,7 +68,6 @@ def record_reports(transaction: Transaction, settled: Sequence[Settlement]) -> N
         if not report:
             continue
         earlier = report_from_dict(connection.execute(select(runs.c.report).where(is_run)).scalar())
-        report = earlier.deduct_counted(report, settlement.fence.attempt)
         merged = sanitize_json(earlier.followed_by(report).to_dict())
         connection.execute(update(runs).where(is_run).values(report=merged))
         if report.usage:

@@ -41,8 +41,6 @@ class RunReport:
         diff: None if the working directory is not in a git repository.
         session_diff: The whole change since the base commit of a repository or worktree.
         snapshot: Blob key of the files that the run left, or `EMPTY_SNAPSHOT`. None if they were not all saved.
-        open_attempt: The attempt that added to `usage` before it was settled, or 0.
-        open_usage: What that attempt has added so far.
     """
 
     usage: Usage = UNKNOWN_USAGE
@@ -56,23 +54,10 @@ class RunReport:
     cpu_seconds: float | None = None
     peak_memory_bytes: int | None = None
     file_warnings: tuple[FileWarning, ...] = ()
-    open_attempt: int = 0
-    open_usage: Usage = UNKNOWN_USAGE
 
     def __bool__(self) -> bool:
         """Return whether there is anything to store."""
         return self is not EMPTY_REPORT and self != EMPTY_REPORT
-
-    def with_open_usage(self, attempt: int, total: Usage) -> RunReport:
-        """Return the report to merge in for an unsettled attempt that has used `total` so far."""
-        return replace(self, usage=total, cpu_seconds=None, open_attempt=attempt, open_usage=total)
-
-    def deduct_counted(self, later: RunReport, attempt: int) -> RunReport:
-        """Remove from an attempt's report the usage that this one already includes, so that it counts once."""
-        if attempt != self.open_attempt:
-            return later
-        new = later.usage.beyond(self.open_usage)
-        return replace(later, usage=new, open_usage=self.open_usage + new if later.open_attempt else UNKNOWN_USAGE)
 
     def followed_by(self, later: RunReport) -> RunReport:
         """Merge in a later attempt. Usage adds up, because failed attempts are billed too."""
@@ -103,8 +88,6 @@ def report_from_dict(document: Mapping[str, Any] | None) -> RunReport:
     check, publication = document.get("check"), document.get("publication")
     return RunReport(
         usage=usage_from_dict(document.get("usage")),
-        open_attempt=document.get("open_attempt") or 0,
-        open_usage=usage_from_dict(document.get("open_usage")),
         source=document.get("source"),
         warnings=tuple(document.get("warnings") or ()),
         cpu_seconds=document.get("cpu_seconds"),

@@ -35,15 +35,6 @@ class Usage:
             cost_usd=_add(self.cost_usd, other.cost_usd),
         )
 
-    def beyond(self, counted: Usage) -> Usage:
-        """Return the part of each known value that exceeds `counted`."""
-        return Usage(
-            input_tokens=_beyond(self.input_tokens, counted.input_tokens),
-            output_tokens=_beyond(self.output_tokens, counted.output_tokens),
-            cached_tokens=_beyond(self.cached_tokens, counted.cached_tokens),
-            cost_usd=_beyond(self.cost_usd, counted.cost_usd),
-        )
-
     def __bool__(self) -> bool:
         """Return whether any value is known."""
         return any(getattr(self, field.name) is not None for field in fields(self))
@@ -70,10 +61,6 @@ def _add(left: _Number | None, right: _Number | None) -> _Number | None:
     if left is None:
         return right
     return left if right is None else left + right
-
-
-def _beyond(value: _Number | None, counted: _Number | None) -> _Number | None:
-    return value if value is None or counted is None else value - min(value, counted)
 
 
 def _within(value: _Number | None, limit: int) -> _Number | None:
