@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sqlalchemy import BigInteger, Boolean, Column, Date, Double, ForeignKey, Index, LargeBinary, Table, Text
+from sqlalchemy import BigInteger, Boolean, Column, Date, Double, ForeignKey, Index, LargeBinary, Table, Text, text
 
 from oah.adapters.sql.columns import Json, Timestamp
 from oah.adapters.sql.schema.runs import metadata
@@ -29,7 +29,16 @@ budgets = Table(
     Column("max_cost_usd", Double),
     # No run starts before this time. Stored so that a start does not have to add up usage.
     Column("exhausted_until", Timestamp),
+    Column("stop_active_runs", Boolean, nullable=False, server_default=text("false")),
     Index("ix_budgets_exhausted_until", "exhausted_until"),
+)
+
+# Keys that a provider has limited. A row whose time has passed means nothing, and is deleted with the next hold.
+provider_holds = Table(
+    "provider_holds",
+    metadata,
+    Column("key_digest", Text, primary_key=True),
+    Column("held_until", Timestamp, nullable=False),
 )
 
 session_uploads = Table(

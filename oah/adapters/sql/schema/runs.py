@@ -197,6 +197,8 @@ runs = Table(
     # Usage, diff summary and result source. See `oah/core/model/report.py`.
     Column("report", Json),
     Column("options", Json),
+    # The latest attempt whose worker enforces limits on tokens and cost. A trigger refuses other starts of such runs.
+    Column("limits_attempt", Integer),
 )
 Index("ux_runs_active", runs.c.session_id, unique=True, postgresql_where=text(ACTIVE), sqlite_where=text(ACTIVE))
 Index(
@@ -287,6 +289,9 @@ run_attempts = Table(
     Column("started_at", Timestamp, nullable=False),
     Column("ended_at", Timestamp),
     Column("outcome", Text),
+    # The attempt's usage that has been added to the totals, and the end of its wait for a provider's rate limit.
+    Column("usage", Json),
+    Column("held_until", Timestamp),
     PrimaryKeyConstraint("run_id", "attempt"),
     postgresql_with={"fillfactor": "70"},
 )

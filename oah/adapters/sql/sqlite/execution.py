@@ -43,7 +43,7 @@ SELECT class FROM runs WHERE session_id = ? AND status = 'queued' AND deferred =
 """
 START = f"""
 UPDATE runs SET status = 'running', attempt = attempt + 1, worker_id = ?, claim_token = ?, started_at = ?,
-  ended_at = NULL, dispatched_epoch = ?
+  ended_at = NULL, dispatched_epoch = ?, limits_attempt = attempt + 1
 WHERE id = ? AND status = 'queued' RETURNING {join_columns(RUN_COLUMNS)}
 """
 ATTEMPT = """
