@@ -83,6 +83,7 @@ class AgentSpec:
         tmp: The session's private TMPDIR, which must exist.
         deadline_boottime: CLOCK_BOOTTIME at which the deadman kills the agent, unless extended.
         env: Additions to the profile's clean environment, with secret references already resolved.
+        proxy_url: The address that replaces the provider's, as the profile's `[proxy]` table describes.
         session_ref: The program's own conversation ID, if the profile supports resuming.
         fresh_because: Reason not to resume the conversation, reported as `ResumeInfo.reason`.
         options: The session's options, which the profile maps to the program.
@@ -105,6 +106,7 @@ class AgentSpec:
     tmp: str | None = None
     deadline_boottime: float
     env: Mapping[str, str] = field(default_factory=dict)
+    proxy_url: str | None = None
     session_ref: str | None = None
     fresh_because: str | None = None
     mask: SecretMask = RUN_KEY_MASK

@@ -38,7 +38,8 @@ SHORT_TYPES = {
 
 
 def _docstrings(schema):
-    statements = ast.parse(inspect.getsource(schema)).body[0].body
+    classes = (each for each in reversed(schema.__mro__) if each.__module__.startswith("oah."))
+    statements = [statement for each in classes for statement in ast.parse(inspect.getsource(each)).body[0].body]
     return {
         field.target.id: " ".join(text.value.value.split())
         for field, text in pairwise(statements)

@@ -1,68 +1,108 @@
-"""Store encrypted workspace secrets."""
+"""Store encrypted workspace secrets.
+
+A secret is a row of `secrets`, or of `bound_secrets` if it has an origin. It has both rows if a release up to 0.3.0 has
+set it since it was bound. The first then has the newer value, and the origin of the second still applies.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import asdict
+from dataclasses import fields
+from typing import Any, TypeVar
 
-from sqlalchemy import Connection, delete, select, update
+from sqlalchemy import Connection, Table, Text, delete, literal, select, union_all, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
-from oah.adapters.sql.db.transaction import Repository, pick_columns
-from oah.adapters.sql.schema.access import secrets
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.schema.access import bound_secrets, secrets
+from oah.adapters.sql.schema.runs import workspaces
 from oah.core.model.ids import WorkspaceId
 from oah.errors import NotFound
 from oah.ports.store.secrets import EncryptedSecret, SecretSummary
 
-_ENCRYPTED = pick_columns(secrets, EncryptedSecret.__slots__)
-_SUMMARY = pick_columns(secrets, SecretSummary.__slots__)
+_Record = TypeVar("_Record", EncryptedSecret, SecretSummary)
 
 
 class SecretRepository(Repository):
     """Repository for encrypted secrets."""
 
     def put_secret(self, secret: EncryptedSecret, *, by: str) -> SecretSummary:
-        """Create or replace a secret."""
-        values = {**asdict(secret), "updated_at": now(), "updated_by": by}
+        """Create or replace a secret. Without an origin, it keeps the one that it has."""
+        key = {"workspace_id": secret.workspace_id, "name": secret.name}
+        values = {"key_id": secret.key_id, "ciphertext": secret.ciphertext, "updated_at": now(), "updated_by": by}
         with self._transaction() as transaction:
-            insert = transaction.upsert(secrets).values(**values, created_at=now())
-            upsert = insert.on_conflict_do_update(index_elements=list(secrets.primary_key), set_=values)
-            stored = SecretSummary(*transaction.connection.execute(upsert.returning(*_SUMMARY)).one())
-            return _audit(transaction.connection, by, "secret.set", stored)
+            connection = transaction.connection
+            earlier = _lock_secret(connection, secret.workspace_id, secret.name)
+            table, origin = secrets, secret.origin or (earlier and earlier.origin)
+            if origin:
+                connection.execute(delete(secrets).filter_by(**key))
+                table, values = bound_secrets, {**values, "origin": origin}
+            created_at = now() if earlier is None else earlier.created_at
+            insert = transaction.upsert(table).values(**key, **values, created_at=created_at)
+            connection.execute(insert.on_conflict_do_update(index_elements=list(key), set_=values))
+            [stored] = _read(connection, SecretSummary, **key)
+            return _audit(connection, by, "secret.set", stored)
 
     def find_secret(self, workspace_id: WorkspaceId, name: str) -> EncryptedSecret | None:
         """Return a secret, or None if the workspace has none with this name."""
         with self._database.read() as connection:
-            row = connection.execute(select(*_ENCRYPTED).filter_by(workspace_id=workspace_id, name=name)).first()
-        return None if row is None else EncryptedSecret(*row)
+            return next(iter(_read(connection, EncryptedSecret, workspace_id=workspace_id, name=name)), None)
 
     def list_secrets(self, workspace_id: WorkspaceId) -> list[SecretSummary]:
         """List a workspace's secrets by name."""
-        query = select(*_SUMMARY).filter_by(workspace_id=workspace_id).order_by(secrets.c.name)
         with self._database.read() as connection:
-            return [SecretSummary(*row) for row in connection.execute(query)]
+            return _read(connection, SecretSummary, workspace_id=workspace_id)
 
     def delete_secret(self, workspace_id: WorkspaceId, name: str, *, by: str) -> SecretSummary:
         """Delete a secret, or raise `NotFound`."""
-        statement = delete(secrets).filter_by(workspace_id=workspace_id, name=name).returning(*_SUMMARY)
         with self._database.write() as connection:
-            row = connection.execute(statement).first()
-            if row is None:
+            stored = _lock_secret(connection, workspace_id, name)
+            if stored is None:
                 raise NotFound(f"secret {name} not found")
-            return _audit(connection, by, "secret.deleted", SecretSummary(*row))
+            for table in (secrets, bound_secrets):
+                connection.execute(delete(table).filter_by(workspace_id=workspace_id, name=name))
+            return _audit(connection, by, "secret.deleted", stored)
 
     def reencrypt_secrets(self, convert: Callable[[EncryptedSecret], EncryptedSecret], *, by: str) -> int:
         """Replace every ciphertext in one transaction, and return their number."""
         with self._database.write() as connection:
-            rows = connection.execute(select(*_ENCRYPTED).order_by(*secrets.primary_key).with_for_update()).all()
-            for row in rows:
-                statement = update(secrets).filter_by(workspace_id=row.workspace_id, name=row.name)
-                connection.execute(statement.values(asdict(convert(EncryptedSecret(*row)))))
-            write_audit_entries(connection, [build_audit_entry(by, "secret.reencrypted", "all", {"count": len(rows)})])
-        return len(rows)
+            count = sum(_reencrypt(connection, table, convert) for table in (secrets, bound_secrets))
+            write_audit_entries(connection, [build_audit_entry(by, "secret.reencrypted", "all", {"count": count})])
+        return count
+
+
+def _lock_secret(connection: Connection, workspace_id: WorkspaceId, name: str) -> SecretSummary | None:
+    """Read a secret under its workspace's lock, so that a concurrent change cannot miss a new origin."""
+    connection.execute(select(workspaces.c.id).filter_by(id=workspace_id).with_for_update(key_share=True))
+    return next(iter(_read(connection, SecretSummary, workspace_id=workspace_id, name=name)), None)
+
+
+def _read(connection: Connection, record: type[_Record], **key: str) -> list[_Record]:
+    """Read both tables in one statement, which sees a secret that is being bound exactly once."""
+    names = [field.name for field in fields(record) if field.name != "origin"]
+    plain = select(*(secrets.c[name] for name in names), literal(None, Text).label("origin")).filter_by(**key)
+    bound = select(*(bound_secrets.c[name] for name in names), bound_secrets.c.origin).filter_by(**key)
+    found: dict[str, dict[str, Any]] = {}
+    for row in connection.execute(union_all(plain, bound).order_by("name")):
+        values = row._asdict()
+        if (other := found.get(row.name)) is not None:
+            values = {**(other if row.origin else values), "origin": row.origin or other["origin"]}
+        found[row.name] = values
+    return [record(**values) for values in found.values()]
+
+
+def _reencrypt(connection: Connection, table: Table, convert: Callable[[EncryptedSecret], EncryptedSecret]) -> int:
+    query = select(table.c.workspace_id, table.c.name, table.c.key_id, table.c.ciphertext)
+    rows = connection.execute(query.order_by(*table.primary_key).with_for_update()).all()
+    for row in rows:
+        secret = convert(EncryptedSecret(*row))
+        statement = update(table).filter_by(workspace_id=row.workspace_id, name=row.name)
+        connection.execute(statement.values(key_id=secret.key_id, ciphertext=secret.ciphertext))
+    return len(rows)
 
 
 def _audit(connection: Connection, by: str, action: str, secret: SecretSummary) -> SecretSummary:
-    write_audit_entries(connection, [build_audit_entry(by, action, secret.name, {"workspace_id": secret.workspace_id})])
+    data = {"workspace_id": secret.workspace_id, **({"origin": secret.origin} if secret.origin else {})}
+    write_audit_entries(connection, [build_audit_entry(by, action, secret.name, data)])
     return secret

@@ -1,4 +1,4 @@
-"""Store run reports, usage totals and workspace budgets.
+"""Store run reports, usage totals, workspace budgets and providers' rate limits.
 
 Locks are taken in this order: sessions, usage rows by key, budgets by workspace.
 """
@@ -7,24 +7,25 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
-from datetime import UTC, date
+from dataclasses import asdict, replace
+from datetime import UTC, date, timedelta
 from typing import Any
 
 from sqlalchemy import Connection, cast, delete, func, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
-from oah.adapters.sql.columns import now
-from oah.adapters.sql.db.rows import session_from_row
+from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
+from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.text import sanitize_json
 from oah.adapters.sql.db.transaction import Repository, Transaction
-from oah.adapters.sql.schema.results import budgets, workspace_usage
-from oah.adapters.sql.schema.runs import runs, sessions
+from oah.adapters.sql.schema.results import budgets, provider_holds, workspace_usage
+from oah.adapters.sql.schema.runs import run_attempts, runs, sessions
 from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
-from oah.core.model.ids import WorkspaceId
+from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.report import report_from_dict, usage_from_dict
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
-from oah.ports.store.types import Settlement
+from oah.core.model.usage_limit import UsageLimit
+from oah.ports.store.types import RunFence, Settlement
 
 
 class UsageRepository(Repository):
@@ -58,23 +59,112 @@ class UsageRepository(Repository):
             write_audit_entries(connection, [entry])
             return _enforce_budget(connection, workspace_id)
 
+    def record_usage(self, fence: RunFence, total: Usage) -> None:
+        """See ports.store.results.UsageStore."""
+        with self._transaction([fence.session_id]) as transaction:
+            connection, is_run = transaction.connection, runs.c.id == fence.run_id
+            if added := _advance_attempt(connection, fence, total):
+                report = decode_description(connection.execute(select(runs.c.report).where(is_run)).scalar())
+                usage = asdict(usage_from_dict(report.get("usage")) + added)
+                connection.execute(update(runs).where(is_run).values(report={**report, "usage": usage}))
+                _add_to_totals(transaction, [(fence, added)])
+
+    def list_limits(self, run_id: RunId, workspace_id: WorkspaceId) -> list[UsageLimit]:
+        """See ports.store.results.UsageStore."""
+        line = select(runs.c.id, runs.c.parent_run_id).where(runs.c.id == run_id).cte("line", recursive=True)
+        line = line.union(select(runs.c.id, runs.c.parent_run_id).join(line, runs.c.id == line.c.parent_run_id))
+        options = (runs.c.options["max_tokens"].as_float(), runs.c.options["max_cost_usd"].as_float())
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            rows = connection.execute(select(runs.c.id, *options).join(line, runs.c.id == line.c.id)).all()
+            limits = [
+                UsageLimit(owner, tokens and int(tokens), cost, _sum_tree(connection, owner))
+                for owner, tokens, cost in rows
+                if tokens or cost
+            ]
+            if row := connection.execute(_select_budget(workspace_id).where(budgets.c.stop_active_runs)).first():
+                limits.append(UsageLimit(None, row.max_tokens, row.max_cost_usd, _read_status(connection, row).used))
+        return limits
+
+    def hold_key(self, digest: str, wait: timedelta) -> None:
+        """See ports.store.results.UsageStore."""
+        c = provider_holds.c
+        with self._transaction() as transaction:
+            row = transaction.upsert(provider_holds).values(key_digest=digest, held_until=_after(wait))
+            later = row.excluded.held_until
+            transaction.connection.execute(
+                row.on_conflict_do_update(
+                    index_elements=[c.key_digest], set_={"held_until": later}, where=c.held_until < later
+                )
+            )
+            expired = select(c.key_digest).where(c.held_until < now()).with_for_update(skip_locked=True)
+            transaction.connection.execute(delete(provider_holds).where(c.key_digest.in_(expired)))
+
+    def find_key_hold(self, digest: str) -> timedelta:
+        """See ports.store.results.UsageStore."""
+        statement = select(age_us(provider_holds.c.held_until)).where(provider_holds.c.key_digest == digest)
+        with self._database.read() as connection:
+            return timedelta(microseconds=max(-(connection.execute(statement).scalar() or 0), 0))
+
+    def mark_held(self, fence: RunFence, wait: timedelta) -> None:
+        """See ports.store.results.UsageStore."""
+        statement = update(run_attempts).filter_by(run_id=fence.run_id, attempt=fence.attempt)
+        with self._transaction([fence.session_id]) as transaction:
+            transaction.connection.execute(statement.values(held_until=_after(wait) if wait > timedelta(0) else None))
+
 
 def record_reports(transaction: Transaction, settled: Sequence[Settlement]) -> None:
-    """Add the reports of attempts that this transaction settled. The settle's fence ensures that each counts once."""
-    connection = transaction.connection
-    totals: dict[tuple[WorkspaceId, str], Usage] = defaultdict(Usage)
+    """Add the reports of attempts that this transaction settled, without the usage that is already recorded."""
+    connection, spent = transaction.connection, []
     for settlement in settled:
         report, is_run = settlement.outcome.report, runs.c.id == settlement.fence.run_id
         if not report:
             continue
+        if report.usage:
+            report = replace(report, usage=_advance_attempt(connection, settlement.fence, report.usage))
         earlier = report_from_dict(connection.execute(select(runs.c.report).where(is_run)).scalar())
         merged = sanitize_json(earlier.followed_by(report).to_dict())
         connection.execute(update(runs).where(is_run).values(report=merged))
         if report.usage:
-            session = session_from_row(transaction.sessions[settlement.fence.session_id])
-            total = asdict(session.usage + report.usage)
-            connection.execute(update(sessions).where(sessions.c.id == session.id).values(usage=total))
-            totals[session.workspace_id, session.lane.profile] += report.usage
+            spent.append((settlement.fence, report.usage))
+    _add_to_totals(transaction, spent)
+
+
+def _advance_attempt(connection: Connection, fence: RunFence, total: Usage) -> Usage:
+    """Raise an attempt's recorded usage to `total`, and return the difference. The session must be locked."""
+    key = {"run_id": fence.run_id, "attempt": fence.attempt}
+    row = connection.execute(select(run_attempts.c.usage).filter_by(**key)).first()
+    if row is None:
+        return UNKNOWN_USAGE
+    recorded = usage_from_dict(decode_description(row.usage))
+    total = recorded.at_least(total)
+    if total != recorded:
+        connection.execute(update(run_attempts).filter_by(**key).values(usage=asdict(total)))
+    return total.since(recorded)
+
+
+def _sum_tree(connection: Connection, run_id: RunId) -> Usage:
+    """Add up the usage of a run and all its descendants."""
+    tree = select(runs.c.id).where(runs.c.id == run_id).cte("tree", recursive=True)
+    tree = tree.union(select(runs.c.id).join(tree, runs.c.parent_run_id == tree.c.id))
+    found = connection.scalars(select(runs.c.report["usage"]).join(tree, runs.c.id == tree.c.id))
+    return sum(map(usage_from_dict, found), UNKNOWN_USAGE)
+
+
+def _after(wait: timedelta) -> Any:
+    return now_plus_us(wait // MICROSECOND)
+
+
+def _add_to_totals(transaction: Transaction, spent: Sequence[tuple[RunFence, Usage]]) -> None:
+    """Add usage to its sessions and workspaces, and update their budgets."""
+    connection = transaction.connection
+    totals: dict[tuple[WorkspaceId, str], Usage] = defaultdict(Usage)
+    for fence, usage in spent:
+        session = session_from_row(transaction.sessions[fence.session_id])
+        connection.execute(
+            update(sessions).where(sessions.c.id == session.id).values(usage=asdict(session.usage + usage))
+        )
+        totals[session.workspace_id, session.lane.profile] += usage
     for workspace_id, agent in sorted(totals):
         _add_to_today(transaction, workspace_id, agent, totals[workspace_id, agent])
     for workspace_id in sorted({workspace_id for workspace_id, _ in totals}):
@@ -107,7 +197,7 @@ def _select_budget(workspace_id: WorkspaceId) -> Any:
 
 
 def _read_status(connection: Connection, row: Any) -> BudgetStatus:
-    budget = Budget(BudgetPeriod(row.period), row.max_tokens, row.max_cost_usd)
+    budget = Budget(BudgetPeriod(row.period), row.max_tokens, row.max_cost_usd, row.stop_active_runs)
     start, end = budget.period.bounds(row.now)
     by_agent = _sum_by_agent(connection, row.workspace_id, start.date(), date.max)
     return BudgetStatus(budget, sum(by_agent.values(), UNKNOWN_USAGE), end)

@@ -20,7 +20,7 @@ MAX_BYTES = 64 * 1024
 
 
 class WorkerSecrets:
-    """`Secrets` implementation that tries the file `<workspace>/NAME`, then the file `NAME`, then the environment.
+    """`UnboundSecrets` that tries the file `<workspace>/NAME`, then the file `NAME`, then the environment.
 
     A workspace's directory has its ID or, if `workspace_name` can look that up, its name.
     """

@@ -35,6 +35,7 @@ class Budget:
     period: BudgetPeriod
     max_tokens: int | None = None
     max_cost_usd: float | None = None
+    stop_active_runs: bool = False
 
     def is_exhausted_by(self, used: Usage) -> bool:
         """Return whether either limit has been reached. Unknown usage does not count."""

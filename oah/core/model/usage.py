@@ -1,4 +1,4 @@
-"""Token counts and cost reported by an agent program."""
+"""Token counts and cost that an agent program reports or the worker's proxy meters."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Usage:
         input_tokens: All tokens sent to the model, including those read from or written to a prompt cache.
         output_tokens: All tokens that the model generated, including reasoning.
         cached_tokens: The part of `input_tokens` that was read from a prompt cache.
-        cost_usd: The program's own cost estimate, in US dollars.
+        cost_usd: The estimated cost, in US dollars.
     """
 
     input_tokens: int | None = None
@@ -34,6 +34,19 @@ class Usage:
             cached_tokens=_add(self.cached_tokens, other.cached_tokens),
             cost_usd=_add(self.cost_usd, other.cost_usd),
         )
+
+    def at_least(self, other: Usage) -> Usage:
+        """Return the larger of each known value."""
+        values = {name: (getattr(self, name), getattr(other, name)) for name in self.__slots__}
+        known = {name: [each for each in pair if each is not None] for name, pair in values.items()}
+        return Usage(**{name: max(pair, default=None) for name, pair in known.items()})
+
+    def since(self, earlier: Usage) -> Usage:
+        """Return what was added to an earlier total. It is unknown if nothing was."""
+        if self == earlier:
+            return UNKNOWN_USAGE
+        values = {name: (getattr(self, name), getattr(earlier, name) or 0) for name in self.__slots__}
+        return Usage(**{name: None if now is None else max(now - before, 0) for name, (now, before) in values.items()})
 
     def __bool__(self) -> bool:
         """Return whether any value is known."""

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, timedelta
 from typing import Protocol
 
 from oah.core.model.budget import Budget, BudgetStatus
-from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.session_file import Upload
 from oah.core.model.step import StepReport
 from oah.core.model.usage import Usage
+from oah.core.model.usage_limit import UsageLimit
 from oah.ports.store.types import RunFence
 
 
@@ -35,7 +36,7 @@ class AgentStepStore(Protocol):
 
 
 class UsageStore(Protocol):
-    """Reads workspace usage and manages budgets. Usage is written when an attempt is settled."""
+    """Keeps usage, budgets and providers' rate limits. Settling an attempt also records its usage."""
 
     def usage_by_agent(
         self, workspace_id: WorkspaceId, *, since: date | None = None, until: date | None = None
@@ -49,6 +50,29 @@ class UsageStore(Protocol):
 
     def set_budget(self, workspace_id: WorkspaceId, budget: Budget | None, *, by: str) -> BudgetStatus | None:
         """Replace or remove the budget. Usage from earlier in the period counts towards it."""
+        ...
+
+    def record_usage(self, fence: RunFence, total: Usage) -> None:
+        """Raise an attempt's usage to `total`, and add the difference to its run, session and workspace.
+
+        Idempotent. The attempt may have ended or been lost, because the provider bills it anyway.
+        """
+        ...
+
+    def list_limits(self, run_id: RunId, workspace_id: WorkspaceId) -> list[UsageLimit]:
+        """Return the limits of a run and its ancestors, and the budget if it stops active runs."""
+        ...
+
+    def hold_key(self, digest: str, wait: timedelta) -> None:
+        """Hold the requests with a provider's key. A longer hold remains."""
+        ...
+
+    def find_key_hold(self, digest: str) -> timedelta:
+        """Return how much longer a key is held, which is zero if it is not."""
+        ...
+
+    def mark_held(self, fence: RunFence, wait: timedelta) -> None:
+        """Record how much longer an attempt waits for a provider's rate limit."""
         ...
 
 

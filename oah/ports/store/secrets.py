@@ -18,6 +18,7 @@ class EncryptedSecret:
     name: str
     key_id: str
     ciphertext: bytes
+    origin: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,12 +31,16 @@ class SecretSummary:
     created_at: datetime
     updated_at: datetime
     updated_by: str
+    origin: str | None = None
 
 
 class SecretStore(Protocol):
     """Stores ciphertexts and audits each change."""
 
-    def put_secret(self, secret: EncryptedSecret, *, by: str) -> SecretSummary: ...
+    def put_secret(self, secret: EncryptedSecret, *, by: str) -> SecretSummary:
+        """Create or replace a secret. Without an origin, it keeps the one that it has."""
+        ...
+
     def find_secret(self, workspace_id: WorkspaceId, name: str) -> EncryptedSecret | None: ...
     def list_secrets(self, workspace_id: WorkspaceId) -> list[SecretSummary]: ...
     def delete_secret(self, workspace_id: WorkspaceId, name: str, *, by: str) -> SecretSummary: ...

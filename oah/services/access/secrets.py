@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import Session, is_secret_name, secret_names
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.core.policy import admission
+from oah.core.policy.proxy_routes import is_header_value, parse_origin
 from oah.errors import AgentError, Conflict, InvalidRequest
-from oah.ports.secrets import SecretCipher, Secrets
+from oah.ports.secrets import ResolvedSecret, SecretCipher, UnboundSecrets
 from oah.ports.store.secrets import SecretStore, SecretSummary
 
 MAX_VALUE_BYTES = 64 * 1024
@@ -20,22 +22,31 @@ MAX_SECRETS = 1_000
 class WorkspaceSecrets:
     """`Secrets` implementation that prefers a stored secret to those of `fallback`."""
 
-    def __init__(self, store: SecretStore, cipher: SecretCipher, fallback: Secrets) -> None:
+    def __init__(self, store: SecretStore, cipher: SecretCipher, fallback: UnboundSecrets) -> None:
         self._store = store
         self._cipher = cipher
         self._fallback = fallback
 
-    def put(self, workspace_id: WorkspaceId, name: str, value: str, *, by: str) -> SecretSummary:
-        """Create or replace a secret. Raises `InvalidRequest`, `PayloadTooLarge`, or `Conflict` for a key problem."""
+    def put(
+        self, workspace_id: WorkspaceId, name: str, value: str, *, by: str, origin: str | None = None
+    ) -> SecretSummary:
+        """Create or replace a secret. Without `origin`, it keeps the one that it has.
+
+        Raises `InvalidRequest`, `PayloadTooLarge`, or `Conflict` for a key problem.
+        """
         validate_secret_name(name)
         admission.validate_text(value, field_name="value", limit=MAX_VALUE_BYTES, empty=False)
         existing = self._store.list_secrets(workspace_id)
+        origin = None if origin is None else parse_origin(origin)
+        is_bound = origin is not None or any(each.name == name and each.origin for each in existing)
+        if is_bound and not is_header_value(value.strip()):
+            raise InvalidRequest("a secret with an origin is sent in an HTTP header, so it must be one line of ASCII")
         if sum(each.name != name for each in existing) >= MAX_SECRETS:
             raise Conflict(f"a workspace can store at most {MAX_SECRETS} secrets", code="too_many_secrets")
         # A process with the wrong key must not replace a value with one that the workers cannot read.
         for sample in {each.key_id: each.name for each in existing}.values():
             self._decrypt(workspace_id, sample)
-        return self._store.put_secret(self._cipher.encrypt(workspace_id, name, value), by=by)
+        return self._store.put_secret(replace(self._cipher.encrypt(workspace_id, name, value), origin=origin), by=by)
 
     def reencrypt(self, *, by: str) -> int:
         """Encrypt all secrets with the first key and return their number. Changes nothing if one is unreadable."""
@@ -49,24 +60,38 @@ class WorkspaceSecrets:
         return self._cipher.key_ids()
 
     def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
+        """See ports.secrets.Secrets. Raises `AgentError` if the secret exists but cannot be read, or is bound."""
+        secret = self.resolve_secret(name, workspace_id)
+        if secret is not None and secret.origin is not None:
+            raise AgentError(
+                f"the secret {name} is bound to {secret.origin}, so only a session's env can refer to it",
+                code="secret_bound",
+                hint="use a secret without an origin here",
+            )
+        return None if secret is None else secret.value
+
+    def resolve_secret(self, name: str, workspace_id: WorkspaceId) -> ResolvedSecret | None:
         """See ports.secrets.Secrets. Raises `AgentError` if the secret exists but cannot be read."""
         try:
-            value = self._decrypt(workspace_id, name)
+            stored = self._decrypt(workspace_id, name)
         except Conflict as error:
             raise AgentError(error.message, code=error.code, hint=error.hint) from error
-        return self._fallback.get_secret(name, workspace_id) if value is None else value
+        if stored is not None:
+            return stored
+        value = self._fallback.get_secret(name, workspace_id)
+        return None if value is None else ResolvedSecret(name, value)
 
     def build_mask(self, session: Session) -> SecretMask:
         """Return a mask for those of the session's secrets that this process can read."""
-        values = []
+        found = []
         for name in secret_names(session):
             with suppress(AgentError):
-                values.append(self.get_secret(name, session.workspace_id))
-        return RUN_KEY_MASK.including(filter(None, values))
+                found.append(self.resolve_secret(name, session.workspace_id))
+        return RUN_KEY_MASK.including(each.value for each in found if each is not None and each.value)
 
-    def _decrypt(self, workspace_id: WorkspaceId, name: str) -> str | None:
+    def _decrypt(self, workspace_id: WorkspaceId, name: str) -> ResolvedSecret | None:
         secret = self._store.find_secret(workspace_id, name)
-        return None if secret is None else self._cipher.decrypt(secret)
+        return None if secret is None else ResolvedSecret(name, self._cipher.decrypt(secret), secret.origin)
 
 
 def validate_secret_name(name: str) -> str:

@@ -148,6 +148,7 @@ class PtyAgent:
             **{name: _expand_placeholders(value, values) for name, value in profile.env.items()},
             **spec.env,
             **(own or {}),
+            **({profile.proxy.endpoint: spec.proxy_url} if profile.proxy and spec.proxy_url else {}),
         }
         process = self.context.host.spawn(
             SpawnSpec(

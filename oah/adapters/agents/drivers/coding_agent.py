@@ -30,6 +30,8 @@ class CodingAgent(PtyAgent):
         super().__init__(spec, profile, context)
         parse_background_wait(spec)
         self.launch = plan_launch(profile.options, spec.options, spec.env, mcp_file=str(self.scratch / _MCP_FILE))
+        if spec.proxy_url is not None:
+            self.launch.add(profile.proxy, spec.proxy_url)
         self._mount_points: list[Path] = []
         self.tool_hook = ToolHook(spec, self.scratch)
         if spec.deny_patterns or (self.signal_rules and f"{{scratch}}/{TOOL_LOG}" in self.signal_rules.extra_files):

@@ -24,6 +24,17 @@ class LaunchTable(Schema):
     """ACP: the session mode."""
 
 
+class ProxyTable(LaunchTable):
+    """Points the program at the [worker's proxy](../how-to/protect-keys.md), whose address is `{value}`."""
+
+    keys: Strings = Field(min_length=1)
+    """Variables that may hold the provider's key. The program must send it in an authentication header."""
+    endpoint: str = Field(min_length=1)
+    """Variable with the provider's address. It is set to the proxy's."""
+    default_url: str = Field(pattern=r"^https?://[\w.-]+(:\d+)?(/[\w./-]*)?$", description="an HTTP or HTTPS URL")
+    """The address that the program uses without that variable."""
+
+
 class PermissionsTable(Schema):
     """The permission levels."""
 

@@ -17,9 +17,10 @@ from pydantic import Field, model_validator
 from oah.core.dialogue.config.fields import parse_table
 from oah.core.dialogue.config.home_and_limits import HomeTable, LimitsTable, WorktreeTable
 from oah.core.dialogue.config.hooks import parse_hooks
-from oah.core.dialogue.config.options import OptionsTable
+from oah.core.dialogue.config.options import OptionsTable, ProxyTable
 from oah.core.dialogue.config.program import UserSettingsTable
 from oah.core.model.hook import Hook
+from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions
 from oah.core.model.retry_schema import RetryTable
 from oah.core.model.run import RecoveryStrategy
@@ -77,6 +78,7 @@ class Profile:
     fallback: str = ""
     provider_env: tuple[str, ...] = ()
     user_settings: SettingsLayout | None = None
+    proxy: ProxyTable | None = None
     options: OptionsTable = field(default_factory=OptionsTable)
     tables: Mapping[str, Any] = field(default_factory=dict)
     """Raw tables for the screen, resume and home parsers."""
@@ -190,6 +192,7 @@ class ProfileTable(Schema):
     worktree: WorktreeTable | None = None
     limits: LimitsTable | None = None
     user_settings: UserSettingsTable | None = None
+    proxy: ProxyTable | None = None
     options: OptionsTable = Field(default_factory=OptionsTable)
     hooks: _Tables = None
     answers: _Tables = None
@@ -238,6 +241,7 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
         fallback=parsed.fallback,
         provider_env=tuple(parsed.provider_env),
         user_settings=None if parsed.user_settings is None else SettingsLayout(**parsed.user_settings.model_dump()),
+        proxy=parsed.proxy,
         options=parsed.options,
         boot=parsed.boot,
         inject=parsed.inject,
@@ -270,6 +274,23 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
 def list_recommended(profiles: Mapping[str, Profile]) -> list[tuple[str, str]]:
     """Return each program's recommended profile and its fallback."""
     return [(name, profile.fallback) for name, profile in profiles.items() if profile.recommended]
+
+
+def collect_provider_rules(profiles: Mapping[str, Profile]) -> dict[str, ProviderRules]:
+    """Return the rules of each profile that has a model. Those without a `[proxy]` table have no keys."""
+    rules = {}
+    for name, profile in profiles.items():
+        if (proxy := profile.proxy) is not None:
+            rules[name] = ProviderRules(
+                keys=tuple(proxy.keys),
+                endpoint=proxy.endpoint,
+                default_url=proxy.default_url,
+                settings_variable=profile.user_settings.variable if profile.user_settings else "",
+                env=profile.env,
+            )
+        elif profile.kind in (Kind.SCREEN, Kind.HEADLESS, Kind.ACP):
+            rules[name] = ProviderRules()
+    return rules
 
 
 def _to_duration(seconds: float | None) -> timedelta | None:

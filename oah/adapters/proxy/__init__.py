@@ -1,0 +1,1 @@
+"""The worker's reverse proxy for model providers. It is imported when the first session needs it."""

@@ -1,0 +1,160 @@
+"""Forward one admitted request to its provider, wait out rate limits, and stream the response back."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import Executor
+from contextlib import aclosing
+from dataclasses import dataclass
+from datetime import timedelta
+from tempfile import SpooledTemporaryFile
+
+import h11
+import httpx
+
+from oah.adapters.proxy.connection import CHUNK_BYTES, AgentConnection
+from oah.adapters.proxy.headers import KeyFilter, build_request_headers, parse_retry_after
+from oah.adapters.proxy.metering import UsageReader, find_model
+from oah.core.policy.provider_waits import choose_wait
+from oah.ports.proxy import Forward, Hold, Refuse, Ticket
+
+MAX_REQUEST_BYTES = 64 * 1024 * 1024
+_SPOOL_BYTES = 256 * 1024
+"""A longer request waits on disk, because it may have to be sent again."""
+_JITTER_SECONDS = 0.25
+_TIMEOUTS = {"timeout": httpx.Timeout(900, connect=30).as_dict()}
+
+
+@dataclass(frozen=True, slots=True)
+class Upstream:
+    """What all exchanges share. `threads` runs a ticket's blocking methods, and `save_soon` its `save`."""
+
+    client: httpx.AsyncClient
+    threads: Executor
+    save_soon: Callable[[Ticket], None]
+
+
+class Exchange:
+    """One request and its response."""
+
+    def __init__(self, upstream: Upstream, agent: AgentConnection, head: h11.Request, ticket: Ticket) -> None:
+        self._upstream = upstream
+        self._agent = agent
+        self._head = head
+        self._ticket = ticket
+        self._body = SpooledTemporaryFile(_SPOOL_BYTES)  # noqa: SIM115 - closed by `run`
+        self._size = 0
+        self._arrived_at = time.monotonic()
+        self._refusals = 0
+
+    async def run(self) -> None:
+        """Serve the request. If the agent leaves, the request to the provider is dropped too."""
+        with self._body:
+            async for chunk in self._agent.read_body():
+                self._size += self._body.write(chunk)
+                if self._size > MAX_REQUEST_BYTES:
+                    message = f"the request exceeds {MAX_REQUEST_BYTES} bytes"
+                    return await self._agent.refuse(Refuse(413, "request_too_large", message))
+            tasks = (asyncio.create_task(self._serve()), asyncio.create_task(self._agent.wait_until_closed()))
+            try:
+                done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                for task in tasks:
+                    task.cancel()
+                await asyncio.gather(*tasks, return_exceptions=True)
+            return done.pop().result()
+
+    async def _serve(self) -> None:
+        while True:
+            decision = await asyncio.wrap_future(self._upstream.threads.submit(self._ticket.admit))
+            if isinstance(decision, Refuse):
+                return await self._agent.refuse(decision)
+            wait = decision.wait if isinstance(decision, Hold) else await self._try_forward(decision)
+            if wait is None:
+                return None
+            await asyncio.sleep(wait.total_seconds() + random.uniform(0, _JITTER_SECONDS))
+
+    async def _try_forward(self, route: Forward) -> timedelta | None:
+        """Send the request once. Return None if the agent has its response, or the time until the next admission."""
+        keys = KeyFilter(route.keys.values())
+        try:
+            async with aclosing(await self._upstream.client.send(self._build_request(route), stream=True)) as response:
+                chunks, start = response.aiter_bytes(), b""
+                if response.status_code == httpx.codes.TOO_MANY_REQUESTS:
+                    start = await _read_start(chunks)
+                    if await self._hold_key(response, start):
+                        return timedelta(0)
+                await self._relay(response, start, chunks, keys)
+        except (httpx.HTTPError, httpx.InvalidURL) as error:
+            if self._agent.can_respond:
+                reason = keys.mask(f"{type(error).__name__}: {error}".encode()).decode()
+                await self._agent.refuse(Refuse(502, "api_error", f"cannot reach {route.origin}: {reason}"), retry=True)
+        return None
+
+    def _build_request(self, route: Forward) -> httpx.Request:
+        headers = build_request_headers(self._head.headers, route.keys)
+        if self._size or self._head.method not in (b"GET", b"HEAD"):
+            headers.append((b"content-length", b"%d" % self._size))
+        return httpx.Request(
+            self._head.method.decode(),
+            httpx.URL(route.origin).copy_with(raw_path=self._head.target),
+            headers=headers,
+            content=self._replay_body() if self._size else None,
+            extensions=_TIMEOUTS,
+        )
+
+    async def _replay_body(self) -> AsyncIterator[bytes]:
+        self._body.seek(0)
+        while chunk := self._body.read(CHUNK_BYTES):
+            yield chunk
+
+    async def _hold_key(self, response: httpx.Response, start: bytes) -> bool:
+        """Hold the key after a 429, and return whether the request should be sent again."""
+        waited = timedelta(seconds=time.monotonic() - self._arrived_at)
+        stated = parse_retry_after(response.headers)
+        wait = choose_wait(start.decode(errors="replace"), stated, refusals=self._refusals, waited=waited)
+        if wait is None or response.headers.get("x-should-retry") == "false":
+            return False
+        self._refusals += 1
+        await asyncio.wrap_future(self._upstream.threads.submit(self._ticket.hold_key, wait))
+        return True
+
+    async def _relay(
+        self, response: httpx.Response, start: bytes, chunks: AsyncIterator[bytes], keys: KeyFilter
+    ) -> None:
+        """Pass the response on. Usage is reported before the agent gets bytes that could prompt its next request."""
+        reader = self._create_reader(response)
+        await self._agent.start_response(response.status_code, keys.filter_headers(response.headers.raw))
+        await self._agent.write(keys.feed(start))
+        try:
+            async for chunk in chunks:
+                if reader is not None and reader.feed(chunk):
+                    self._report(reader)
+                await self._agent.write(keys.feed(chunk))
+        finally:
+            if reader is not None and reader.finish():
+                self._report(reader)
+        await self._agent.write(keys.flush())
+        await self._agent.end_response()
+
+    def _create_reader(self, response: httpx.Response) -> UsageReader | None:
+        if self._head.method != b"POST" or not response.is_success:  # Reading a stored response again costs nothing.
+            return None
+        self._body.seek(0)
+        events = "json" not in response.headers.get("content-type", "")
+        return UsageReader(events=events, requested_model=find_model(self._body.read(_SPOOL_BYTES)))
+
+    def _report(self, reader: UsageReader) -> None:
+        if usage := reader.measure():
+            self._ticket.report(usage, reader.model)
+            self._upstream.save_soon(self._ticket)
+
+
+async def _read_start(chunks: AsyncIterator[bytes]) -> bytes:
+    start = b""
+    while len(start) < CHUNK_BYTES and (chunk := await anext(chunks, None)) is not None:
+        start += chunk
+    return start

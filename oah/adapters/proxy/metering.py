@@ -1,0 +1,122 @@
+"""Read token counts from a provider's response as it passes, and price them.
+
+Prices come from the data that is bundled with `genai-prices`. Its updater, which uses the network, is never started.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from typing import Any
+
+import genai_prices
+from genai_prices.data import providers
+
+from oah.core.model.usage import UNKNOWN_USAGE, Usage
+
+MAX_DOCUMENT_BYTES = 256 * 1024
+"""Of a longer event or body, only the end is kept. Providers put the usage there."""
+_MODEL = re.compile(rb'"model(?:Version)?"\s*:\s*"([^"\\]{1,200})"')
+_USAGE = re.compile(r'"(usage|usageMetadata)"\s*:\s*(?=\{)')
+_PROVIDERS = {provider.id: provider for provider in providers}
+
+
+def find_model(data: bytes) -> str:
+    """Return the first model that a JSON text names, or an empty string."""
+    found = _MODEL.search(data)
+    return "" if found is None else found[1].decode(errors="replace")
+
+
+class UsageReader:
+    """Follows one response, which is JSON or a stream of server-sent events. Later counts replace earlier ones."""
+
+    def __init__(self, *, events: bool, requested_model: str) -> None:
+        self._events = events
+        self._requested_model = requested_model
+        self._served_model = ""
+        self._pending = bytearray()
+        self._cut = False
+        self._field = "usage"
+        self._counts: dict[str, Any] = {}
+
+    @property
+    def model(self) -> str:
+        """The model that answered."""
+        return self._served_model or self._requested_model
+
+    def feed(self, chunk: bytes) -> bool:
+        """Read the next bytes, and return whether the counts changed."""
+        *lines, rest = chunk.split(b"\n") if self._events else (chunk,)
+        changed = False
+        for line in lines:
+            self._append(line)
+            changed |= self.finish()
+        self._append(rest)
+        return changed
+
+    def finish(self) -> bool:
+        """Read the pending event or body, and return whether the counts changed."""
+        data, cut, self._pending, self._cut = bytes(self._pending), self._cut, bytearray(), False
+        if b'"usage' not in data:
+            return False
+        before = dict(self._counts)
+        with suppress(ValueError, RecursionError):
+            text = data.decode(errors="replace")
+            self._merge(_parse_last_usage(text) if cut else json.loads(text.removeprefix("data:")))
+        return self._counts != before
+
+    def measure(self) -> Usage:
+        """Return the usage so far. Its cost is None if neither the served nor the requested model has a price."""
+        provider, flavor = self._identify_format()
+        counts = {"completion_tokens": 0, "output_tokens": 0, **self._counts}  # Embeddings have no output.
+        try:
+            _, usage = _PROVIDERS[provider].extract_usage({self._field: counts}, api_flavor=flavor)
+            return Usage(
+                input_tokens=int(usage.input_tokens),
+                output_tokens=int(usage.output_tokens),
+                cached_tokens=int(usage.cache_read_tokens),
+                cost_usd=self._find_price(usage),
+            ).sanitized()
+        except (ValueError, TypeError, ArithmeticError):
+            return UNKNOWN_USAGE
+
+    def _find_price(self, usage: genai_prices.Usage) -> float | None:
+        # A gateway may answer with its own name for the model, or put the provider's name in front.
+        for model in filter(None, (self._served_model, self._requested_model)):
+            with suppress(LookupError, ValueError):
+                return float(genai_prices.calc_price(usage, model.rpartition("/")[2]).total_price) or None
+        return None
+
+    def _identify_format(self) -> tuple[str, str]:
+        if self._field == "usageMetadata":
+            return "google", "default"
+        if "prompt_tokens" in self._counts:
+            return "openai", "chat"
+        return ("openai", "responses") if "input_tokens_details" in self._counts else ("anthropic", "default")
+
+    def _append(self, data: bytes) -> None:
+        self._pending += data
+        if len(self._pending) > MAX_DOCUMENT_BYTES:
+            self._served_model = self._served_model or find_model(bytes(self._pending))
+            del self._pending[: -MAX_DOCUMENT_BYTES // 2]
+            self._cut = True
+
+    def _merge(self, document: Any) -> None:
+        for item in document if isinstance(document, list) else (document,):
+            if isinstance(item, dict):
+                for holder in (item, item.get("message"), item.get("response")):
+                    self._take_counts(holder if isinstance(holder, dict) else {})
+
+    def _take_counts(self, holder: dict[str, Any]) -> None:
+        for name in ("usage", "usageMetadata"):
+            if isinstance(counts := holder.get(name), dict):
+                self._field = name
+                self._counts |= {key: value for key, value in counts.items() if value is not None}
+                model = holder.get("model") or holder.get("modelVersion")
+                self._served_model = model[:200] if isinstance(model, str) else self._served_model
+
+
+def _parse_last_usage(text: str) -> dict[str, Any]:
+    found = list(_USAGE.finditer(text))
+    return {found[-1][1]: json.JSONDecoder().raw_decode(text, found[-1].end())[0]} if found else {}

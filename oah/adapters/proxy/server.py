@@ -1,0 +1,161 @@
+"""Serve agents' requests on a loopback port, from one event loop in a thread of its own.
+
+The loop never waits for the database: a ticket's blocking methods run in a small thread pool. The number of connections
+is limited in total and per session, so that agents cannot use up the file descriptors that the worker needs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import resource
+import socket
+import ssl
+import threading
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from http.cookiejar import CookieJar, DefaultCookiePolicy
+
+import h11
+import httpx
+
+from oah.adapters.proxy.connection import CHUNK_BYTES, AgentConnection
+from oah.adapters.proxy.exchange import Exchange, Upstream
+from oah.adapters.proxy.headers import find_placeholders
+from oah.errors import AgentError
+from oah.ports.proxy import Refuse, Ticket, TicketOffice
+
+log = logging.getLogger(__name__)
+
+MAX_REQUESTS = 1024
+MAX_SESSION_REQUESTS = 64
+MAX_UNIDENTIFIED = 128
+"""Connections without an admitted request. One more closes the oldest."""
+_THREADS = 4
+_SAVE_RETRY_SECONDS = 2
+_STOP_SECONDS = 5
+_UNKNOWN = Refuse(401, "authentication_error", "the request has no placeholder of a session on this worker")
+_BUSY = Refuse(503, "overloaded_error", "the worker's proxy has too many open requests")
+
+
+class ProxyServer:
+    """Implements `Proxy`. It serves from its creation until `stop`. Raises AgentError `proxy_failed`."""
+
+    def __init__(self, office: TicketOffice) -> None:
+        try:
+            client = _create_client()
+            self._socket = socket.create_server(("127.0.0.1", 0), backlog=MAX_REQUESTS)
+        except (OSError, ValueError, httpx.InvalidURL) as error:
+            raise AgentError(
+                f"the worker's proxy cannot start: {type(error).__name__}",
+                code="proxy_failed",
+                hint="check the worker's HTTPS_PROXY, HTTP_PROXY, NO_PROXY and SSL_CERT_FILE",
+            ) from error
+        self.url = f"http://127.0.0.1:{self._socket.getsockname()[1]}"
+        self._office = office
+        self._upstream = Upstream(client, ThreadPoolExecutor(_THREADS, "proxy-store"), self._save_soon)
+        self._max_requests = min(MAX_REQUESTS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
+        self._requests: Counter[str] = Counter()
+        self._unidentified: dict[AgentConnection, None] = {}
+        self._unsaved: dict[Ticket, None] = {}
+        self._has_unsaved, self._stopping = asyncio.Event(), asyncio.Event()
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._run, name="proxy", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """See ports.proxy.Proxy."""
+        with suppress(RuntimeError):  # The loop has already ended.
+            self._loop.call_soon_threadsafe(self._stopping.set)
+        self._thread.join(_STOP_SECONDS)
+
+    def _run(self) -> None:
+        with self._upstream.threads as threads:
+            with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+                runner.run(self._serve())
+            threads.submit(all, (ticket.save() for ticket in self._unsaved))
+
+    async def _serve(self) -> None:
+        async with self._upstream.client:
+            with closing(await asyncio.start_server(self._accept, sock=self._socket, limit=CHUNK_BYTES)):
+                saver = asyncio.create_task(self._save_usage())
+                await self._stopping.wait()
+                saver.cancel()
+
+    async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        agent = AgentConnection(reader, writer)
+        self._mark_unidentified(agent)
+        try:
+            with suppress(OSError, h11.ProtocolError, asyncio.CancelledError):  # Only `stop` cancels this task.
+                await self._answer(agent)
+                self._mark_unidentified(agent)
+                await agent.linger()
+        except Exception:
+            log.exception("the proxy failed to serve a request")
+        finally:
+            self._unidentified.pop(agent, None)
+            agent.close()
+
+    def _mark_unidentified(self, agent: AgentConnection) -> None:
+        self._unidentified[agent] = None
+        if len(self._unidentified) > MAX_UNIDENTIFIED:
+            oldest = next(iter(self._unidentified))
+            del self._unidentified[oldest]
+            oldest.close()
+
+    async def _answer(self, agent: AgentConnection) -> None:
+        try:
+            head = await agent.read_head()
+        except h11.RemoteProtocolError as error:
+            return await agent.refuse(Refuse(error.error_status_hint, "invalid_request_error", "malformed request"))
+        if not head.target.startswith(b"/"):
+            return await agent.refuse(Refuse(400, "invalid_request_error", "use the proxy's address as a base URL"))
+        if (ticket := self._office(find_placeholders(head.headers))) is None:
+            return await agent.refuse(_UNKNOWN)
+        with closing(ticket):
+            if (
+                self._requests[ticket.session_id] >= MAX_SESSION_REQUESTS
+                or self._requests.total() >= self._max_requests
+            ):
+                return await agent.refuse(_BUSY, retry=True)
+            self._unidentified.pop(agent, None)
+            self._requests[ticket.session_id] += 1
+            try:
+                return await Exchange(self._upstream, agent, head, ticket).run()
+            finally:
+                self._requests -= Counter([ticket.session_id])
+
+    def _save_soon(self, ticket: Ticket) -> None:
+        self._unsaved[ticket] = None
+        self._has_unsaved.set()
+
+    async def _save_usage(self) -> None:
+        """Store usage in the background, so that neither a slow database nor an outage delays a stream."""
+        while await self._has_unsaved.wait():
+            self._has_unsaved.clear()
+            for ticket in list(self._unsaved):
+                del self._unsaved[ticket]
+                if not await asyncio.wrap_future(self._upstream.threads.submit(ticket.save)):
+                    self._save_soon(ticket)
+                    await asyncio.sleep(_SAVE_RETRY_SECONDS)
+
+
+def _create_client() -> httpx.AsyncClient:
+    """Create a client that follows the worker's proxy variables. It keeps no cookies, because sessions share it."""
+    return httpx.AsyncClient(
+        verify=_create_tls_context(),
+        cookies=CookieJar(DefaultCookiePolicy(allowed_domains=())),
+        limits=httpx.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=30),
+    )
+
+
+def _create_tls_context() -> ssl.SSLContext:
+    """Trust the certificates that an agent program would trust with the worker's settings."""
+    context = httpx.create_ssl_context()
+    context.load_default_certs()
+    if extra := os.environ.get("NODE_EXTRA_CA_CERTS"):
+        with suppress(FileNotFoundError):
+            context.load_verify_locations(extra)
+    return context

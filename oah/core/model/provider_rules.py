@@ -1,0 +1,25 @@
+"""The part of a profile that the worker's proxy needs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProviderRules:
+    """How a profile's program reaches its model.
+
+    Attributes:
+        keys: The variables that may hold the provider's key. Empty if the program cannot use the proxy.
+        endpoint: The variable with the provider's address.
+        default_url: The address that the program uses without that variable.
+        settings_variable: A variable that makes the program load settings, which may name another address.
+        env: The profile's own variables.
+    """
+
+    keys: tuple[str, ...] = ()
+    endpoint: str = ""
+    default_url: str = ""
+    settings_variable: str = ""
+    env: Mapping[str, str] = field(default_factory=dict)

@@ -1,0 +1,82 @@
+"""Interface of the worker's proxy, which adds keys to agents' requests and meters the responses.
+
+The proxy moves bytes. Every decision comes from a `Ticket`, whose methods may block unless they say otherwise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Set
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Protocol
+
+from oah.core.model.usage import Usage
+
+PLACEHOLDER_PATTERN = r"oah-[0-9a-f]{32}-0{20}"
+"""The end is constant, because some programs record the last 20 characters of a key that the user has approved."""
+
+
+def format_placeholder(nonce: str) -> str:
+    """Build a placeholder from 32 random hexadecimal digits."""
+    return f"oah-{nonce}-{'0' * 20}"
+
+
+@dataclass(frozen=True, slots=True)
+class Forward:
+    """Send the request to `origin`, with the key of each placeholder."""
+
+    origin: str
+    keys: Mapping[str, str] = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """Ask again after `wait`."""
+
+    wait: timedelta
+
+
+@dataclass(frozen=True, slots=True)
+class Refuse:
+    """Answer the request with an error that the program should not retry."""
+
+    status: int
+    code: str
+    message: str
+
+
+class Ticket(Protocol):
+    """One request of a session."""
+
+    @property
+    def session_id(self) -> str: ...
+
+    def admit(self) -> Forward | Hold | Refuse:
+        """Decide what happens to the request now. Called before each time that it is sent."""
+
+    def hold_key(self, wait: timedelta) -> None:
+        """Make all workers hold the requests that have this request's key."""
+
+    def report(self, usage: Usage, model: str) -> None:
+        """Replace the usage of the response so far. Does not block."""
+
+    def save(self) -> bool:
+        """Store the reported usage. Return False to be called again later."""
+
+    def close(self) -> None:
+        """End the request. Does not block."""
+
+
+TicketOffice = Callable[[Set[str]], Ticket | None]
+"""Returns a ticket for a request with these placeholders, or None if they are not valid. Does not block."""
+
+
+class Proxy(Protocol):
+    """A running proxy."""
+
+    @property
+    def url(self) -> str:
+        """The address on the loopback interface."""
+
+    def stop(self) -> None:
+        """Close the port and all connections."""

@@ -1,0 +1,84 @@
+"""Test how the proxy reads usage and waits from the providers' responses."""
+
+import json
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from email.utils import format_datetime
+
+import pytest
+
+from oah.adapters.proxy.headers import KeyFilter, parse_retry_after
+from oah.adapters.proxy.metering import MAX_DOCUMENT_BYTES, UsageReader
+from oah.core.model.usage import UNKNOWN_USAGE, Usage
+
+USAGE = Usage(input_tokens=100, output_tokens=20, cached_tokens=60)
+MESSAGES = {"input_tokens": 30, "cache_creation_input_tokens": 10, "cache_read_input_tokens": 60, "output_tokens": 1}
+RESPONSES = {"input_tokens": 100, "input_tokens_details": {"cached_tokens": 60}, "output_tokens": 20}
+CHAT = {"prompt_tokens": 100, "prompt_tokens_details": {"cached_tokens": 60}, "completion_tokens": 20}
+GOOGLE = {"promptTokenCount": 100, "cachedContentTokenCount": 60, "candidatesTokenCount": 15, "thoughtsTokenCount": 5}
+STREAMS = {
+    "messages": [
+        {"message": {"model": "claude-sonnet-4-5", "usage": MESSAGES}},
+        {"delta": {"text": '"usage": {"input_tokens": 1}'}},
+        {"usage": {"input_tokens": None, "output_tokens": 20}},
+    ],
+    "responses": [{"response": {"usage": None}}, {"response": {"model": "gpt-5", "usage": RESPONSES}}],
+    "chat": [{"usage": None}, {"model": "openai/gpt-5", "usage": CHAT}],
+    "google": [
+        {"usageMetadata": {"promptTokenCount": 100}},
+        {"modelVersion": "gemini-2.5-pro", "usageMetadata": GOOGLE},
+    ],
+}
+
+
+def measure(text, *, events=False, step=7, requested=""):
+    reader, data = UsageReader(events=events, requested_model=requested), text.encode()
+    for start in range(0, len(data), step):
+        reader.feed(data[start : start + step])
+        assert len(reader._pending) <= MAX_DOCUMENT_BYTES
+    reader.finish()
+    return reader.measure()
+
+
+@pytest.mark.parametrize("documents", STREAMS.values(), ids=STREAMS)
+def test_each_format_is_counted_and_priced(documents):
+    stream = "".join(f"event: x\r\ndata: {json.dumps(each)}\r\n\r\n" for each in documents) + "data: [DONE]\n\n"
+    usage = measure(stream, events=True)
+    assert replace(usage, cost_usd=None) == USAGE
+    assert 0 < usage.cost_usd < 0.001
+    assert measure(json.dumps(documents, indent=1)) == usage
+
+
+def test_usage_at_the_end_of_a_long_event_is_found():
+    response = {"model": "gpt-5", "output": "x" * 3 * MAX_DOCUMENT_BYTES, "usage": RESPONSES, "metadata": {}}
+    usage = measure(f"data: {json.dumps({'response': response})}\n\n", events=True, step=50_000)
+    assert usage == measure(json.dumps({"model": "gpt-5", "usage": RESPONSES}))
+
+
+def test_unknown_model_has_no_cost_unless_a_known_one_was_requested():
+    body = json.dumps({"model": "house-model", "usage": RESPONSES})
+    assert measure(body) == measure(body, requested="house-alias") == USAGE
+    assert measure(body, requested="gpt-5").cost_usd > 0
+
+
+@pytest.mark.parametrize(
+    "body",
+    ['{"usage": ', '{"usage": []}', '{"usage": {"input_tokens": "9"}}', '{"usage": {"input_tokens": -1}}', "[" * 9_999],
+    ids=range(5),
+)
+def test_malformed_usage_is_unknown(body):
+    assert measure(body + '"usage"' * body.startswith("[")) == UNKNOWN_USAGE
+
+
+def test_stated_wait_is_read_in_each_form():
+    assert parse_retry_after({"retry-after-ms": "1500", "retry-after": "2"}) == timedelta(seconds=1.5)
+    date = format_datetime(datetime.now(UTC) + timedelta(hours=2), usegmt=True)
+    assert timedelta(hours=1) < parse_retry_after({"retry-after": date}) <= timedelta(hours=2)
+    assert {parse_retry_after({"retry-after": each}) for each in ("soon", "nan", "inf", "")} == {None}
+
+
+def test_key_is_masked_wherever_the_stream_is_split():
+    data = b"ss-key sk-sk-secret-key, sk-s"
+    for split in range(len(data)):
+        keys = KeyFilter(["sk-secret-key"])
+        assert keys.feed(data[:split]) + keys.feed(data[split:]) + keys.flush() == b"ss-key sk-*************, sk-s"

@@ -1,0 +1,81 @@
+"""Test where the proxy sends a session's keys, and how long it waits for a provider."""
+
+from datetime import timedelta
+
+import pytest
+
+from oah.core.model.provider_rules import ProviderRules
+from oah.core.policy.provider_waits import choose_wait
+from oah.core.policy.proxy_routes import RoutePlan, exempt_loopback, parse_origin, plan_routes
+from oah.errors import AgentError, InvalidRequest
+
+PUBLIC, GATEWAY = "https://provider.test", "http://gateway.test:8080"
+RULES = ProviderRules(keys=("KEY", "TOKEN"), endpoint="BASE", default_url=f"{PUBLIC}/v1", settings_variable="CONFIG")
+
+
+def test_origin_is_normalized():
+    assert parse_origin(" HTTPS://Provider.Test:443/ ") == PUBLIC
+    assert parse_origin("http://[::1]:81") == "http://[::1]:81"
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", "provider.test", f"{PUBLIC}/v1", f"{PUBLIC}?a", "https://u:p@a.test", "ftp://a.test", "http://[fe80::1]"],
+)
+def test_invalid_origin_is_refused(text):
+    with pytest.raises(InvalidRequest):
+        parse_origin(text)
+
+
+@pytest.mark.parametrize(
+    ("env", "bound", "metered", "plan"),
+    [
+        ({"KEY": "k"}, {}, False, RoutePlan({})),
+        ({"KEY": "k"}, {"OTHER": GATEWAY}, False, RoutePlan({"OTHER": GATEWAY})),
+        ({"KEY": "k"}, {}, True, RoutePlan({"KEY": PUBLIC}, "/v1")),
+        ({"TOKEN": "t"}, {"KEY": GATEWAY}, False, RoutePlan({"KEY": GATEWAY, "TOKEN": GATEWAY}, "/v1")),
+        ({"BASE": f"{GATEWAY}/team/"}, {"KEY": GATEWAY}, False, RoutePlan({"KEY": GATEWAY}, "/team")),
+        ({"KEY": "k", "BASE": GATEWAY, "CONFIG": "/c"}, {}, True, RoutePlan({"KEY": GATEWAY}, "")),
+    ],
+)
+def test_routes(env, bound, metered, plan):
+    assert plan_routes(RULES, env, bound, metered=metered) == plan
+
+
+@pytest.mark.parametrize(
+    ("env", "bound", "code"),
+    [
+        ({"BASE": "http://provider.test"}, {"KEY": PUBLIC}, "origin_mismatch"),
+        ({"BASE": f"{PUBLIC}@other.test"}, {"KEY": PUBLIC}, "origin_mismatch"),
+        ({}, {"KEY": PUBLIC, "TOKEN": GATEWAY}, "origin_mismatch"),
+        ({"KEY": "k", "CONFIG": "/c"}, {}, "limit_unenforceable"),
+        ({"KEY": ""}, {}, "limit_unenforceable"),
+    ],
+)
+def test_unsafe_route_is_refused(env, bound, code):
+    with pytest.raises(AgentError) as refused:
+        plan_routes(RULES, env, bound, metered=True)
+    assert refused.value.code == code
+
+
+def test_loopback_joins_the_sessions_exemptions():
+    assert exempt_loopback({"NO_PROXY": "a"}) == {}
+    assert set(exempt_loopback({"http_proxy": GATEWAY, "NO_PROXY": "a"}).values()) == {"a,127.0.0.1"}
+
+
+@pytest.mark.parametrize(
+    ("message", "stated", "refusals", "waited", "expected"),
+    [
+        ("slow down", 200, 0, 0, 200),
+        ("slow down", None, 3, 0, 8),
+        ("slow down", None, 5_000, 0, 60),
+        ("slow down", 0, 20, 0, 5),
+        ("slow down", 200, 0, 3_500, None),
+        ("insufficient_quota", 1, 0, 0, None),
+        ("Request too large for this model", 1, 0, 0, None),
+    ],
+)
+def test_wait_after_a_429(message, stated, refusals, waited, expected):
+    stated = None if stated is None else timedelta(seconds=stated)
+    wait = choose_wait(message, stated, refusals=refusals, waited=timedelta(seconds=waited))
+    assert (wait and wait.total_seconds()) == expected
