@@ -33,6 +33,7 @@ from oah.bootstrap.hardening import harden_worker
 from oah.bootstrap.homes import build_disk_eviction, build_home_directories, build_local_home_cleanup
 from oah.bootstrap.preflight import build_preflight
 from oah.bootstrap.program_gate import ProgramGate
+from oah.bootstrap.proxy import start_proxy
 from oah.bootstrap.resources import (
     ProcessResources,
     open_resources,
@@ -45,7 +46,7 @@ from oah.bootstrap.webhooks import create_http_sender
 from oah.bootstrap.workdir import build_change_tracker, build_checkouts, build_host_directories
 from oah.core.dialogue.config.home_and_limits import parse_home_rules
 from oah.core.dialogue.config.hooks import parse_hooks
-from oah.core.dialogue.config.profile import Kind, Profile
+from oah.core.dialogue.config.profile import Kind, Profile, collect_provider_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.home import HomeMode, HomeRules
 from oah.core.model.hook import Hook
@@ -164,6 +165,8 @@ def build_worker(
         free_disk_space=build_disk_eviction(resources, homes, home_rules),
         home_rules=home_rules,
         secrets=resources.secrets,
+        provider_rules=collect_provider_rules(catalogue).get,
+        start_proxy=start_proxy,
         reloads_env=lambda profile: "run.env" in catalogue[profile].boot,
         resources=host.resources,
         read_blob=blobs.get,

@@ -13,6 +13,7 @@ from oah.core.model.home import HomeMode, HomeRules
 from oah.core.model.hook import Hook
 from oah.core.model.ids import WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
+from oah.core.model.provider_rules import ProviderRules
 from oah.core.policy import claim_order, pressure, retry
 from oah.core.policy.auto_answer import Rule
 from oah.core.policy.pressure import Usage
@@ -23,6 +24,7 @@ from oah.ports.clock import Clock, Ids
 from oah.ports.homes import Homes
 from oah.ports.hooks import HookCaller, NullHookCaller
 from oah.ports.outcome_spool import OutcomeSpool
+from oah.ports.proxy import Proxy, TicketOffice
 from oah.ports.repositories import Checkouts, Forge
 from oah.ports.resources import NullResourceMonitor, ResourceMonitor
 from oah.ports.secrets import NullSecrets, Secrets
@@ -158,6 +160,9 @@ class WorkerContext:
     reloads_env: Callable[[str], bool] = lambda profile: False
     """Whether a profile's program reads its variables from `run.env` before each run."""
     secrets: Secrets = field(default_factory=NullSecrets)
+    provider_rules: Callable[[str], ProviderRules | None] = lambda profile: None
+    """Returns how a profile's program reaches its model, or None if it has no model."""
+    start_proxy: Callable[[TicketOffice], Proxy] | None = None
     single_dispatch_loop: bool
     """Whether the claimer and settler share a thread. Used for SQLite, which allows one writer."""
     address: Callable[[], str | None] = lambda: None

@@ -351,6 +351,7 @@ class Worker(ThreadComponent):
         self._phase = WorkerState.STOPPING
         self._heartbeat_loop.wake()
         self._shutdown((self._listener, *self._loops, *reversed(self._dispatch_loops), self._notifier))
+        self._executor.providers.stop()
 
     def _prepare(self) -> None:
         prepare_worker(

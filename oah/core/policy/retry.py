@@ -31,6 +31,11 @@ OPT_IN_RETRY_CODES = frozenset(
         "option_unsupported",
         "prompt_blocked",
         "prompt_changed",
+        "usage_limit",
+        "budget_exhausted",
+        "limit_unenforceable",
+        "origin_mismatch",
+        "secret_bound",
     }
 )
 """Codes retried only if listed in `on`, because another attempt would probably fail or take as long again."""

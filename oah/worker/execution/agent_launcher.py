@@ -24,6 +24,7 @@ from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnRes
 from oah.ports.homes import PreparedHome
 from oah.ports.store.resume_state import OpenedAgent
 from oah.worker.context import WorkerContext
+from oah.worker.execution.provider_access import ProviderAccess
 from oah.worker.execution.reporter import AttemptReporter
 from oah.worker.execution.repository_steps import RepositorySteps
 from oah.worker.execution.secrets import AgentSecrets
@@ -46,11 +47,12 @@ class AgentLauncher:
         reporter: AttemptReporter,
         files: AttemptFiles,
         repositories: RepositorySteps,
+        providers: ProviderAccess,
     ) -> None:
         self._reporter = reporter
         self._files = files
         self._repositories = repositories
-        self._secrets = AgentSecrets(context.secrets, context.reloads_env)
+        self._secrets = AgentSecrets(context.secrets, context.reloads_env, providers)
         self._context = context
         self._table = table
         self._warm_agents = parked
@@ -185,6 +187,7 @@ class AgentLauncher:
                 tmp=None if place is None else place.tmp,
                 deadline_boottime=deadline,
                 env=env,
+                proxy_url=assignment.proxy_url,
                 mask=assignment.mask,
                 options=self._choose_options(session),
                 deny_patterns=self.answer_rules(session).deny_patterns,

@@ -28,6 +28,7 @@ from oah.worker.execution.failures import CLOSE_GRACE, FailureHandler
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.message_delivery import MessageDeliverer, NextAction
 from oah.worker.execution.output_schema import apply_output_schema
+from oah.worker.execution.provider_access import ProviderAccess
 from oah.worker.execution.reporter import AttemptReporter
 from oah.worker.execution.repository_steps import RepositorySteps, RunStopped
 from oah.worker.execution.retries import RetryPlanner
@@ -79,7 +80,10 @@ class AttemptExecutor:
         )
         self._files = AttemptFiles(context)
         self._repositories = RepositorySteps(context, table, self._build_control, self._files)
-        self._launcher = AgentLauncher(context, table, parked, self._reporter, self._files, self._repositories)
+        self.providers = ProviderAccess(context, table)
+        self._launcher = AgentLauncher(
+            context, table, parked, self._reporter, self._files, self._repositories, self.providers
+        )
         self._settler = settler
         self._failures = FailureHandler(context, parked, cordon)
         self._draining = draining
@@ -304,6 +308,9 @@ class AttemptExecutor:
         except Exception as error:
             log.exception("run %s", fence.run_id)
             result = TurnResult(status=TurnStatus.FAILED, error_code="agent_error", error_message=repr(error))
+        if assignment.requests is not None:
+            cancelled = entry.cancel_requested or assignment.is_withdrawn()
+            result = assignment.requests.complete_turn(result, cancelled=cancelled)
         result = mask_result(result, assignment.mask)
         assignment.spent += timedelta(seconds=self._failures.elapsed_since(turn_started_at))
         self._count_truncations(result)

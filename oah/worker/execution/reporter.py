@@ -75,6 +75,8 @@ class AttemptReporter:
 
     def finish(self, assignment: Assignment, settlement: Settlement) -> Settlement:
         """Add the attempt's usage, source, diff and branch to its outcome."""
+        if assignment.requests is not None and (metered := assignment.requests.total):  # Also outside the turns.
+            assignment.usage = assignment.usage.at_least(metered)
         outcome = self._complete(assignment, self._add_resources(assignment, settlement.outcome))
         if (error := outcome.error) is not None:
             outcome = replace(outcome, error=replace(error, message=assignment.mask.text(error.message)))

@@ -10,7 +10,8 @@ from oah.core.model.question import Question
 from oah.core.parsing.secret_mask import SecretMask
 from oah.errors import OahError
 from oah.ports.agent import Agent, TurnResult
-from oah.ports.secrets import Secrets, require_secret
+from oah.ports.secrets import ResolvedSecret, Secrets, require_resolved
+from oah.worker.execution.provider_access import ProviderAccess
 from oah.worker.state.assignments import Assignment
 
 _RESTARTED = "a secret changed, so the agent was restarted without the state of its earlier runs"
@@ -29,29 +30,37 @@ class _Given:
 class AgentSecrets:
     """Tracks which values each agent has. `reloads_env` tells whether a profile reads variables before each run."""
 
-    def __init__(self, secrets: Secrets, reloads_env: Callable[[str], bool]) -> None:
+    def __init__(self, secrets: Secrets, reloads_env: Callable[[str], bool], providers: ProviderAccess) -> None:
         self._secrets = secrets
         self._reloads_env = reloads_env
+        self._providers = providers
         self._given: WeakKeyDictionary[Agent, _Given] = WeakKeyDictionary()
 
     def resolve(self, assignment: Assignment, warm: Agent | None) -> dict[str, str]:
-        """Return the session's current environment and set the attempt's mask. Raises AgentError or Unavailable."""
-        session, env, values = assignment.started.session, {}, []
+        """Return the session's current environment and set the attempt's mask. Raises AgentError or Unavailable.
+
+        A key that stays in the worker's proxy appears as a placeholder.
+        """
+        session, env, bound, values = assignment.started.session, {}, {}, []
         for name, value in session.env.items():
             if isinstance(value, str):
                 env[name] = value
+                continue
+            secret = self._require(assignment, warm, value.get("secret", ""))
+            values.append(secret.value)
+            if secret.origin is None:
+                env[name] = secret.value
             else:
-                env[name] = self._require(assignment, warm, value.get("secret", ""))
-                values.append(env[name])
+                bound[name] = secret
         if values:
             given = None if warm is None else self._given.get(warm)
             assignment.mask = (given or assignment).mask.including(values)
-        return env
+        return env | self._providers.grant(assignment, env, bound, warm=warm is not None)
 
-    def _require(self, assignment: Assignment, warm: Agent | None, name: str) -> str:
-        """Return a secret's value. After a failure the launcher stops the warm agent, which may hold a deleted one."""
+    def _require(self, assignment: Assignment, warm: Agent | None, name: str) -> ResolvedSecret:
+        """Return a secret. After a failure the launcher stops the warm agent, which may hold a deleted one."""
         try:
-            return require_secret(self._secrets, name, assignment.started.session.workspace_id)
+            return require_resolved(self._secrets, name, assignment.started.session.workspace_id)
         except OahError:
             if warm is not None and not warm.resume_info.resumable:
                 assignment.warnings += (_STOPPED,)

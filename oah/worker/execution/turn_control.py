@@ -41,6 +41,8 @@ class WorkerTurnControl:
         """
         if self.stops_when_withdrawn and self.assignment.is_withdrawn():
             return True
+        if (requests := self.assignment.requests) is not None and requests.must_interrupt():
+            return not self.stops_when_withdrawn or self.entry.cancel_requested
         return self.entry.cancel_requested and self.overdue() is None and not self.assignment.is_lost()
 
     def kill_after(self) -> timedelta | None:
@@ -60,6 +62,8 @@ class WorkerTurnControl:
 
         Steps, progress calls and waits are recorded in SQL, so only a fresh mark can rule out such activity.
         """
+        if (requests := self.assignment.requests) is not None and requests.is_held():
+            return timedelta(0)
         now = self.boottime()
         if self.asked_at is None:
             self.asked_at = now

@@ -22,6 +22,7 @@ from oah.ports.resources import AttemptMeter
 from oah.ports.store.protocol import RunFence, Settlement, StartedRun
 from oah.ports.workdir import Baseline
 from oah.services.repositories.workflow import RepositoryWorkflow
+from oah.worker.state.provider_requests import ProviderRequests
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +90,10 @@ class Assignment:
     mask: SecretMask = RUN_KEY_MASK
     rotated_secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
     """Variables whose secrets have changed since the warm agent started."""
+    requests: ProviderRequests | None = None
+    """Set if the session uses the worker's proxy."""
+    proxy_url: str | None = None
+    """The address that replaces the provider's, if the program's model requests pass the proxy."""
     meter: AttemptMeter | None = None
     baseline: Baseline | None = None
     """The state of the git working tree before the run."""

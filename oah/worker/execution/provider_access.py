@@ -1,0 +1,166 @@
+"""Replace a session's keys with placeholders that work only through this worker's proxy.
+
+A session uses the proxy if it has a bound secret or a limit. The proxy starts with the first such session. A
+placeholder is valid while the worker holds the session's lease, which covers a warm agent between its runs.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Mapping, Set
+from dataclasses import dataclass
+
+from oah.core.model.ids import SessionId
+from oah.core.model.provider_rules import ProviderRules
+from oah.core.policy.proxy_routes import (
+    PROXY_URL_VARIABLE,
+    RoutePlan,
+    exempt_loopback,
+    explain_unmetered,
+    plan_routes,
+)
+from oah.core.policy.usage_limits import find_reached_limit
+from oah.errors import AgentError
+from oah.ports.proxy import Proxy, Ticket, format_placeholder
+from oah.ports.secrets import ResolvedSecret
+from oah.worker.context import WorkerContext
+from oah.worker.state.assignments import Assignment
+from oah.worker.state.lease_table import LeaseTable
+from oah.worker.state.provider_requests import ProviderRequests, Route
+
+
+@dataclass(frozen=True, slots=True)
+class _Grant:
+    """A session's placeholders by variable, the route of each placeholder, and the attempt that pays."""
+
+    placeholders: Mapping[str, str]
+    routes: Mapping[str, Route]
+    requests: ProviderRequests
+
+
+class ProviderAccess:
+    """Issues placeholders to slot threads, and tickets to the proxy."""
+
+    def __init__(self, context: WorkerContext, table: LeaseTable) -> None:
+        self._context = context
+        self._table = table
+        self._starting = threading.Lock()
+        self._proxy: Proxy | None = None
+        self._lock = threading.Lock()
+        self._grants: dict[SessionId, _Grant] = {}
+        self._by_placeholder: dict[str, _Grant] = {}
+
+    def grant(
+        self, assignment: Assignment, env: Mapping[str, str], bound: Mapping[str, ResolvedSecret], *, warm: bool
+    ) -> dict[str, str]:
+        """Return the variables that send the attempt's requests through the proxy, or none if it needs no proxy.
+
+        Args:
+            assignment: The attempt, which receives `requests` and `proxy_url`.
+            env: The session's variables, except for the bound ones.
+            bound: The bound secrets by variable.
+            warm: Whether the session has an agent, which keeps its placeholders.
+
+        Raises:
+            AgentError: If a limit is reached or cannot be enforced, or the session names another origin.
+            Unavailable: If the limits cannot be read.
+        """
+        session = assignment.started.session
+        rules = self._context.provider_rules(session.lane.profile)
+        if rules is None and not bound and not _has_own_limit(assignment):
+            return {}
+        limited = self._check_limits(assignment, rules, {*env, *bound})
+        earlier = self._grants.get(session.id) if warm or assignment.requests is not None else None
+        rules = rules or ProviderRules()
+        env = {**rules.env, **env}
+        # Leaving the proxy would cost a warm agent a restart.
+        stays = earlier is not None and earlier.requests.has_model and any(map(env.get, rules.keys))
+        origins = {name: secret.origin for name, secret in bound.items() if secret.origin}
+        plan = plan_routes(rules, env, origins, metered=limited or stays)
+        if not plan.origins:
+            self._replace(session.id, None)
+            return {}
+        url = self._start_proxy().url
+        assignment.proxy_url = None if plan.model_path is None else url + plan.model_path
+        grant = self._build_grant(assignment, plan, env, bound, earlier, limited=limited)
+        self._replace(session.id, grant)
+        assignment.mask = assignment.mask.including(grant.routes)
+        return {**grant.placeholders, PROXY_URL_VARIABLE: url, **exempt_loopback(env)}
+
+    def stop(self) -> None:
+        """Stop the proxy, if it was started."""
+        if self._proxy is not None:
+            self._proxy.stop()
+
+    def _check_limits(self, assignment: Assignment, rules: ProviderRules | None, variables: Set[str]) -> bool:
+        """Return whether a limit applies. An agent without a model spends nothing of an ancestor's or the budget."""
+        run, session = assignment.started.run, assignment.started.session
+        if rules is None and not _has_own_limit(assignment):
+            return False
+        limits = self._context.store.usage.list_limits(run.id, session.workspace_id)
+        if not limits:
+            return False
+        if reason := explain_unmetered(session.lane.profile, rules, variables):
+            raise AgentError(f"a limit on tokens or cost cannot be enforced: {reason}", code="limit_unenforceable")
+        if error := find_reached_limit(limits, run.id):
+            raise AgentError(error.message, code=error.code)
+        return True
+
+    def _build_grant(
+        self,
+        assignment: Assignment,
+        plan: RoutePlan,
+        env: Mapping[str, str],
+        bound: Mapping[str, ResolvedSecret],
+        earlier: _Grant | None,
+        *,
+        limited: bool,
+    ) -> _Grant:
+        context, kept = self._context, {} if earlier is None else earlier.placeholders
+        placeholders = {name: kept.get(name) or format_placeholder(context.ids.nonce()) for name in plan.origins}
+        routes = {
+            placeholders[name]: Route(origin, bound[name].value.strip(), bound[name].name)
+            if name in bound
+            else Route(origin, env[name].strip())
+            for name, origin in plan.origins.items()
+        }
+        assignment.requests = assignment.requests or ProviderRequests(
+            context.store.usage,
+            context.secrets,
+            context.clock,
+            assignment.fence,
+            assignment.started.session.workspace_id,
+            limited=limited,
+            has_model=plan.model_path is not None,
+        )
+        return _Grant(placeholders, routes, assignment.requests)
+
+    def _replace(self, session_id: SessionId, grant: _Grant | None) -> None:
+        """Replace a session's grant, and forget those of sessions that have left this worker."""
+        with self._lock:
+            grants = {name: each for name, each in self._grants.items() if name != session_id and self._is_live(each)}
+            self._grants = grants if grant is None else {**grants, session_id: grant}
+            self._by_placeholder = {name: each for each in self._grants.values() for name in each.routes}
+
+    def _is_live(self, grant: _Grant) -> bool:
+        return self._table.has_session(grant.requests.fence.session_id)
+
+    def _start_proxy(self) -> Proxy:
+        with self._starting:
+            if self._proxy is None:
+                if self._context.start_proxy is None:
+                    raise AgentError("this worker has no proxy", code="proxy_failed")
+                self._proxy = self._context.start_proxy(self._issue_ticket)
+            return self._proxy
+
+    def _issue_ticket(self, placeholders: Set[str]) -> Ticket | None:
+        grant = self._by_placeholder.get(min(placeholders, default=""))
+        if grant is None or not placeholders <= grant.routes.keys() or not self._is_live(grant):
+            return None
+        routes = {name: grant.routes[name] for name in placeholders}
+        return grant.requests.open(routes) if len({route.origin for route in routes.values()}) == 1 else None
+
+
+def _has_own_limit(assignment: Assignment) -> bool:
+    options = assignment.started.run.options
+    return "max_tokens" in options or "max_cost_usd" in options

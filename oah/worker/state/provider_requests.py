@@ -1,0 +1,249 @@
+"""Admit and meter the requests that one attempt sends through the worker's proxy.
+
+The proxy's threads and the attempt's slot thread share these objects.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import threading
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.run import RunError
+from oah.core.model.usage import UNKNOWN_USAGE, Usage
+from oah.core.policy.proxy_routes import is_header_value
+from oah.core.policy.usage_limits import find_reached_limit
+from oah.errors import AgentError, OahError, Unavailable
+from oah.ports.agent import TurnResult, TurnStatus
+from oah.ports.clock import Clock
+from oah.ports.proxy import Forward, Hold, Refuse
+from oah.ports.secrets import Secrets
+from oah.ports.store.results import UsageStore
+from oah.ports.store.types import RunFence
+
+log = logging.getLogger(__name__)
+
+_POLL = timedelta(seconds=5)
+"""Longest time between two admissions of a held request, which may find a new key or a reached limit."""
+_STOP_GRACE_SECONDS = 10
+"""Time for the program to end its turn after a refusal, before it is interrupted."""
+_SETTLE_SECONDS = 2
+"""Longest wait at the end of a turn for requests beside the conversation, such as the one for a title."""
+_SHOWN_SECONDS = 0.5
+"""Precision of the wait that a run shows."""
+_BYPASSED = "the program used a model without the worker's proxy, so its limit could not stop it"
+
+
+@dataclass(slots=True)
+class Route:
+    """Where a placeholder leads. `key` is the latest known value, and `secret` names a bound secret."""
+
+    origin: str
+    key: str = field(repr=False)
+    secret: str | None = None
+
+
+class ProviderRequests:
+    """The requests of one attempt, and those of its warm agent until the next run.
+
+    Args:
+        limited: Whether a limit applies. Requests then wait while the database is unavailable.
+        has_model: Whether the program's model requests pass the proxy.
+    """
+
+    def __init__(
+        self,
+        store: UsageStore,
+        secrets: Secrets,
+        clock: Clock,
+        fence: RunFence,
+        workspace_id: WorkspaceId,
+        *,
+        limited: bool,
+        has_model: bool,
+    ) -> None:
+        self.fence = fence
+        self.has_model = has_model
+        self._store, self._secrets, self._clock = store, secrets, clock
+        self._workspace_id = workspace_id
+        self._limited = limited
+        self._changed = threading.Condition()
+        self._open: dict[Request, Usage] = {}
+        self._closed = self._saved = self._counted = UNKNOWN_USAGE
+        self._unpriced: str | None = None
+        self._stop: tuple[RunError, float] | None = None
+        self._held_until = self._shown_until = 0.0
+
+    # --- for the slot thread ---
+
+    @property
+    def total(self) -> Usage:
+        """The usage of all responses so far."""
+        with self._changed:
+            return sum(self._open.values(), self._closed)
+
+    def must_interrupt(self) -> bool:
+        """Return whether the program has ignored a refusal for too long."""
+        return self._stop is not None and self._clock.monotonic() - self._stop[1] >= _STOP_GRACE_SECONDS
+
+    def is_held(self) -> bool:
+        """Return whether a request is waiting for a provider's rate limit."""
+        return bool(self._open) and self._clock.monotonic() < self._held_until
+
+    def complete_turn(self, result: TurnResult, *, cancelled: bool) -> TurnResult:
+        """Give a finished turn the metered usage, and the error of a limit that stopped it."""
+        if result.status is TurnStatus.WAITING:
+            return result
+        with self._changed:
+            self._changed.wait_for(lambda: not self._open, _SETTLE_SECONDS)
+            total = self.total
+        metered, self._counted = total.since(self._counted), total
+        if not self.has_model:
+            result = replace(result, usage=result.usage + metered)
+        elif metered:
+            result = replace(result, usage=metered.at_least(Usage(cost_usd=result.usage.sanitized().cost_usd)))
+        elif self._limited and result.usage.total_tokens:
+            result = replace(result, warnings=(*result.warnings, _BYPASSED))
+        if self._stop is None or cancelled or result.error_code == "host_lost":
+            return result
+        error = self._stop[0]
+        return replace(result, status=TurnStatus.FAILED, error_code=error.code, error_message=error.message)
+
+    # --- for requests ---
+
+    def open(self, routes: Mapping[str, Route]) -> Request:
+        """Begin a request with these placeholders, which lead to one origin."""
+        request = Request(self, routes)
+        with self._changed:
+            self._open[request] = UNKNOWN_USAGE
+        return request
+
+    def report(self, request: Request, usage: Usage, model: str) -> None:
+        """Replace a request's usage."""
+        with self._changed:
+            self._open[request] = usage
+            if usage.total_tokens and usage.cost_usd is None:
+                self._unpriced = model
+
+    def close(self, request: Request) -> None:
+        """End a request."""
+        with self._changed:
+            self._closed += self._open.pop(request, UNKNOWN_USAGE)
+            self._changed.notify_all()
+
+    def save(self) -> None:
+        """Store the usage so far. Repeating this counts nothing twice. Raises OahError."""
+        if (total := self.total) != self._saved:
+            self._store.record_usage(self.fence, total)
+            self._saved = total
+
+    def admit(self, routes: Mapping[str, Route], *, own_wait: timedelta) -> Forward | Hold | Refuse:
+        """Check the limits, read the current keys and look for a rate limit. `own_wait` is the request's own one."""
+        wait = own_wait
+        try:
+            if error := self._find_reached_limit():
+                self._stop = self._stop or (error, self._clock.monotonic())
+                # Both the status and the code are needed to make every program give up at once.
+                return Refuse(429, "insufficient_quota", error.message)
+            for route in routes.values():
+                self._refresh_key(route)
+            wait = max(wait, self._store.find_key_hold(digest_keys(routes)))
+            self._show_wait(wait)
+        except Unavailable:
+            if self._limited:
+                return Hold(timedelta(seconds=1))
+        except OahError as error:
+            self._stop = self._stop or (RunError(error.code, error.message), self._clock.monotonic())
+            return Refuse(401, "authentication_error", error.message)
+        if wait > timedelta(0):
+            self._held_until = self._clock.monotonic() + (min(wait, _POLL) + _POLL).total_seconds()
+            return Hold(min(wait, _POLL))
+        return Forward(next(iter(routes.values())).origin, {name: route.key for name, route in routes.items()})
+
+    def hold_key(self, routes: Mapping[str, Route], wait: timedelta) -> float:
+        """Share a provider's rate limit with all workers, and return its end on the monotonic clock."""
+        until = self._clock.monotonic() + wait.total_seconds()
+        with suppress(Unavailable):
+            self._store.hold_key(digest_keys(routes), wait)
+        return until
+
+    def time_until(self, monotonic: float) -> timedelta:
+        """Return the time until a reading of the monotonic clock."""
+        return timedelta(seconds=monotonic - self._clock.monotonic())
+
+    def _show_wait(self, wait: timedelta) -> None:
+        """Store the end of the wait for the run's wait reason, unless the stored one is still right."""
+        now = self._clock.monotonic()
+        until = now + max(wait.total_seconds(), 0)
+        if abs(until - max(self._shown_until, now)) >= _SHOWN_SECONDS:
+            self._store.mark_held(self.fence, wait)
+            self._shown_until = until
+
+    def _find_reached_limit(self) -> RunError | None:
+        if self._stop is not None:
+            return self._stop[0]
+        if self._limited:
+            self.save()
+        limits = self._store.list_limits(self.fence.run_id, self._workspace_id)
+        self._limited = bool(limits)
+        return find_reached_limit(limits, self.fence.run_id, unpriced=self._unpriced)
+
+    def _refresh_key(self, route: Route) -> None:
+        if route.secret is not None:
+            current = self._secrets.resolve_secret(route.secret, self._workspace_id)
+            if current is None or current.origin != route.origin:
+                message = f"the secret {route.secret} was deleted or is no longer bound to {route.origin}"
+                raise AgentError(message, code="secret_missing")
+            route.key = current.value.strip()
+        if not is_header_value(route.key):
+            raise AgentError("the provider's key is not one line of ASCII text", code="provider_authentication")
+
+
+class Request:
+    """Implements `Ticket`."""
+
+    def __init__(self, requests: ProviderRequests, routes: Mapping[str, Route]) -> None:
+        self.session_id: str = requests.fence.session_id
+        self._requests = requests
+        self._routes = routes
+        self._held: tuple[str, float] | None = None
+        """The digest of a key that the provider refused, and the end of that wait, in case SQL is unavailable."""
+
+    def admit(self) -> Forward | Hold | Refuse:
+        """See ports.proxy.Ticket."""
+        digest, until = self._held or ("", 0.0)
+        wait = self._requests.time_until(until) if digest == digest_keys(self._routes) else timedelta(0)
+        return self._requests.admit(self._routes, own_wait=wait)
+
+    def hold_key(self, wait: timedelta) -> None:
+        """See ports.proxy.Ticket."""
+        self._held = digest_keys(self._routes), self._requests.hold_key(self._routes, wait)
+
+    def report(self, usage: Usage, model: str) -> None:
+        """See ports.proxy.Ticket."""
+        self._requests.report(self, usage, model)
+
+    def save(self) -> bool:
+        """See ports.proxy.Ticket."""
+        try:
+            self._requests.save()
+        except Unavailable:
+            return False
+        except Exception:  # One attempt's failure must not end the recording of all others.
+            log.exception("run %s: cannot record its usage", self._requests.fence.run_id)
+        return True
+
+    def close(self) -> None:
+        """See ports.proxy.Ticket."""
+        self._requests.close(self)
+
+
+def digest_keys(routes: Mapping[str, Route]) -> str:
+    """Identify a request's keys at their origin, whichever secret or workspace they come from."""
+    parts = sorted({f"{route.origin} {route.key}" for route in routes.values()})
+    return hashlib.sha256("\n".join(parts).encode(errors="replace")).hexdigest()[:16]
