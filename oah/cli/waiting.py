@@ -25,7 +25,8 @@ def report_waiting(client: Client, run_id: str, *, queued_only: bool = False) ->
     """Print the run's ID and each change of its wait reason while the block waits for the run.
 
     Wait reasons are computed on request and produce no events, so a thread polls for them. Nothing is printed inside a
-    run, where stderr is part of the parent's result. With `queued_only`, only the waits of a queued run are reported.
+    run, where stderr is part of the parent's result. With `queued_only`, only the waits of a queued run and those for
+    a provider are reported.
 
     Raises:
         OahError: If the block raises TimeoutError.
@@ -61,9 +62,9 @@ def _report_changes(client: Client, run_id: str, done: threading.Event, *, queue
             run: Document = client.run(run_id)
         except (OahError, RuntimeError):
             continue  # The main thread reports API failures. RuntimeError means that it has closed the client.
-        if queued_only and run["status"] != "queued":
-            continue
         state = (run["status"], (run.get("wait_reason") or {}).get("code"))
+        if queued_only and run["status"] != "queued" and state[1] != "provider_rate_limit":
+            continue
         if state != reported and not run.get("ended_at") and not done.is_set():
             reported = state
             click.echo(describe_state(run), err=True)

@@ -32,6 +32,8 @@ class WaitCode(StrEnum):
     """The agent is waiting for an answer. Data: `asked`, `since`."""
     WAITING_CHILDREN = "waiting_children"
     """The run is waiting for its children and holds no slot. Data: `since`."""
+    PROVIDER_RATE_LIMIT = "provider_rate_limit"
+    """The run is active, and its worker holds a model request for the provider's rate limit. Data: `until`."""
     DELAYED = "delayed"
     """The run is scheduled for later. Data: `until`."""
     RETRY_BACKOFF = "retry_backoff"

@@ -69,6 +69,10 @@ class WaitReasonStore(Protocol):
         """Return wait details for the given runs that are queued. Uses three statements, or four if caps exist."""
         ...
 
+    def get_provider_waits(self, runs: Sequence[RunId]) -> dict[RunId, datetime]:
+        """Return the end of the wait of each given run whose current attempt waits for a provider's rate limit."""
+        ...
+
     def find_stuck(
         self,
         workspace_id: WorkspaceId | None,

@@ -59,7 +59,7 @@ def get_wait_reasons(
     """Return the wait reason of each run that is queued or waiting.
 
     Queued runs cost two SQL statements and one broker snapshot in total. Runs waiting for an answer cost one more
-    statement.
+    statement, and so do running ones.
     """
     found: dict[RunId, WaitReason] = {}
     open_steps = step_store.get_open_waits([run.id for run in runs if run.status is RunStatus.WAITING_TOOL])
@@ -69,6 +69,10 @@ def get_wait_reasons(
             assert reason is not None
             step = open_steps.get(run.id)
             found[run.id] = reason if step is None else _add_step_details(reason, step)
+    running = [run.id for run in runs if run.status is RunStatus.RUNNING]
+    for run_id, until in (wait_reason_store.get_provider_waits(running) if running else {}).items():
+        message = "waiting for the model provider's rate limit"
+        found[run_id] = WaitReason(WaitCode.PROVIDER_RATE_LIMIT, message, {"until": until})
     queued = [run.id for run in runs if run.status is RunStatus.QUEUED]
     return {**found, **_explain_queued_runs(wait_reason_store, read_state, queued)}
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, select, text, union_all
@@ -16,7 +16,7 @@ from oah.adapters.sql.messaging.agent_recovery import select_overdue_sessions
 from oah.adapters.sql.pauses import PausesAndCaps, read_pauses_and_caps
 from oah.adapters.sql.recovery.owners import ACTIVE
 from oah.adapters.sql.schema.results import budgets
-from oah.adapters.sql.schema.runs import dispatch_epochs, runs, session_owners, sessions, workspaces
+from oah.adapters.sql.schema.runs import dispatch_epochs, run_attempts, runs, session_owners, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunClass, RunStatus, StartReason
@@ -43,6 +43,13 @@ class WaitReasonRepository(Repository):
             active = _count_running(connection, {row.workspace_id for row in rows if row.max_active_runs is not None})
             restrictions = read_pauses_and_caps(connection)
         return dict(decode_readable(lambda row: (RunId(row.id), _wait_state_from_row(row, active, restrictions)), rows))
+
+    def get_provider_waits(self, runs: Sequence[RunId]) -> dict[RunId, datetime]:
+        """Return the end of the wait of each given run whose current attempt waits for a provider's rate limit."""
+        c = run_attempts.c
+        statement = select(c.run_id, c.held_until).where(c.run_id.in_(runs), c.ended_at.is_(None), c.held_until > now())
+        with self._database.read() as connection:
+            return {RunId(run_id): until for run_id, until in connection.execute(statement)}
 
     def find_stuck(
         self,
