@@ -135,13 +135,16 @@ class AccessCalls(ClientBase):
         """
         return self._fetch(documents.ApiKey, "DELETE", f"/v1/keys/{quote_id(key_id)}")
 
-    def set_secret(self, name: str, value: str, *, workspace: Ref | None = None) -> documents.Secret:
+    def set_secret(
+        self, name: str, value: str, *, workspace: Ref | None = None, origin: str | None = None
+    ) -> documents.Secret:
         """Create or replace a secret. Sessions that refer to it get the value with their next run.
 
         Args:
             name: Name by which sessions refer to the secret.
             value: Text of up to 64 KiB. It cannot be read back.
             workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+            origin: Keep the value from agents and send it only to this origin. If omitted, the secret keeps its origin.
 
         Returns:
             The secret without its value.
@@ -150,7 +153,8 @@ class AccessCalls(ClientBase):
             Conflict: `secrets_key_missing` or `secrets_key_wrong` if the API lacks the encryption key.
         """
         path = f"/v1/secrets/{quote_id(name)}"
-        return self._fetch(documents.Secret, "PUT", path, body={"value": value}, params=omit_none(workspace=workspace))
+        body = {"value": value, **omit_none(origin=origin)}
+        return self._fetch(documents.Secret, "PUT", path, body=body, params=omit_none(workspace=workspace))
 
     def secrets(self, *, workspace: Ref | None = None) -> list[documents.Secret]:
         """List a workspace's stored secrets.

@@ -118,7 +118,13 @@ class ResultCalls(ClientBase):
         return self._fetch(documents.WorkspaceUsage, "GET", url, params={"since": since, "until": until})
 
     def set_budget(
-        self, workspace: Ref, *, period: str = "month", max_tokens: int | None = None, max_cost_usd: float | None = None
+        self,
+        workspace: Ref,
+        *,
+        period: str = "month",
+        max_tokens: int | None = None,
+        max_cost_usd: float | None = None,
+        stop_active_runs: bool | None = None,
     ) -> documents.WorkspaceBudget:
         """Replace a workspace's budget. Once it is used up, new runs wait for the next period.
 
@@ -126,7 +132,8 @@ class ResultCalls(ClientBase):
             workspace: Name or ID of the workspace.
             period: `day`, `week` or `month`, in UTC.
             max_tokens: Limit on input plus output tokens.
-            max_cost_usd: Limit on the cost that agent programs report.
+            max_cost_usd: Limit on the estimated cost.
+            stop_active_runs: Also stop active runs. If omitted, an existing budget keeps its value.
 
         Returns:
             The budget and the usage in its current period.
@@ -134,7 +141,9 @@ class ResultCalls(ClientBase):
         Raises:
             InvalidRequest: If neither limit is given.
         """
-        body = omit_none(period=period, max_tokens=max_tokens, max_cost_usd=max_cost_usd)
+        body = omit_none(
+            period=period, max_tokens=max_tokens, max_cost_usd=max_cost_usd, stop_active_runs=stop_active_runs
+        )
         return self._fetch(documents.WorkspaceBudget, "PUT", f"/v1/workspaces/{quote_id(workspace)}/budget", body=body)
 
     def remove_budget(self, workspace: Ref) -> documents.WorkspaceBudget:

@@ -29,6 +29,11 @@ class SecretBody(Body):
     """The value of a secret."""
 
     value: str = Field(repr=False, description="Text of up to 64 KiB. Values under 8 bytes are not masked in output.")
+    origin: str | None = Field(
+        default=None,
+        description="Keep the value from agents and send it only here, such as `https://api.example.com`. "
+        "If omitted, the secret keeps its origin.",
+    )
 
 
 @router.put("/secrets/{name}", **returns(documents.Secret), **needs_scope(Scope.MANAGE))
@@ -37,7 +42,7 @@ def set_secret(
 ) -> Response:
     """Create or replace a secret. Sessions that refer to it get the value with their next run."""
     workspace_id = workspaces.resolve(state.context.store.access, workspace, caller.workspace_id)
-    stored = state.context.secrets.put(workspace_id, name, body.value, by=caller.actor)
+    stored = state.context.secrets.put(workspace_id, name, body.value, by=caller.actor, origin=body.origin)
     return json_response(_secret_document(stored, state.context.secrets.key_ids()))
 
 
@@ -69,6 +74,7 @@ def _secret_document(secret: SecretSummary, key_ids: frozenset[str]) -> document
     return {
         "name": secret.name,
         "workspace_id": secret.workspace_id,
+        "origin": secret.origin,
         "key_id": secret.key_id,
         "readable": secret.key_id in key_ids,
         "created_at": format_timestamp(secret.created_at),

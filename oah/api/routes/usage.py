@@ -35,7 +35,11 @@ class BudgetBody(Body):
     )
     max_tokens: int | None = Field(default=None, ge=1, le=10**15, description="Limit on input plus output tokens.")
     max_cost_usd: float | None = Field(
-        default=None, gt=0, le=10**9, description="Limit on the cost that agent programs report, in US dollars."
+        default=None, gt=0, le=10**9, description="Limit on the estimated cost, in US dollars."
+    )
+    stop_active_runs: bool | None = Field(
+        default=None,
+        description="Also stop active runs. If omitted, a budget keeps its value, and a new one has false.",
     )
 
 
@@ -65,10 +69,15 @@ def get_workspace_usage(
 
 @router.put("/budget", **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
 def set_workspace_budget(workspace: PathId, body: BudgetBody, state: ApiStateDep, caller: Caller) -> Response:
-    """Set a workspace's budget. Once it is used up, new runs wait for the next period and active runs continue."""
+    """Set a workspace's budget. Once it is used up, new runs wait for the next period."""
     if body.max_tokens is None and body.max_cost_usd is None:
         raise InvalidRequest("a budget needs max_tokens, max_cost_usd or both")
-    return _replace_budget(state, caller, workspace, Budget(body.period, body.max_tokens, body.max_cost_usd))
+    stops = body.stop_active_runs
+    if stops is None:  # A client that does not know the field must not turn the protection off.
+        store = state.context.store
+        earlier = store.usage.get_budget(workspaces.resolve(store.access, workspace, caller.workspace_id))
+        stops = earlier is not None and earlier.budget.stop_active_runs
+    return _replace_budget(state, caller, workspace, Budget(body.period, body.max_tokens, body.max_cost_usd, stops))
 
 
 @router.delete("/budget", **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
@@ -93,6 +102,7 @@ def _budget_status_document(status: BudgetStatus | None) -> documents.Budget | N
         "period": status.budget.period.value,
         "max_tokens": status.budget.max_tokens,
         "max_cost_usd": status.budget.max_cost_usd,
+        "stop_active_runs": status.budget.stop_active_runs,
         "used": usage_document(status.used),
         "exhausted": status.exhausted,
         "resets_at": format_timestamp(status.resets_at),

@@ -90,7 +90,8 @@ class Budget(TypedDict):
 
     period: Annotated[Literal["day", "week", "month"], "Calendar period in UTC."]
     max_tokens: Annotated[int | None, "Limit on input plus output tokens."]
-    max_cost_usd: Annotated[float | None, "Limit on the reported cost."]
+    max_cost_usd: Annotated[float | None, "Limit on the estimated cost."]
+    stop_active_runs: Annotated[bool, "Whether reaching a limit also stops active runs."]
     used: Annotated[Usage, "Usage in the current period."]
     exhausted: Annotated[bool, "Whether new runs are held."]
     resets_at: Annotated[Timestamp, "End of the current period."]

@@ -131,6 +131,7 @@ class Secret(TypedDict):
 
     name: Annotated[str, "Name by which sessions refer to the secret."]
     workspace_id: Annotated[str, "ID of the workspace."]
+    origin: Annotated[str | None, "The only place to which the value is sent; null if agents receive it."]
     key_id: Annotated[str, "Fingerprint of the key that encrypts the value."]
     readable: Annotated[bool, "Whether the API has that key."]
     created_at: Annotated[Timestamp, "Creation time."]

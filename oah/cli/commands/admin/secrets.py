@@ -14,6 +14,7 @@ _COLUMNS = (
     ("UPDATED", lambda item: format_age(item.get("updated_at"))),
     ("BY", field("updated_by")),
     ("ENCRYPTION KEY", field("key_id")),
+    ("ORIGIN", field("origin")),
 )
 
 
@@ -24,26 +25,28 @@ def secret() -> None:
 
 @secret.command("set", context_settings={"allow_extra_args": True})
 @click.argument("name")
+@click.option("--origin", metavar="URL", help="Keep the value from agents, and send it only to this origin.")
 @workspace_option
 @json_option
 @pass_connection
-def set_(connection: Connection, /, name: str, *, workspace: str | None, as_json: bool) -> None:
+def set_(connection: Connection, /, name: str, *, origin: str | None, workspace: str | None, as_json: bool) -> None:
     """Create or replace a secret.
 
-    The value comes from standard input or a hidden prompt. Sessions get it with their next run.
+    The value comes from standard input or a hidden prompt. Sessions get it with their next run. A new value keeps
+    the secret's origin.
     """
     from oah.core.parsing.secret_mask import MIN_SECRET_BYTES
 
     if "=" in name or click.get_current_context().args:
         raise click.UsageError("pass only the name, and give the value on standard input or at the prompt")
     value = read_credential(f"Value of {name}")
-    stored = connection.client.set_secret(name, value, workspace=workspace)
+    stored = connection.client.set_secret(name, value, workspace=workspace, origin=origin)
     if len(value.encode()) < MIN_SECRET_BYTES:
         print_warning(f"the value has fewer than {MIN_SECRET_BYTES} bytes, so it is not masked in output")
     if as_json:
         emit_json(stored)
     else:
-        click.echo(f"{name} is set")
+        click.echo(f"{name} is set" + (f" and bound to {bound}" if (bound := stored.get("origin")) else ""))
 
 
 @secret.command("list")

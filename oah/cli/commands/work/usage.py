@@ -59,6 +59,9 @@ def usage(
 @click.option("--max-tokens", type=click.IntRange(1), help="Limit on input plus output tokens per period.")
 @click.option("--max-cost", type=click.FloatRange(0, 10**9, min_open=True), help="Limit in US dollars per period.")
 @click.option("--period", type=click.Choice(["day", "week", "month"]), help="Calendar period in UTC. Default: month.")
+@click.option(
+    "--stop-active-runs/--no-stop-active-runs", default=None, help="Also stop active runs once the budget is used up."
+)
 @click.option("--remove", is_flag=True, help="Remove the budget.")
 @json_option
 @pass_connection
@@ -70,6 +73,7 @@ def budget(
     max_tokens: int | None,
     max_cost: float | None,
     period: str | None,
+    stop_active_runs: bool | None,
     remove: bool,
     as_json: bool,
 ) -> None:
@@ -78,6 +82,8 @@ def budget(
     Once it is used up, new runs wait for the next period. Options that are left out keep their value.
     """
     changes = omit_unset(period=period, max_tokens=max_tokens, max_cost_usd=max_cost)
+    if stop_active_runs is not None:
+        changes["stop_active_runs"] = stop_active_runs
     if remove and changes:
         raise click.UsageError("--remove cannot be combined with a limit or a period")
     if max_cost is not None and math.isnan(max_cost):
@@ -110,4 +116,5 @@ def _describe_budget(status: Document) -> str:
     if status["max_cost_usd"] is not None:
         parts.append(f"${used['cost_usd'] or 0:,.2f} of ${status['max_cost_usd']:,.2f}")
     state = "new runs wait until" if status["exhausted"] else "resets at"
-    return f"used {' and '.join(parts)} per {status['period']}; {state} {status['resets_at'][:10]} 00:00 UTC"
+    stops = "; stops active runs" if status.get("stop_active_runs") else ""
+    return f"used {' and '.join(parts)} per {status['period']}; {state} {status['resets_at'][:10]} 00:00 UTC{stops}"
