@@ -23,6 +23,7 @@ from oah.adapters.system.secrets import WorkerSecrets
 from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.hardening import forget_secrets, secure_data_dir
 from oah.controller.config import build_recovery_rules
+from oah.core.dialogue.config.profile import collect_provider_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.ids import EpochId
 from oah.core.policy import admission, recovery
@@ -132,7 +133,8 @@ def load_admission_rules(settings: Settings) -> admission.Rules:
     """Return the input limits, with the options that this process's profiles support."""
     profiles = load_profiles(settings.data_dir / PROFILES_DIR)
     options = {name: profile.supported_options for name, profile in profiles.items()}
-    return admission.Rules(input_bytes=settings.limits.input_bytes, agent_options=options)
+    providers = collect_provider_rules(profiles)
+    return admission.Rules(input_bytes=settings.limits.input_bytes, agent_options=options, providers=providers)
 
 
 def load_slot_weights(directory: Path) -> Callable[[str], int]:

@@ -64,7 +64,15 @@ def _to_secret_references(pairs: Sequence[tuple[str, str]]) -> Spec:
     return {variable: {"secret": name} for variable, name in pairs}
 
 
+def _parse_dollars(text: str) -> float:
+    amount = float(text.removeprefix("$"))
+    if not 0 < amount <= 10**9:
+        raise ValueError("expected an amount above 0, such as 2.50")
+    return amount
+
+
 _OBJECT = Parsed("json", _parse_object)
+_DOLLARS = Parsed("usd", _parse_dollars)
 
 SESSION_OPTIONS = (
     SpecOption("--agent", "agent", "Agent profile. See `oah agent list`.", type=IDENTIFIER),
@@ -127,6 +135,8 @@ RUN_OPTIONS = (
     SpecOption("--idle-timeout", "idle_timeout_seconds", "Maximum time without progress.", type=DURATION),
     SpecOption("--step-timeout", "step_timeout_seconds", "Maximum duration of a tool or model call.", type=DURATION),
     SpecOption("--model-timeout", "model_timeout_seconds", "Maximum duration of a model call.", type=DURATION),
+    SpecOption("--max-tokens", "max_tokens", "Stop after this many tokens.", type=click.IntRange(1)),
+    SpecOption("--max-cost", "max_cost_usd", "Stop at this cost in US dollars.", type=_DOLLARS, metavar="USD"),
     SpecOption("--deadline", "deadline", "Time by which the run must finish, including retries.", type=FUTURE_TIME),
     SpecOption("--at", "run_at", "Earliest start, such as 2026-01-31T09:00 in local time.", type=FUTURE_TIME),
     SpecOption("--delay", "delay_seconds", "Wait this long before starting the run.", type=DURATION),

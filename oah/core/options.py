@@ -79,3 +79,5 @@ class RunOptions(TypedDict):
     attachments: NotRequired[Annotated[list[Attachment], "Files sent with the input."]]
     output_schema: NotRequired[Annotated[dict[str, Any], "JSON Schema that the reply must satisfy."]]
     model_timeout_seconds: NotRequired[Annotated[float, "Maximum duration of a model call."]]
+    max_tokens: NotRequired[Annotated[int, "Limit on input plus output tokens, including child runs."]]
+    max_cost_usd: NotRequired[Annotated[float, "Limit on the cost in US dollars, including child runs."]]

@@ -50,6 +50,8 @@ RUN_SAMPLES = {
     "idle_timeout_seconds": Sample(63, "--idle-timeout 63"),
     "step_timeout_seconds": Sample(64, "--step-timeout 64"),
     "model_timeout_seconds": Sample(65, "--model-timeout 65"),
+    "max_tokens": Sample(5000, "--max-tokens 5000"),
+    "max_cost_usd": Sample(2.5, "--max-cost 2.50"),
     "attachments": Sample(
         [{"name": "attachment.txt", "data": "aGVsbG8K"}], f"--attach {Path(__file__).with_name('attachment.txt')}"
     ),

@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from oah.core.model.lane import NAME_PATTERN
+from oah.core.model.provider_rules import ProviderRules
 from oah.core.model.session import EnvValue, is_secret_name
 from oah.errors import InvalidRequest, PayloadTooLarge
 
@@ -42,6 +43,8 @@ class Rules:
     retries: int = 100
     agent_options: Mapping[str, frozenset[str]] = field(default_factory=dict)
     """The portable options that each known profile supports."""
+    providers: Mapping[str, ProviderRules] = field(default_factory=dict)
+    """How the known profiles that have a model reach it."""
 
 
 def validate_text(text: str, *, field_name: str, limit: int, empty: bool = True) -> str:

@@ -51,6 +51,12 @@ class RunSpec(Body):
     model_timeout_seconds: Number | None = Field(
         default=None, gt=0, le=10**8, description="Maximum duration of a model call. Defaults to the step timeout."
     )
+    max_tokens: int | None = Field(
+        default=None, ge=1, le=10**15, description="Limit on input plus output tokens, including child runs."
+    )
+    max_cost_usd: Number | None = Field(
+        default=None, gt=0, le=10**9, description="Limit on the cost in US dollars, including child runs."
+    )
     max_retries: int | None = Field(default=None, description="Retry limit. Defaults to the profile's.")
     retry: RetryBody | None = Field(default=None, description="Backoff, and the errors to retry.")
     recovery: RecoveryBody | None = Field(default=None, description="Policy to apply if the worker is lost.")

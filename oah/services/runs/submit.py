@@ -16,6 +16,8 @@ from oah.core.model.run import COMMAND_METADATA_KEY, OnBusy
 from oah.core.model.session import Session
 from oah.core.policy import admission
 from oah.core.policy.agent_options import requested_options, require_support
+from oah.core.policy.caller import POOL_PREFIX
+from oah.core.policy.proxy_routes import explain_unmetered
 from oah.core.specs.run import RecoveryBody, RunSpec
 from oah.errors import EpochMismatch, InvalidRequest, RequestError
 from oah.ports.broker.protocol import Broker
@@ -108,11 +110,23 @@ def check_agent_options(spec: RunSpec, rules: admission.Rules, get_session: Call
         if spec.on_busy is OnBusy.STEER:
             raise InvalidRequest("publish cannot be combined with on_busy=steer")
         require_publishable(get_session(), pull_request=spec.publish.pull_request)
+    if spec.max_tokens is not None or spec.max_cost_usd is not None:
+        _require_enforceable_limit(spec, rules, get_session())
     if options and (names := requested_options(options)):
         if spec.command or spec.on_busy is OnBusy.STEER:
             raise InvalidRequest(f"{names[0]} cannot be combined with command or on_busy=steer")
         agent = get_session().lane.profile
         require_support(agent, options, rules.agent_options.get(agent))
+
+
+def _require_enforceable_limit(spec: RunSpec, rules: admission.Rules, session: Session) -> None:
+    """Refuse a limit that the worker would refuse. Only workers may know a profile, or a private server's keys."""
+    if spec.on_busy is OnBusy.STEER:
+        raise InvalidRequest("max_tokens and max_cost_usd cannot be combined with on_busy=steer")
+    agent, provider = session.lane.profile, rules.providers.get(session.lane.profile)
+    variables = {*session.env, *(provider.keys if provider and session.lane.pool.startswith(POOL_PREFIX) else ())}
+    if agent in rules.agent_options and (reason := explain_unmetered(agent, provider, variables)):
+        raise InvalidRequest(f"a limit on tokens or cost cannot be enforced: {reason}", code="limit_unenforceable")
 
 
 def _dump_retry(spec: RunSpec) -> dict[str, Any] | None:

@@ -59,6 +59,7 @@ _HELP_SECTIONS = {
         "--cwd --no-cwd --worktree --repo --ref --repo-secret --setup --check --push --pr --auto-publish"
     ),
     "Time limits": "--timeout --idle-timeout --step-timeout --model-timeout --start-timeout --deadline",
+    "Spending limits": "--max-cost --max-tokens",
     "Scheduling": "--pool --class --priority --at --delay --on-busy --parent --wake",
     "Retries and recovery": (
         "--max-retries --retry-on --retry-initial --retry-factor --retry-max --retry-jitter --order "
