@@ -57,7 +57,7 @@ class ModelRequest:
     texts: tuple[str, ...]
     body: Json
     key: str = ""
-    """The bearer token."""
+    """The bearer token or API key."""
 
     @property
     def last(self) -> str:
@@ -319,7 +319,8 @@ class _Handler(BaseHTTPRequestHandler):
         if render is None:
             return self._send_json(404, {"error": {"type": "not_found_error", "message": f"no {path}"}})
         items = _items(body)
-        request = ModelRequest(path, _texts(items), body, self.headers.get("Authorization", "").removeprefix("Bearer "))
+        key = self.headers["Authorization"] or self.headers["X-Api-Key"] or self.headers["X-Goog-Api-Key"] or ""
+        request = ModelRequest(path, _texts(items), body, key.removeprefix("Bearer "))
         answer = self.server.model.next_planned(request) or _answer(items, request.texts, self.server.model.scripts)
         self.server.model.requests.append(request)
         self.server.model.closing.wait(answer.wait)

@@ -1,0 +1,329 @@
+"""Test the worker's proxy with a real store, between an HTTP client and a scripted provider."""
+
+import json
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from datetime import timedelta
+from types import SimpleNamespace
+
+import httpx
+import pytest
+
+from oah.adapters.proxy import exchange, server
+from oah.adapters.sql.store import open_store
+from oah.adapters.system.cipher import AesCipher
+from oah.adapters.system.ids import SystemIds
+from oah.adapters.system.secrets import WorkerSecrets
+from oah.core.model.budget import Budget, BudgetPeriod
+from oah.core.model.lane import Lane
+from oah.core.model.usage import Usage
+from oah.errors import AgentError, Unavailable
+from oah.ports.agent import TurnResult, TurnStatus
+from oah.services.access.secrets import WorkspaceSecrets
+from oah.services.monitoring.wait_reasons import get_wait_reasons
+from tests.support import eventually
+from tests.support.provider import ProxyWorker, Reply, scripted_provider
+from tests.support.store_driver import StoreDriver
+
+KEY = "sk-dummy-Zq81mVx07LbT4cRw"
+BOUND = {"KEY": {"secret": "bound"}}
+EVENTS = {"content-type": "text/event-stream"}
+START = b'data: {"message": {"model": "gpt-5", "usage": {"input_tokens": 7, "output_tokens": 1}}}\n\n'
+DONE = TurnResult(status=TurnStatus.COMPLETED)
+
+
+class WarmAgent:
+    """Stands for an agent that outlives its run."""
+
+
+@pytest.fixture
+def site(sqlite_url, tmp_path, monkeypatch):
+    for name in ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+        monkeypatch.delenv(name.lower(), raising=False)
+    with ExitStack() as stack:
+        store = stack.enter_context(closing(open_store(sqlite_url)))
+        provider, driver = stack.enter_context(scripted_provider()), StoreDriver(store, sqlite_url)
+        secrets = WorkspaceSecrets(store.secrets, AesCipher("k" * 32, tmp_path), WorkerSecrets())
+        secrets.put("default", "bound", KEY, by="test", origin=provider.url)
+        worker, other = (stack.enter_context(closing(ProxyWorker(store, secrets, SystemIds()))) for _ in range(2))
+        sessions = set()
+
+        def begin(session="s1", env=BOUND, *, on=worker, agent="noop", warm=None, parent=None, **options):
+            if session not in sessions:
+                sessions.add(driver.session(session, lane=Lane("default", agent)))
+            driver.submit(session, options=options, parent_run_id=parent)
+            return on.begin(driver.start(session), env, warm)
+
+        def usage(attempt):
+            return driver.run(attempt.run).report.usage
+
+        def wait_reason(attempt):
+            return get_wait_reasons(store.wait_reasons, store.steps, None, [driver.run(attempt.run)]).get(attempt.run)
+
+        yield SimpleNamespace(**locals())
+
+
+def finish(attempt, result=DONE, *, cancelled=False):
+    return attempt.assignment.requests.complete_turn(result, cancelled=cancelled)
+
+
+def connect(attempt):
+    return socket.create_connection(("127.0.0.1", httpx.URL(attempt.env["OAH_PROXY_URL"]).port), timeout=60)
+
+
+def send_raw(attempt, request):
+    with connect(attempt) as connection:
+        connection.sendall(request)
+        return int(connection.makefile("rb").readline().split()[1])
+
+
+# --- keys ---
+
+
+def test_provider_gets_the_key_and_the_agent_a_placeholder(site):
+    attempt = site.begin()
+    headers = {"authorization": f"Bearer {attempt.env['KEY']}", "host": "other.invalid", "x-note": attempt.env["KEY"]}
+    assert attempt.ask(content=b"x" * 300_000, params={"beta": "true"}, headers=headers).json()["model"] == "gpt-5"
+    [got] = site.provider.requests
+    assert (got.path, got.body) == ("/v1/messages?beta=true", b"x" * 300_000)
+    assert (got.headers["x-api-key"], got.headers["authorization"]) == (KEY, f"Bearer {KEY}")
+    assert (f"http://{got.headers['host']}", got.headers["x-note"]) == (site.provider.url, attempt.env["KEY"])
+    assert KEY not in repr(attempt.env)
+    assert attempt.env["KEY"] not in attempt.assignment.mask.text(attempt.env["KEY"])
+
+
+def test_session_without_a_bound_secret_or_a_limit_starts_no_proxy(site):
+    site.secrets.put("default", "plain", KEY, by="test")
+    assert site.begin(env={"KEY": {"secret": "plain"}}).env == {"KEY": KEY}
+    assert site.worker.proxies == []
+
+
+def test_rotation_and_deletion_apply_to_the_next_request(site):
+    attempt = site.begin()
+    site.secrets.put("default", "bound", "the-second-key", by="test")
+    attempt.ask()
+    site.store.secrets.delete_secret("default", "bound", by="test")
+    assert attempt.ask().status_code == 401
+    assert [each.headers["x-api-key"] for each in site.provider.requests] == ["the-second-key"]
+    assert finish(attempt).error_code == "secret_missing"
+
+
+def test_warm_agent_keeps_its_placeholder_and_each_run_its_usage(site):
+    first = site.begin(env={"KEY": KEY, "BASE": site.provider.url}, max_tokens=100)
+    first.ask()
+    site.driver.settle(first.started)
+    second = site.begin(env={"KEY": "rotated-key", "BASE": site.provider.url}, warm=WarmAgent())
+    assert second.env == first.env
+    first.ask(), first.ask()
+    assert site.provider.requests[-1].headers["x-api-key"] == "rotated-key"
+    eventually(lambda: [site.usage(each).total_tokens for each in (first, second)] == [15, 30])
+
+
+def test_placeholder_works_only_for_its_session_on_its_worker(site):
+    attempt, neighbour, elsewhere = site.begin(), site.begin("s2"), site.begin("s3", on=site.other)
+    for headers in ({"x-api-key": elsewhere.env["KEY"]}, {"x-api-key": KEY}, {"api-key": neighbour.env["KEY"]}):
+        assert attempt.ask(headers=headers).status_code == 401
+    site.worker.table.drop("s1", attempt.assignment.fence.token)
+    assert attempt.ask().status_code == 401
+    assert site.provider.requests == []
+
+
+def test_session_cannot_redirect_the_key(site):
+    with scripted_provider() as second:
+        with pytest.raises(AgentError) as refused:
+            site.begin("s2", {**BOUND, "BASE": second.url})
+        assert refused.value.code == "origin_mismatch"
+        attempt, address = site.begin(), second.url.removeprefix("http://")
+        site.provider.replies.append(Reply(307, headers={"location": second.url}))
+        assert attempt.ask().status_code == 307
+        rest = f"HTTP/1.1\r\nhost: {address}\r\nx-api-key: {attempt.env['KEY']}\r\n\r\n"
+        lines = (f"GET {second.url}/", f"CONNECT {address}", f"GET //{address}/", f"GET /@{address}")
+        assert [send_raw(attempt, f"{line} {rest}".encode()) for line in lines] == [400, 400, 200, 200]
+        assert (second.requests, len(site.provider.requests)) == ([], 3)
+
+
+def test_key_that_the_provider_repeats_is_masked(site):
+    site.provider.replies.append(Reply(401, [b"bad " + KEY[:9].encode(), KEY[9:].encode() + b" s"], {"x-key": KEY}))
+    response = site.begin().ask()
+    assert (response.text, response.headers["x-key"]) == (f"bad {'*' * len(KEY)} s", "*" * len(KEY))
+
+
+def test_script_reaches_the_origin_of_any_bound_secret(site):
+    attempt = site.begin(env={"TOKEN": {"secret": "bound"}, "https_proxy": site.provider.url}, agent="shell")
+    site.worker.http.get(f"{attempt.env['OAH_PROXY_URL']}/user", headers={"authorization": attempt.env["TOKEN"]})
+    assert [(each.path, each.headers["authorization"]) for each in site.provider.requests] == [("/user", KEY)]
+    assert (attempt.assignment.proxy_url, attempt.env["NO_PROXY"]) == (None, "127.0.0.1")
+
+
+def test_requests_follow_the_workers_own_proxy_and_share_no_cookies(site, monkeypatch):
+    with scripted_provider() as company:
+        monkeypatch.setenv("HTTP_PROXY", company.url)
+        company.replies.append(Reply(headers={"set-cookie": "who=first"}))
+        site.begin().ask()
+        site.worker.http.cookies.clear()
+        site.begin("s2").ask()
+    assert [(each.path, each.headers["cookie"]) for each in company.requests] == [
+        (f"{site.provider.url}/v1/messages", None)
+    ] * 2
+
+
+# --- streams and bounds ---
+
+
+def test_slow_stream_arrives_in_parts_and_delays_no_other_session(site):
+    attempt, gate = site.begin(), threading.Event()
+    site.provider.replies.append(Reply(body=[START, gate], headers=EVENTS, complete=False))
+    with site.worker.http.stream(
+        "POST", attempt.assignment.proxy_url, headers={"x-api-key": attempt.env["KEY"]}
+    ) as got:
+        lines = got.iter_lines()
+        assert next(lines).startswith("data:")
+        assert site.begin("s2").ask().status_code == 200
+        eventually(lambda: site.usage(attempt).total_tokens == 8)
+        gate.set()
+        with pytest.raises(httpx.RemoteProtocolError):
+            list(lines)
+
+
+def test_unreachable_provider_is_a_retryable_error(site):
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        site.secrets.put("default", "bound", KEY, by="test", origin=f"http://127.0.0.1:{unused.getsockname()[1]}")
+        response = site.begin().ask()
+    assert (response.status_code, response.headers["x-should-retry"]) == (502, "true")
+
+
+def test_sizes_and_connections_are_bounded(site, monkeypatch):
+    monkeypatch.setattr(exchange, "MAX_REQUEST_BYTES", 1_000)
+    monkeypatch.setattr(server, "MAX_SESSION_REQUESTS", 1)
+    monkeypatch.setattr(server, "MAX_UNIDENTIFIED", 4)
+    attempt, gate = site.begin(), threading.Event()
+    assert site.begin("s2").ask(content=b"x" * 1_001).status_code == 413
+    assert send_raw(attempt, b"GET / HTTP/1.1\r\nx: " + b"x" * 70_000) == 431
+    assert send_raw(attempt, b"not http\r\n\r\n") == 400
+    site.provider.replies.append(Reply(body=[gate]))
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        slow = pool.submit(attempt.ask)
+        eventually(lambda: site.provider.requests)
+        idle = [stack.enter_context(connect(attempt)) for _ in range(5)]
+        assert idle[0].recv(1) == b""
+        assert (attempt.ask().status_code, site.begin("s3").ask().status_code) == (503, 200)
+        gate.set()
+        assert slow.result().status_code == 200
+
+
+# --- usage and limits ---
+
+
+def test_metered_usage_replaces_the_programs_tokens(site):
+    attempt = site.begin()
+    attempt.ask(), attempt.ask()
+    site.worker.http.get(attempt.assignment.proxy_url, headers={"x-api-key": attempt.env["KEY"]})
+    first = finish(attempt, replace(DONE, usage=Usage(input_tokens=10, output_tokens=5))).usage
+    assert (first.input_tokens, first.output_tokens, first.cost_usd) == (20, 10, pytest.approx(0.000125))
+    attempt.ask()
+    second = finish(attempt, replace(DONE, usage=Usage(cost_usd=0.5))).usage
+    assert (second.total_tokens, second.cost_usd) == (15, 0.5)
+
+
+@pytest.mark.parametrize("limit", [{"max_tokens": 20}, {"max_cost_usd": 0.0001}])
+def test_limit_stops_a_loop_within_one_response(site, limit):
+    attempt = site.begin(env={"KEY": KEY, "BASE": f"{site.provider.url}/gateway/"}, **limit)
+    assert [attempt.ask().status_code for _ in range(4)] == [200, 200, 429, 429]
+    assert [each.path for each in site.provider.requests] == ["/gateway/messages"] * 2
+    assert (site.usage(attempt).total_tokens, finish(attempt).error_code) == (30, "usage_limit")
+    assert finish(attempt, cancelled=True).error_code is None
+
+
+def test_limit_covers_children_on_other_workers(site):
+    parent = site.begin(max_tokens=20)
+    script = site.begin("s2", {}, agent="shell", parent=parent.run)
+    child = site.begin("s3", {"KEY": KEY, "BASE": site.provider.url}, on=site.other, parent=script.run)
+    assert [child.ask().status_code for _ in range(3)] == [200, 200, 429]
+    assert parent.run in finish(child).error_message
+    assert parent.ask().status_code == 429
+    for session, agent, code in (("s4", "noop", "usage_limit"), ("s5", "pi", "limit_unenforceable")):
+        with pytest.raises(AgentError) as refused:
+            site.begin(session, agent=agent, parent=parent.run)
+        assert refused.value.code == code
+
+
+def test_only_a_budget_that_opts_in_stops_an_active_run(site):
+    attempt, budget = site.begin(), Budget(BudgetPeriod.MONTH, max_tokens=10)
+    site.store.usage.set_budget("default", budget, by="test")
+    assert [attempt.ask().status_code for _ in range(2)] == [200, 200]
+    eventually(lambda: site.usage(attempt).total_tokens == 30)
+    site.store.usage.set_budget("default", replace(budget, stop_active_runs=True), by="test")
+    assert (attempt.ask().status_code, finish(attempt).error_code) == (429, "budget_exhausted")
+
+
+def test_cost_limit_alone_stops_a_model_without_a_price(site):
+    unpriced = json.dumps({"model": "house-model", "usage": {"input_tokens": 1, "output_tokens": 1}}).encode()
+    site.provider.replies.extend([Reply(body=[unpriced])] * 3)
+    alone, both = site.begin(max_cost_usd=2), site.begin("s2", max_cost_usd=2, max_tokens=100)
+    assert [each.ask().status_code for each in (alone, alone, both, both)] == [200, 429, 200, 200]
+    assert (finish(alone).error_code, site.usage(alone).cost_usd) == ("limit_unenforceable", None)
+
+
+def test_database_outage_holds_only_limited_runs_and_loses_no_usage(site, monkeypatch):
+    free, limited, failures = site.begin(), site.begin("s2", max_tokens=100), []
+
+    def fail(*arguments):
+        failures.append(arguments[0])
+        raise Unavailable("no database")
+
+    monkeypatch.setattr(server, "_SAVE_RETRY_SECONDS", 0.05)
+    with ThreadPoolExecutor() as pool:
+        with monkeypatch.context() as outage:
+            for method in ("list_limits", "record_usage"):
+                outage.setattr(site.store.usage, method, fail)
+            held = pool.submit(limited.ask)
+            assert free.ask().status_code == 200
+            eventually(lambda: {limited.run, free.assignment.fence} <= set(failures))
+            assert len(site.provider.requests) == 1
+        assert held.result().status_code == 200
+    eventually(lambda: site.usage(free).total_tokens == site.usage(limited).total_tokens == 15)
+
+
+# --- rate limits ---
+
+
+def test_rate_limited_request_is_sent_again(site):
+    site.provider.replies.extend([Reply(429, [b"slow down"], {"retry-after-ms": "10"})] * 2)
+    assert site.begin().ask(content=b"prompt").status_code == 200
+    assert [each.body for each in site.provider.requests] == [b"prompt"] * 3
+
+
+def test_rate_limit_holds_the_key_on_all_workers_until_it_is_rotated(site, monkeypatch):
+    monkeypatch.setattr("oah.worker.state.provider_requests._POLL", timedelta(seconds=0.05))
+    site.provider.replies.append(Reply(429, [b"slow down"], {"retry-after": "600"}))
+    site.secrets.put("default", "spare", "another-key", by="test", origin=site.provider.url)
+    attempts, responses = (site.begin(), site.begin("s2", on=site.other)), []
+    with ThreadPoolExecutor() as pool:
+        for attempt in attempts:
+            responses.append(pool.submit(attempt.ask))
+            assert eventually(lambda attempt=attempt: site.wait_reason(attempt)).code == "provider_rate_limit"
+        assert len(site.provider.requests) == 1
+        assert site.begin("s3", {"KEY": {"secret": "spare"}}).ask().status_code == 200
+        site.secrets.put("default", "bound", "the-second-key", by="test")
+        assert [each.result().status_code for each in responses] == [200, 200]
+    assert [site.wait_reason(each) for each in attempts] == [None, None]
+
+
+def test_held_request_is_dropped_when_its_agent_leaves(site):
+    site.provider.replies.append(Reply(429, [b"slow down"], {"retry-after": "600"}))
+    attempt = site.begin()
+    with connect(attempt) as connection:
+        connection.sendall(f"POST / HTTP/1.1\r\nhost: x\r\nx-api-key: {attempt.env['KEY']}\r\n\r\n".encode())
+        eventually(attempt.assignment.requests.is_held)
+    eventually(lambda: not site.worker.proxies[0]._requests)
+
+
+def test_exhausted_quota_reaches_the_agent(site):
+    site.provider.replies.append(Reply(429, [b'{"error": {"code": "insufficient_quota"}}']))
+    response = site.begin().ask()
+    assert (response.status_code, response.json()["error"]["code"]) == (429, "insufficient_quota")

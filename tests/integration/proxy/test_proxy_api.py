@@ -1,0 +1,67 @@
+"""Test how bound secrets, limits and hard budgets are set and refused."""
+
+from contextlib import closing
+
+import pytest
+from click.testing import CliRunner
+
+from oah.bootstrap.resources import load_admission_rules
+from oah.cli.main import oah
+from oah.errors import AgentError, InvalidRequest
+from oah.settings import Settings
+from tests.support.api import deploy
+from tests.support.servers_redis import FakeServer
+
+ORIGIN = "https://provider.test"
+
+
+@pytest.fixture
+def api(sqlite_url, tmp_path):
+    """An API that knows the built-in profiles."""
+    rules = load_admission_rules(Settings(data_dir=tmp_path))
+    known = {"rules": rules, "profiles": lambda: tuple(rules.agent_options)}
+    with closing(FakeServer().broker()) as broker, deploy(sqlite_url, broker, tmp_path, **known) as deployment:
+        yield deployment
+
+
+def command(api, line, text=None):
+    return CliRunner().invoke(oah, ["--url", api.url, *line.split()], text, {"OAH_API_KEY": api.secrets["admin"]})
+
+
+def test_secret_keeps_its_origin_until_it_is_deleted(api):
+    client, secrets = api.client("manager"), api.context.secrets
+    assert ORIGIN in command(api, f"secret set KEY --origin {ORIGIN}/", "the first key").stdout
+    assert client.set_secret("KEY", "the second key")["origin"] == ORIGIN
+    assert api.client().reencrypt_secrets() == {"count": 1}
+    for value, origin in (("two\nlines", None), ("a key", ""), ("a key", f"{ORIGIN}/v1")):
+        with pytest.raises(InvalidRequest):
+            client.set_secret("KEY", value, origin=origin)
+    assert ORIGIN in command(api, "secret list").stdout
+    assert secrets.resolve_secret("KEY", "default").value == "the second key"
+    with pytest.raises(AgentError) as refused:
+        secrets.get_secret("KEY", "default")
+    assert refused.value.code == "secret_bound"
+    client.delete_secret("KEY")
+    assert client.set_secret("KEY", "the third key")["origin"] is None
+
+
+def test_limit_that_cannot_be_enforced_is_refused_at_submit(api):
+    client, env = api.client(), {"OPENAI_API_KEY": "dummy"}
+    for agent, variables in (("shell", env), ("pi", env), ("codex", {})):
+        with pytest.raises(InvalidRequest) as refused:
+            client.submit(client.create_session(agent, env=variables), "x", max_tokens=5)
+        assert refused.value.code == "limit_unenforceable"
+    session = client.create_session("codex", env=env)
+    for options in ({"max_tokens": 0}, {"max_cost_usd": -1}, {"max_tokens": 5, "on_busy": "steer"}):
+        with pytest.raises(InvalidRequest):
+            client.submit(session, "x", **options)
+    assert command(api, f"run submit {session['id']} x --max-cost nan").exit_code == 2
+    assert client.run(client.submit(session, "x", max_cost_usd=2))["max_cost_usd"] == 2
+
+
+def test_budget_stops_active_runs_until_that_is_turned_off(api):
+    client = api.client()
+    assert not client.set_budget("default", max_tokens=5)["budget"]["stop_active_runs"]
+    assert "stops active runs" in command(api, "workspace budget default --stop-active-runs").stdout
+    assert client.set_budget("default", max_tokens=9)["budget"]["stop_active_runs"]
+    assert "stops active runs" not in command(api, "workspace budget default --no-stop-active-runs").stdout

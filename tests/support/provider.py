@@ -1,0 +1,110 @@
+"""A scripted model provider, and the parts of a worker that stand between it and an agent."""
+
+import json
+import threading
+from collections import deque
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
+
+import httpx
+
+from oah.adapters.system.clock import SystemClock
+from oah.bootstrap.proxy import start_proxy
+from oah.core.model.provider_rules import ProviderRules
+from oah.core.model.run import ReadyClass
+from oah.worker.execution.provider_access import ProviderAccess
+from oah.worker.execution.secrets import AgentSecrets
+from oah.worker.state.assignments import Assignment
+from oah.worker.state.lease_table import LeaseTable
+from tests.support import worker_doubles
+from tests.support.store_driver import fence_of
+
+RULES = ProviderRules(keys=("KEY",), endpoint="BASE", default_url="https://provider.invalid/v1")
+ANSWER = {"model": "gpt-5", "usage": {"input_tokens": 10, "output_tokens": 5}}
+
+
+@dataclass
+class Reply:
+    """A response. Each part of `body` is bytes to send, or an event to wait for."""
+
+    status: int = 200
+    body: list = field(default_factory=lambda: [json.dumps(ANSWER).encode()])
+    headers: dict = field(default_factory=lambda: {"content-type": "application/json"})
+    complete: bool = True
+
+
+class _Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def log_message(self, *args):
+        pass
+
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["content-length"] or 0))
+        self.server.requests.append(SimpleNamespace(path=self.path, headers=self.headers, body=body))
+        reply = self.server.replies.popleft() if self.server.replies else Reply()
+        self.close_connection = True
+        with suppress(ConnectionError):
+            self.send_response(reply.status)
+            for name, value in {**reply.headers, "transfer-encoding": "chunked", "connection": "close"}.items():
+                self.send_header(name, value)
+            self.end_headers()
+            for part in reply.body:
+                self.wfile.write(b"%x\r\n%b\r\n" % (len(part), part)) if isinstance(part, bytes) else part.wait(60)
+            if reply.complete:
+                self.wfile.write(b"0\r\n\r\n")
+
+    do_GET = do_POST
+
+
+class _Server(ThreadingHTTPServer):
+    request_queue_size = 256
+
+
+@contextmanager
+def scripted_provider():
+    """Serve `replies` in order and then `ANSWER`, and record `requests`."""
+    with _Server(("127.0.0.1", 0), _Handler) as server:
+        server.requests, server.replies, server.url = [], deque(), f"http://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+
+
+class ProxyWorker:
+    """Resolves secrets as a worker does. The profile `noop` has a model, and `pi` one that cannot be proxied."""
+
+    def __init__(self, store, secrets, ids):
+        rules = {"noop": RULES, "pi": ProviderRules()}
+        parts = {"secrets": secrets, "ids": ids, "provider_rules": rules.get, "start_proxy": self._start_proxy}
+        context = worker_doubles.context(store, None, clock=SystemClock(), **parts)
+        self.table = LeaseTable(lease=context.rules.lease, margin=context.rules.margin)
+        self.access = ProviderAccess(context, self.table)
+        self.secrets = AgentSecrets(secrets, lambda profile: False, self.access)
+        self.proxies = []
+        self.http = httpx.Client(trust_env=False, verify=False, timeout=60)
+
+    def _start_proxy(self, office):
+        self.proxies.append(start_proxy(office))
+        return self.proxies[-1]
+
+    def begin(self, started, env, warm=None):
+        """Return the attempt, the variables that its agent would get, and a function that sends a model request."""
+        started = replace(started, session=replace(started.session, env=env))
+        assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE)
+        self.table.record_start(started, assignment.fence.token, begun_at=0)
+        given = self.secrets.resolve(assignment, warm)
+
+        def ask(**options):
+            headers = {"x-api-key": given["KEY"], **options.pop("headers", {})}
+            return self.http.post(f"{assignment.proxy_url}/messages", headers=headers, **options)
+
+        return SimpleNamespace(assignment=assignment, env=given, ask=ask, run=started.run.id, started=started)
+
+    def close(self):
+        self.http.close()
+        self.access.stop()
