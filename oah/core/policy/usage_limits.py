@@ -21,7 +21,10 @@ def find_reached_limit(limits: Iterable[UsageLimit], run_id: RunId, *, unpriced:
         if spent:
             return RunError("usage_limit", f"the limit of {owner} is reached: {spent}")
         if unpriced is not None and limit.max_tokens is None:
-            message = f"the model '{unpriced}' has no known price, so the cost limit of {owner} also needs max_tokens"
+            message = (
+                f"the cost limit of {owner} cannot be enforced, because the model '{unpriced}' has no known price; "
+                "add a token limit, choose another model, or upgrade the package genai-prices"
+            )
             return RunError("limit_unenforceable", message)
     return None
 

@@ -132,6 +132,7 @@ class ProviderAccess:
             assignment.started.session.workspace_id,
             limited=limited,
             has_model=plan.model_path is not None,
+            unreported_cost=0 if earlier is None else earlier.requests.unreported_cost,
         )
         return _Grant(placeholders, routes, assignment.requests)
 

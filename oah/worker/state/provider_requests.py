@@ -36,7 +36,7 @@ _SETTLE_SECONDS = 2
 """Longest wait at the end of a turn for requests beside the conversation, such as the one for a title."""
 _SHOWN_SECONDS = 0.5
 """Precision of the wait that a run shows."""
-_BYPASSED = "the program used a model without the worker's proxy, so its limit could not stop it"
+_BYPASSED = "the worker's proxy saw none of the usage that the program reported, so no limit could stop the run"
 
 
 @dataclass(slots=True)
@@ -54,6 +54,7 @@ class ProviderRequests:
     Args:
         limited: Whether a limit applies. Requests then wait while the database is unavailable.
         has_model: Whether the program's model requests pass the proxy.
+        unreported_cost: That property of the warm agent's previous attempt.
     """
 
     def __init__(
@@ -66,12 +67,14 @@ class ProviderRequests:
         *,
         limited: bool,
         has_model: bool,
+        unreported_cost: float,
     ) -> None:
         self.fence = fence
         self.has_model = has_model
         self._store, self._secrets, self._clock = store, secrets, clock
         self._workspace_id = workspace_id
-        self._limited = limited
+        self._limited, self._limits_cost = limited, False
+        self._unreported_cost = unreported_cost
         self._changed = threading.Condition()
         self._open: dict[Request, Usage] = {}
         self._closed = self._saved = self._counted = UNKNOWN_USAGE
@@ -86,6 +89,11 @@ class ProviderRequests:
         """The usage of all responses so far."""
         with self._changed:
             return sum(self._open.values(), self._closed)
+
+    @property
+    def unreported_cost(self) -> float:
+        """The metered cost that the program has not reported. It may report a title's with a later turn."""
+        return self._unreported_cost + (self.total.since(self._counted).cost_usd or 0)
 
     def must_interrupt(self) -> bool:
         """Return whether the program has ignored a refusal for too long."""
@@ -103,16 +111,28 @@ class ProviderRequests:
             self._changed.wait_for(lambda: not self._open, _SETTLE_SECONDS)
             total = self.total
         metered, self._counted = total.since(self._counted), total
-        if not self.has_model:
-            result = replace(result, usage=result.usage + metered)
-        elif metered:
-            result = replace(result, usage=metered.at_least(Usage(cost_usd=result.usage.sanitized().cost_usd)))
-        elif self._limited and result.usage.total_tokens:
-            result = replace(result, warnings=(*result.warnings, _BYPASSED))
+        warnings = (*result.warnings, *self._list_gaps(metered, result.usage))
+        result = replace(result, usage=self._combine(metered, result.usage.sanitized()), warnings=warnings)
         if self._stop is None or cancelled or result.error_code == "host_lost":
             return result
         error = self._stop[0]
         return replace(result, status=TurnStatus.FAILED, error_code=error.code, error_message=error.message)
+
+    def _combine(self, metered: Usage, reported: Usage) -> Usage:
+        """Take the proxy's tokens, and the program's cost as far as it exceeds what has been charged."""
+        if not (self.has_model and metered):
+            return reported + metered
+        excess = (reported.cost_usd or 0) - (metered.cost_usd or 0) - self._unreported_cost
+        self._unreported_cost = max(-excess, 0)
+        return metered + Usage(cost_usd=excess) if excess > 0 else metered
+
+    def _list_gaps(self, metered: Usage, reported: Usage) -> list[str]:
+        """Describe the usage that a limit could not see."""
+        if self._limited and self.has_model and reported.total_tokens and not metered:
+            return [_BYPASSED]
+        if self._limits_cost and self._unpriced is not None and self._stop is None:
+            return [f"the model '{self._unpriced}' has no known price, so the cost limit could not stop the run"]
+        return []
 
     # --- for requests ---
 
@@ -190,7 +210,7 @@ class ProviderRequests:
         if self._limited:
             self.save()
         limits = self._store.list_limits(self.fence.run_id, self._workspace_id)
-        self._limited = bool(limits)
+        self._limited, self._limits_cost = bool(limits), any(limit.max_cost_usd for limit in limits)
         return find_reached_limit(limits, self.fence.run_id, unpriced=self._unpriced)
 
     def _refresh_key(self, route: Route) -> None:

@@ -227,7 +227,22 @@ def test_metered_usage_replaces_the_programs_tokens(site):
     assert (first.input_tokens, first.output_tokens, first.cost_usd) == (20, 10, pytest.approx(0.000125))
     attempt.ask()
     second = finish(attempt, replace(DONE, usage=Usage(cost_usd=0.5))).usage
-    assert (second.total_tokens, second.cost_usd) == (15, 0.5)
+    assert (second.total_tokens, second.cost_usd) == (15, pytest.approx(0.5 - first.cost_usd))
+
+
+def test_cost_that_the_program_reports_late_counts_once(site):
+    first = site.begin()
+    first.ask(), first.ask()
+    price = finish(first, replace(DONE, usage=Usage(cost_usd=0.0000625))).usage.cost_usd / 2
+    site.driver.settle(first.started)
+    second = site.begin(warm=WarmAgent())
+    second.ask()
+    assert finish(second, replace(DONE, usage=Usage(cost_usd=2 * price))).usage.cost_usd == pytest.approx(price)
+
+
+def test_limited_run_warns_if_the_proxy_saw_no_usage(site):
+    result = finish(site.begin(max_tokens=5), replace(DONE, usage=Usage(input_tokens=9)))
+    assert (result.usage.input_tokens, "no limit could stop" in result.warnings[0]) == (9, True)
 
 
 @pytest.mark.parametrize("limit", [{"max_tokens": 20}, {"max_cost_usd": 0.0001}])
@@ -267,6 +282,7 @@ def test_cost_limit_alone_stops_a_model_without_a_price(site):
     alone, both = site.begin(max_cost_usd=2), site.begin("s2", max_cost_usd=2, max_tokens=100)
     assert [each.ask().status_code for each in (alone, alone, both, both)] == [200, 429, 200, 200]
     assert (finish(alone).error_code, site.usage(alone).cost_usd) == ("limit_unenforceable", None)
+    assert "house-model" in finish(both).warnings[0]
 
 
 def test_database_outage_holds_only_limited_runs_and_loses_no_usage(site, monkeypatch):
