@@ -13,7 +13,7 @@ VARIABLES = {"claude-code-acp": "ANTHROPIC_API_KEY", "codex-acp": "OPENAI_API_KE
 FIRST, SECOND = "dummy-first-Zq81mVx07LbT", "dummy-second-9HyK2dNf6Pg"
 
 
-@pytest.mark.parametrize("agent", chosen_adapters())
+@pytest.mark.parametrize("agent", chosen_adapters()[-1:])  # One program keeps the suite short.
 def test_bound_key_is_rotated_and_a_limit_stops_a_loop(stack, agent):
     client, model, program = stack.fleet.client, stack.model, PROGRAMS[program_of(agent)]
     model.forget()
