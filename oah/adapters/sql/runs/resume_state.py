@@ -19,17 +19,16 @@ from oah.adapters.sql.db.text import sanitize_optional_text, sanitize_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs.uploads import delete_written_uploads
 from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, sessions
-from oah.adapters.sql.usage import record_reports
+from oah.adapters.sql.usage import record_attempt_usage
 from oah.core.model.checkpoint import CONTINUED_STEP, Continuation
 from oah.core.model.event import EventType
 from oah.core.model.home import FileWarning, SessionHome
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.report import report_from_dict
-from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.session import HoldReason, SessionState
 from oah.core.model.usage import Usage
 from oah.ports.store.resume_state import OpenedAgent
-from oah.ports.store.types import RunFence, Settlement
+from oah.ports.store.types import RunFence
 
 
 class ConversationRepository(Repository):
@@ -130,9 +129,7 @@ class ConversationRepository(Repository):
             if uploads_saved:
                 delete_written_uploads(connection, fence.session_id)
             if usage:
-                stored = connection.execute(select(runs.c.report).where(runs.c.id == fence.run_id)).scalar()
-                report = report_from_dict(stored).with_open_usage(fence.attempt, usage)
-                record_reports(transaction, [Settlement(fence, Outcome(RunStatus.RUNNING, report=report))])
+                record_attempt_usage(transaction, fence, usage)
         return True
 
     def record_continuation(self, fence: RunFence, continuation: Continuation) -> bool:
