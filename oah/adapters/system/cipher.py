@@ -103,3 +103,16 @@ def create_key_file(data_dir: Path) -> None:
         print(secrets.token_urlsafe(32), file=file, flush=True)
         os.fsync(file.fileno())
         os.link(file.name, data_dir / KEY_FILE)
+
+
+def sign_rs256(pem: str, data: bytes) -> bytes:
+    """Sign data as a JSON Web Token's RS256 does. Raises ValueError, without quoting the key."""
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import padding, rsa
+
+    with suppress(ValueError, TypeError, UnsupportedAlgorithm):
+        key = serialization.load_pem_private_key(pem.strip().encode(), password=None)
+        if isinstance(key, rsa.RSAPrivateKey):
+            return key.sign(data, padding.PKCS1v15(), hashes.SHA256())
+    raise ValueError("the secret is not an RSA private key in PEM format without a passphrase")
