@@ -90,6 +90,7 @@ class AgentSpec:
         user_rules: The permission settings of a private server's user, for the profile's `options.user_rules`.
         home_files: Texts by path below the home, which are kept up to date. An empty text removes the file.
         own_cwd: Whether `cwd` belongs to the session and is created if missing.
+        subdirectory: The path below `cwd` in which the program starts.
     """
 
     _: KW_ONLY
@@ -113,10 +114,16 @@ class AgentSpec:
     user_rules: Mapping[str, object] = field(default_factory=dict)
     home_files: Mapping[str, str] = field(default_factory=dict)
     own_cwd: bool = False
+    subdirectory: str | None = None
     uid: int | None = None
     gid: int | None = None
     is_voided: Callable[[str], bool] = lambda run_id: False
     """Looks up whether an earlier run of the session was rolled back. May raise Unavailable."""
+
+    @property
+    def start_directory(self) -> str:
+        """The program's current directory. Its sandbox and its attachments still refer to `cwd`."""
+        return self.cwd if self.subdirectory is None else f"{self.cwd}/{self.subdirectory}"
 
 
 @record

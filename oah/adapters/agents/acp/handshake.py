@@ -50,7 +50,7 @@ class Handshake:
         if any("url" in each for each in servers) and not get_value(self.capabilities, "mcpCapabilities", "http"):
             raise AgentError("the program does not support MCP servers over HTTP", code="option_unsupported")
         return {
-            "cwd": spec.cwd,
+            "cwd": spec.start_directory,
             "mcpServers": servers,
             "_meta": None if self._rules.config_env else launch.config or None,
         }

@@ -90,7 +90,7 @@ def _render(spec: AgentSpec, file: StartFile) -> bytes:
 
     def expand(match: re.Match[str]) -> str:
         if match["path"]:
-            value = spec.cwd if match["path"] == "cwd" else spec.home
+            value = spec.start_directory if match["path"] == "cwd" else spec.home
         else:
             value = spec.env.get(match["name"]) or match["default"] or ""
             value = value[-_SUFFIX_LENGTH:] if match["suffix"] else value

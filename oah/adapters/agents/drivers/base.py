@@ -131,7 +131,7 @@ class PtyAgent:
         values = {
             "{python}": sys.executable,
             "{home}": spec.home,
-            "{cwd_quoted}": json.dumps(spec.cwd, ensure_ascii=False),
+            "{cwd_quoted}": json.dumps(spec.start_directory, ensure_ascii=False),
             "{scratch}": str(self.scratch),
             "{package}": str(Path(oah.__file__).parent),
         }
@@ -154,7 +154,7 @@ class PtyAgent:
                 agent_id=spec.agent_id,
                 argv=tuple(_expand_placeholders(part, values) if part in profile.argv else part for part in argv),
                 env=env,
-                cwd=spec.cwd,
+                cwd=spec.start_directory,
                 session_id=spec.session_id,
                 run_id=self._run,
                 attempt=self._attempt,

@@ -57,7 +57,7 @@ class SignalReader:
         self._source = (
             DatabaseSource(files, rules, prompt)
             if rules.database
-            else TranscriptSource(files, rules, prompt, ref=ref, cwd=spec.cwd)
+            else TranscriptSource(files, rules, prompt, ref=ref, cwd=spec.start_directory)
         )
 
     @property
