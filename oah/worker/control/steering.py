@@ -113,6 +113,8 @@ class SteeringHandler:
             profile = assignment.started.session.lane.profile
             if "message_id" in command.data and not self._context.takes_messages(profile):
                 return InputDelivery.UNSUPPORTED
+            if assignment.held_result is not None and not is_answer:  # The run's own turn has ended.
+                return InputDelivery.MISSED
             return assignment.agent.steer(text, CONFIRMATION_TIMEOUT, is_answer=is_answer)
         except Exception:
             log.exception("failed to send input to the agent of %s", assignment.fence.session_id)

@@ -363,7 +363,7 @@ class AttemptExecutor:
             timeout=None if run.timeout is None else max(run.timeout - assignment.spent, timedelta(0)),
             deadline_in=time_until_deadline(self._context, assignment),
             idle=run.idle_timeout,
-            options=run.options if message is None else {},
+            options=run.options if message is None and assignment.held_result is None else {},
             env=self._run_env(assignment),
             secrets=assignment.rotated_secrets,
             ladder=self._context.rules.ladder,

@@ -89,7 +89,7 @@ class WorkerTurnControl:
     def on_output(self, text: str) -> None:
         """Queue output for recording, up to the per-attempt byte limit, where a notice ends it."""
         size = len(text.encode("utf-8", "replace"))
-        if not text or self.assignment.output_bytes > self.limit:
+        if not text or self.assignment.output_bytes > self.limit or self.assignment.held_result is not None:
             return
         self.assignment.output_bytes += size
         if self.assignment.output_bytes > self.limit:

@@ -97,6 +97,8 @@ class Assignment:
     """The prompt that replaces the run's input after a failed check."""
     first_reply: str = ""
     """The agent's replies before that prompt."""
+    held_result: TurnResult | None = None
+    """The run's result, while the agent describes its work for a publication. That turn's output is not the run's."""
     finished_turn: TurnResult | None = None
     """The result of a turn that an earlier attempt completed, which stands in for the run's input."""
 
