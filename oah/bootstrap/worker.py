@@ -23,6 +23,7 @@ from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
+from oah.adapters.system.cipher import sign_rs256
 from oah.adapters.system.host_stats import HostStatsSampler
 from oah.adapters.system.process_stats import ProcessStatsSampler
 from oah.bootstrap.agent_path import agent_path
@@ -157,7 +158,9 @@ def build_worker(
         data_dir=settings.data_dir,
         homes=homes,
         directories=build_host_directories(settings),
-        repositories=RepositoryAdapters(checkouts=build_checkouts(settings), forge=HttpForge(), commands=commands),
+        repositories=RepositoryAdapters(
+            checkouts=build_checkouts(settings), forge=HttpForge(sign=sign_rs256), commands=commands
+        ),
         changes=build_change_tracker(settings, blobs),
         place=homes.mark(),
         cleanup=build_local_home_cleanup(resources),

@@ -17,7 +17,7 @@ class RepositoryCalls(ClientBase):
     def set_repository(
         self, name: str, url: str, *, workspace: Ref | None = None, **fields: Unpack[RepositoryFields]
     ) -> documents.RepositoryOptions:
-        """Create or replace a stored repository.
+        """Create or replace a stored repository. Its open sessions use it from their next run.
 
         Args:
             name: Name by which sessions refer to the repository.
@@ -73,7 +73,13 @@ class RepositoryCalls(ClientBase):
         return self._api.call("GET", f"/v1/sessions/{quote_id(session_id)}/diff").content
 
     def publish(
-        self, session_id: Ref, *, pull_request: bool = False, title: str | None = None
+        self,
+        session_id: Ref,
+        *,
+        pull_request: bool = False,
+        title: str | None = None,
+        body: str | None = None,
+        draft: bool | None = None,
     ) -> documents.SubmitReceipt:
         """Queue a run that commits a session's changes and pushes its branch.
 
@@ -81,6 +87,8 @@ class RepositoryCalls(ClientBase):
             session_id: ID of an open session with a repository.
             pull_request: Whether to also open or update the session's pull request.
             title: Subject of the commit and title of the pull request.
+            body: Description of the pull request.
+            draft: Whether to mark the pull request as a draft or as ready. By default, its status is kept.
 
         Returns:
             The queued run. After `wait`, its `publication` has the commit and the link.
@@ -92,6 +100,6 @@ class RepositoryCalls(ClientBase):
             documents.SubmitReceipt,
             "POST",
             f"/v1/sessions/{quote_id(session_id)}/publish",
-            body=omit_none(pull_request=pull_request, title=title),
+            body=omit_none(pull_request=pull_request, title=title, body=body, draft=draft),
             headers={"Idempotency-Key": uuid.uuid4().hex},
         )

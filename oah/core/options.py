@@ -41,6 +41,14 @@ class RepositoryFields(TypedDict):
     known_hosts: NotRequired[Annotated[str, "The SSH server's host keys."]]
     web_url: NotRequired[Annotated[str, "The repository's page."]]
     api_secret: NotRequired[Annotated[str, "Secret with the token for pull requests."]]
+    app_id: NotRequired[Annotated[str, "ID of the GitHub App whose private key is in that secret."]]
+    branch: NotRequired[Annotated[str, "Branch to push, in which `{session}` stands for the session's ID."]]
+    base: NotRequired[Annotated[str, "Branch that pull requests target."]]
+    directory: NotRequired[Annotated[str, "Subdirectory in which the agent and the commands start."]]
+    author: NotRequired[Annotated[str, "Author and committer, as `NAME <EMAIL>`."]]
+    signing_secret: NotRequired[Annotated[str, "Secret with the SSH key that signs commits."]]
+    hooks: NotRequired[Annotated[bool, "Whether OAH runs the clone's git hooks."]]
+    setup_inputs: NotRequired[Annotated[list[str], "Paths or globs whose change repeats the setup."]]
 
 
 class RepositoryOptions(RepositoryFields):
@@ -48,6 +56,7 @@ class RepositoryOptions(RepositoryFields):
 
     url: NotRequired[Annotated[str, "HTTPS, HTTP or SSH URL."]]
     name: NotRequired[Annotated[str, "Name of a stored repository."]]
+    pull_request: NotRequired[Annotated[int, "Number of the pull request that the session continues."]]
 
 
 class PublishOptions(TypedDict):
@@ -55,6 +64,8 @@ class PublishOptions(TypedDict):
 
     pull_request: NotRequired[Annotated[bool, "Whether to open or update a pull request."]]
     title: NotRequired[Annotated[str, "Subject of the commit and title of the pull request."]]
+    body: NotRequired[Annotated[str, "Description of the pull request."]]
+    draft: NotRequired[Annotated[bool, "Whether to mark the pull request as a draft or as ready."]]
     skip_agent: NotRequired[Annotated[bool, "Whether the run only publishes."]]
 
 

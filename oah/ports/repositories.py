@@ -15,6 +15,7 @@ from oah.core.model.branches import Branches, PullRequestState
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
 from oah.core.parsing.git_url import GitUrl
+from oah.core.policy.change_texts import ChangeSummary, Text
 from oah.errors import AgentError
 from oah.ports.homes import PreparedHome
 
@@ -49,11 +50,23 @@ class Clone(Protocol):
     def adopt(self) -> str:
         """Give a clone that a fork inherited this session's branch, and return its base commit."""
 
-    def is_set_up(self) -> bool:
-        """Return whether the setup command has succeeded on these files."""
+    def set_author(self, author: str | None) -> None:
+        """Make `NAME <EMAIL>` the identity of the agent's and OAH's commits, or remove the one set earlier."""
 
-    def mark_set_up(self, *, done: bool) -> None:
-        """Record whether the setup command has succeeded."""
+    def ensure_directory(self, path: str, *, create: bool) -> bool:
+        """Return whether a path is a directory that no link leads to. A missing one that git knows is created."""
+
+    def digest_files(self, patterns: Sequence[str]) -> str:
+        """Identify the current content of the files that match these globs."""
+
+    def read_setup(self) -> str | None:
+        """Return the key of the setup that has succeeded on these files. Release 0.3.0 left an empty key."""
+
+    def was_set_up(self) -> bool:
+        """Return whether any setup has ever succeeded in this clone."""
+
+    def mark_set_up(self, key: str | None) -> None:
+        """Record the key of a setup that has succeeded, or None before it runs."""
 
     def ignoring_generated(self, *, setup: bool) -> AbstractContextManager[None]:
         """Leave the files that the block creates out of diffs and commits. `setup` includes files that it changes."""
@@ -82,6 +95,21 @@ class Clone(Protocol):
     def commit(self, message: str, tree: str | None = None) -> str:
         """Commit `tree`, or else the outstanding changes, and return the head. No change makes no commit."""
 
+    def stage(self, message: str, tree: str | None = None) -> str | None:
+        """Prepare what `commit` would commit. Return a shell command that commits it with the hooks, if one is due."""
+
+    def pre_push_command(self, commit: str, replaces: str | None) -> str | None:
+        """Return a shell command that runs the pre-push hook, if the clone has one."""
+
+    def undo_unpushed(self, trailer: str, subject: str) -> None:
+        """Undo the head, but keep its changes, if it is unpushed and has this trailer and another subject."""
+
+    def summarize(self, tree: str) -> ChangeSummary:
+        """Describe the difference between a tree and the base branch."""
+
+    def restore(self, tree: str, head: str) -> str | None:
+        """Return to an earlier tree and head. If that changes anything, return a commit with the discarded state."""
+
     def contains(self, commit: str) -> bool:
         """Return whether the commit is in the head's history."""
 
@@ -106,6 +134,9 @@ class Clone(Protocol):
     def mark_synced(self, commit: str) -> None:
         """Record that the server's branch is at a commit whose work the clone has."""
 
+    def mark_base(self, base: str) -> None:
+        """Record that the branch now starts at `base`."""
+
     def mark_restarted(self, base: str, *, retired: str, synced: str) -> None:
         """Record that the branch now starts at `base`, because the commit `retired` was merged."""
 
@@ -126,10 +157,31 @@ class Remote(Protocol):
         """
 
     def base_branch(self) -> str:
-        """Return the target for a pull request: the repository's ref if it is a branch, or the default branch."""
+        """Return the target for a pull request: the repository's base, its ref if a branch, or the default branch."""
 
-    def check_out(self, base: str | None) -> str:
-        """Create the clone at `base` or at the repository's ref, and return that commit."""
+    def base_head(self) -> str | None:
+        """Return the head of the base branch at the last fetch."""
+
+    def has_branch(self) -> bool:
+        """Return whether the server had the session's branch at the last fetch."""
+
+    def has_moved(self) -> bool:
+        """Return whether the clone came from another URL. Raises `repository_unrelated` if they share no history."""
+
+    def accept_move(self) -> None:
+        """Record the current URL in the clone."""
+
+    def check_out(self, base: str | None, *, continues: bool) -> str:
+        """Create the clone at `base` or at the repository's ref, and return its base commit.
+
+        With `continues`, it starts at the session's branch instead, if the server has that.
+        """
+
+    def create_base(self, signing_key: str | None) -> None:
+        """Give an empty repository its base branch, with one empty commit."""
+
+    def sign(self, key: str) -> str:
+        """Replace the head's unpushed commits with signed copies that have the same files, and return the head."""
 
     def push(self, commit: str, *, base: str, replaces: str | None, find_secret: SecretScanner) -> None:
         """Set the session's branch to a commit of the clone, if the branch is still at `replaces`."""
@@ -158,8 +210,12 @@ class PullRequest:
     """A pull request to open or update.
 
     Attributes:
-        status: The line about the check. An update changes only this line, the title's draft prefix, and the title
-            if `rename` is set.
+        title: The title of a new pull request. `description` is its description.
+        status: The line about the check, which an update replaces.
+        draft: Whether the check failed, which makes the pull request a draft until it passes.
+        new_title: The title for an update. `new_body` is the text for its description.
+        wants_draft: The draft status that the caller asks for.
+        stays_draft: Whether a caller asked for a draft earlier, so that a passing check does not end it.
     """
 
     repository: GitUrl
@@ -170,11 +226,31 @@ class PullRequest:
     description: str
     status: str
     draft: bool = False
-    rename: bool = False
+    new_title: Text | None = None
+    new_body: Text | None = None
+    wants_draft: bool | None = None
+    stays_draft: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExistingPullRequest:
+    """A pull request's link and branches. `from_fork` marks one whose branch is in another repository."""
+
+    url: str
+    branch: str
+    base: str
+    is_open: bool
+    from_fork: bool = False
 
 
 class Forge(Protocol):
     """Manages pull requests on GitHub, Gitea, Forgejo and GitLab."""
+
+    def authenticate_app(self, repository: GitUrl, app_id: str, key: str) -> str:
+        """Return a current token of a GitHub App's installation, for the API and for git."""
+
+    def look_up(self, repository: GitUrl, token: str, number: str) -> ExistingPullRequest:
+        """Return the pull request with this number."""
 
     def read(self, repository: GitUrl, token: str, url: str) -> PullRequestState:
         """Return the state of the pull request at `url`."""

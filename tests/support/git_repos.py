@@ -18,6 +18,7 @@ def create_repository(directory: Path, files: dict[str, bytes]) -> Path:
     directory.mkdir(parents=True)
     git(directory, "init", "-q", "-b", "main")
     for name, content in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_bytes(content)
     if files:
         git(directory, "add", ".")

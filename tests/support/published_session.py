@@ -13,8 +13,10 @@ from oah.adapters.git.checkouts import GitCheckouts
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.branches import PullRequestState
 from oah.core.model.repository import Checkout, FinishedTurn, GitRepository, from_stored
+from oah.core.policy.change_texts import revise
 from oah.errors import AgentError
-from oah.services.repositories.workflow import PublishRequest, RepositoryWorkflow
+from oah.services.repositories.descriptions import PublishRequest
+from oah.services.repositories.workflow import RepositoryWorkflow
 from tests.support.git_repos import create_repository, git
 
 BRANCH = "oah/ses_1"
@@ -109,6 +111,8 @@ class Server:
     def update(self, request):
         if self.open is not None:
             self.open.status = request.status
+            texts = revise(self.open.title, self.open.description, request.new_title, request.new_body)
+            self.open.title, self.open.description = texts
         return self.open and self.open.url
 
     def create(self, request):
@@ -119,7 +123,10 @@ class Server:
 
 
 class PublishedSession:
-    """One session. It takes the worker's part of each run, and implements `AttemptTools`."""
+    """One session. It takes the worker's part of each run, and implements `AttemptTools`.
+
+    `publishing` has further fields of each request, `describe` returns the agent's texts, and `values` has secrets.
+    """
 
     def __init__(self, root, files=None, *, forge=True, env=None, secrets=None, **fields):
         self.root, self.forge, self.env, self.secrets = root, forge, env or {}, secrets or {}
@@ -130,6 +137,7 @@ class PublishedSession:
         (root / "bin/ssh").chmod(0o755)
         self.repository = GitRepository(url=f"ssh://127.0.0.1{self.server.path}", api_secret="TOKEN", **fields)
         self.stored, self.disk, self.runs, self.requeues = None, "first", 0, 0
+        self.publishing, self.describe, self.prompts, self.values = {}, None, [], {}
         self.paused, self.unsaved, self._omitted = [], (), ()
         self._steps_left, self._result = None, Result()
 
@@ -215,7 +223,11 @@ class PublishedSession:
                 workflow.next_fix_prompt(agent_can_fix=False)
             if publish:
                 texts = {"title": None, "topic": "Topic", "prompt": f"Run {self.runs}", "reply": "Done."}
-                workflow.publish(PublishRequest(pull_request=self.forge, explicit=script is None, **texts))
+                request = PublishRequest(pull_request=self.forge, explicit=script is None, **texts | self.publishing)
+                if self.describe is not None and (prompt := workflow.descriptions.next_prompt(request)):
+                    self.prompts.append(prompt)
+                    workflow.descriptions.accept(self.describe())
+                workflow.publish(request)
                 result.commit, result.url = workflow.publication.commit, workflow.publication.pull_request_url
         result.check = workflow.check and workflow.check.status
 
@@ -266,7 +278,7 @@ class PublishedSession:
         return text
 
     def secret(self, name):
-        return "dummy"
+        return self.values.get(name, "dummy")
 
     def show(self, text):
         pass

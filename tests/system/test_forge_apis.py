@@ -12,7 +12,9 @@ import jsonschema_rs
 import pytest
 
 from oah.adapters.forge.pull_requests import HttpForge, list_candidate_apis
+from oah.adapters.system.cipher import sign_rs256
 from oah.core.parsing.git_url import parse_git_url
+from oah.core.policy.change_texts import Text
 from oah.ports.repositories import PullRequest
 from tests.support.real_agents import npm
 
@@ -50,9 +52,14 @@ def exercise(root, body_field):
         repository = parse_git_url(f"http://127.0.0.1:{server.server_port}/team/shop.git")
         texts = {"title": "Fix", "description": "Why", "status": "**OAH check:** failed"}
         request = PullRequest(repository=repository, token="dummy", branch="oah/s", base="main", draft=True, **texts)
-        assert (HttpForge().update(request), HttpForge().create(request)) == (None, LINK)
+        assert (HttpForge(sign=sign_rs256).update(request), HttpForge(sign=sign_rs256).create(request)) == (None, LINK)
         opened[0][body_field] += "\r\nA reviewer's note"
-        assert HttpForge().update(replace(request, status="**OAH check:** passed", rename=True)) == LINK
+        assert (
+            HttpForge(sign=sign_rs256).update(
+                replace(request, status="**OAH check:** passed", new_title=Text("Fixed", by_caller=True))
+            )
+            == LINK
+        )
         server.shutdown()
     assert [each[body_field] for each in opened] == ["Why\n\n**OAH check:** passed\r\nA reviewer's note"]
     return requests

@@ -14,11 +14,13 @@ from typing import Any, Literal
 from urllib.parse import quote, urlencode
 
 from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.github_app import AppTokens, Signer
 from oah.core.model.branches import PullRequestState
 from oah.core.parsing.git_url import GitUrl
+from oah.core.policy.change_texts import revise
 from oah.core.policy.repositories import reports_failure, with_status
 from oah.errors import AgentError
-from oah.ports.repositories import PullRequest, RetryLater
+from oah.ports.repositories import ExistingPullRequest, PullRequest, RetryLater
 
 _MAX_PAGES = 200
 _BRANCH_NOT_SEEN = re.compile(r"returned 4\d\d .*source_branch.*does not exist")
@@ -64,11 +66,35 @@ def list_candidate_apis(repository: GitUrl) -> list[ForgeApi]:
 
 
 class HttpForge:
-    """Implements `Forge`. Thread-safe."""
+    """Implements `Forge`. Thread-safe. `sign` proves that OAH has a GitHub App's key."""
 
-    def __init__(self, client: ForgeClient | None = None) -> None:
+    def __init__(self, client: ForgeClient | None = None, *, sign: Signer) -> None:
         self._client = client or ForgeClient()
+        self._app_tokens = AppTokens(self._client, sign)
         self._apis: dict[GitUrl, ForgeApi] = {}
+
+    def authenticate_app(self, repository: GitUrl, app_id: str, key: str) -> str:
+        """Return a current token of a GitHub App's installation, for the API and for git."""
+        api = next(each for each in list_candidate_apis(repository) if each.kind == "github")
+        return self._app_tokens.get(api.url, app_id, key)
+
+    def look_up(self, repository: GitUrl, token: str, number: str) -> ExistingPullRequest:
+        """Return the pull request with this number."""
+        api = self._detect(repository, token)
+        found = self._client.call(token, "GET", f"{api.url}/{api.collection}/{quote(number, safe='')}")
+        try:
+            if api.kind == "gitlab":
+                branch, base = found["source_branch"], found["target_branch"]
+                from_fork = found["source_project_id"] != found["target_project_id"]
+            else:  # Gitea's `ref` no longer names a branch that was deleted.
+                branch, base = found["head"]["label" if api.kind == "gitea" else "ref"], found["base"]["ref"]
+                from_fork = (found["head"]["repo"] or {}).get("id") != found["base"]["repo"]["id"]
+            is_open = found["state"] not in ("closed", "merged")
+            return ExistingPullRequest(
+                url=_link(api, found), branch=str(branch), base=str(base), is_open=is_open, from_fork=from_fork
+            )
+        except (LookupError, TypeError):
+            raise AgentError(f"the server did not describe pull request {number}", code="pull_request_failed") from None
 
     def read(self, repository: GitUrl, token: str, url: str) -> PullRequestState:
         """Return the state of the pull request at `url`."""
@@ -95,12 +121,20 @@ class HttpForge:
         found = _find(api, request.branch, functools.partial(self._client.call, request.token, "GET"))
         if found is None:
             return None
-        fields = {api.body: with_status(found[api.body] or "", request.status)}
-        if (title := _updated_title(api, found, request)) != found["title"]:
+        prefix, description = _DRAFT_PREFIXES[api.kind], found[api.body] or ""
+        was_draft = found["title"].startswith(prefix) if prefix else bool(found.get("draft"))
+        draft = _decide_draft(request, description, was_draft=was_draft)
+        title, description = revise(
+            found["title"].removeprefix(prefix), description, request.new_title, request.new_body
+        )
+        fields = {api.body: with_status(description, request.status)}
+        if (title := prefix + title.removeprefix(prefix) if draft else title) != found["title"]:
             fields["title"] = title
         self._client.call(
             request.token, api.update_method, f"{api.url}/{api.collection}/{int(found[api.number])}", fields
         )
+        if api.kind == "github" and request.wants_draft is not None and draft != was_draft:
+            self._set_github_draft(api, request.token, found["node_id"], draft=draft)
         return _link(api, found)
 
     def create(self, request: PullRequest) -> str:
@@ -112,9 +146,10 @@ class HttpForge:
             api.base: request.base,
             api.body: with_status(request.description, request.status),
         }
-        if request.draft and api.kind == "github":
+        draft = request.draft or request.wants_draft
+        if draft and api.kind == "github":
             fields["draft"] = True
-        elif request.draft:
+        elif draft:
             fields["title"] = _DRAFT_PREFIXES[api.kind] + request.title
         try:
             return _link(api, self._client.call(request.token, "POST", f"{api.url}/{api.collection}", fields))
@@ -124,6 +159,16 @@ class HttpForge:
             if url := self.update(request):  # The response was lost, or a lost attempt's request arrived first.
                 return url
             raise
+
+    def _set_github_draft(self, api: ForgeApi, token: str, node_id: str, *, draft: bool) -> None:
+        """Change the draft status, which only GitHub's GraphQL API can do."""
+        url = api.url.partition("/repos/")[0].removesuffix("/v3") + "/graphql"
+        name = "convertPullRequestToDraft" if draft else "markPullRequestReadyForReview"
+        query = f"mutation($id: ID!) {{ {name}(input: {{pullRequestId: $id}}) {{ clientMutationId }} }}"
+        if errors := self._client.call(token, "POST", url, {"query": query, "variables": {"id": node_id}}).get(
+            "errors"
+        ):
+            raise AgentError(f"GitHub did not change the draft status: {str(errors)[:300]}", code="pull_request_failed")
 
     def _detect(self, repository: GitUrl, token: str) -> ForgeApi:
         if repository in self._apis:
@@ -141,19 +186,17 @@ class HttpForge:
                 owner = str(found.get("full_name", repository.path)).partition("/")[0]  # A transfer changes it.
                 return self._apis.setdefault(repository, replace(api, owner=owner))
         raise AgentError(
-            f"the branch was pushed, but no pull request API accepted the token: {'; '.join(failures)}",
+            f"no pull request API accepted the token: {'; '.join(failures)}",
             code="pull_request_failed",
             hint="pull requests need GitHub, Gitea, Forgejo or GitLab, and a token with API access",
         )
 
 
-def _updated_title(api: ForgeApi, found: Any, request: PullRequest) -> str:
-    """Mark a draft for as long as the check fails. A mark that a person has set on passing work stays."""
-    prefix = _DRAFT_PREFIXES[api.kind]
-    title = request.title if request.rename else str(found["title"])
-    if request.draft:
-        return prefix + title.removeprefix(prefix)
-    return title.removeprefix(prefix) if not request.rename and reports_failure(found[api.body] or "") else title
+def _decide_draft(request: PullRequest, description: str, *, was_draft: bool) -> bool:
+    """Keep a draft for as long as the check fails. A mark that a person or a caller has set on passing work stays."""
+    if request.draft or request.wants_draft is not None:
+        return request.draft or bool(request.wants_draft)
+    return was_draft and (request.stays_draft or not reports_failure(description))
 
 
 def _find(api: ForgeApi, branch: str, get: Callable[[str], Any]) -> Any:

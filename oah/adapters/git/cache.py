@@ -6,6 +6,7 @@ import contextlib
 import fcntl
 import re
 import shutil
+import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -50,6 +51,10 @@ class RepositoryCache:
                 shutil.rmtree(self.path)  # A crash may have damaged it.
                 self._fetch(head)
 
+    def is_empty(self) -> bool:
+        """Return whether the server has no branch and no tag."""
+        return not self.git.local(self.path, "for-each-ref", "--count=1")
+
     def resolve(self, ref: str) -> str | None:
         """Return the commit that a ref names, or None."""
         return self.git.query(self.path, "rev-parse", "-q", "--verify", "--end-of-options", f"{ref}^{{commit}}") or None
@@ -85,6 +90,11 @@ class RepositoryCache:
         self.git.remote(self.path, "fetch", "--progress", "--prune", "--keep", "--", url, *refs)
         if default := re.match(r"ref: (refs/heads/\S+)", head):
             self.git.local(self.path, "symbolic-ref", "HEAD", default[1])
+        elif self.is_empty():  # Only a clone learns the name of a default branch that has no commit.
+            with tempfile.TemporaryDirectory(dir=self.git.private, prefix="tmp-") as name:
+                options = ("-q", "--bare", "--template=")
+                self.git.remote(Path(name), "-c", "init.defaultBranch=main", "clone", *options, "--", url, ".")
+                self.git.local(self.path, "symbolic-ref", "HEAD", self.git.local(Path(name), "symbolic-ref", "HEAD"))
 
 
 def prune_caches(root: Path) -> None:

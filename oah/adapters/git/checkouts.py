@@ -16,7 +16,7 @@ from oah.adapters.git.transport import GitTransport
 from oah.adapters.git.user_config import configure_home, read_user_config
 from oah.adapters.homes.layout import resolve_path
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.model.repository import GitRepository, session_branch
+from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
 from oah.ports.homes import PreparedHome
 from oah.ports.repositories import Progress
@@ -61,7 +61,7 @@ class GitCheckouts:
         clone = GitClone(
             top=top,
             home=home,
-            branch=session_branch(session.id),
+            branch=repository.branch_of(session.id),
             user=self.user,
             search_path=self.search_path,
             timeout=self.timeout,

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import json
 import os
 import re
+import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -14,7 +16,9 @@ from typing import IO
 
 from oah.adapters.git.command import BASE_REF, OBJECT_ID, git_environment, shell_prelude
 from oah.adapters.git.merges import EXTRACT_OWN_CHANGES
+from oah.adapters.git.summary import SUMMARIZE, parse_summary
 from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.core.policy.change_texts import ChangeSummary
 from oah.core.policy.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
 
@@ -25,6 +29,9 @@ RETIRED_REF = "refs/oah/retired"
 """The last merged commit, after which the clone restarted from the base branch."""
 _TURN_NOTE = ".git/oah-turn"
 _COMMAND_NOTE = ".git/oah-command"
+_SETUP_DONE = ".git/oah-setup-done"
+_SETUP_ONCE = ".git/oah-setup-once"
+_MESSAGE = ".git/oah-message"
 # The agent's own index stays as it is.
 _STAGE_PRIVATELY = """
 export GIT_INDEX_FILE="$PWD/.git/oah-index"
@@ -64,11 +71,54 @@ g -c core.quotePath=false diff-tree -r "$1" HEAD | sed -n 's/^:160000 160000 \([
   done
 """
 # The real index is replaced in one step, and only with the tree $1, which is the one that was checked.
-_COMMIT = """
+_PREPARE_COMMIT = """
 unset GIT_INDEX_FILE
 g read-tree --reset "$1" || exit
 g update-index -q --refresh >/dev/null
-[ ! -e .git/MERGE_HEAD ] && g diff --cached --quiet || g commit -q --no-gpg-sign -F -
+[ ! -e .git/MERGE_HEAD ] && g diff --cached --quiet ||"""
+# A fork's clone is on its source's branch.
+_ADOPT = """
+case $(g branch --show-current) in oah/* | "$(g config --local oah.branch || echo :)") g branch -M "$1" || exit;; esac
+g config oah.branch "$1"
+"""
+_SET_AUTHOR = """
+[ "$(g config --local oah.author)" != "$1" ] || exit 0
+if [ -n "$1" ]; then
+  g config user.name "$2" && g config user.email "$3" && g config oah.author "$1"
+else
+  for name in user.name user.email oah.author; do g config --unset "$name" || :; done
+fi
+"""
+_ENSURE_DIRECTORY = f"""
+[ "$(realpath -m -- "./$1")" = "$(pwd -P)/$1" ] || exit 0
+if [ -n "$2" ] || [ -n "$(g --literal-pathspecs ls-tree -d {BASE_REF} -- "$1")" ]; then mkdir -p -- "$1" || :; fi
+[ ! -d "./$1" ] || echo yes
+"""
+_DIGEST_FILES = """
+g ls-files -coz --exclude-per-directory=.gitignore -- "$@" | sort -uz |
+  xargs -0r sh -c 'for path; do [ ! -f "$path" ] || sha256sum "./$path"; done' sh
+"""
+_UNDO_UNPUSHED = f"""
+[ -n "$(g rev-list -1 HEAD --not --remotes=origin --ignore-missing {BASE_REF} {SYNCED_REF})" ] &&
+  ! g rev-parse -q --verify HEAD^2 >/dev/null && [ ! -e .git/MERGE_HEAD ] || exit 0
+g cat-file commit HEAD | grep -qFx -- "$1" || exit 0
+[ "$(g log -1 --no-show-signature --format=%s)" = "$2" ] || g reset -q --soft HEAD^
+"""
+# Only the files that differ between the two trees are written, so those of the setup and the check stay.
+_RESTORE = f"""{_STAGE_PRIVATELY}
+now=$(g write-tree) || exit
+[ "$now" != "$1" ] || [ "$(g rev-parse HEAD)" != "$2" ] || exit 0
+kept=$(g commit-tree --no-gpg-sign -m 'Changes that OAH set aside' -p HEAD "$now") &&
+  g update-ref "refs/oah/set-aside/$kept" "$kept" || exit
+g update-index -q --refresh >/dev/null
+g read-tree -m -u "$now" "$1" || exit
+unset GIT_INDEX_FILE
+g reset -q --soft "$2" && g read-tree --reset "$1" && echo "$kept"
+"""
+# `g` would find no hooks.
+_FIND_HOOK = """
+hook=$(git -c 'safe.directory=*' rev-parse --git-path "hooks/$1") || exit
+[ ! -f "$hook" ] || [ ! -x "$hook" ] || echo "$hook"
 """
 _LIST_OMITTED = """
 g ls-files -oz --directory --no-empty-directory --exclude-per-directory=.gitignore
@@ -94,7 +144,8 @@ if [ -s .git/oah-generated ]; then
   g diff-tree -r -z --name-only HEAD "$1" | grep -zFxf .git/oah-paths | tr '\0' '\n' | while IFS= read -r path; do
     [ -f "$path" ] && grep -qF " $(g hash-object -- "$path") 0	$path" .git/oah-generated &&
       g --literal-pathspecs diff --cached --quiet -- "$path" || continue
-    rm -f -- "$path" .git/oah-setup-done
+    rm -f -- "$path"
+    [ ! -e .git/oah-setup-done ] || mv -f .git/oah-setup-done .git/oah-setup-once
     g checkout-index -q -u -- "$path"
   done
 fi
@@ -160,16 +211,36 @@ class GitClone:
 
     def adopt(self) -> str:
         """Give a clone that a fork inherited this session's branch, and return its base commit."""
-        rename = 'case $(g branch --show-current) in oah/*) g branch -M "$1";; esac'
-        return self._object_id(f"{rename}; g rev-parse --verify {BASE_REF}", self.branch)
+        return self._object_id(f"{_ADOPT}g rev-parse --verify {BASE_REF}", self.branch)
 
-    def is_set_up(self) -> bool:
-        """Return whether the setup command has succeeded on these files."""
-        return os.path.lexists(self.top / ".git/oah-setup-done")
+    def set_author(self, author: str | None) -> None:
+        """Make `NAME <EMAIL>` the identity of the agent's and OAH's commits, or remove the one set earlier."""
+        name, _, email = (author or "").removesuffix(">").rpartition(" <")
+        self.shell(_SET_AUTHOR, author or "", name, email)
 
-    def mark_set_up(self, *, done: bool) -> None:
-        """Record whether the setup command has succeeded."""
-        self.shell(f"{'touch' if done else 'rm -f'} .git/oah-setup-done")
+    def ensure_directory(self, path: str, *, create: bool) -> bool:
+        """Return whether a path is a directory that no link leads to. A missing one that git knows is created."""
+        return bool(self.shell(_ENSURE_DIRECTORY, path, "yes" if create else ""))
+
+    def digest_files(self, patterns: Sequence[str]) -> str:
+        """Identify the current content of the files that match these globs."""
+        listing = self.shell(_DIGEST_FILES, *(f":(glob){each}" for each in patterns)) if patterns else ""
+        return hashlib.sha256(os.fsencode(listing)).hexdigest()
+
+    def read_setup(self) -> str | None:
+        """Return the key of the setup that has succeeded on these files. Release 0.3.0 left an empty key."""
+        return self._read(_SETUP_DONE) if os.path.lexists(self.top / _SETUP_DONE) else None
+
+    def was_set_up(self) -> bool:
+        """Return whether any setup has ever succeeded in this clone."""
+        return any(os.path.lexists(self.top / each) for each in (_SETUP_DONE, _SETUP_ONCE))
+
+    def mark_set_up(self, key: str | None) -> None:
+        """Record the key of a setup that has succeeded, or None before it runs."""
+        if key is None:
+            self.shell('[ ! -e "$1" ] || mv -f "$1" "$2"', _SETUP_DONE, _SETUP_ONCE)
+        else:
+            self._write(_SETUP_DONE, key)
 
     @contextlib.contextmanager
     def ignoring_generated(self, *, setup: bool) -> Iterator[None]:
@@ -221,13 +292,38 @@ class GitClone:
 
     def commit(self, message: str, tree: str | None = None) -> str:
         """Commit `tree`, or else the outstanding changes, and return the head. No change makes no commit."""
-        if tree is None:
-            try:
-                tree = self._object_id(f"{_CHECK_COMPLETE.rstrip()} || exit\ng write-tree")
-            except AgentError as error:
-                problem = f"a commit would leave out work: {error.message}"
-                raise AgentError(problem, code="publish_incomplete") from error
-        return self._object_id(f"{_COMMIT.rstrip()} || exit\ng rev-parse HEAD", tree, stdin=message.encode())
+        script = f"{_PREPARE_COMMIT} g commit -q --no-gpg-sign -F - || exit\ng rev-parse HEAD"
+        return self._object_id(script, tree or self._complete_tree(), stdin=message.encode())
+
+    def commit_alone(self, tree: str, message: str) -> str:
+        """Create a commit without parents, on no branch."""
+        return self._object_id('g commit-tree --no-gpg-sign -m "$2" "$1"', tree, message)
+
+    def stage(self, message: str, tree: str | None = None) -> str | None:
+        """Prepare what `commit` would commit. Return a shell command that commits it with the hooks, if one is due."""
+        script = f"{_PREPARE_COMMIT} {{ cat > {_MESSAGE} && echo due; }}"
+        due = self.shell(script, tree or self._complete_tree(), stdin=message.encode())
+        return f"git commit -q --no-gpg-sign -F {_MESSAGE}" if due else None
+
+    def pre_push_command(self, commit: str, replaces: str | None) -> str | None:
+        """Return a shell command that runs the pre-push hook, if the clone has one. OAH pushes the LFS files."""
+        if not (hook := self.shell(_FIND_HOOK, "pre-push")):
+            return None
+        refs = f"refs/heads/{self.branch} {commit} refs/heads/{self.branch} {replaces or '0' * len(commit)}"
+        run = f'GIT_LFS_SKIP_PUSH=1 {shlex.quote(os.path.join(".", hook))} origin "$(git remote get-url origin)"'
+        return f"echo {shlex.quote(refs)} | {run}"
+
+    def undo_unpushed(self, trailer: str, subject: str) -> None:
+        """Undo the head, but keep its changes, if it is unpushed and has this trailer and another subject."""
+        self.shell(_UNDO_UNPUSHED, trailer, subject)
+
+    def summarize(self, tree: str) -> ChangeSummary:
+        """Describe the difference between a tree and the base branch."""
+        return parse_summary(self.shell(SUMMARIZE, tree))
+
+    def restore(self, tree: str, head: str) -> str | None:
+        """Return to an earlier tree and head. If that changes anything, return a commit with the discarded state."""
+        return self.shell(_RESTORE, tree, head) or None
 
     def head(self) -> str:
         """Return the current commit."""
@@ -248,6 +344,10 @@ class GitClone:
     def mark_synced(self, commit: str) -> None:
         """Record that the server's branch is at a commit whose work the clone has."""
         self.shell(f'g update-ref "refs/remotes/origin/$1" "$2" && g update-ref {SYNCED_REF} "$2"', self.branch, commit)
+
+    def mark_base(self, base: str) -> None:
+        """Record that the branch now starts at `base`."""
+        self.shell(f'g update-ref {BASE_REF} "$1"', base)
 
     def mark_restarted(self, base: str, *, retired: str, synced: str) -> None:
         """Record that the branch now starts at `base`, because the commit `retired` was merged."""
@@ -296,6 +396,12 @@ class GitClone:
         if not OBJECT_ID.fullmatch(found):
             raise AgentError("git returned an invalid object ID", code="repository_failed")
         return found
+
+    def _complete_tree(self) -> str:
+        try:
+            return self._object_id(f"{_CHECK_COMPLETE.rstrip()} || exit\ng write-tree")
+        except AgentError as error:
+            raise AgentError(f"a commit would leave out work: {error.message}", code="publish_incomplete") from error
 
     def _move(self, script: str, target: str, *arguments: str) -> None:
         self._refuse_overwrite(target)

@@ -20,9 +20,10 @@ from oah.adapters.git.clone import GitClone
 from oah.adapters.git.command import BASE_REF, OBJECT_ID, UPSTREAM_REF
 from oah.adapters.git.history import read_branches
 from oah.adapters.git.secret_scan import scan_commits, scan_file
+from oah.adapters.git.signing import sign_unpushed
 from oah.adapters.git.transport import GitTransport
 from oah.adapters.homes.layout import staging
-from oah.core.model.branches import Branches
+from oah.core.model.branches import EMPTY_TREE, PLACEHOLDER_COMMIT, PLACEHOLDER_TEXT, Branches
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
 from oah.ports.repositories import SecretScanner
@@ -99,34 +100,121 @@ class GitRemote:
         return read_branches(self.clone, base=base, remote=remote, closed=closed, pushed=pushed, protected=protected)
 
     def base_branch(self) -> str:
-        """Return the repository's ref if it is a branch, or the default branch."""
-        ref = (self.git.repository.ref or "").removeprefix("refs/heads/")
-        if ref in self._heads:
-            return ref
-        return self.git.local(self.cache.path, "symbolic-ref", "HEAD").removeprefix("refs/heads/")
+        """Return the repository's base, its ref if that is a branch, or the default branch."""
+        repository = self.git.repository
+        ref = (repository.ref or "").removeprefix("refs/heads/")
+        return repository.base or (ref if ref in self._heads else self._default_branch())
 
-    def check_out(self, base: str | None) -> str:
-        """Create the clone at `base` or at the repository's ref, and return that commit."""
+    def base_head(self) -> str | None:
+        """Return the head of the base branch at the last fetch."""
+        return self._heads.get(self.base_branch())
+
+    def has_branch(self) -> bool:
+        """Return whether the server had the session's branch at the last fetch."""
+        return self.clone.branch in self._heads
+
+    def has_moved(self) -> bool:
+        """Return whether the clone came from another URL. Raises `repository_unrelated` if they share no history."""
+        repository = self.git.repository
+        if repository.name is None or self.clone.shell("g config --local remote.origin.url || :") == repository.url:
+            return False
+        self.cache.update()
+        roots = OBJECT_ID.findall(self.clone.shell(f"g rev-list --max-parents=0 {BASE_REF}"))
+        with self.cache.locked():
+            known = self.git.local(self.cache.path, "rev-list", "--max-parents=0", "--all").split()
+        if {PLACEHOLDER_COMMIT, *known}.isdisjoint(roots):
+            raise AgentError(
+                f"repository {repository.name} now leads to {repository.url}, which shares no history with the session",
+                code="repository_unrelated",
+                hint="restore its URL with `oah repo add`, or start a new session",
+            )
+        return True
+
+    def accept_move(self) -> None:
+        """Record the current URL in the clone."""
+        self.clone.shell('g config --replace-all remote.origin.url "$1"', self.git.repository.url)
+
+    def check_out(self, base: str | None, *, continues: bool) -> str:
+        """Create the clone, at the session's branch if it `continues` one, and return its base commit."""
         git, top = self.git, self.clone.top
         self.cache.update()
         self._read_heads()
         self.clone.user.make_directory(top)
         with staging(top) as directory:
             with self.cache.locked():
-                commit = self.cache.resolve_or_fetch(base or git.repository.ref or "HEAD")
+                start = base = self._choose_start(None if base == PLACEHOLDER_COMMIT else base)
+                if continues and self.has_branch():
+                    start = self._heads[self.clone.branch]
+                    base = self._find_fork_point(start, self.base_head() or base)
                 git.local(directory, "clone", "-qn", "--no-hardlinks", "--template=", str(self.cache.path), "tree")
             tree = directory / "tree"
+            if base == PLACEHOLDER_COMMIT:
+                git.local(tree, "hash-object", "-w", "--stdin", "-t", "tree")
+                git.local(tree, "hash-object", "-w", "--stdin", "-t", "commit", stdin=PLACEHOLDER_TEXT)
             git.local(tree, "remote", "set-url", "origin", git.repository.url)
-            git.local(tree, "update-ref", BASE_REF, commit)
-            git.local(tree, "update-ref", UPSTREAM_REF, self._heads.get(self.base_branch(), commit))
-            git.local(tree, "checkout", "-q", "-B", self.clone.branch, commit)
+            git.local(tree, "config", "oah.branch", self.clone.branch)
+            git.local(tree, "update-ref", BASE_REF, base)
+            git.local(tree, "update-ref", UPSTREAM_REF, self.base_head() or base)
+            git.local(tree, "checkout", "-q", "-B", self.clone.branch, start)
             self._populate(tree, git.repository.url, _MAX_SUBMODULE_DEPTH)
             self._hand_over(tree)
-        return commit
+        return base
+
+    def create_base(self, signing_key: str | None) -> None:
+        """Give an empty repository its base branch, with one empty commit."""
+        if self._heads:
+            message = f"{self.git.repository.url} has no branch {self.base_branch()}"
+            raise AgentError(message, code="repository_ref_not_found")
+        commit = self.clone.commit_alone(EMPTY_TREE, "Initial commit")
+        if signing_key is not None:
+            commit = sign_unpushed(self.clone, self.git, signing_key, commit)
+        self._push(commit, self.base_branch(), base=PLACEHOLDER_COMMIT, replaces=None, find_secret=lambda _: None)
+
+    def sign(self, key: str) -> str:
+        """Replace the head's unpushed commits with signed copies that have the same files, and return the head."""
+        head = self.clone.head()
+        signed = sign_unpushed(self.clone, self.git, key, head)
+        self.clone.shell('g update-ref -m sign HEAD "$1" "$2"', signed, head)
+        return signed
 
     def push(self, commit: str, *, base: str, replaces: str | None, find_secret: SecretScanner) -> None:
         """Set the session's branch to a commit of the clone, if the branch is still at `replaces`."""
-        git, ref = self.git, f"refs/heads/{self.clone.branch}"
+        self._refuse_shared_branch()
+        self._push(commit, self.clone.branch, base=base, replaces=replaces, find_secret=find_secret)
+        self.clone.mark_synced(commit)
+
+    def _default_branch(self) -> str:
+        return self.git.local(self.cache.path, "symbolic-ref", "HEAD").removeprefix("refs/heads/")
+
+    def _refuse_shared_branch(self) -> None:
+        """Keep OAH from pushing to a branch that others build on, because it may rewrite a session's branch."""
+        if self.git.repository.branch and self.clone.branch in (self.base_branch(), self._default_branch()):
+            raise AgentError(
+                f"OAH does not push to {self.clone.branch}, which is the base branch or the default branch",
+                code="branch_refused",
+                hint="choose another branch, and name the target of its pull request with --base",
+            )
+
+    def _choose_start(self, known: str | None) -> str:
+        """Return the commit from which a new branch starts. Call with the cache's lock."""
+        repository = self.git.repository
+        self._refuse_shared_branch()
+        if known is not None:
+            return self.cache.resolve_or_fetch(known)
+        if not self._heads and self.cache.is_empty() and repository.ref in (None, self.base_branch()):
+            return PLACEHOLDER_COMMIT
+        if repository.base and repository.base not in self._heads:
+            raise AgentError(f"{repository.url} has no branch {repository.base}", code="repository_ref_not_found")
+        return self.cache.resolve_or_fetch(repository.ref or repository.base or "HEAD")
+
+    def _find_fork_point(self, head: str, base: str) -> str:
+        if commit := self.git.query(self.cache.path, "merge-base", head, base):
+            return commit
+        message = f"the branch {self.clone.branch} shares no history with {self.base_branch()}"
+        raise AgentError(message, code="repository_unrelated", hint="name its base branch with --base")
+
+    def _push(self, commit: str, branch: str, *, base: str, replaces: str | None, find_secret: SecretScanner) -> None:
+        git, ref = self.git, f"refs/heads/{branch}"
         with self._exchange() as exchange:
             path = exchange / "objects/pack/incoming.pack"
             with path.open("wb") as pack:
@@ -141,7 +229,6 @@ class GitRemote:
             self._push_lfs(exchange, revisions, objects, find_secret)
             lease = f"--force-with-lease={ref}:{replaces or ''}"
             git.remote(exchange, "push", "--progress", lease, "origin", f"{commit}:{ref}")
-        self.clone.mark_synced(commit)
 
     def _read_heads(self) -> None:
         with self.cache.locked():
@@ -153,7 +240,7 @@ class GitRemote:
 
     def _base_commit(self) -> str:
         """Return the base branch's head. A server without a default branch leaves only the session's own base."""
-        return self._heads.get(self.base_branch()) or self.clone.base_commit()
+        return self.base_head() or self.clone.base_commit()
 
     def _copy(self, commits: Collection[str], *, to_check_out: list[str]) -> None:
         """Copy fetched commits to the clone. Those that it may check out come with their LFS files and submodules."""

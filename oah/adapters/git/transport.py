@@ -34,7 +34,7 @@ _FAILURES = (
     (
         "publish_rejected",
         r"exists; cannot create|refname conflict",
-        "rename the server's branch `oah`, because git cannot keep it beside the branches `oah/<session>`",
+        "git cannot keep a branch such as `oah` beside `oah/<session>`; rename it, or choose another --branch",
     ),
     ("repository_unreachable", r"stale info|cannot lock ref", None),  # The branch moved, so fetch and try again.
     ("publish_rejected", r"\[remote rejected\]", None),

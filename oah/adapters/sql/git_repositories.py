@@ -14,17 +14,20 @@ from oah.adapters.sql.schema.results import repositories
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.report import DiffSummary, report_from_dict
-from oah.core.model.repository import Checkout
+from oah.core.model.repository import Checkout, decode_repository, encode_repository
+from oah.core.policy.repository_definitions import follow
 from oah.errors import NotFound
 from oah.ports.store.types import RunFence
+
+_SESSIONS_PER_TRANSACTION = 100
 
 
 class SqlRepositoryStore(Repository):
     """Implements `RepositoryStore`."""
 
     def put_repository(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str) -> None:
-        """Create or replace a repository."""
-        values = {"fields": dict(fields)}
+        """Create or replace a repository, and update the copies in its open sessions."""
+        values, previous = {"fields": encode_repository(fields)}, self.list_repositories(workspace_id).get(name)
         with self._transaction() as transaction:
             row = transaction.upsert(repositories).values(workspace_id=workspace_id, name=name, **values)
             transaction.connection.execute(
@@ -32,6 +35,27 @@ class SqlRepositoryStore(Repository):
             )
             entry = build_audit_entry(by, "repository.set", name, {"workspace_id": workspace_id, "url": fields["url"]})
             write_audit_entries(transaction.connection, [entry])
+        self._update_sessions(workspace_id, name, previous)
+
+    def _update_sessions(self, workspace_id: WorkspaceId, name: str, previous: Mapping[str, Any] | None) -> None:
+        """Update the copies, which the API shows, 0.3.0 workers use, and sessions keep if the repository is deleted."""
+        uses_it = sessions.c.options[("repository", "name")].as_string() == name
+        query = select(sessions.c.id).where(uses_it).filter_by(workspace_id=workspace_id, closed_at=None)
+        with self._database.read() as connection:
+            ids = connection.execute(query).scalars().all()
+        stored = select(repositories.c.fields).filter_by(workspace_id=workspace_id, name=name)
+        for start in range(0, len(ids), _SESSIONS_PER_TRANSACTION):
+            batch = ids[start : start + _SESSIONS_PER_TRANSACTION]
+            with self._transaction(batch) as transaction:
+                connection = transaction.connection
+                if (fields := connection.execute(stored).scalar()) is None:
+                    return
+                definition = {"name": name, **decode_repository(fields)}
+                rows = connection.execute(select(sessions.c.id, sessions.c.options).where(sessions.c.id.in_(batch)))
+                for session_id, options in rows.all():
+                    updated = {**options, "repository": follow(options["repository"], definition, previous)}
+                    if updated != options:
+                        connection.execute(update(sessions).filter_by(id=session_id).values(options=updated))
 
     def list_repositories(self, workspace_id: WorkspaceId) -> dict[str, dict[str, Any]]:
         """Return each repository's fields, including its name, ordered by name."""
@@ -39,7 +63,7 @@ class SqlRepositoryStore(Repository):
         with self._database.read() as connection:
             rows = connection.execute(query).all()
         return {
-            row.name: {"name": row.name, **row.fields}
+            row.name: {"name": row.name, **decode_repository(row.fields)}
             for row in rows
             if isinstance(row.fields, dict) and "url" in row.fields
         }
@@ -54,7 +78,7 @@ class SqlRepositoryStore(Repository):
             write_audit_entries(
                 connection, [build_audit_entry(by, "repository.deleted", name, {"workspace_id": workspace_id})]
             )
-        return {"name": name, **fields}
+        return {"name": name, **decode_repository(fields)}
 
     def record_checkout(self, fence: RunFence, checkout: Checkout) -> bool:
         """Store the session's checkout state, or return False if the fence no longer matches."""

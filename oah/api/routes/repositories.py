@@ -13,6 +13,7 @@ from oah.api.schemas.requests import Filter
 from oah.api.schemas.responses import json_response, page_response
 from oah.api.state import ApiStateDep
 from oah.core import documents
+from oah.core.model.repository import SESSION_PLACEHOLDER
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.core.specs.repository import RepositorySpec
@@ -28,11 +29,16 @@ Name = Annotated[str, Path(description="Name of the repository.")]
 def set_repository(
     name: Name, body: RepositorySpec, state: ApiStateDep, caller: Caller, workspace: Filter = None
 ) -> Response:
-    """Create or replace a repository. Existing sessions keep the fields that they started with."""
+    """Create or replace a repository. Open sessions use it from their next run, except for their own fields."""
     store, fields = state.context.store, body.model_dump(exclude_none=True)
     workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
     if body.url is None:
         raise InvalidRequest("'url' is required")
+    if body.pull_request or (body.branch and SESSION_PLACEHOLDER not in body.branch):
+        raise InvalidRequest(
+            f"a stored repository cannot have a pull_request, or a branch without {SESSION_PLACEHOLDER}",
+            hint="its sessions would share one branch; set these fields on a session",
+        )
     store.repositories.put_repository(
         workspace_id, admission.validate_name(name, field_name="name"), fields, by=caller.actor
     )

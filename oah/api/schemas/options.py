@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from typing import Any, cast
 
+from oah.core.model.repository import decode_repository
 from oah.core.model.run import Run, RunStatus
-from oah.core.options import RunOptions, SessionOptions
+from oah.core.options import RepositoryOptions, RunOptions, SessionOptions
 
 
 def session_option_fields(options: SessionOptions) -> SessionOptions:
-    """Mask the variables and headers of MCP servers."""
+    """Decode the repository, and mask the variables and headers of MCP servers."""
+    if isinstance(repository := options.get("repository"), dict):
+        options = {**options, "repository": cast(RepositoryOptions, decode_repository(repository))}
     if "mcp_servers" not in options:
         return options
     servers = {name: server.copy() for name, server in options["mcp_servers"].items()}

@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
 Position = Literal["session_branch", "other_branch", "detached"]
+EMPTY_TREE = hashlib.sha1(b"tree 0\0", usedforsecurity=False).hexdigest()
+PLACEHOLDER_TEXT = (
+    f"tree {EMPTY_TREE}\nauthor OAH <agent@oah.invalid> 0 +0000\ncommitter OAH <agent@oah.invalid> 0 +0000\n\n"
+    "Empty repository\n"
+).encode()
+PLACEHOLDER_COMMIT = hashlib.sha1(
+    b"commit %d\0%b" % (len(PLACEHOLDER_TEXT), PLACEHOLDER_TEXT), usedforsecurity=False
+).hexdigest()
+"""The base commit of a clone whose server has no commits yet. It is never pushed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

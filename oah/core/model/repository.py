@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar
 
@@ -11,6 +11,10 @@ from oah.core.parsing.git_url import GitUrl, parse_git_url
 CheckStatus = Literal["passed", "failed", "not_run"]
 DEFAULT_FIX_TURNS = 2
 DEFAULT_COMMAND_SECONDS = 1800.0
+SESSION_PLACEHOLDER = "{session}"
+DEFAULT_BRANCH = f"oah/{SESSION_PLACEHOLDER}"
+_GUARDED_FIELDS = ("branch", "base", "pull_request", "directory", "author", "signing_secret", "hooks", "app_id")
+"""Release 0.3.0 does not know these fields, and would publish against them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,6 +32,19 @@ class GitRepository:
     known_hosts: str | None = None
     web_url: str | None = None
     api_secret: str | None = None
+    app_id: str | None = None
+    branch: str | None = None
+    base: str | None = None
+    pull_request: int | None = None
+    directory: str | None = None
+    author: str | None = None
+    signing_secret: str | None = None
+    hooks: bool = False
+    setup_inputs: Sequence[str] = ()
+
+    def branch_of(self, session_id: str) -> str:
+        """Return the branch that OAH pushes for a session."""
+        return (self.branch or DEFAULT_BRANCH).replace(SESSION_PLACEHOLDER, session_id)
 
     @property
     def address(self) -> GitUrl:
@@ -48,7 +65,7 @@ class GitRepository:
     @property
     def secrets(self) -> set[str]:
         """The names of the repository's credentials."""
-        return {name for name in (self.secret, self.api_secret) if name}
+        return {name for name in (self.secret, self.api_secret, self.signing_secret) if name}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,15 +91,33 @@ class FinishedTurn:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeTexts:
+    """What the agent wrote about the files `tree` on the commit `base`. A text that it did not give is None.
+
+    `for_pull_request` tells whether the agent was asked for `title` and `body`.
+    """
+
+    tree: str = ""
+    base: str = ""
+    for_pull_request: bool = False
+    commit_message: str | None = None
+    title: str | None = None
+    body: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Checkout:
     """The facts about a session's checkout that must survive the loss of its files, out of the agent's reach.
 
     Attributes:
         base_commit: The commit that the session started from, or restarted from after a merge.
         check: Result of the last check, which applies only to `checked_tree`.
+        checked_with: A digest of the command that gave that result.
         pushes: The commits that OAH recently set out to push, oldest first, as `COMMIT RUN`. Written before the push.
         protected_commit: The last remote commit with other people's work. A push must keep the changes in its history.
         published_commit: The last commit that is known to have reached the server.
+        branch: The branch of the pull request that the session continues. `base_branch` is that pull request's target.
+        draft: Whether a caller has asked for the current pull request to be a draft.
     """
 
     base_commit: str
@@ -93,6 +128,11 @@ class Checkout:
     published_commit: str | None = None
     pull_request_url: str | None = None
     finished_turn: FinishedTurn | None = None
+    checked_with: str | None = None
+    branch: str | None = None
+    base_branch: str | None = None
+    draft: bool = False
+    texts: ChangeTexts | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +153,7 @@ class Publication:
     pull_request_url: str | None = None
 
 
-_Stored = TypeVar("_Stored", GitRepository, Checkout, CheckReport, FinishedTurn, Publication)
+_Stored = TypeVar("_Stored", GitRepository, ChangeTexts, Checkout, CheckReport, FinishedTurn, Publication)
 
 
 def from_stored(kind: type[_Stored], document: Mapping[str, Any]) -> _Stored:
@@ -121,9 +161,29 @@ def from_stored(kind: type[_Stored], document: Mapping[str, Any]) -> _Stored:
     known = {name: document[name] for name in kind.__slots__ if name in document}
     if known.get("finished_turn"):
         known["finished_turn"] = from_stored(FinishedTurn, known["finished_turn"])
+    if known.get("texts"):
+        known["texts"] = from_stored(ChangeTexts, known["texts"])
     return kind(**known)
 
 
+def encode_repository(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the stored form of a repository's fields.
+
+    If release 0.3.0 would ignore a rule such as signing, it finds a URL on the same host that leads to no repository.
+    Its workers then fail instead of publishing, and its API still reserves the credentials.
+    """
+    if not any(fields.get(name) for name in _GUARDED_FIELDS):
+        return dict(fields)
+    address = parse_git_url(fields["url"])
+    return {**fields, "url": f"{address.origin}/.requires-oah-0.4.0/{address.path}", "guarded_url": fields["url"]}
+
+
+def decode_repository(stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a repository's fields as the API shows them."""
+    fields = {name: value for name, value in stored.items() if name not in ("guarded_url", "overrides")}
+    return fields | ({"url": stored["guarded_url"]} if "guarded_url" in stored else {})
+
+
 def session_branch(session_id: str) -> str:
-    """Return the only branch that OAH pushes for a session."""
+    """Return the default branch name of a session."""
     return f"oah/{session_id}"

@@ -14,7 +14,7 @@ from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 from oah.core.model.record import record
-from oah.core.model.repository import Checkout, GitRepository, from_stored
+from oah.core.model.repository import Checkout, GitRepository, decode_repository, from_stored
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.options import SessionOptions
 
@@ -107,7 +107,7 @@ class Session:
     def repository(self) -> GitRepository | None:
         """The remote repository that the session works on."""
         fields = self.options.get("repository")
-        return from_stored(GitRepository, fields) if isinstance(fields, dict) else None
+        return from_stored(GitRepository, decode_repository(fields)) if isinstance(fields, dict) else None
 
 
 def secret_names(session: Session) -> set[str]:

@@ -14,7 +14,7 @@ from oah.errors import Forbidden
 
 _REMEMBERED_PUSHES = 20
 _STATUS_LINE = re.compile(r"^\*\*OAH check:\*\* [^\r\n]*", re.MULTILINE)
-_MAX_DESCRIPTION_CHARACTERS = 10_000
+MAX_DESCRIPTION_CHARACTERS = 10_000
 _MAX_NAMED = 100
 _INSTRUCTIONS = (
     "You work in a git clone on the branch {branch}. You have no credentials for its server, so do not fetch, pull or"
@@ -42,6 +42,13 @@ def check_credential_use(
 
 def _hosts(repository: GitRepository) -> tuple[str, str]:
     return repository.address.origin, repository.web_address.origin
+
+
+def follow_check(checkout: Checkout, digest: str) -> Checkout:
+    """Forget the result of another command. Release 0.3.0 recorded no command, so only its failures are trusted."""
+    if checkout.checked_with == digest or (checkout.checked_with is None and checkout.check == "failed"):
+        return replace(checkout, checked_with=digest)
+    return replace(checkout, check="not_run", checked_tree=None, checked_with=digest)
 
 
 def remember_push(checkout: Checkout, commit: str, run_id: str) -> Checkout:
@@ -83,10 +90,25 @@ def fix_prompt(command: str, output: str) -> str:
     return f"{failure}\n\nFix the cause, and do not weaken the check."
 
 
+def hook_fix_prompt(failure: str) -> str:
+    """Ask the agent to satisfy a git hook."""
+    return (
+        f"Your work could not be published:\n\n```\n{failure}\n```\n\nFix the cause, and do not change or skip the"
+        " hook. If it only rejects the message of a commit that was not made, change nothing. You will be asked for"
+        " a new message."
+    )
+
+
 def subject(prompt: str) -> str:
     """Derive a commit subject from a prompt."""
     line = " ".join(prompt.strip().partition("\n")[0].split()) or "Apply the agent's changes"
     return line if len(line) <= 72 else textwrap.wrap(line, 69)[0] + "..."
+
+
+def add_trailer(message: str, trailer: str) -> str:
+    """End a commit message with a trailer, in the same paragraph as any others."""
+    has_trailers = re.search(r"\n\n([\w-]+: .+\n?)+\Z", message)
+    return f"{message}\n{trailer}\n" if has_trailers else f"{message}\n\n{trailer}\n"
 
 
 def status_line(command: str | None, status: CheckStatus, commit: str, omitted: Sequence[str] = ()) -> str:
@@ -104,11 +126,15 @@ def reports_failure(description: str) -> bool:
     return any("**failed**" in line for line in _STATUS_LINE.findall(description))
 
 
-def describe_change(reply: str, session_id: str, notes: Iterable[str] = ()) -> str:
+def quote_reply(reply: str) -> str:
     """Build a description from the agent's reply. Quoting keeps it from imitating the status or a forge's commands."""
-    quoted = "".join(f"> {line}\n" for line in reply.strip()[:_MAX_DESCRIPTION_CHARACTERS].splitlines())
+    return "\n".join(f"> {line}" for line in reply.strip()[:MAX_DESCRIPTION_CHARACTERS].splitlines())
+
+
+def add_footer(text: str, session_id: str, notes: Iterable[str] = ()) -> str:
+    """Add OAH's notes and the session's ID to a description."""
     noted = "".join(f"**Note:** {note}.\n\n" for note in notes)
-    return f"{quoted}\n{noted}OAH session `{session_id}`".lstrip()
+    return f"{text}\n\n{noted}OAH session `{session_id}`"
 
 
 def with_status(description: str, status: str) -> str:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from oah.core.model.home import is_valid_git_ref
-from oah.core.model.repository import DEFAULT_COMMAND_SECONDS, DEFAULT_FIX_TURNS
+from oah.core.model.repository import DEFAULT_BRANCH, DEFAULT_COMMAND_SECONDS, DEFAULT_FIX_TURNS, SESSION_PLACEHOLDER
 from oah.core.model.session import is_secret_name
 from oah.core.parsing.git_url import name_or_url, parse_git_url
 from oah.core.specs.base import Body, Number
@@ -24,6 +25,30 @@ def _check_ref(ref: str) -> str:
     return ref
 
 
+def _check_branch(branch: str) -> str:
+    if not is_valid_git_ref(branch) or re.search(r"^(refs/|HEAD$)|/[/.]|\.lock(/|$)|[/.]$", branch):
+        raise ValueError("expected the name of a branch, such as feature/login")
+    return branch
+
+
+def _check_branch_template(template: str) -> str:
+    _check_branch(template.replace(SESSION_PLACEHOLDER, "session"))
+    return template
+
+
+def _check_path(path: str) -> str:
+    path = path.removeprefix("./").rstrip("/")
+    if not path.isprintable() or {"", ".", "..", ".git"} & set(path.split("/")):
+        raise ValueError("expected a path below the top of the repository, such as services/api")
+    return path
+
+
+def _check_author(author: str) -> str:
+    if not author.isprintable() or not re.fullmatch(r"[^<>\s][^<>]* <[^<>\s]+>", author):
+        raise ValueError("expected NAME <EMAIL>")
+    return author
+
+
 def _check_secret(name: str) -> str:
     if not is_secret_name(name):
         raise ValueError("expected the name of a secret, not its value")
@@ -32,6 +57,8 @@ def _check_secret(name: str) -> str:
 
 _Url = Annotated[str, Field(max_length=2000), AfterValidator(_check_url)]
 _Ref = Annotated[str, AfterValidator(_check_ref)]
+_Branch = Annotated[str, AfterValidator(_check_branch)]
+_Path = Annotated[str, Field(max_length=1000), AfterValidator(_check_path)]
 _SecretName = Annotated[str, AfterValidator(_check_secret)]
 _Text = Annotated[str, Field(max_length=20_000, pattern=r"^[^\x00]*$")]
 
@@ -61,15 +88,47 @@ class RepositorySpec(Body):
     api_secret: _SecretName | None = Field(
         default=None, description="Secret with the token for pull requests over SSH."
     )
+    app_id: Annotated[str, Field(pattern=r"^[A-Za-z0-9.]{1,64}$")] | None = Field(
+        default=None, description="ID of a GitHub App. The secret for pull requests then holds its private key."
+    )
+    branch: Annotated[str, AfterValidator(_check_branch_template)] | None = Field(
+        default=None, description=f"Branch to push. An existing one is continued. Default: `{DEFAULT_BRANCH}`."
+    )
+    base: _Branch | None = Field(
+        default=None, description="Branch that pull requests target. Default: `ref`, or the default branch."
+    )
+    pull_request: int | None = Field(
+        default=None, ge=1, le=2**31, description="Number of an open pull request to continue."
+    )
+    directory: _Path | None = Field(
+        default=None, description="Subdirectory in which the agent, the setup and the check start."
+    )
+    author: Annotated[str, Field(max_length=300), AfterValidator(_check_author)] | None = Field(
+        default=None, description="Author and committer of the session's commits, as `NAME <EMAIL>`."
+    )
+    signing_secret: _SecretName | None = Field(
+        default=None, description="Secret with an SSH private key that signs every pushed commit."
+    )
+    hooks: bool | None = Field(default=None, description="Run the clone's git hooks when OAH commits and pushes.")
+    setup_inputs: Annotated[list[_Path], Field(max_length=50)] | None = Field(
+        default=None, description="Paths or globs, from the top of the repository, whose change repeats the setup."
+    )
 
     @model_validator(mode="after")
     def _check_source(self) -> Self:
         if (self.url is None) == (self.name is None):
             raise ValueError("give either the repository's URL or its name")
-        if self.url is None and (self.secret or self.api_secret or self.web_url or self.known_hosts):
+        credentials = (self.secret, self.api_secret, self.signing_secret, self.app_id, self.web_url, self.known_hosts)
+        if self.url is None and any(credentials):
             raise ValueError("a stored repository's address and credentials cannot be overridden")
         if self.url and self.web_url and parse_git_url(self.web_url).host != parse_git_url(self.url).host:
             raise ValueError("web_url must be on the repository's host")
+        if self.pull_request and (self.ref or self.branch or self.base):
+            raise ValueError("pull_request cannot be combined with ref, branch or base")
+        if self.branch and self.branch == self.base:
+            raise ValueError("branch and base must differ")
+        if self.url and self.app_id and not (self.api_secret or (self.secret and not parse_git_url(self.url).is_ssh)):
+            raise ValueError("app_id needs the App's private key in secret, or in api_secret for an SSH URL")
         return self
 
 
@@ -87,8 +146,10 @@ class PublishBody(Body):
 
     pull_request: bool = Field(default=False, description="Also open or update the session's pull request.")
     title: Annotated[_Text, Field(max_length=200)] | None = Field(
-        default=None, description="Subject of the commit and title of the pull request. Default: from the prompt."
+        default=None, description="Subject of the commit and title of the pull request. Default: the agent's."
     )
+    body: _Text | None = Field(default=None, description="Description of the pull request. Default: the agent's.")
+    draft: bool | None = Field(default=None, description="Mark the pull request as a draft, or as ready if false.")
 
 
 class PublishSpec(PublishBody):

@@ -15,7 +15,7 @@ class RepositoryStore(Protocol):
     """Stores repositories as the fields of a `RepositorySpec`. Changes are audited."""
 
     def put_repository(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str) -> None:
-        """Create or replace a repository."""
+        """Create or replace a repository, and update the copies in its open sessions."""
 
     def list_repositories(self, workspace_id: WorkspaceId) -> dict[str, dict[str, Any]]:
         """Return each repository's fields, including its name, ordered by name."""

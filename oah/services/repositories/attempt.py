@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from oah.core.model.repository import Checkout
-from oah.ports.repositories import Progress
+from oah.errors import AgentError
+from oah.ports.repositories import Progress, RetryLater
+
+T = TypeVar("T")
+_RETRY_SECONDS = (1, 2, 4, 8)
 
 
 class AttemptTools(Progress, Protocol):
@@ -37,7 +41,7 @@ class AttemptTools(Progress, Protocol):
         """Take a snapshot from which a later attempt starts."""
 
     def secret(self, name: str) -> str:
-        """Return a secret's current value."""
+        """Return a secret's current value. For a GitHub App's key, return a token instead."""
 
     def find_secret(self, content: Iterable[bytes]) -> str | None:
         """Return the name of a secret of the session or the repository that the content has."""
@@ -65,3 +69,26 @@ class CheckoutRecord:
         self._tools.warn(text)
         if (turn := self.state.finished_turn) is not None and text not in turn.warnings:
             self.update(finished_turn=replace(turn, warnings=[*turn.warnings, text]))
+
+
+def retry(tools: AttemptTools, operation: Callable[[], T]) -> T:
+    """Repeat an operation after a temporary failure, waiting as the server asks or else for longer each time."""
+    delays, waited = iter(_RETRY_SECONDS), 0.0
+    while True:
+        try:
+            return operation()
+        except AgentError as error:
+            if isinstance(error, RetryLater):
+                waited += error.seconds
+                seconds = error.seconds if waited <= error.patience else 0
+            else:
+                seconds = next(delays, 0) if error.code == "repository_unreachable" else 0
+            if not seconds:
+                raise
+            tools.show(f"{error.message}; trying again in {seconds:.0f} s\n")
+        tools.pause(seconds)
+
+
+def read_token(tools: AttemptTools, secret: str) -> str:
+    """Return the token in a secret, which may start with a user name."""
+    return tools.secret(secret).strip().split(":", 1)[-1]

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import assert_never
 
-from oah.core.model.branches import Branches, PullRequestState
+from oah.core.model.branches import PLACEHOLDER_COMMIT, Branches, PullRequestState
 from oah.core.policy import branches as policy
 from oah.core.policy.repositories import name_commits, pushed_commits
 from oah.errors import AgentError
@@ -32,6 +32,8 @@ class BranchSync:
         """Fetch and update the clone. Return the resulting state, and the effect of a push. Raises AgentError."""
         pull_request = self.ask_forge()  # The fetch comes second, so that it has a merge that the forge reports.
         self.remote.fetch()
+        if self.clone.base_commit() == PLACEHOLDER_COMMIT:
+            self._leave_placeholder()
         if pull_request is not None and pull_request.head and not self.remote.copy_commit(pull_request.head):
             pull_request = replace(pull_request, head=None)
         if (
@@ -62,6 +64,17 @@ class BranchSync:
             else:
                 self._follow(branches, action)
         raise AgentError(f"the clone does not settle on the server's {self.branch}", code="repository_failed")
+
+    def _leave_placeholder(self) -> None:
+        """Move the work that began in an empty repository onto the base branch, once that has a commit."""
+        if (base := self.remote.base_head()) is None:
+            return
+        name = f"origin/{self.remote.base_branch()}"
+        remedy = f"run `git rebase --onto {name} {PLACEHOLDER_COMMIT[:12]}`"
+        with _as_conflict(f"the repository is no longer empty, and the work cannot be moved onto {name}", remedy):
+            self.clone.rebase(base, without=[PLACEHOLDER_COMMIT, base])
+        self.record.update(base_commit=base)
+        self.clone.mark_base(base)
 
     def _follow(self, branches: Branches, action: policy.Record | policy.Merge | policy.Pick | policy.Replay) -> None:
         name, problem = f"origin/{self.branch}", "the branch has commits on the server that cannot be merged"

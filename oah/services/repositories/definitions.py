@@ -1,21 +1,20 @@
-"""Resolve the repository of a new session, and check that a session can publish."""
+"""Resolve the repository of a session, and check that a session can publish."""
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import cast
 
-from oah.core.model.repository import GitRepository, from_stored
+from oah.core.model.repository import GitRepository, decode_repository, from_stored
 from oah.core.model.session import Session, secret_names
-from oah.core.options import RepositoryOptions
 from oah.core.policy.repositories import check_credential_use
+from oah.core.policy.repository_definitions import combine, follow
 from oah.core.specs.session import SessionSpec
 from oah.errors import InvalidRequest
 from oah.ports.store.repositories import RepositoryStore
 
 
 def attach_repository(store: RepositoryStore, session: Session, spec: SessionSpec) -> Session:
-    """Copy the requested repository into an unsaved session, so that later changes to a stored one do not affect it.
+    """Copy the requested repository into an unsaved session. The copy outlives a stored repository.
 
     Raises `InvalidRequest` (`unknown_repository`) or `Forbidden` (`secret_reserved`).
     """
@@ -28,12 +27,23 @@ def attach_repository(store: RepositoryStore, session: Session, spec: SessionSpe
         if name is not None and name not in stored:
             hint = f"known: {', '.join(stored) or '-'}; add one with `oah repo add`, or use a worktree for a local path"
             raise InvalidRequest(f"unknown repository '{name}'", code="unknown_repository", hint=hint)
-        fields = cast(RepositoryOptions, stored.get(name or "", {}) | spec.repository.model_dump(exclude_none=True))
+        fields = combine(stored.get(name or "", {}), spec.repository.model_dump(exclude_none=True))
         session = replace(session, worktree=None, options={**session.options, "repository": fields})
     check_credential_use((from_stored(GitRepository, each) for each in stored.values()), session.repository, secrets)
+    if (repository := session.repository) is not None and repository.pull_request:
+        require_publishable(session, pull_request=True)
     if spec.auto_publish:
         require_publishable(session, pull_request=spec.auto_publish == "pull_request")
     return session
+
+
+def read_repository(store: RepositoryStore, session: Session) -> GitRepository | None:
+    """Return the repository for a session's next run, which follows the current definition of a stored one."""
+    option = session.options.get("repository")
+    if not isinstance(option, dict) or "name" not in option:
+        return session.repository
+    definition = store.list_repositories(session.workspace_id).get(option["name"])
+    return from_stored(GitRepository, decode_repository(option if definition is None else follow(option, definition)))
 
 
 def require_publishable(session: Session, *, pull_request: bool) -> None:

@@ -9,42 +9,35 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
+import shlex
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any, TypeVar
 
-from oah.core.model.branches import Branches, PullRequestState
-from oah.core.model.repository import Checkout, CheckReport, FinishedTurn, GitRepository, Publication, session_branch
+from oah.core.model.branches import PLACEHOLDER_COMMIT, Branches, PullRequestState
+from oah.core.model.repository import Checkout, CheckReport, FinishedTurn, GitRepository, Publication
 from oah.core.model.session import Session
 from oah.core.policy import repositories as policy
 from oah.core.policy.branches import Proceed, find_rejected, list_repeated, protect
+from oah.core.policy.change_texts import Text, enclose
 from oah.errors import AgentError
-from oah.ports.repositories import Clone, Forge, PullRequest, Remote, RetryLater
-from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
+from oah.ports.repositories import Clone, Forge, PullRequest, Remote
+from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry
 from oah.services.repositories.branch_sync import BranchSync
+from oah.services.repositories.descriptions import Descriptions, PublishRequest
 
 T = TypeVar("T")
-_RETRY_SECONDS = (1, 2, 4, 8)
 _MAX_OUTPUT_CHARACTERS = 8_000
 _MAX_ERROR_CHARACTERS = 1_500
-_FAULTS_OF_THE_TURN = ("check_failed", "publish_conflict", "publish_contains_secret", "publish_incomplete")
+_FAULTS_OF_THE_TURN = (
+    "check_failed",
+    "hook_failed",
+    "publish_conflict",
+    "publish_contains_secret",
+    "publish_incomplete",
+)
 """After these errors, a retry repeats the turn, because resuming after it would fail in the same way."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PublishRequest:
-    """The texts for a publication. `title` is the caller's own, and `topic` is the default for a pull request.
-
-    `explicit` marks a run that only publishes. It also publishes failing work, and rejected work that has not changed.
-    """
-
-    pull_request: bool
-    title: str | None
-    topic: str
-    prompt: str
-    reply: str
-    explicit: bool = False
 
 
 class RepositoryWorkflow:
@@ -65,18 +58,21 @@ class RepositoryWorkflow:
         self.check = CheckReport() if repository.check else None
         self.publication: Publication | None = None
         self._session_id, self._run_id = session.id, run_id
-        self._branch = session_branch(session.id)
+        self.branch = repository.branch_of(session.id)
         self._clone, self._remote, self._forge, self._tools = clone, remote, forge, tools
         self._record = CheckoutRecord(session.checkout or Checkout(base_commit=""), tools)
         self._sync = BranchSync(
-            branch=self._branch,
+            branch=self.branch,
             run_id=run_id,
             clone=clone,
             remote=remote,
             record=self._record,
             ask_forge=self._ask_forge,
         )
+        self.descriptions = Descriptions(clone, self._record, tools)
         self._saved_head: str | None = None
+        self._fix_turns = 0
+        self._own_commit: str | None = None
 
     def prepare(
         self, *, omitted: Sequence[str], requeues: int, may_resume: bool = True
@@ -88,28 +84,37 @@ class RepositoryWorkflow:
         out of a snapshot that this attempt has restored.
         """
         finished = self._find_finished_turn(requeues, omitted, may_resume=may_resume)
+        has_result = self._state.check != "not_run"
+        self._record.state = policy.follow_check(self._state, _digest(self.repository.check or ""))
         if not self._clone.exists():
-            with self._tools.step("checkout", self.repository.url) as data:
-                data["output"] = self._retry(lambda: self._remote.check_out(self._state.base_commit or None))
-                self._update(base_commit=data["output"])
-                if self._state.pushes:
-                    self._retry(lambda: self._sync.run(pushing=False))
+            self._check_out()
         else:
+            self._clone.set_author(self.repository.author)
             if omitted:
                 self._restore_tracked(omitted)
             self._clone.finish_command()
             if not self._state.base_commit:
                 self._update(base_commit=self._clone.adopt())
+            if self._retry(self._remote.has_moved):
+                self._follow_move()
             if finished is None:
                 self._pull()
-        self._set_up_if_needed(lost_directories=bool(omitted))
-        if self._state.check != "not_run":  # If this attempt ends early, its files are unchecked.
+        self._set_up_before_turn(lost_directories=bool(omitted))
+        if has_result:  # If this attempt ends early, its files are unchecked.
             self._tools.save(replace(self._state, check="not_run", checked_tree=None))
         return finished
 
+    def start_directory(self) -> str | None:
+        """Return the subdirectory in which the agent and the commands start, after making sure that it exists."""
+        path, state = self.repository.directory, self._state
+        may_create = bool(state.pushes) or state.base_commit == PLACEHOLDER_COMMIT
+        if path is not None and not self._clone.ensure_directory(path, create=may_create):
+            raise AgentError(f"the repository has no directory {path}", code="repository_ref_not_found")
+        return path
+
     def finish_turn(self, turn: FinishedTurn, reply: str) -> None:
         """Record a completed turn, so that a later attempt that has its files does not repeat it."""
-        fix_turns = self.check.fix_turns if self.check else 0
+        fix_turns = self._fix_turns
         if (known := self._state.finished_turn) is not None and known.fix_turns == fix_turns:
             return  # This attempt has resumed after that turn.
         fields = {"run": turn.run_id, "attempt": turn.attempt, "fix_turns": fix_turns, "reply": reply}
@@ -149,24 +154,31 @@ class RepositoryWorkflow:
         self._update(check="not_run", checked_tree=None)
         if self._saved_head is None:
             self._save_files(self._clone.head())
-        passed, output = self._run_command("check", command, setup=False)
+        if self.repository.setup_inputs:
+            self._set_up_if_needed()
+        passed, output = self._run_command("check", command, self.start_directory())
         self._update(check="passed" if passed else "failed", checked_tree=self._clone.tree())
         self.check = replace(self.check, status=self._state.check, output=output)
         return passed
 
     def next_fix_prompt(self, *, agent_can_fix: bool) -> str:
         """Return the prompt for another turn after a failed check. Raises `check_failed` if no turn is left."""
-        check = self.check or CheckReport()
-        if not agent_can_fix or check.fix_turns >= self.repository.fix_turns:
+        if not (agent_can_fix and self.take_fix_turn()):
             raise self._check_failure()
-        self.check = replace(check, fix_turns=check.fix_turns + 1)
-        return policy.fix_prompt(self.repository.check or "", check.output)
+        return policy.fix_prompt(self.repository.check or "", self.check.output if self.check else "")
+
+    def take_fix_turn(self) -> bool:
+        """Count a turn that fixes a failed check or hook. Return False if none is left."""
+        if self._fix_turns >= self.repository.fix_turns:
+            return False
+        self._count_fix_turns(self._fix_turns + 1)
+        return True
 
     def publish(self, request: PublishRequest) -> None:
         """Commit, push, and open or update the pull request."""
-        with self._tools.step("publish", self._branch) as data:
+        with self._tools.step("publish", self.branch) as data:
             branches, commit = self._retry(lambda: self._push(request))
-            self.publication = Publication(branch=self._branch, commit=commit)
+            self.publication = Publication(branch=self.branch, commit=commit)
             if omitted := self._clone.list_omitted():
                 self._record.warn(
                     f"not published: {policy.name_files(omitted)}; the agent can include a file with `git add -f`"
@@ -181,6 +193,35 @@ class RepositoryWorkflow:
     def _state(self) -> Checkout:
         return self._record.state
 
+    def _count_fix_turns(self, count: int) -> None:
+        self._fix_turns = count
+        if self.check is not None:
+            self.check = replace(self.check, fix_turns=count)
+
+    def _check_out(self) -> None:
+        base, is_new = self._state.base_commit or None, not self._state.pushes
+        with self._tools.step("checkout", self.repository.url) as data:
+            data["output"] = self._retry(lambda: self._remote.check_out(base, continues=is_new))
+            self._update(base_commit=data["output"])
+            self._clone.set_author(self.repository.author)
+            if not is_new or self._remote.has_branch():
+                self._retry(lambda: self._sync.run(pushing=False))
+
+    def _follow_move(self) -> None:
+        """Keep the link to the pull request only if its number means the same at the repository's new URL."""
+        url, secret = self._state.pull_request_url, self.repository.token_secret
+        if url is not None:
+            found, number = None, url.rstrip("/").rpartition("/")[2]
+            try:
+                if secret is not None:
+                    address = self.repository.web_address
+                    found = self._retry(lambda: self._forge.look_up(address, read_token(self._tools, secret), number))
+            except AgentError as error:
+                if error.code != "pull_request_failed":
+                    raise
+            self._update(pull_request_url=found.url if found and found.branch == self.branch else None)
+        self._remote.accept_move()
+
     def _find_finished_turn(
         self, requeues: int, omitted: Sequence[str], *, may_resume: bool
     ) -> tuple[FinishedTurn, str] | None:
@@ -194,8 +235,7 @@ class RepositoryWorkflow:
             if is_current:  # The next attempt on this disk could not tell that the files are incomplete.
                 self._update()
             return None
-        if self.check is not None:
-            self.check = replace(self.check, fix_turns=turn.fix_turns)
+        self._count_fix_turns(turn.fix_turns)
         for text in turn.warnings:
             self._tools.warn(text)
         return turn, json.loads(note)["reply"]
@@ -217,7 +257,7 @@ class RepositoryWorkflow:
     def _pull(self) -> None:
         """Follow the server if possible. The agent can work without it, and is the one to resolve a conflict."""
         try:
-            with self._tools.step("pull", self._branch):
+            with self._tools.step("pull", self.branch):
                 self._sync.run(pushing=False)
         except AgentError as error:
             hint = f"; {error.hint}" if error.hint else ""
@@ -228,22 +268,42 @@ class RepositoryWorkflow:
         url, repository = self._state.pull_request_url, self.repository
         if url is not None and repository.token_secret is not None:
             with contextlib.suppress(AgentError):
-                return self._forge.read(repository.web_address, self._token(repository.token_secret), url)
+                return self._forge.read(repository.web_address, read_token(self._tools, repository.token_secret), url)
         return None
 
-    def _set_up_if_needed(self, *, lost_directories: bool = False) -> None:
-        command = self.repository.setup
-        if not command or (self._clone.is_set_up() and not lost_directories):
+    def _set_up_before_turn(self, *, lost_directories: bool) -> None:
+        """Run the setup. If changed inputs break it, only the agent can repair them, so its turn goes ahead."""
+        is_repeated = bool(self.repository.setup_inputs) and self._clone.was_set_up()
+        try:
+            self._set_up_if_needed(force=lost_directories)
+        except AgentError as error:
+            if error.code != "setup_failed" or not is_repeated:
+                raise
+            self._record.warn(f"the run started although {error.message}")
+
+    def _set_up_if_needed(self, *, force: bool = False) -> None:
+        command, inputs = self.repository.setup, self.repository.setup_inputs
+        if not command:
             return
-        self._clone.mark_set_up(done=False)
-        passed, output = self._run_command("setup", command, setup=True)
+
+        def build_key() -> str:
+            return _digest(f"{command}\0{self._clone.digest_files(inputs)}")
+
+        if not force and (known := self._clone.read_setup()) is not None:
+            if not known:  # Release 0.3.0 did not record which setup it ran.
+                self._clone.mark_set_up(build_key())
+            if not known or known == build_key():
+                return
+        self._clone.mark_set_up(None)
+        passed, output = self._run_command("setup", command, self.start_directory())
         if not passed:
             raise AgentError(f"the setup `{command}` failed: {output[-_MAX_ERROR_CHARACTERS:]}", code="setup_failed")
-        self._clone.mark_set_up(done=True)
+        self._clone.mark_set_up(build_key())  # The setup may have rewritten its own inputs.
 
-    def _run_command(self, name: str, command: str, *, setup: bool) -> tuple[bool, str]:
-        with self._tools.step(name, command) as data, self._clone.ignoring_generated(setup=setup):
-            passed, output = self._tools.run_command(command, timedelta(seconds=self.repository.timeout_seconds))
+    def _run_command(self, name: str, command: str, directory: str | None = None) -> tuple[bool, str]:
+        script = command if directory is None else f"cd {shlex.quote(f'./{directory}')}\n{command}"
+        with self._tools.step(name, command) as data, self._clone.ignoring_generated(setup=name == "setup"):
+            passed, output = self._tools.run_command(script, timedelta(seconds=self.repository.timeout_seconds))
             data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
         return passed, output[-_MAX_OUTPUT_CHARACTERS:].strip()
 
@@ -253,35 +313,71 @@ class RepositoryWorkflow:
 
     def _push(self, request: PublishRequest) -> tuple[Branches, str | None]:
         """Return the state before the push, and the commit that the server has now if there is one to report."""
-        clone = self._clone
-        message = f"{request.title or policy.subject(request.prompt)}\n\nOAH-Session: {self._session_id}\n"
-        before, committed = clone.head(), clone.commit(message)
-        self._save_files(committed)
+        clone, trailer = self._clone, f"OAH-Session: {self._session_id}"
+        text = request.title or self.descriptions.texts.commit_message or policy.subject(request.prompt)
+        message = policy.add_trailer(text, trailer)
+        if request.title:  # The server may have refused an earlier subject.
+            clone.undo_unpushed(trailer, " ".join(request.title.split()))
+        before = clone.head()
         try:
+            committed = self._commit(message)
+            self._own_commit = committed if committed != before else None
+            self._save_files(committed)
             branches, effect = self._commit_checked(request, message)
             return branches, self._push_head(request, branches, effect)
         except AgentError as error:
+            if error.code in ("hook_failed", "publish_rejected"):
+                self.descriptions.forget()
             # Removing the secret from the files, or switching the branch, is then enough.
-            if error.code in ("publish_contains_secret", "publish_incomplete") and before != committed == clone.head():
+            if error.code in ("publish_contains_secret", "publish_incomplete") and self._own_commit == clone.head():
                 clone.reset(before)
             raise
 
+    def _commit(self, message: str, tree: str | None = None) -> str:
+        """Commit `tree`, or else the outstanding changes. Hooks are the repository's code, so they run like a check."""
+        clone = self._clone
+        if not self.repository.hooks:
+            return clone.commit(message, tree)
+        if command := clone.stage(message, tree):
+            files = clone.tree()
+            passed, output = self._run_command("hooks", command)
+            # A formatter's hook corrects the files and then fails.
+            if not passed and clone.tree() != files and (command := clone.stage(message)):
+                passed, output = self._run_command("hooks", command)
+            if not passed and command:
+                raise _hook_failure("commit", output)
+        return clone.head()
+
     def _commit_checked(self, request: PublishRequest, message: str) -> tuple[Branches, Proceed]:
-        """Follow the server, and leave the head at a commit with exactly the files that the check has seen."""
+        """Follow the server, and leave the head at a signed commit with exactly the files that the check has seen."""
         branches, effect = self._sync.run(pushing=True)
+        secret = self.repository.signing_secret
+        key = None if secret is None else self._tools.secret(secret)
         self._set_up_if_needed()
         if not self.run_check(repeat_failure=False) and not request.explicit:  # A merge changes the checked files.
             raise self._check_failure()
-        if (
-            self.check
-            and self._state.checked_tree
-            and self._clone.commit(message, self._state.checked_tree) != branches.head
-        ):
-            changed, effect = self._sync.run(pushing=True)  # The check has edited tracked files.
-            if self._clone.tree(changed.head) != self._state.checked_tree:
-                raise AgentError("the server's branch moved during the check", code="repository_unreachable")
-            return changed, effect
+        checked = self._state.checked_tree if self.check else None
+        head = self._commit(message, checked) if checked else branches.head  # The check may have edited files.
+        if branches.base == PLACEHOLDER_COMMIT and not branches.is_empty:
+            self._remote.create_base(key)
+            self._record.warn(
+                f"the repository was empty, so OAH created `{self._remote.base_branch()}` with an empty commit"
+            )
+            head, self._own_commit = self._sync.run(pushing=True)[0].head, None
+        if key is not None:
+            is_own, head = self._own_commit == head, self._remote.sign(key)
+            self._own_commit = head if is_own else None
+        if head != branches.head:
+            branches, effect = self._sync.run(pushing=True)
+        if branches.head != head or (checked and self._clone.tree(head) != checked):
+            raise AgentError("the branch changed after the check", code="repository_unreachable")
         return branches, effect
+
+    def _run_pre_push_hook(self, head: str, replaces: str | None) -> None:
+        if self.repository.hooks and (command := self._clone.pre_push_command(head, replaces)):
+            passed, output = self._run_command("hooks", command)
+            if not passed:
+                raise _hook_failure("push", output)
 
     def _push_head(self, request: PublishRequest, branches: Branches, effect: Proceed) -> str | None:
         head, rejected = branches.head, find_rejected(branches, self._state)
@@ -295,6 +391,7 @@ class RepositoryWorkflow:
         self._report_effects(request, branches, effect, rejected)
         if head != branches.remote:
             self._save_files(head)
+            self._run_pre_push_hook(head, branches.remote)
             state = policy.remember_push(self._state, head, self._run_id)
             was_merged = branches.pull_request is not None and branches.pull_request.status == "merged"
             self._record.store(replace(state, pull_request_url=None) if was_merged else state)
@@ -328,7 +425,7 @@ class RepositoryWorkflow:
                 + policy.name_commits(repeated)
             )
         ref, base = (self.repository.ref or "").removeprefix("refs/heads/"), self._remote.base_branch()
-        if request.pull_request and ref not in ("", "HEAD", base):
+        if request.pull_request and not self.repository.base and ref not in ("", "HEAD", base):
             notes.append(
                 f"`{ref}` is not a branch on the server, so the pull request targets `{base}`"
                 f" and includes any commits of `{ref}` that `{base}` lacks"
@@ -351,30 +448,39 @@ class RepositoryWorkflow:
                 hint="give the repository an api_secret",
             )
         status, hide = self.check.status if self.check else "not_run", self._tools.hide
+        texts = self.descriptions.texts
+        title = Text(request.title, by_caller=True) if request.title else Text(texts.title) if texts.title else None
+        body = (
+            Text(request.body, by_caller=True) if request.body is not None else Text(texts.body) if texts.body else None
+        )
+        first_title = title or Text(policy.subject(request.prompt if known or branches.retired else request.topic))
         pull_request = PullRequest(
             repository=repository.web_address,
-            token=self._token(secret),
-            branch=self._branch,
+            token=read_token(self._tools, secret),
+            branch=self.branch,
             base=self._remote.base_branch(),
-            title=request.title or policy.subject(request.prompt if known or branches.retired else request.topic),
+            title=first_title.value,
             description="",
             status=policy.status_line(repository.check, status, commit, [hide(each) for each in omitted]),
             draft=status == "failed",
-            rename=bool(request.title),
+            new_title=title,
+            new_body=body,
+            wants_draft=request.draft,
+            stays_draft=self._state.draft,
         )
         if url := self._forge.update(pull_request):
+            self._record.state = replace(
+                self._state, draft=self._state.draft if request.draft is None else request.draft
+            )
             return url
         if not request.pull_request or branches.is_empty:
             return None
         # A known pull request has ended, even if the forge could not tell that before the push.
         rejected = find_rejected(branches, self._state) or (branches.synced if known else None)
-        description = policy.describe_change(
-            request.reply, self._session_id, self._list_notes(request, branches, rejected)
-        )
+        text = enclose(first_title, body or Text(policy.quote_reply(request.reply)))
+        description = policy.add_footer(text, self._session_id, self._list_notes(request, branches, rejected))
+        self._record.state = replace(self._state, draft=bool(request.draft))
         return self._forge.create(replace(pull_request, description=description))
-
-    def _token(self, secret: str) -> str:
-        return self._tools.secret(secret).strip().split(":", 1)[-1]
 
     def _save_files(self, head: str) -> None:
         """Take a snapshot, unless there is one with this turn and this commit."""
@@ -386,21 +492,11 @@ class RepositoryWorkflow:
         self._record.update(**changes)
 
     def _retry(self, operation: Callable[[], T]) -> T:
-        """Repeat an operation after a temporary failure, waiting as the server asks or else for longer each time."""
-        delays, waited = iter(_RETRY_SECONDS), 0.0
-        while True:
-            try:
-                return operation()
-            except AgentError as error:
-                if isinstance(error, RetryLater):
-                    waited += error.seconds
-                    seconds = error.seconds if waited <= error.patience else 0
-                else:
-                    seconds = next(delays, 0) if error.code == "repository_unreachable" else 0
-                if not seconds:
-                    raise
-                self._tools.show(f"{error.message}; trying again in {seconds:.0f} s\n")
-            self._tools.pause(seconds)
+        return retry(self._tools, operation)
+
+
+def _hook_failure(action: str, output: str) -> AgentError:
+    return AgentError(f"a git hook refused the {action}: {output[-_MAX_ERROR_CHARACTERS:]}", code="hook_failed")
 
 
 def _digest(note: str) -> str:

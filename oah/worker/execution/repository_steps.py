@@ -18,11 +18,15 @@ from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.options import PublishOptions
 from oah.core.parsing.secret_mask import SecretMask
+from oah.core.policy.repositories import hook_fix_prompt
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 from oah.ports.homes import PreparedHome
 from oah.ports.secrets import require_secret
-from oah.services.repositories.workflow import PublishRequest, RepositoryWorkflow
+from oah.services.repositories.continuation import resolve_pull_request
+from oah.services.repositories.definitions import read_repository
+from oah.services.repositories.descriptions import PublishRequest
+from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.context import RepositoryAdapters, WorkerContext
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import WorkerTurnControl
@@ -33,6 +37,8 @@ from oah.worker.state.waiting_runs import time_until_deadline
 log = logging.getLogger(__name__)
 
 _POLL_SECONDS = 0.1
+_TIME_TO_DESCRIBE = timedelta(minutes=1)
+"""A run with less time left publishes with the fallback texts."""
 _NO_ATTEMPT = 0
 """Commands store their recording and long output under this attempt number, which leaves the agent's alone."""
 
@@ -57,12 +63,14 @@ class RepositorySteps:
     def prepare(self, assignment: Assignment, entry: LeaseEntry, place: PreparedHome, env: dict[str, str]) -> None:
         """Check out and set up the repository, once per attempt. Raises AgentError, LeaseError or RunStopped."""
         session, adapters = assignment.started.session, self.context.repositories
-        repository = session.repository
-        if repository is None or assignment.workflow is not None:
+        repository = read_repository(self.context.store.repositories, session) if assignment.workflow is None else None
+        if repository is None:
             return
         if adapters is None:
             raise AgentError("this worker cannot check out repositories", code="repository_forbidden")
         tools = _AttemptTools(self, adapters, self.build_control(entry, assignment), repository, place, env)
+        repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
+        session = replace(session, checkout=checkout)
         clone, remote = adapters.checkouts.open(session, place, repository, tools.credential, tools, env)
         assignment.workflow = RepositoryWorkflow(
             session, assignment.fence.run_id, repository, clone=clone, remote=remote, forge=adapters.forge, tools=tools
@@ -79,14 +87,17 @@ class RepositorySteps:
 
         Returns the run's result, or None if the agent has another turn with `assignment.follow_up`. Raises LeaseError.
         """
-        workflow = assignment.workflow
-        if workflow is None or result.status is not TurnStatus.COMPLETED:
+        workflow, held = assignment.workflow, assignment.held_result
+        assignment.held_result, reply = None, result.output if result.status is TurnStatus.COMPLETED else None
+        result = _join_replies(assignment, result) if held is None else _with_reply_of(held, result)
+        if workflow is None or (result.status is not TurnStatus.COMPLETED and held is None):
             return result
-        if assignment.first_reply and "output_schema" not in assignment.started.run.options and not result.output_blob:
-            result = replace(result, output=f"{assignment.first_reply}\n\n{result.output}")
         try:
             with workflow.recording_failure():
-                return self._check_and_publish(assignment, workflow, result)
+                if held is None:
+                    return self._check(assignment, workflow, result)
+                workflow.descriptions.accept(reply)
+                return self._publish(assignment, workflow, result, may_ask=False)
         except RunStopped as stop:
             return replace(result, status=stop.status, error_code=stop.code, error_message=stop.message)
         except LeaseError:
@@ -98,13 +109,8 @@ class RepositorySteps:
             log.exception("run %s", assignment.fence.run_id)
             return replace(result, status=TurnStatus.FAILED, error_code="repository_failed", error_message=repr(error))
 
-    def _check_and_publish(
-        self, assignment: Assignment, workflow: RepositoryWorkflow, result: TurnResult
-    ) -> TurnResult | None:
-        run, session = assignment.started.run, assignment.started.session
-        publish: PublishOptions | None = run.options.get("publish")
-        if publish is None and (mode := session.options.get("auto_publish")):
-            publish = {"pull_request": mode == "pull_request"}
+    def _check(self, assignment: Assignment, workflow: RepositoryWorkflow, result: TurnResult) -> TurnResult | None:
+        run, session, publish = assignment.started.run, assignment.started.session, _find_publish_options(assignment)
         if publish is not None or workflow.check is not None:
             workflow.finish_turn(_describe_turn(assignment, result), result.output)
         must_pass = publish is not None or assignment.follow_up is not None or run.attempt > 1
@@ -115,24 +121,83 @@ class RepositorySteps:
             )
             assignment.first_reply = result.output
             return None
-        if publish is None:
+        return self._publish(assignment, workflow, result, may_ask=True)
+
+    def _publish(
+        self, assignment: Assignment, workflow: RepositoryWorkflow, result: TurnResult, *, may_ask: bool
+    ) -> TurnResult | None:
+        """Publish, unless the agent first gets a turn to describe its work or to satisfy a hook."""
+        publish = _find_publish_options(assignment)
+        if publish is None or result.status is not TurnStatus.COMPLETED:
             return result
-        hide = assignment.mask.text
+        request = self._build_request(assignment, publish, result)
+        reads_prompts = self.context.takes_messages(assignment.started.session.lane.profile)
+        if (
+            may_ask
+            and reads_prompts
+            and self._has_time(assignment)
+            and (prompt := workflow.descriptions.next_prompt(request))
+        ):
+            assignment.follow_up, assignment.held_result, assignment.may_have_messages = prompt, result, False
+            return None
+        try:
+            workflow.publish(request)
+        except AgentError as error:
+            if error.code != "hook_failed" or not reads_prompts or request.explicit or not workflow.take_fix_turn():
+                raise
+            assignment.follow_up, assignment.first_reply = hook_fix_prompt(error.message), result.output
+            return None
+        return result
+
+    def _has_time(self, assignment: Assignment) -> bool:
+        timeout = assignment.started.run.timeout
+        limits = (
+            None if timeout is None else timeout - assignment.spent,
+            time_until_deadline(self.context, assignment),
+        )
+        return all(left is None or left >= _TIME_TO_DESCRIBE for left in limits)
+
+    def _build_request(self, assignment: Assignment, publish: PublishOptions, result: TurnResult) -> PublishRequest:
+        run, session, hide = assignment.started.run, assignment.started.session, assignment.mask.text
         topic = (
             session.title
             or self.context.store.sessions.get_overviews([session.id])[session.id].first_prompt
             or run.input
         )
-        request = PublishRequest(
+        return PublishRequest(
             pull_request=publish.get("pull_request", False),
             title=publish.get("title"),
+            body=hide(publish["body"]) if "body" in publish else None,
+            draft=publish.get("draft"),
             topic=hide(topic),
             prompt=hide(topic if assignment.only_publishes else run.input),
             reply=hide(result.output),
             explicit=assignment.only_publishes,
         )
-        workflow.publish(request)
+
+
+def _find_publish_options(assignment: Assignment) -> PublishOptions | None:
+    publish, mode = (
+        assignment.started.run.options.get("publish"),
+        assignment.started.session.options.get("auto_publish"),
+    )
+    return {"pull_request": mode == "pull_request"} if publish is None and mode else publish
+
+
+def _join_replies(assignment: Assignment, result: TurnResult) -> TurnResult:
+    """Put the replies before a fix turn in front of that turn's own."""
+    is_text = "output_schema" not in assignment.started.run.options and not result.output_blob
+    if assignment.first_reply and is_text and result.status is TurnStatus.COMPLETED:
+        return replace(result, output=f"{assignment.first_reply}\n\n{result.output}")
+    return result
+
+
+def _with_reply_of(held: TurnResult, described: TurnResult) -> TurnResult:
+    """Combine the run's reply with the agent's state after describing. A failure to describe does not fail the run."""
+    result = replace(described, output=held.output, output_blob=held.output_blob, output_cut=held.output_cut)
+    if described.status is TurnStatus.CANCELLED or described.error_code in ("host_lost", "agent_unkillable"):
         return result
+    return replace(result, status=held.status, exit_code=held.exit_code, error_code=None, error_message=None)
 
 
 def _count_requeues(assignment: Assignment) -> int:
@@ -284,10 +349,16 @@ class _AttemptTools:
         return self._repository.secret and self.secret(self._repository.secret)
 
     def secret(self, name: str) -> str:
+        repository, value = self._repository, self._read_secret(name)
+        if repository.app_id is None or name != repository.token_secret:
+            return value
+        return self._adapters.forge.authenticate_app(repository.web_address, repository.app_id, value)
+
+    def _read_secret(self, name: str) -> str:
         return require_secret(self._context.secrets, name, self._assignment.started.session.workspace_id)
 
     def find_secret(self, content: Iterable[bytes]) -> str | None:
-        values = {name: self.secret(name).strip().split(":", 1)[-1] for name in sorted(self._repository.secrets)}
+        values = {name: self._read_secret(name).strip().split(":", 1)[-1] for name in sorted(self._repository.secrets)}
         for variable, value in self._assignment.started.session.env.items():
             if not isinstance(value, str):
                 values[value.get("secret", variable)] = self._env[variable]

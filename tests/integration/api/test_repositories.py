@@ -21,6 +21,25 @@ def test_session_keeps_a_copy_of_the_stored_repository_with_its_overrides(client
     assert client.session(session["id"])["repository"] == {**stored, "ref": "next", "fix_turns": 2}
 
 
+def test_open_session_follows_the_stored_repository_except_for_its_overrides_and_starting_point(apis):
+    client = apis.client("manager")
+    client.set_repository("shop", URL, secret="GIT", check="make test", fix_turns=5)
+    session = client.create_session("shell", repository={"name": "shop", "fix_turns": 5})["id"]
+    fields = {"secret": "GIT", "setup": "make", "signing_secret": "KEY"}
+    client.set_repository("shop", f"{URL}/moved", ref="next", fix_turns=1, **fields)
+    client.delete_repository("shop")
+    assert client.session(session)["repository"] == {"name": "shop", "url": f"{URL}/moved", "fix_turns": 5, **fields}
+
+
+def test_stored_repository_reserves_its_signing_key_and_gives_each_session_a_branch(client):
+    stored = client.set_repository("shop", URL, signing_secret="KEY", branch="bot/{session}")
+    assert client.repositories() == [stored]
+    with pytest.raises(RequestError, match="belongs to repository shop"):
+        client.create_session("shell", env={"KEY": {"secret": "KEY"}})
+    with pytest.raises(RequestError, match="a branch without"):
+        client.set_repository("shop", URL, branch="shared")
+
+
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
@@ -32,6 +51,14 @@ def test_session_keeps_a_copy_of_the_stored_repository_with_its_overrides(client
         ({"repository": {"url": "https://other.test/a", "secret": "GIT"}}, "belongs to repository shop"),
         ({"repository": {"url": URL.replace("https", "http"), "api_secret": "GIT"}}, "belongs to repository shop"),
         ({"env": {"TOKEN": {"secret": "GIT"}}}, "belongs to repository shop"),
+        ({"repository": {"name": "shop", "signing_secret": "OTHER"}}, "cannot be overridden"),
+        ({"repository": {"name": "shop", "branch": "a/{user}"}}, "name of a branch"),
+        ({"repository": {"name": "shop", "base": "refs/tags/v1"}}, "name of a branch"),
+        ({"repository": {"name": "shop", "directory": "a/../.."}}, "below the top"),
+        ({"repository": {"name": "shop", "author": "bot@example.test"}}, "expected NAME"),
+        ({"repository": {"name": "shop", "pull_request": 7, "branch": "a"}}, "cannot be combined"),
+        ({"repository": {"url": URL, "pull_request": 7}}, "needs a token"),
+        ({"repository": {"url": URL, "app_id": "7"}}, "private key"),
         ({"auto_publish": "branch"}, "with a repository"),
         ({"repository": URL, "auto_publish": "pull_request"}, "needs a token"),
     ],

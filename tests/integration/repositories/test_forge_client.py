@@ -1,24 +1,30 @@
 """The forge client against a scripted server: rate limits, redirects, certificates and the state of a pull request."""
 
+import base64
 import contextlib
 import json
 import os
 import ssl
 import threading
+from dataclasses import replace
 from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 
 import pytest
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.github_app import AppTokens
 from oah.adapters.forge.pull_requests import HttpForge
 from oah.adapters.git.transport import GitTransport
+from oah.adapters.system.cipher import sign_rs256
 from oah.core.model.branches import PullRequestState
 from oah.core.model.repository import GitRepository
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
-from oah.ports.repositories import PullRequest, RetryLater
+from oah.ports.repositories import ExistingPullRequest, PullRequest, RetryLater
 from tests.support.published_session import PublishedSession
 
 GITHUB, GITLAB = "/api/v3/repos/team/shop", "/api/v4/projects/team%2Fshop"
@@ -28,13 +34,18 @@ NOW = "Thu, 01 Jan 2026 00:00:00 GMT"
 
 
 @contextlib.contextmanager
-def serving(answers, tls=None):
-    """Answer `METHOD PATH` with a status, headers and a document. Yield the origin and the requests."""
+def serving(answers, tls=None, received=None):
+    """Answer `METHOD PATH` with a status, headers and a document. Yield the origin and the requests.
+
+    `received` collects the authorization and the body of each request.
+    """
     requests = []
 
     class Handler(BaseHTTPRequestHandler):
         def answer(self):
-            self.rfile.read(int(self.headers["Content-Length"] or 0))
+            body = self.rfile.read(int(self.headers["Content-Length"] or 0))
+            if received is not None:
+                received.append((self.headers["Authorization"], json.loads(body or "null")))
             requests.append(f"{self.command} {self.path}")
             status, headers, document = answers.get(requests[-1].partition("?")[0], (404, {}, {}))
             self.send_response_only(status)
@@ -43,7 +54,7 @@ def serving(answers, tls=None):
             self.end_headers()
             self.wfile.write(json.dumps(document).encode())
 
-        do_GET = do_POST = answer
+        do_GET = do_POST = do_PATCH = do_PUT = answer
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         if tls is not None:
@@ -71,7 +82,7 @@ def proposal(url):
 )
 def test_no_request_is_sent_during_a_rate_limit(headers, seconds):
     now, answers = [0.0], {f"GET {GITHUB}": FOUND, f"POST {GITHUB}/pulls": (403, headers, {})}
-    forge = HttpForge(ForgeClient(lambda: now[0]))
+    forge = HttpForge(ForgeClient(lambda: now[0]), sign=sign_rs256)
     with serving(answers) as (origin, requests):
         for _ in range(2):
             with pytest.raises(RetryLater) as raised:
@@ -86,7 +97,7 @@ def test_gitlab_below_a_path_is_asked_again_until_it_sees_the_branch():
     lagging = (400, {}, {"message": {"source_branch": ["does not exist"]}})
     answers = {f"GET /gitlab{GITLAB}": FOUND, f"POST /gitlab{GITLAB}/merge_requests": lagging}
     with serving(answers) as (origin, _), pytest.raises(RetryLater) as raised:
-        HttpForge().create(proposal(f"{origin}/gitlab/team/shop"))
+        HttpForge(sign=sign_rs256).create(proposal(f"{origin}/gitlab/team/shop"))
     assert raised.value.patience >= 60
 
 
@@ -109,7 +120,7 @@ def test_redirect_is_followed_only_within_the_origin():
         "POST /7/pulls": (201, {}, {"html_url": LINK}),
     }
     with serving(answers) as (origin, requests), serving({}) as (other, leaked):
-        forge, request = HttpForge(), proposal(f"{origin}/team/shop")
+        forge, request = HttpForge(sign=sign_rs256), proposal(f"{origin}/team/shop")
         assert (forge.update(request), "head=moved" in requests[-1], forge.create(request)) == (None, True, LINK)
         answers[f"POST {GITHUB}/pulls"] = (307, {"Location": other}, {})
         with pytest.raises(AgentError, match="moved to another host"):
@@ -157,5 +168,61 @@ def test_certificate_is_trusted_if_git_trusts_it(certificate, monkeypatch):
 )
 def test_ended_pull_request_has_its_last_commit(path, document, status):
     with serving({f"GET {path.rpartition('/')[0]}": FOUND, f"GET {path}/7": (200, {}, document)}) as (origin, _):
-        state = HttpForge().read(parse_git_url(f"{origin}/team/shop"), "dummy", LINK)
+        state = HttpForge(sign=sign_rs256).read(parse_git_url(f"{origin}/team/shop"), "dummy", LINK)
     assert state == PullRequestState(status=status, head="a", base="b")
+
+
+@pytest.mark.parametrize(
+    ("path", "document"),
+    [
+        (f"{GITHUB}/pulls", {"head": {"ref": "a", "repo": None}, "base": {"ref": "b", "repo": {"id": 1}}}),
+        (
+            f"{GITLAB}/merge_requests",
+            {"source_branch": "a", "target_branch": "b", "source_project_id": 2, "target_project_id": 1},
+        ),
+    ],
+)
+def test_pull_request_from_a_fork_is_recognised(path, document):
+    document |= {"state": "open", "html_url": LINK, "web_url": LINK}
+    with serving({f"GET {path.rpartition('/')[0]}": FOUND, f"GET {path}/7": (200, {}, document)}) as (origin, _):
+        found = HttpForge(sign=sign_rs256).look_up(parse_git_url(f"{origin}/team/shop"), "dummy", "7")
+    assert found == ExistingPullRequest(url=LINK, branch="a", base="b", is_open=True, from_fork=True)
+
+
+def test_github_draft_is_marked_ready_only_on_request():
+    opened = {"number": 7, "node_id": "PR_7", "title": "Fix", "body": None, "draft": True, "html_url": LINK}
+    answers = {f"GET {GITHUB}": FOUND, f"GET {GITHUB}/pulls": (200, {}, [opened])}
+    answers |= dict.fromkeys((f"PATCH {GITHUB}/pulls/7", "POST /api/graphql"), (200, {}, {}))
+    with serving(answers, received=(received := [])) as (origin, requests):
+        for wanted in (None, True, False):
+            HttpForge(sign=sign_rs256).update(replace(proposal(f"{origin}/team/shop"), wants_draft=wanted))
+    mutation = received[-1][1]
+    assert (requests.count("POST /api/graphql"), mutation["variables"]) == (1, {"id": "PR_7"})
+    assert "markPullRequestReadyForReview" in mutation["query"]
+
+
+def test_github_app_exchanges_a_signed_proof_for_a_token_and_renews_it():
+    key, now = rsa.generate_private_key(65537, 2048), [1_000_000]
+    pem = key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
+    ).decode()
+    exchange = "POST /api/v3/app/installations/9/access_tokens"
+    answers = {f"GET {GITHUB}/installation": (200, {}, {"id": 9}), exchange: (201, {}, {"token": "first"})}
+    tokens = AppTokens(ForgeClient(), sign_rs256, lambda: now[0])
+    with serving(answers, received=(received := [])) as (origin, _):
+        assert HttpForge(sign=sign_rs256).authenticate_app(parse_git_url(f"{origin}/team/shop"), "12", pem) == "first"
+        assert tokens.get(origin + GITHUB, "12", pem) == "first"
+        signed, _, signature = received[-1][0].removeprefix("Bearer ").rpartition(".")
+        answers[exchange] = (201, {}, {"token": "second"})
+        assert tokens.get(origin + GITHUB, "12", pem) == "first"
+        now[0] += 45 * 60
+        assert tokens.get(origin + GITHUB, "12", pem) == "second"
+        for path, secret in ((f"{GITHUB}-other", pem), (GITHUB, "dummy-token")):
+            with pytest.raises(AgentError, match="GitHub App 12") as raised:
+                tokens.get(origin + path, "12", secret)
+            assert (raised.value.code, secret in raised.value.message) == ("repository_authentication", False)
+    key.public_key().verify(
+        base64.urlsafe_b64decode(signature + "=="), signed.encode(), padding.PKCS1v15(), hashes.SHA256()
+    )
+    claims = json.loads(base64.urlsafe_b64decode(signed.partition(".")[2] + "=="))
+    assert claims == {"iss": "12", "iat": 999_940, "exp": 1_000_540}

@@ -38,6 +38,9 @@ def test_agent_fixes_the_check_and_updates_the_pull_request_after_losing_its_wor
         tool, argument = ("exec_command", "cmd") if "codex" in agent else ("Bash", "command")
         return Response(tool=tool, arguments={argument: command})
 
+    def texts(subject):
+        return f"<commit-message>{subject}</commit-message>\n<pr-title>PR: {subject}</pr-title>"
+
     def turn(prompt, *responses):
         receipt = client.submit(session, f"{prompt}\n{model.plan(*responses)}", publish={"pull_request": True})
         run = client.wait(receipt["id"], timeout=400)
@@ -50,22 +53,29 @@ def test_agent_fixes_the_check_and_updates_the_pull_request_after_losing_its_wor
     with mock_model() as model:
         env = real_agents.environment(agent, model.url, tmp_path)
         session = client.create_session(agent, repository="shop", permissions="all", env=env)["id"]
-        first = turn("Fix the price", shell("echo 2 > price"), "Changed.", shell("echo 3 > price"), "Fixed.")
+        first = turn(
+            "Fix the price",
+            shell("echo 2 > price"),
+            "Changed.",
+            shell("echo 3 > price"),
+            "Fixed.",
+            texts("Set the price to 3"),
+        )
         assert (first["check"]["fix_turns"], client.output(first["id"])) == (1, "Changed.\n\nFixed.")
 
         worker = fleet.worker_of(client.attempts(first["id"])[0]["worker_id"])
         fleet.kill(worker)
         shutil.move(fleet.data_dir.with_name(worker), fleet.data_dir.with_name(f"lost-{agent}"))
         fleet.restart(worker)
-        second = turn("Add a note", shell("cp price note"), "Added.")
+        second = turn("Add a note", shell("cp price note"), "Added.", texts("Note the price"))
         last_request = str([request for request in model.requests if request.tools][-1].body)
         assert "1c1" in last_request and "OAH updates the origin/* branches" in last_request
     assert (client.attempts(second["id"])[-1]["agent"], second["file_warnings"]) == ("resumed", [])
     assert [(each["title"], each["html_url"]) for each in repo.pull_requests()] == [
-        ("Fix the price", second["publication"]["pull_request_url"])
+        ("PR: Note the price", second["publication"]["pull_request_url"])
     ]
     assert (repo.commits(session), repo.changes(session)) == (
-        ["Add a note", "Fix the price"],
+        ["Note the price", "Set the price to 3"],
         {"note": "3", "price": "3"},
     )
 

@@ -29,6 +29,16 @@ def repo() -> None:
 @click.option("--timeout", "timeout_seconds", type=DURATION, help="Limit for the setup and each check. Default: 30m.")
 @click.option("--known-hosts", type=click.File(encoding="utf-8-sig", errors="replace"), help="File with SSH host keys.")
 @click.option("--api-secret", metavar="NAME", help="Secret with the token for pull requests, if --secret is a key.")
+@click.option("--app-id", metavar="ID", help="Authenticate as this GitHub App, whose private key is in the secret.")
+@click.option("--branch", metavar="TEMPLATE", help="Name of each session's branch. Default: oah/{session}.")
+@click.option("--base", metavar="BRANCH", help="Branch that pull requests target. Default: --ref.")
+@click.option("--subdirectory", "directory", metavar="PATH", help="Start the agent, the setup and the check here.")
+@click.option("--author", metavar="'NAME <EMAIL>'", help="Author and committer of all commits.")
+@click.option("--signing-secret", metavar="NAME", help="Secret with an SSH private key that signs all commits.")
+@click.option("--hooks", is_flag=True, help="Run the repository's git hooks when OAH commits and pushes.")
+@click.option(
+    "--setup-input", "setup_inputs", metavar="GLOB", multiple=True, help="Repeat the setup if this changes. Repeatable."
+)
 @click.option("--web-url", help="The repository's page, if an SSH URL does not lead to it.")
 @workspace_option
 @json_option
@@ -36,8 +46,9 @@ def repo() -> None:
 def add(
     connection: Connection, /, name: str, url: str, *, known_hosts: TextIO | None, as_json: bool, **fields: Any
 ) -> None:
-    """Add or replace a repository."""
+    """Add or replace a repository. Its open sessions use it from their next run."""
     hosts = None if known_hosts is None else known_hosts.read(1 << 20)
+    fields |= {"hooks": fields["hooks"] or None, "setup_inputs": list(fields["setup_inputs"]) or None}
     stored = connection.client.set_repository(name, url, **omit_unset(**fields, known_hosts=hosts))
     if as_json:
         emit_json(stored)

@@ -1,0 +1,55 @@
+"""Combine a stored repository with a session's own fields.
+
+A session's `repository` option holds the combined fields, and in `overrides` the names of those that it set itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, cast
+
+from oah.core.model.repository import SESSION_PLACEHOLDER, decode_repository, encode_repository
+from oah.core.model.session import Session
+from oah.core.options import RepositoryOptions, SessionOptions
+
+_STARTING_POINT = ("ref", "base", "branch", "pull_request", "directory")
+"""These fields say where a session works. They never change, because its commits and conversation depend on them."""
+_OVERRIDABLE_IN_0_3 = ("setup", "check", "fix_turns", "timeout_seconds")
+
+
+def combine(definition: Mapping[str, Any], requested: Mapping[str, Any]) -> RepositoryOptions:
+    """Return a new session's option. `definition` is empty if the request has a URL."""
+    fields = {**definition, **requested}
+    if "pull_request" in requested:  # The pull request decides these.
+        fields = {name: value for name, value in fields.items() if name not in ("ref", "base", "branch")}
+    overrides = {"overrides": sorted(requested.keys() - {"name"})} if definition else {}
+    return cast(RepositoryOptions, encode_repository(fields) | overrides)
+
+
+def follow(
+    option: Mapping[str, Any], definition: Mapping[str, Any], previous: Mapping[str, Any] | None = None
+) -> dict[str, Any]:
+    """Return a session's option with the stored repository's current definition.
+
+    Release 0.3.0 recorded no overrides. For its sessions, they are the fields that differ from the definition that is
+    being replaced, which is `previous`.
+    """
+    fields, baseline = decode_repository(option), previous or definition
+    differing = [name for name in _OVERRIDABLE_IN_0_3 if name in fields and fields[name] != baseline.get(name)]
+    overrides = option.get("overrides", differing)
+    current = {name: value for name, value in definition.items() if name not in _STARTING_POINT}
+    own = {name: fields[name] for name in (*_STARTING_POINT, *overrides) if name in fields}
+    return encode_repository(current | own) | {"overrides": overrides}
+
+
+def for_fork(source: Session) -> SessionOptions:
+    """Return the options of a fork, which never pushes to the branch or the pull request of its source."""
+    option, checkout = source.options.get("repository"), source.checkout
+    if not isinstance(option, dict):
+        return source.options
+    fields: dict[str, Any] = dict(option)
+    if fields.pop("pull_request", None) and checkout is not None and checkout.branch:
+        fields |= {"branch": checkout.branch, "base": checkout.base_branch}
+    if "branch" in fields and SESSION_PLACEHOLDER not in fields["branch"]:
+        fields["branch"] += f"-{SESSION_PLACEHOLDER}"
+    return {**source.options, "repository": cast(RepositoryOptions, fields)}

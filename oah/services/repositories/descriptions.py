@@ -1,0 +1,87 @@
+"""Get a commit message and a pull request's texts from the agent, in a turn of their own."""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import dataclass, replace
+
+from oah.core.model.branches import PLACEHOLDER_COMMIT
+from oah.core.model.repository import ChangeTexts
+from oah.core.policy.change_texts import ask_for_texts, read_texts
+from oah.errors import AgentError
+from oah.ports.repositories import Clone
+from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PublishRequest:
+    """What a run asks to publish.
+
+    Attributes:
+        title: The caller's own title. `body` and `draft` are the caller's too.
+        topic: The fallback for the title of a session's first pull request.
+        prompt: The fallback for the commit's subject. `reply` is the one for the description.
+        explicit: Marks a run that only publishes. It also publishes failing work, and unchanged rejected work.
+    """
+
+    pull_request: bool
+    title: str | None
+    topic: str
+    prompt: str
+    reply: str
+    body: str | None = None
+    draft: bool | None = None
+    explicit: bool = False
+
+
+class Descriptions:
+    """The agent's texts for one attempt. They are stored, so the agent describes the same files only once."""
+
+    def __init__(self, clone: Clone, record: CheckoutRecord, tools: AttemptTools) -> None:
+        self._clone, self._record, self._tools = clone, record, tools
+        self._texts = ChangeTexts()
+        self._head = ""
+
+    @property
+    def texts(self) -> ChangeTexts:
+        """The texts for this publication. After a merge during the turn, they describe more than is left."""
+        if self._texts.base in (self._record.state.base_commit, PLACEHOLDER_COMMIT):
+            return self._texts
+        return replace(self._texts, title=None, body=None)
+
+    def next_prompt(self, request: PublishRequest) -> str | None:
+        """Return the prompt for the texts that the publication lacks, if any. Call `accept` after that turn."""
+        clone, state = self._clone, self._record.state
+        has_pull_request = request.pull_request or state.pull_request_url is not None
+        for_pull_request = has_pull_request and not (request.title and request.body is not None)
+        with contextlib.suppress(AgentError):  # The commit reports a clone that git cannot read.
+            tree, self._head, known = clone.tree(), clone.head(), state.texts
+            is_current = known is not None and (known.tree, known.base) == (tree, state.base_commit)
+            if known is not None and is_current and known.for_pull_request >= for_pull_request:
+                self._texts = known
+                return None
+            summary = clone.summarize(tree)
+            for_commit, for_pull_request = (
+                bool(summary.uncommitted) and not request.title,
+                for_pull_request and bool(summary.files),
+            )
+            self._texts = ChangeTexts(tree=tree, base=state.base_commit, for_pull_request=for_pull_request)
+            if for_commit or for_pull_request:
+                return self._tools.hide(ask_for_texts(summary, commit=for_commit, pull_request=for_pull_request))
+        return None
+
+    def accept(self, reply: str | None) -> None:
+        """Take the texts from the reply, which is None if the turn failed, and undo any change that the turn made."""
+        if kept := self._clone.restore(self._texts.tree, self._head):
+            self._record.warn(
+                f"the agent changed files while it described its work; those changes are only in commit {kept[:12]}"
+            )
+        if reply is not None:
+            self._texts = read_texts(self._tools.hide(reply), self._texts)
+            self._record.update(texts=self._texts)
+
+    def forget(self) -> None:
+        """Ask again next time, because a hook or the server may have refused the commit message."""
+        self._texts = ChangeTexts()
+        if self._record.state.texts is not None:
+            self._record.update(texts=None)

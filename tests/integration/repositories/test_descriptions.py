@@ -1,0 +1,65 @@
+"""Publish the agent's commit messages, titles and descriptions, with real git."""
+
+from tests.support.git_repos import git
+from tests.support.published_session import BRANCH, PublishedSession
+
+TEMPLATE = {".github/PULL_REQUEST_TEMPLATE.md": b"## Risks\n", "app": b"1\n"}
+
+
+def texts(name):
+    commit = f"<commit-message>Add {name}\n\nIt was missing.</commit-message>"
+    return lambda: f"Sure.\n{commit}<pr-title>Title {name}</pr-title><pr-description>Body {name}</pr-description>"
+
+
+def test_texts_follow_the_change_until_a_person_edits_them(tmp_path):
+    session = PublishedSession(tmp_path, TEMPLATE)
+    session.describe = texts("a")
+    session.run("echo first > a; echo mine > .github/PULL_REQUEST_TEMPLATE.md")
+    opened = session.server.open
+    assert (opened.title, "\nBody a\n" in opened.description, "Done." in opened.description) == ("Title a", True, False)
+    message = git(session.server.path, "log", "-1", "--format=%B", BRANCH)
+    assert message.strip() == "Add a\n\nIt was missing.\n\nOAH-Session: ses_1"
+    assert "+first" in session.prompts[0] and "pull requests:\n`````\n## Risks\n" in session.prompts[0]
+
+    opened.title, session.describe = "A person's title", texts("b")
+    session.run("echo b > b")
+    assert (opened.title, "Body b" in opened.description) == ("A person's title", True)
+    assert "Commits so far:\n`````\nAdd a\n" in session.prompts[1]
+    session.run("true")
+    session.describe = lambda: None
+    session.run("echo c > c")
+    assert (len(session.prompts), "Body b" in opened.description) == (3, True)
+    assert session.server.subjects() == ["Add a", "Add b", "Run 4"]
+
+
+def test_describing_changes_no_files_and_is_not_repeated_after_a_kill(tmp_path):
+    session = PublishedSession(tmp_path, setup="echo local > app")
+
+    def meddle():
+        assert session.shell("echo x > notes; git add notes; git commit -qm Notes; rm a").returncode == 0
+        return texts("a")()
+
+    session.describe = meddle
+    result = session.run("echo a > a", kill_at=session.server.head, move=True)
+    assert (result.attempts, len(session.prompts), result.warned("only in commit")) == (2, 1, True)
+    assert (session.server.changes(), session.server.subjects()) == ({"a"}, ["Add a"])
+    assert session.shell("ls; cat app").stdout.split() == ["a", "app", "local"]
+
+
+def test_texts_about_work_that_is_merged_meanwhile_do_not_describe_the_next_pull_request(tmp_path):
+    session = PublishedSession(tmp_path)
+    session.run("echo a > a")
+    session.describe = texts("b")
+    session.run("echo b > b", during=lambda: session.server.merge("squash", delete=True))
+    assert (session.server.open.title, session.server.subjects()) == ("Run 2", ["Add b"])
+
+
+def test_callers_texts_need_no_turn_and_outlast_the_agents(tmp_path):
+    session = PublishedSession(tmp_path)
+    session.describe, session.publishing = texts("b"), {"title": "Mine", "body": "My body", "draft": True}
+    session.run("echo a > a")
+    opened, session.publishing = session.server.open, {}
+    assert (session.prompts, opened.wants_draft) == ([], True)
+    session.run("echo b > b")
+    assert (opened.title, "My body" in opened.description) == ("Mine", True)
+    assert session.server.subjects() == ["Mine", "Add b"]
