@@ -182,8 +182,3 @@ def decode_repository(stored: Mapping[str, Any]) -> dict[str, Any]:
     """Return a repository's fields as the API shows them."""
     fields = {name: value for name, value in stored.items() if name not in ("guarded_url", "overrides")}
     return fields | ({"url": stored["guarded_url"]} if "guarded_url" in stored else {})
-
-
-def session_branch(session_id: str) -> str:
-    """Return the default branch name of a session."""
-    return f"oah/{session_id}"

@@ -218,7 +218,7 @@ class AgentRuntime:
 def _settings(session: Session) -> dict[str, object]:
     """Return the fields that affect execution, unlike the title, labels and metadata."""
     columns = {name: getattr(session, name) for name in ("cwd", "worktree", "env", "wake")}
-    return {**session.options, **columns, "pool": session.lane.pool}
+    return {**session.options, **columns, "repository": session.repository, "pool": session.lane.pool}
 
 
 def _route_key(request: InboxMessage) -> RouteKey:

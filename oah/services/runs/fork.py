@@ -9,6 +9,7 @@ from oah.core.model.artifact import blob_generation
 from oah.core.model.home import EMPTY_SNAPSHOT, SessionHome
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.session import Session
+from oah.core.policy.repository_definitions import for_fork
 from oah.errors import Conflict, InDoubt, NotFound, OahError
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import RunStore, SessionStore
@@ -40,6 +41,7 @@ class ForkSession:
             )
         snapshot = self._choose_snapshot(source, run_id)
         fork = replace(source, id=SessionId(self.ids.new("ses")), parent_run_id=None, checkout=None)
+        fork = replace(fork, options=for_fork(source))
         try:
             stored = save(self.sessions, self._copy_files(source, fork, snapshot), key, {"fork": [source.id, run_id]})
         except OahError as error:

@@ -13,7 +13,6 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from oah.core.model.ids import RunId
-from oah.core.model.repository import session_branch
 from oah.core.model.session import Session
 from oah.core.options import SessionOptions
 from oah.core.policy import auto_answer
@@ -181,12 +180,13 @@ class AgentLauncher:
                 worker_id=self._context.worker_id,
                 cwd="/" if place is None else place.cwd,
                 own_cwd=place is not None and place.own_cwd,
+                subdirectory=None if assignment.workflow is None else assignment.workflow.start_directory(),
                 home="/" if place is None else place.home,
                 tmp=None if place is None else place.tmp,
                 deadline_boottime=deadline,
                 env=env,
                 mask=assignment.mask,
-                options=self._choose_options(session),
+                options=self._choose_options(assignment),
                 deny_patterns=self.answer_rules(session).deny_patterns,
                 user_rules=caller.rules if caller else {},
                 home_files=caller.home_files if caller and place else {},
@@ -198,10 +198,11 @@ class AgentLauncher:
             )
         )
 
-    def _choose_options(self, session: Session) -> SessionOptions:
-        if session.repository is None or not self._context.takes_instructions(session.lane.profile):
+    def _choose_options(self, assignment: Assignment) -> SessionOptions:
+        session, workflow = assignment.started.session, assignment.workflow
+        if workflow is None or not self._context.takes_instructions(session.lane.profile):
             return session.options
-        return with_git_instructions(session.options, session_branch(session.id))
+        return with_git_instructions(session.options, workflow.branch)
 
     def _is_voided(self, run_id: str, session: Session) -> bool:
         try:
