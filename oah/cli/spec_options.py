@@ -65,6 +65,7 @@ def _to_secret_references(pairs: Sequence[tuple[str, str]]) -> Spec:
 
 
 _OBJECT = Parsed("json", _parse_object)
+_PR: Spec = {"pull_request": True}
 
 SESSION_OPTIONS = (
     SpecOption("--agent", "agent", "Agent profile. See `oah agent list`.", type=IDENTIFIER),
@@ -73,8 +74,21 @@ SESSION_OPTIONS = (
     SpecOption("--worktree", "worktree", "Work in a new git worktree of this repository on the worker.", type=WORKTREE),
     SpecOption("--repo", "repository", "Check out this stored repository or URL.", name_or_url, metavar="NAME|URL"),
     SpecOption("--ref", "repository.ref", "Branch, tag or commit of --repo to start from."),
+    SpecOption("--branch", "repository.branch", "Branch of --repo to push or continue. Default: oah/{session}."),
+    SpecOption("--base", "repository.base", "Branch that the pull request targets.", metavar="BRANCH"),
+    SpecOption("--continue-pr", "repository.pull_request", "Continue this pull request.", type=click.IntRange(1)),
+    SpecOption("--subdirectory", "repository.directory", "Start in this directory of --repo.", metavar="PATH"),
+    SpecOption("--hooks", "repository.hooks", "Run the git hooks of --repo when publishing.", is_flag=True),
     SpecOption("--repo-secret", "repository.secret", "Secret with the token for a --repo URL.", metavar="NAME"),
     SpecOption("--setup", "repository.setup", "Run this in --repo before the first turn.", metavar="COMMAND"),
+    SpecOption(
+        "--setup-input",
+        "repository.setup_inputs",
+        "Repeat the setup if this file changes. Repeatable.",
+        list,
+        multiple=True,
+        metavar="GLOB",
+    ),
     SpecOption("--check", "repository.check", "Run this in --repo after each change.", metavar="COMMAND"),
     SpecOption(
         "--auto-publish", "auto_publish", "Publish after each run.", type=click.Choice(["branch", "pull_request"])
@@ -122,6 +136,9 @@ SESSION_OPTIONS = (
 RUN_OPTIONS = (
     SpecOption("--push", "publish", "Commit and push the session's branch afterwards.", lambda _: {}, is_flag=True),
     SpecOption("--pr", "publish.pull_request", "Push, and open or update the session's pull request.", is_flag=True),
+    SpecOption("--pr-title", "publish", "Like --pr, with this title.", lambda text: _PR | {"title": text}),
+    SpecOption("--pr-body", "publish", "Like --pr, with this description.", lambda text: _PR | {"body": text}),
+    SpecOption("--draft", "publish", "Like --pr, as a draft.", lambda _: _PR | {"draft": True}, is_flag=True),
     SpecOption("--timeout", "timeout_seconds", "Maximum duration of one attempt.", type=DURATION),
     SpecOption("--start-timeout", "start_timeout_seconds", "Maximum wait before the first attempt.", type=DURATION),
     SpecOption("--idle-timeout", "idle_timeout_seconds", "Maximum time without progress.", type=DURATION),

@@ -11,7 +11,7 @@ from oah.bus import Caller
 from oah.cli.supervisor.stack import free_port
 from tests.support import eventually
 from tests.support.bus import open_engine, send
-from tests.support.gitea import gitea_server
+from tests.support.gitea import generate_key, gitea_server
 from tests.support.privileges import AGENT_USER, CHART, starter
 from tests.support.separate_disks import fleet_with_separate_disks
 
@@ -406,6 +406,41 @@ def test_fork_publishes_its_own_branch(fleet, repo):
     turn(fleet, fork, "git branch --show-current > b", publish=PULL_REQUEST)
     assert (repo.changes(session), repo.changes(fork)) == ({"a": "a"}, {"a": "a", "b": f"oah/{fork}"})
     assert len(repo.pull_requests()) == 2
+
+
+def test_persons_pull_request_is_continued_under_the_stored_repositorys_current_rules(fleet, gitea):
+    repo, client = gitea.create({"api/app.txt": b"one\n"}), fleet.client
+    repo.git("push", "-q", "origin", "main:feature/login")
+    repo.push_as_person("feature/login", "api/login", "person")
+    pulls, texts = f"/repos/bot/{repo.name}/pulls", {"title": "Log in", "body": "Mine"}
+    opened = {"head": "feature/login", "base": "main", **texts}
+    eventually(lambda: gitea.http.post(pulls, json=opened).is_success, within=120, every=0.5)
+    client.set_secret("SIGNING", generate_key(repo.clone.with_suffix(".key")).read_text())
+    client.set_repository("rules", repo.url, secret="GIT", directory="api")
+    session = client.create_session("shell", repository={"name": "rules", "pull_request": 1})["id"]
+    turn(fleet, session, "cp login copy")
+
+    gitea.call("PATCH", f"/repos/bot/{repo.name}", name=f"{repo.name}-new")
+    url, pulls = repo.url.replace(repo.name, f"{repo.name}-new"), pulls.replace(repo.name, f"{repo.name}-new")
+    hook = "cd ../.git; mkdir -p hooks; echo 'echo By: $OAH_SCRATCH >> $1' > hooks/commit-msg; chmod +x hooks/*"
+    rules = ("--signing-secret", "SIGNING", "--author", "Bot <bot@example.test>", "--hooks", "--setup", hook)
+    oah(fleet, repo.clone, "repo", "add", "rules", url, "--secret", "GIT", *rules)
+    run = turn(fleet, session, "true", publish={"pull_request": True, "draft": True})
+    [found] = gitea.call("GET", pulls)
+    assert (found["title"], found["body"].split()[0]) == ("WIP: Log in", "Mine")
+    assert (run["publication"]["branch"], run["publication"]["pull_request_url"]) == (
+        "feature/login",
+        found["html_url"],
+    )
+    repo.git("fetch", "-q", url.replace("//", f"//bot:{gitea.token}@"), "feature/login")
+    commit = repo.git("cat-file", "commit", "FETCH_HEAD")
+    assert all(each in commit for each in ("committer Bot <bot@example.test>", "BEGIN SSH SIGNATURE", "By: /"))
+    assert repo.git("show", "FETCH_HEAD:api/copy") == "person"
+
+    fork = client.fork_session(session)["id"]
+    run = turn(fleet, fork, "git branch --show-current", publish={})
+    assert run["publication"]["branch"] == client.output(run["id"]).strip() == f"feature/login-{fork}"
+    client.delete_repository("rules")
 
 
 def test_schedule_opens_a_pull_request(fleet, repo):

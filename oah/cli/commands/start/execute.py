@@ -57,6 +57,7 @@ _HELP_SECTIONS = {
     "Agent": "--effort --instructions --mcp-servers --env --secret --max-memory --max-processes",
     "Directory and repository": (
         "--cwd --no-cwd --worktree --repo --ref --repo-secret --setup --check --push --pr --auto-publish"
+        " --branch --base --continue-pr --subdirectory --setup-input --hooks --pr-title --pr-body --draft"
     ),
     "Time limits": "--timeout --idle-timeout --step-timeout --model-timeout --start-timeout --deadline",
     "Scheduling": "--pool --class --priority --at --delay --on-busy --parent --wake",

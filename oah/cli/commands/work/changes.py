@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -73,14 +74,14 @@ def apply(connection: Connection, /, session_id: str) -> None:
 @click.argument("session_id", metavar="SESSION")
 @click.option("--pr", "pull_request", is_flag=True, help="Also open or update the session's pull request.")
 @click.option("--title", help="Subject of the commit and title of the pull request.")
+@click.option("--body", help="Description of the pull request.")
+@click.option("--draft/--ready", default=None, help="Mark the pull request as a draft, or as ready for review.")
 @json_option
 @pass_connection
-def publish(
-    connection: Connection, /, session_id: str, *, pull_request: bool, title: str | None, as_json: bool
-) -> None:
+def publish(connection: Connection, /, session_id: str, *, as_json: bool, **options: Any) -> None:
     """Commit a session's changes and push its branch."""
     client = connection.client
-    run_id = client.publish(session_id, pull_request=pull_request, title=title)["id"]
+    run_id = client.publish(session_id, **options)["id"]
     with report_waiting(client, run_id, queued_only=True):
         run = client.wait(run_id)
     if as_json:
