@@ -25,6 +25,9 @@ find "$state/admin" -mindepth 1 -depth \( -type d -empty -o ! -type d ! -path "$
 cp -Rpu "$admin/." "$state/admin"
 rm -f "$state/admin/gitdir" "$state/admin/commondir" "$state/admin/locked"
 find "$state/admin" -name '*.lock' -type f -delete
+# The reftable format keeps HEAD and its log in binary files, so git must list them.
+git symbolic-ref -q HEAD > "$state/head" || git rev-parse HEAD > "$state/head"
+git reflog show --format='%H %gs' HEAD -- > "$state/reflog" 2> /dev/null || :
 if [ -d "$admin/modules" ]; then
     ADMIN=$admin git submodule --quiet foreach --recursive \
         'at=$(git rev-parse --absolute-git-dir); printf "%s\n%s\n" "$displaypath" "${at#"$ADMIN"/}"' || :
@@ -42,6 +45,7 @@ for link in "$common"/worktrees/*/gitdir; do
     mkdir -p "$copy"
     cp -Rp "${link%/*}" "$copy/admin"
     find "$copy" -name '*.lock' -type f -delete
+    git --git-dir="${link%/*}" symbolic-ref -q --short HEAD > "$copy/branch" || :
     printf '%s %s\n' "$commit" "${target#"$PWD"/}" > "$copy/place"
 done
 
@@ -49,7 +53,8 @@ done
 branches=$(
     echo "$own"
     git symbolic-ref -q --short HEAD || :
-    cat "$state"/nested/*/admin/HEAD 2> /dev/null | sed -n 's|^ref: refs/heads/||p'
+    cat "$state"/nested/*/branch 2> /dev/null || :
+    sed -n 's/^[0-9a-f]* checkout: moving from .* to \([^ ]*\)$/\1/p' "$state/reflog"
     [ ! -f "$admin/logs/HEAD" ] || sed -n 's/.*\tcheckout: moving from .* to \([^ ]*\)$/\1/p' "$admin/logs/HEAD"
 )
 set -f
@@ -64,7 +69,9 @@ cut -d' ' -f1 "$state/stashes" | sort -u -o "$state/stashes-seen" - "$state/stas
 
 # Each turn packs only the objects that earlier turns have not.
 {
-    cut -d' ' -f1 "$state/refs" "$state/stashes"
+    cut -d' ' -f1 "$state/refs" "$state/stashes" "$state/reflog"
+    git rev-list --no-walk --ignore-missing HEAD ORIG_HEAD CHERRY_PICK_HEAD REVERT_HEAD REBASE_HEAD --
+    git for-each-ref --format='%(objectname)' refs/bisect refs/rewritten refs/worktree
     grep -rhoIE --exclude-dir=modules --exclude=FETCH_HEAD '\b[0-9a-f]{40,64}\b' "$state/admin" "$state/nested" || :
 } | git rev-list --objects --no-object-names --ignore-missing --single-worktree --indexed-objects --stdin \
     "^$base" "^$base^{tree}" > "$state/reachable"

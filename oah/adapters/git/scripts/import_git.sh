@@ -19,6 +19,16 @@ if [ -n "$(ls "$state/lfs")" ]; then
     cp -Ru "$state/lfs/." "$common/lfs/objects"
 fi
 cp -Rp "$state/admin/." "$admin"
+# The exporting host's repository may store refs in the other format.
+if [ -d "$common/reftable" ] && [ ! -d "$state/admin/reftable" ]; then
+    head=$(sed 's/^ref: //' "$state/admin/HEAD")
+    echo 'ref: refs/heads/.invalid' > "$admin/HEAD"
+elif [ ! -d "$common/reftable" ] && [ -d "$state/admin/reftable" ]; then
+    read -r head < "$state/head"
+    rm -rf "$admin/reftable" "$admin/refs"
+    echo "$base" > "$admin/HEAD"
+fi
+case ${head-} in refs/*) git symbolic-ref HEAD "$head" ;; ?*) git update-ref --no-deref HEAD "$head" ;; esac
 
 # Nested worktrees from the session's earlier stay on this host are out of date.
 for link in "$common"/worktrees/*/gitdir; do
@@ -30,7 +40,10 @@ current=$(git symbolic-ref -q HEAD || :)
 in_use=$(git worktree list --porcelain | sed -n "\\|^worktree .*/${own#oah/}\$|,/^\$/d; s/^branch //p")
 
 # Succeed if moving a ref from $1 to $2 drops no commit, except those that the session itself has rewritten.
-can_move() { [ -z "$1" ] || git merge-base --is-ancestor "$1" "$2" || grep -qs " $1 .*	commit" "$admin/logs/HEAD"; }
+can_move() {
+    [ -z "$1" ] || git merge-base --is-ancestor "$1" "$2" ||
+        grep -qs -e "^$1 commit" -e " $1 .*	commit" "$state/reflog" "$admin/logs/HEAD"
+}
 
 # Point one of the session's own branches at $2, and keep any other commits that it had.
 set_own_branch() {
@@ -79,7 +92,7 @@ for copy in "$state"/nested/*; do
     printf 'gitdir: %s\n' "$nested" > "$link"
     branch=$(git --git-dir="$nested" symbolic-ref -q HEAD) || continue
     if [ "$exported_by" != "$own" ] || [ "$(git rev-parse -q --verify "$branch")" != "$commit" ]; then
-        echo "$commit" > "$nested/HEAD"
+        git --git-dir="$nested" update-ref --no-deref HEAD "$commit"
         echo "the worktree ${link%/.git} now has a detached HEAD, because $branch is in use elsewhere"
     fi
 done
