@@ -377,9 +377,21 @@ class GitRemote:
             self._lfs(exchange, self.git.repository.url, "push", "--object-id", "origin", *names)
 
     def _lfs(self, cwd: Path, url: str, *arguments: str) -> None:
-        """Run git-lfs against the repository's own server, whatever its `.lfsconfig` says."""
+        """Run git-lfs against the server in `.lfsconfig` if the worker allows that, or else the repository's own."""
         if not shutil.which("git-lfs", path=self.git.search_path):
             raise AgentError(f"{url} uses Git LFS", code="repository_failed", hint="install git-lfs on the workers")
         address = parse_git_url(url)
         endpoint = url if address.is_ssh else f"{address}.git/info/lfs"
-        self.git.remote(cwd, "-c", f"lfs.url={endpoint}", "-c", f"lfs.pushurl={endpoint}", "lfs", *arguments)
+        # The agent's commits must not choose the server, so a bare repository reads the base branch's file.
+        commit = "HEAD" if (cwd / ".git").exists() else self.base_head() or "HEAD"
+        declared = _BARE_USER.sub("", self.git.query(cwd, "config", f"--blob={commit}:.lfsconfig", "lfs.url"))
+        with contextlib.suppress(AgentError):
+            require_allowed(declared, self.allowed)
+            endpoint = declared
+        try:
+            self.git.remote(cwd, "-c", f"lfs.url={endpoint}", "-c", f"lfs.pushurl={endpoint}", "lfs", *arguments)
+        except AgentError as error:
+            if declared in ("", endpoint):
+                raise
+            hint = "to use the server that .lfsconfig names, add a prefix of its URL to OAH_WORKER__REPOSITORIES"
+            raise AgentError(error.message, code=error.code, hint=hint) from error
