@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from oah.core.model.branches import Branches, PullRequestState
+from oah.core.model.branches import Branches, PullRequestState, ReviewComment
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session
 from oah.core.parsing.git_url import GitUrl
@@ -82,6 +82,9 @@ class Clone(Protocol):
 
     def restore_tracked(self, paths: Collection[str]) -> list[str]:
         """Check out the tracked files that are missing at or below these paths, and return their names."""
+
+    def write_review(self, text: str) -> None:
+        """Store the pull request's comments where the agent is told to look, or remove them if `text` is empty."""
 
     def write_turn_note(self, text: str) -> None:
         """Store a note about the finished turn with the files."""
@@ -254,6 +257,9 @@ class Forge(Protocol):
 
     def read(self, repository: GitUrl, token: str, url: str) -> PullRequestState:
         """Return the state of the pull request at `url`."""
+
+    def list_comments(self, repository: GitUrl, token: str, url: str) -> list[ReviewComment]:
+        """Return the reviews and comments of the pull request at `url` that come from trusted people, oldest first."""
 
     def update(self, request: PullRequest) -> str | None:
         """Update the branch's open pull request and return its URL, or return None if there is none."""

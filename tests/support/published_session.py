@@ -108,6 +108,9 @@ class Server:
     def read(self, repository, token, url):
         return next(each.state for each in self.pull_requests if each.url == url)
 
+    def list_comments(self, repository, token, url):
+        return []
+
     def update(self, request):
         if self.open is not None:
             self.open.status = request.status

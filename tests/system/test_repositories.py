@@ -399,6 +399,24 @@ def test_submodules_and_lfs_files_arrive_and_lfs_changes_are_pushed(fleet, gitea
     turn(fleet, session, "grep person c.csv && date > lib/lib.txt", "publish_incomplete", publish={})
 
 
+def test_lfs_files_use_the_allowed_server_that_lfsconfig_names(fleet, gitea, repo):
+    storage = gitea.create(FILES)
+    address = f"{storage.url}/info/lfs"
+    repo.git("lfs", "install", "--local")
+    repo.git("lfs", "track", "*.csv")
+    repo.git("config", "-f", ".lfsconfig", "lfs.url", address)
+    repo.git("config", "lfs.url", address.replace("//", f"//bot:{gitea.token}@"))
+    (repo.clone / "a.csv").write_text("elsewhere\n")
+    repo.git("add", "-A")
+    repo.git("commit", "-qm", "Add data")
+    repo.git("push", "-q", "origin", "main")
+    session = open_session(fleet, repo)
+    turn(fleet, session, "cat a.csv a.csv > b.csv", publish={})
+    repo.git("fetch", "-q")
+    repo.git("checkout", "-q", f"origin/oah/{session}")
+    assert (repo.clone / "b.csv").read_text() == "elsewhere\n" * 2
+
+
 def test_fork_publishes_its_own_branch(fleet, repo):
     session = open_session(fleet, repo)
     turn(fleet, session, "echo a > a", publish=PULL_REQUEST)
@@ -418,7 +436,11 @@ def test_persons_pull_request_is_continued_under_the_stored_repositorys_current_
     client.set_secret("SIGNING", generate_key(repo.clone.with_suffix(".key")).read_text())
     client.set_repository("rules", repo.url, secret="GIT", directory="api")
     session = client.create_session("shell", repository={"name": "rules", "pull_request": 1})["id"]
-    turn(fleet, session, "cp login copy")
+    gitea.call("POST", f"/repos/bot/{repo.name}/issues/1/comments", body="Nearly there")
+    on_line = {"path": "api/login", "new_position": 1, "body": "Copy this"}
+    gitea.call("POST", f"{pulls}/1/reviews", event="COMMENT", body="One request", comments=[on_line])
+    shown = client.output(turn(fleet, session, "cp login copy; cat ../.git/oah-review.md")["id"])
+    assert all(each in shown for each in ("> Nearly there", "> One request", "on api/login:1", "> Copy this"))
 
     gitea.call("PATCH", f"/repos/bot/{repo.name}", name=f"{repo.name}-new")
     url, pulls = repo.url.replace(repo.name, f"{repo.name}-new"), pulls.replace(repo.name, f"{repo.name}-new")

@@ -13,9 +13,10 @@ from dataclasses import dataclass, replace
 from typing import Any, Literal
 from urllib.parse import quote, urlencode
 
+from oah.adapters.forge import comments
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.github_app import AppTokens, Signer
-from oah.core.model.branches import PullRequestState
+from oah.core.model.branches import PullRequestState, ReviewComment
 from oah.core.parsing.git_url import GitUrl
 from oah.core.policy.change_texts import revise
 from oah.core.policy.repositories import reports_failure, with_status
@@ -114,6 +115,20 @@ class HttpForge:
             )
         except (LookupError, TypeError):
             raise AgentError(f"the server did not describe {url}", code="pull_request_failed") from None
+
+    def list_comments(self, repository: GitUrl, token: str, url: str) -> list[ReviewComment]:
+        """Return the reviews and comments of the pull request at `url` that come from trusted people, oldest first."""
+        api, number = self._detect(repository, token), quote(url.rstrip("/").rpartition("/")[2], safe="")
+        read = {"github": comments.read_github, "gitea": comments.read_gitea, "gitlab": comments.read_gitlab}[api.kind]
+        try:
+            about = self._client.call(token, "GET", api.url)  # The repository may have become public.
+            is_private = about.get("private") is True or about.get("visibility") == "private"
+            found = read(
+                lambda path: self._client.call(token, "GET", f"{api.url}/{path}"), number, is_private=is_private
+            )
+            return sorted((each for each in found if each.text.strip()), key=lambda each: each.written_at)
+        except (LookupError, TypeError, AttributeError, ValueError):
+            raise AgentError(f"the server did not list the comments of {url}", code="pull_request_failed") from None
 
     def update(self, request: PullRequest) -> str | None:
         """Update the branch's open pull request and return its URL, or return None if there is none."""

@@ -19,6 +19,7 @@ from oah.adapters.git.merges import EXTRACT_OWN_CHANGES
 from oah.adapters.git.summary import SUMMARIZE, parse_summary
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.change_texts import ChangeSummary
+from oah.core.policy.repositories import REVIEW_FILE
 from oah.core.policy.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
 
@@ -275,6 +276,13 @@ class GitClone:
         if missing:
             self.shell("g checkout-index -q -u -z --stdin", stdin=os.fsencode("".join(f"{each}\0" for each in missing)))
         return missing
+
+    def write_review(self, text: str) -> None:
+        """Store the pull request's comments where the agent is told to look, or remove them if `text` is empty."""
+        if text:
+            self._write(REVIEW_FILE, text)
+        elif os.path.lexists(self.top / REVIEW_FILE):
+            self.shell('rm -f "$1"', REVIEW_FILE)
 
     def write_turn_note(self, text: str) -> None:
         """Store a note about the finished turn with the files."""

@@ -46,6 +46,16 @@ class PullRequestState:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ReviewComment:
+    """A review or a comment on a pull request. `place` is the file and line, and `written_at` the forge's timestamp."""
+
+    author: str
+    written_at: str
+    text: str
+    place: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Branches:
     """The facts from which OAH decides how to update and publish a session's branch.
 

@@ -7,7 +7,7 @@ import textwrap
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
-from oah.core.model.branches import Commit
+from oah.core.model.branches import Commit, ReviewComment
 from oah.core.model.repository import Checkout, CheckStatus, GitRepository
 from oah.core.options import SessionOptions
 from oah.errors import Forbidden
@@ -16,10 +16,13 @@ _REMEMBERED_PUSHES = 20
 _STATUS_LINE = re.compile(r"^\*\*OAH check:\*\* [^\r\n]*", re.MULTILINE)
 MAX_DESCRIPTION_CHARACTERS = 10_000
 _MAX_NAMED = 100
+_MAX_REVIEW_CHARACTERS = 200_000
+REVIEW_FILE = ".git/oah-review.md"
 _INSTRUCTIONS = (
     "You work in a git clone on the branch {branch}. You have no credentials for its server, so do not fetch, pull or"
     " push. OAH updates the origin/* branches before each request, and commits and pushes your work when the user asks"
     " it to. To rebase or merge, use origin/* as it is. End your turn on {branch}, with no merge or rebase unfinished."
+    f" If your pull request has review comments, they are in {REVIEW_FILE} at the top of the clone."
 )
 
 
@@ -82,6 +85,15 @@ def name_files(names: Sequence[str]) -> str:
 def name_commits(commits: Iterable[Commit]) -> str:
     """List commits on one line."""
     return name_files([f"{each.id[:12]} {subject(each.subject)}" for each in commits])
+
+
+def format_review(comments: Iterable[ReviewComment]) -> str:
+    """Write a pull request's comments as Markdown. If there are too many, the newest are kept."""
+    entries = (
+        f"## {each.author}, {each.written_at}{f', on {each.place}' if each.place else ''}\n\n{quote_reply(each.text)}\n"
+        for each in comments
+    )
+    return "\n".join(entries)[-_MAX_REVIEW_CHARACTERS:]
 
 
 def fix_prompt(command: str, output: str) -> str:

@@ -99,6 +99,8 @@ class RepositoryWorkflow:
                 self._follow_move()
             if finished is None:
                 self._pull()
+        if finished is None:
+            self._copy_review()
         self._set_up_before_turn(lost_directories=bool(omitted))
         if has_result:  # If this attempt ends early, its files are unchecked.
             self._tools.save(replace(self._state, check="not_run", checked_tree=None))
@@ -262,6 +264,18 @@ class RepositoryWorkflow:
         except AgentError as error:
             hint = f"; {error.hint}" if error.hint else ""
             self._record.warn(f"the run started without the server's latest changes: {error.message}{hint}")
+
+    def _copy_review(self) -> None:
+        """Give the agent the comments on the session's latest pull request. Its turn can go ahead without them."""
+        url, secret, text = self._state.pull_request_url, self.repository.token_secret, ""
+        if url is not None and secret is not None:
+            try:
+                found = self._forge.list_comments(self.repository.web_address, read_token(self._tools, secret), url)
+                text = f"# Comments on {url}\n\n{policy.format_review(found)}" if found else ""
+            except AgentError as error:
+                text = f"OAH could not read the comments on {url}: {error.message}\n"
+        with contextlib.suppress(AgentError):
+            self._clone.write_review(self._tools.hide(text))
 
     def _ask_forge(self) -> PullRequestState | None:
         """Return the state of the session's pull request. If the forge does not tell, the commits alone decide."""
