@@ -7,19 +7,22 @@ import textwrap
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
-from oah.core.model.branches import Commit
+from oah.core.model.branches import Commit, ReviewComment
 from oah.core.model.repository import Checkout, CheckStatus, GitRepository
 from oah.core.options import SessionOptions
 from oah.errors import Forbidden
 
 _REMEMBERED_PUSHES = 20
 _STATUS_LINE = re.compile(r"^\*\*OAH check:\*\* [^\r\n]*", re.MULTILINE)
-_MAX_DESCRIPTION_CHARACTERS = 10_000
+MAX_DESCRIPTION_CHARACTERS = 10_000
 _MAX_NAMED = 100
+_MAX_REVIEW_CHARACTERS = 200_000
+REVIEW_FILE = ".git/oah-review.md"
 _INSTRUCTIONS = (
     "You work in a git clone on the branch {branch}. You have no credentials for its server, so do not fetch, pull or"
     " push. OAH updates the origin/* branches before each request, and commits and pushes your work when the user asks"
     " it to. To rebase or merge, use origin/* as it is. End your turn on {branch}, with no merge or rebase unfinished."
+    f" If your pull request has review comments, they are in {REVIEW_FILE} at the top of the clone."
 )
 
 
@@ -42,6 +45,13 @@ def check_credential_use(
 
 def _hosts(repository: GitRepository) -> tuple[str, str]:
     return repository.address.origin, repository.web_address.origin
+
+
+def follow_check(checkout: Checkout, digest: str) -> Checkout:
+    """Forget the result of another command. Release 0.3.0 recorded no command, so only its failures are trusted."""
+    if checkout.checked_with == digest or (checkout.checked_with is None and checkout.check == "failed"):
+        return replace(checkout, checked_with=digest)
+    return replace(checkout, check="not_run", checked_tree=None, checked_with=digest)
 
 
 def remember_push(checkout: Checkout, commit: str, run_id: str) -> Checkout:
@@ -77,16 +87,40 @@ def name_commits(commits: Iterable[Commit]) -> str:
     return name_files([f"{each.id[:12]} {subject(each.subject)}" for each in commits])
 
 
+def format_review(comments: Iterable[ReviewComment]) -> str:
+    """Write a pull request's comments as Markdown. If there are too many, the newest are kept."""
+    entries = (
+        f"## {each.author}, {each.written_at}{f', on {each.place}' if each.place else ''}\n\n{quote_reply(each.text)}\n"
+        for each in comments
+    )
+    return "\n".join(entries)[-_MAX_REVIEW_CHARACTERS:]
+
+
 def fix_prompt(command: str, output: str) -> str:
     """Ask the agent to fix a failed check."""
     failure = f"The check `{command}` failed. Its output ends with:\n\n```\n{output}\n```"
     return f"{failure}\n\nFix the cause, and do not weaken the check."
 
 
+def hook_fix_prompt(failure: str) -> str:
+    """Ask the agent to satisfy a git hook."""
+    return (
+        f"Your work could not be published:\n\n```\n{failure}\n```\n\nFix the cause, and do not change or skip the"
+        " hook. If it only rejects the message of a commit that was not made, change nothing. You will be asked for"
+        " a new message."
+    )
+
+
 def subject(prompt: str) -> str:
     """Derive a commit subject from a prompt."""
     line = " ".join(prompt.strip().partition("\n")[0].split()) or "Apply the agent's changes"
     return line if len(line) <= 72 else textwrap.wrap(line, 69)[0] + "..."
+
+
+def add_trailer(message: str, trailer: str) -> str:
+    """End a commit message with a trailer, in the same paragraph as any others."""
+    has_trailers = re.search(r"\n\n([\w-]+: .+\n?)+\Z", message)
+    return f"{message}\n{trailer}\n" if has_trailers else f"{message}\n\n{trailer}\n"
 
 
 def status_line(command: str | None, status: CheckStatus, commit: str, omitted: Sequence[str] = ()) -> str:
@@ -104,11 +138,15 @@ def reports_failure(description: str) -> bool:
     return any("**failed**" in line for line in _STATUS_LINE.findall(description))
 
 
-def describe_change(reply: str, session_id: str, notes: Iterable[str] = ()) -> str:
+def quote_reply(reply: str) -> str:
     """Build a description from the agent's reply. Quoting keeps it from imitating the status or a forge's commands."""
-    quoted = "".join(f"> {line}\n" for line in reply.strip()[:_MAX_DESCRIPTION_CHARACTERS].splitlines())
+    return "\n".join(f"> {line}" for line in reply.strip()[:MAX_DESCRIPTION_CHARACTERS].splitlines())
+
+
+def add_footer(text: str, session_id: str, notes: Iterable[str] = ()) -> str:
+    """Add OAH's notes and the session's ID to a description."""
     noted = "".join(f"**Note:** {note}.\n\n" for note in notes)
-    return f"{quoted}\n{noted}OAH session `{session_id}`".lstrip()
+    return f"{text}\n\n{noted}OAH session `{session_id}`"
 
 
 def with_status(description: str, status: str) -> str:

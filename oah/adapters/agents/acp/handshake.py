@@ -52,7 +52,7 @@ class Handshake:
                 message = f"the program does not support MCP servers over {kind.upper()}"
                 raise AgentError(message, code="option_unsupported")
         return {
-            "cwd": spec.cwd,
+            "cwd": spec.start_directory,
             "mcpServers": servers,
             "_meta": None if self._rules.config_env else launch.config or None,
         }
