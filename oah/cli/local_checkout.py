@@ -53,13 +53,23 @@ def apply_patch(patch: bytes, directory: Path, session_id: str) -> list[str]:
 
 
 def is_applied(file: FilePatch, checkout: Path, session_id: str) -> bool:
-    """Return whether the checkout has a file's change, or `apply_patch` has merged exactly this version into it."""
-    if not run_git(checkout, *_APPLY, "--reverse", "--check", stdin=file.text).returncode:
+    """Return whether the checkout has a file's change, or `apply_patch` has merged exactly this version into it.
+
+    A merge that the user has taken back does not count.
+    """
+    if _fits(file, checkout, "--reverse"):
         return True
     git_dir = Path(os.fsdecode(run_git(checkout, "rev-parse", "--absolute-git-dir").stdout).strip())
     record = git_dir / "oah-applied" / f"{session_id}.json"
     applied = json.loads(record.read_bytes()).get(file.path) if record.exists() else None
-    return applied is not None and (file.result_id.startswith(applied) if applied else not file.result_id)
+    if applied is None or not (file.result_id.startswith(applied) if applied else not file.result_id):
+        return False
+    effects = (each for each in split_patch(record.with_suffix(".patch").read_bytes()) if each.path == file.path)
+    return not any(_fits(each, checkout) and not _fits(each, checkout, "--reverse") for each in effects)
+
+
+def _fits(file: FilePatch, checkout: Path, *options: str) -> bool:
+    return not run_git(checkout, *_APPLY, "--check", *options, stdin=file.text).returncode
 
 
 def _locate(file: FilePatch, top: Path, git_dir: Path) -> FilePatch:

@@ -52,10 +52,11 @@ class LocalWorktree:
         tip = _read(self.repository, "rev-parse", f"refs/heads/{self.branch}") if self._has_branch else None
         if self.directory is not None and self._has_files:
             head = _read(self.directory, "rev-parse", "HEAD")
-            versions.append((head, _write_files(self.directory)))
+            versions.append((head, tree := _write_files(self.directory)))
             entries = _read(self.directory, "status", "--porcelain=v2", "--ignore-submodules=none").splitlines()
             fields = (entry.split(" ", 8) for entry in entries if entry.startswith("1 "))
             changed_submodules = [each[8] for each in fields if each[2].startswith("S")]
+            changed_submodules += _list_unsaved_repositories(self.directory, tree)
             if tip and not run_git(self.repository, "merge-base", "--is-ancestor", tip, head).returncode:
                 tip = None
         if tip:
@@ -83,6 +84,19 @@ class LocalWorktree:
             remove(self.repository, "worktree", "remove", "--force", "--force", str(self.directory))
         if self._has_branch:
             _read(self.repository, "branch", "--delete", "--force", self.branch)
+
+
+def _list_unsaved_repositories(directory: Path, tree: str) -> list[str]:
+    """Return the nested repositories with work that exists nowhere else. A patch or a branch has only a commit's ID."""
+    entries = _read(directory, "ls-tree", "-rz", tree).split("\0")
+    paths = (entry.partition("\t")[2] for entry in entries if entry.startswith("160000 "))
+    return [path for path in paths if (directory / path / ".git").exists() and _has_own_work(directory / path)]
+
+
+def _has_own_work(repository: Path) -> bool:
+    base = run_git(repository, "config", "oah.base").stdout.decode().split()  # A worker checked out this commit.
+    commits = _read(repository, "rev-list", "-1", "--exclude=refs/tags/*", "--all", "--not", "--remotes", *base)
+    return bool(commits) or has_uncommitted_changes(repository)
 
 
 def _write_files(directory: Path) -> str:

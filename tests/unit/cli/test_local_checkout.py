@@ -147,3 +147,37 @@ def test_commits_of_a_deleted_directory_count_until_another_branch_has_them(work
     assert worktree.list_unapplied() == []
     worktree.remove()
     assert not worktree.exists()
+
+
+@pytest.mark.parametrize("own_line", ["1", "mine"])
+def test_work_that_was_taken_back_after_apply_counts_as_unapplied(change, worktree, own_line):
+    repo, patch = change
+    (repo / "a").write_text(own := f"{own_line}\n2\n3\n4\n")
+    assert apply_patch(patch, repo, "ses_1") == ["a"] * (own_line == "mine")
+    (repo / "a").write_text(own)
+    assert worktree.list_unapplied() == ["a"]
+
+
+@pytest.mark.parametrize("merged", [False, True])
+def test_repository_inside_the_worktree_is_never_applied(worktree, merged):
+    repo, directory = worktree.repository, worktree.directory
+    create_repository(directory / "app", {"main": b"only here\n"})
+    git(directory, "add", "-A")
+    git(directory, "commit", "-qm", "Work")
+    if merged:
+        git(repo, "merge", "-q", worktree.branch)
+    else:
+        apply_patch(git(repo, "diff", "HEAD", worktree.branch).encode(), repo, "ses_1")
+    assert worktree.list_unapplied() == ["app"]
+
+
+def test_submodule_counts_only_with_commits_that_its_remote_lacks(worktree):
+    repo, directory = worktree.repository, worktree.directory
+    create_repository(repo.with_name("library"), {"code": b"1\n"})
+    git(directory, "-c", "protocol.file.allow=always", "submodule", "add", "-q", str(repo.with_name("library")), "lib")
+    for unapplied in ([], ["lib"]):
+        git(directory, "add", "-A")
+        git(directory, "commit", "-qm", "Work")
+        git(repo, "merge", "-q", worktree.branch)
+        assert worktree.list_unapplied() == unapplied
+        git(directory / "lib", "commit", "-q", "--allow-empty", "-m", "Only here")
