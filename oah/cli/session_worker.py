@@ -12,6 +12,7 @@ from oah.cli.commands.serve import ServeCommand
 from oah.cli.connection import load_settings
 from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import allow_repositories
+from oah.core.policy.caller import CALLER_WORKSPACE
 from oah.runtime.gc_tuning import pause_gc
 
 
@@ -52,5 +53,6 @@ def _apply(request: WorkerRequest) -> None:
 
         caller = CallerEnvironment(session["agent"], find_profile(settings.data_dir, session["agent"]))
         secrets = caller.worker_secrets(session, settings.data_dir)
+    secrets = {**secrets, CALLER_WORKSPACE: session["workspace_id"]}
     os.environ.update({f"OAH_SECRET_{name}": value for name, value in secrets.items()})
     os.environ.update(allow_repositories(settings, *([session["worktree"]["repo"]] if session["worktree"] else [])))

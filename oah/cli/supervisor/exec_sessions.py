@@ -20,7 +20,7 @@ from oah.cli.connection import read_admin_key
 from oah.cli.supervisor.control import ControlServer, listen, read_token
 from oah.cli.supervisor.session_workers import SessionWorker, SessionWorkers, WorkerRequest
 from oah.cli.supervisor.stack import EXEC_LOCK_FILE, StackPlan, fetch_page
-from oah.core.policy.caller import POOL_PREFIX
+from oah.core.policy.caller import is_exec_pool
 from oah.errors import Unavailable
 
 _POLL_SECONDS = 1.0
@@ -36,7 +36,8 @@ class ExecSessions:
         self, plan: StackPlan, workers: SessionWorkers, report: Callable[[str], None], *, has_workers: bool
     ) -> None:
         self._plan, self._workers, self._report, self._has_workers = plan, workers, report, has_workers
-        self._variables: dict[str, Mapping[str, str | None]] = {}
+        self._commands: dict[str, WorkerRequest] = {}
+        """The last command's request for each pool, without its secrets."""
         self._tried_at: dict[str, float] = {}
         self._stopped = threading.Event()
         self._control: ControlServer | None = None
@@ -66,9 +67,9 @@ class ExecSessions:
     def acquire(self, request: WorkerRequest) -> SessionWorker:
         """See `Supervisor`."""
         (self._plan.data_dir / EXEC_LOCK_FILE).touch()
-        self._variables[request.session["pool"]] = request.variables
-        for pool in list(self._variables)[:-_REMEMBERED_SESSIONS]:
-            self._variables.pop(pool, None)
+        self._commands[request.session["pool"]] = replace(request, secrets=None)
+        for pool in list(self._commands)[:-_REMEMBERED_SESSIONS]:
+            self._commands.pop(pool, None)
         return self._workers.acquire_ready(request)
 
     def release(self, worker: SessionWorker, *, finished: bool) -> None:
@@ -88,7 +89,7 @@ class ExecSessions:
                     self._poll()
 
     def _poll(self) -> None:
-        pools = [each for each in self._get("/v1/pools")["items"] if each["pool"].startswith(POOL_PREFIX)]
+        pools = [each for each in self._get("/v1/pools")["items"] if is_exec_pool(each["pool"])]
         busy = {each["pool"]: each for each in pools if not each["sure"] or any(each[name] for name in _WORK_FIELDS)}
         self._workers.maintain(busy)
         now = time.monotonic()
@@ -102,11 +103,12 @@ class ExecSessions:
         runs = self._get("/v1/runs?status=queued&limit=200")["items"]
         for session_id in dict.fromkeys(run["session_id"] for run in runs):
             session = self._get(f"/v1/sessions/{session_id}")
-            pool, request = session["pool"], WorkerRequest(session=session)
+            pool = session["pool"]
+            last = self._commands.get(pool, WorkerRequest(session={"workspace_id": "default"}))
             # Anyone can name a pool, so another workspace does not get this user's keys by doing so.
-            if pool in pools and (pool in self._variables or session["workspace_id"] == "default"):
+            if pool in pools and session["workspace_id"] == last.session["workspace_id"]:
                 self._report(f"starting a worker for session {session_id}")
-                worker = self._workers.acquire(replace(request, variables=self._variables.get(pool, {})))
+                worker = self._workers.acquire(WorkerRequest(session=session, variables=last.variables))
                 self._workers.release(worker, keep=True)
                 pools.discard(pool)
             if not pools:

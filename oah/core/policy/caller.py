@@ -7,6 +7,7 @@ rules. The command gives them to its own worker, and none of them is stored in t
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 
@@ -18,8 +19,15 @@ POOL_PREFIX = "private-"
 SECRET_PREFIX = "CALLER_"
 CALLER_SECRET = "CALLER_ENVIRONMENT"
 """The worker's secret that holds the encoded `Caller`."""
+CALLER_WORKSPACE = "CALLER_WORKSPACE_ID"
+"""The worker's secret that names the only workspace that gets the caller's secrets. Any workspace can name a pool."""
 EXPORTED_ENDPOINTS = "oah.exported_endpoints"
 """Metadata key for the endpoint variables that a session got from the environment, not from an option or a default."""
+
+
+def is_exec_pool(pool: str) -> bool:
+    """Return whether a pool's name has the form that `oah exec` generates. A user's pool may have the same prefix."""
+    return re.fullmatch(POOL_PREFIX + "[0-9a-f]{12}", pool) is not None
 
 
 def is_key(name: str) -> bool:
