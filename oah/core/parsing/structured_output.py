@@ -60,10 +60,13 @@ def _find_value(reply: str) -> Any:
 
 
 def _find_only_object(reply: str) -> Any:
-    """Return the object within a text. A second or a broken one makes it unclear what the model meant."""
+    """Return the object within a text. A second or a broken one makes it unclear what the model meant.
+
+    An empty one is more likely a piece of code than a result.
+    """
     before, opening, rest = reply.partition("{")
     with suppress(ValueError, RecursionError):
         value, end = json.JSONDecoder().raw_decode(opening + rest)
-        if not (before.rstrip().endswith("[") or {"{", "}"} & set(rest[end - 1 :])):
+        if value and not (before.rstrip().endswith("[") or {"{", "}"} & set(rest[end - 1 :])):
             return value
     raise ValueError("it is not JSON")

@@ -101,6 +101,12 @@ def test_invalid_reply_is_an_error(reply):
         extract_json(reply, {"required": ["a"]})
 
 
+def test_empty_braces_in_a_sentence_are_not_a_result():
+    assert extract_json("{}", {"type": "object"}) == "{}"
+    with pytest.raises(ValueError, match="not JSON"):
+        extract_json("I could not run the check, because load() returns {} here.", {"type": "object"})
+
+
 @pytest.mark.parametrize(
     "fields",
     [
