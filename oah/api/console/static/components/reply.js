@@ -26,7 +26,8 @@ export const Reply = (/** @type {Props} */ { run }) =>
   html`<${isFinished(run) ? FinalReply : LiveActivity} run=${run} />`;
 
 const KEY_ADVICE =
-  "The server does not use exported variables or your login. Store the provider's key with “oah secret set NAME”, " +
+  "If this session began with “oah exec”, export a valid key and continue it there. " +
+  "Other sessions do not use exported variables or your login. Store the provider's key with “oah secret set NAME”, " +
   "for example as ANTHROPIC_API_KEY, and enter that name under Secrets when you start a session.";
 
 function notice(tone, reason) {
