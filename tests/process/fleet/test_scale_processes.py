@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import closing
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.bootstrap.resources import open_broker, open_database
 from oah.cli.supervisor.worker_pool import LocalWorkerPool
+from oah.core.model.drain import DrainOptions
 from oah.core.policy import scaling
 from oah.ports.store.scaling import DecisionFilter, ScaleOutcome
 from oah.ports.telemetry import NullTelemetry
@@ -32,7 +34,7 @@ def test_scale_down_removes_idle_then_drains_busy(
 ) -> None:
     # The fleet's own controller has no target. For this pool, it would abandon the test's decision after a minute.
     env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_SCALE__POOL": "unused"}
-    fleet = start_fleet(workers=10, slots=1, env=env)
+    fleet = start_fleet(workers=10, slots=1, lease_seconds=60, env=env)
     monkeypatch.setenv("OAH_CONFIG", os.devnull)
     settings = Settings(data_dir=fleet.data_dir, redis_url="embedded://", lease_seconds=6)
     crew = LocalWorkerPool(
@@ -65,7 +67,10 @@ def test_scale_down_removes_idle_then_drains_busy(
                 broker=broker,
                 signals=PoolLoadReader(store.recovery, store.stats, broker, SystemClock(), trust=settings.lease),
                 target=ProcessTarget(PoolStateFile(fleet.data_dir, "default")),
-                rules=ScaleRules(scaling=scaling.Rules(minimum=1, maximum=4)),
+                # The workers' own grace period is five seconds, after which they would release their runs.
+                rules=ScaleRules(
+                    scaling=scaling.Rules(minimum=1, maximum=4), drain=DrainOptions(deadline=timedelta(minutes=10))
+                ),
                 clock=SystemClock(),
                 ids=SystemIds(),
                 telemetry=NullTelemetry(),

@@ -104,11 +104,12 @@ def test_stalled_viewer_does_not_slow_agent(harness: Bench) -> None:
 def test_terminal_state_reports_current_run(harness: Bench, pool: ThreadPoolExecutor) -> None:
     agent = harness.open("shell")
     live = live_of(harness)
-    turn = pool.submit(harness.turn, agent, "read line; echo got $line")
-    eventually(lambda: live.state().run_id == "run_1", description="bound")
-    assert not turn.done()
-    eventually(lambda: type_line(live, b"hello\r") and turn.done(), within=10, every=0.2)
-    assert "got hello" in turn.result().output
+    reading = harness.directory / "reading"
+    turn = pool.submit(harness.turn, agent, f": > {reading}; read line; echo got $line")
+    eventually(reading.exists, description="the command has started")
+    assert live.state().run_id == "run_1" and not turn.done()
+    live.send_keys(b"hello\r", SOON)
+    assert "got hello" in turn.result(timeout=60).output
     assert live.state().run_id is None
     version = live.state().version
     waiting = pool.submit(live.wait, live.end_offset, version, timedelta(seconds=10))
@@ -119,11 +120,6 @@ def test_terminal_state_reports_current_run(harness: Bench, pool: ThreadPoolExec
     with pytest.raises(AgentError) as refused:
         live.send_keys(b"x", SOON)
     assert refused.value.code == "agent_gone"
-
-
-def type_line(live: LiveView, keys: bytes) -> bool:
-    live.send_keys(keys, SOON)
-    return True
 
 
 def test_user_draft_is_not_merged_with_input(harness: Bench, pool: ThreadPoolExecutor) -> None:
