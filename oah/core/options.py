@@ -8,6 +8,10 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 Permissions = Literal["read_only", "ask", "edit", "all"]
 """What an agent may do without asking, from least to most."""
+AGENT_SESSION_OPTIONS = ("model", "effort", "instructions", "permissions", "mcp_servers")
+"""The session options that a profile must support. A default for one agent does not apply to another."""
+AGENT_RUN_OPTIONS = ("attachments", "output_schema")
+"""The run options that a profile must support."""
 CHANGEABLE_OPTIONS = ("model", "effort", "permissions")
 """The session options that can change between runs."""
 

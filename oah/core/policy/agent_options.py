@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import get_args
 
-from oah.core.options import Permissions, SessionOptions
+from oah.core.options import AGENT_RUN_OPTIONS, AGENT_SESSION_OPTIONS, Permissions, SessionOptions
 from oah.errors import Forbidden, InvalidRequest
-
-_PORTABLE = ("model", "effort", "instructions", "permissions", "mcp_servers", "attachments", "output_schema")
 
 
 def requested_options(options: Mapping[str, object]) -> list[str]:
     """Name the portable options that are set. A permission level is named like `permissions=ask`."""
-    return [f"{name}={options[name]}" if name == "permissions" else name for name in _PORTABLE if name in options]
+    names = (name for name in AGENT_SESSION_OPTIONS + AGENT_RUN_OPTIONS if name in options)
+    return [f"{name}={options[name]}" if name == "permissions" else name for name in names]
 
 
 def require_support(agent: str, options: Mapping[str, object], supported: Collection[str] | None) -> None:

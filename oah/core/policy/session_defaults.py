@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from oah.core.options import AGENT_SESSION_OPTIONS
+
 PROBE_LABEL = "oah.probe"
 """Marks a health check's session. It gets no defaults, which could clone a repository and publish to it."""
 
 _DIRECTORY_FIELDS = frozenset({"cwd", "worktree", "repository"})
-AGENT_FIELDS = frozenset({"model", "effort", "instructions", "permissions", "mcp_servers"})
+AGENT_FIELDS = frozenset(AGENT_SESSION_OPTIONS)
 _MERGED_FIELDS = frozenset({"env", "labels", "metadata"})
 
 
