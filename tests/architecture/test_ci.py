@@ -46,9 +46,9 @@ def make(tmp_path):
 
 def test_failed_group_does_not_hide_the_others(ci):
     done, targets = ci(failing="lint|test-system")
-    assert (done.returncode, targets) == (1, ["lint", "test", "test-system", "test-oldest-postgres"])
+    assert (done.returncode, targets) == (1, ["lint", "test", "test-system"])
     summary = [line.split()[:2] for line in done.stdout.partition("==> summary\n")[2].splitlines()]
-    assert summary == [["lint", "FAILED"], ["main", "ok"], ["system", "FAILED"], ["oldest-postgres", "ok"]]
+    assert summary == [["lint", "FAILED"], ["main", "ok"], ["system", "FAILED"]]
 
 
 def test_unknown_group_runs_nothing(ci):
@@ -57,11 +57,11 @@ def test_unknown_group_runs_nothing(ci):
     assert "'sytem'" in done.stderr and " system" in done.stderr
 
 
-def test_workflow_runs_everything_that_the_script_runs(ci):
+def test_workflow_runs_everything_that_the_script_runs_and_the_oldest_postgres(ci):
     workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
     done, targets = ci(*workflow["jobs"]["checks"]["strategy"]["matrix"]["group"])
     parts = {f"test-system PART={part}" for part in ("servers", "agents", "chaos")}
-    assert (done.returncode, set(targets)) == (0, set(ci()[1]) - {"test-system"} | parts)
+    assert (done.returncode, set(targets)) == (0, set(ci()[1]) - {"test-system"} | parts | {"test-oldest-postgres"})
 
 
 @pytest.mark.parametrize(
