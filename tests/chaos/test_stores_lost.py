@@ -121,8 +121,8 @@ def test_every_eighth_commit_is_in_doubt(scene: OutageHarness) -> None:
 def test_maxmemory_pauses_only_dispatch(scene: OutageHarness) -> None:
     """Leases stay valid, agents finish and submits are accepted for later dispatch."""
     with scene.act() as act:
-        running = act.submit_all(act.sessions(48), "7")
-        again = act.submit_all(act.sessions(2, "shell"), "sleep 6; echo done")
+        running = act.submit_all(act.sessions(48), "14")
+        again = act.submit_all(act.sessions(2, "shell"), "sleep 13; echo done")
         act.wait_running([*running, *again], within=60)
         scene.server.client().config_set("maxmemory", "1mb")
         later, took = [], list[float]()

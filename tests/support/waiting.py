@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -29,3 +30,8 @@ def eventually(probe: Callable[[], T], *, within: float = 10.0, every: float = 0
             name = description or getattr(probe, "__name__", repr(probe))
             raise AssertionError(f"not within {patient:g} s: {name} (last answer: {answer!r})") from failure
         time.sleep(every)
+
+
+def until_exists(gate: Path) -> str:
+    """Build a shell command that holds a run until the test creates the file `gate`."""
+    return f"until [ -e {gate} ]; do sleep 0.05; done"

@@ -218,6 +218,6 @@ def test_links_and_renames_work_within_a_session_without_exposing_hidden_paths(m
 
 
 def test_links_across_mounts_can_be_turned_off(start_fleet):
-    client = start_fleet(workers=1, env={"OAH_WORKER__CROSS_MOUNT_LINKS": "false"}).client
+    client = start_fleet(workers=1, lease_seconds=30, env={"OAH_WORKER__CROSS_MOUNT_LINKS": "false"}).client
     commands = {"within": "touch a && ln a b", "across": "ln a ~/a"}
     assert succeeding(client, client.create_session("shell")["id"], commands) == {"within"}

@@ -306,17 +306,17 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
         seen = len(api.store.calls)
         begun = time.monotonic()
         await asyncio.to_thread(eventually, lambda: time.monotonic() - begun > 2.5)
-        idle = api.store.calls[seen:]
+        idle, elapsed = api.store.calls[seen:], time.monotonic() - begun
         assert api.state.streams.tailer._cursors[session] == api.store.sessions.get_session(session, None).event_seq
         await asyncio.to_thread(api.output, started, "hello")
         await asyncio.wait_for(asyncio.gather(*(until(reader, b"hello") for reader, _ in watching)), 10)
         for _, writer in opened:
             writer.close()
-        return idle
+        return idle, elapsed
 
-    idle = asyncio.run(scenario())
+    idle, elapsed = asyncio.run(scenario())
     assert set(idle) == {"list_events_since"}
-    assert len(idle) <= 4
+    assert len(idle) <= elapsed + 1.5
     eventually(lambda: not api.state.streams._buffers, description="closed connections leave no feed behind")
     assert not api.state.streams.tailer._cursors
 

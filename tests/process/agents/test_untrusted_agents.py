@@ -21,7 +21,7 @@ def fleet(short_tmp: Path, start_fleet: Callable[..., Fleet]) -> Fleet:
     short_tmp.chmod(0o711)
     env = {"OAH_WORKER__AGENT_UID": str(UID), "OAH_WORKER__AGENT_GID": str(GID)}
     # Use exec, since /proc shows the environment that a process started with.
-    return start_fleet(workers=1, env=env, starter=spawn_child)
+    return start_fleet(workers=1, lease_seconds=30, env=env, starter=spawn_child)
 
 
 def test_agents_run_as_their_user_at_home(fleet: Fleet) -> None:

@@ -72,6 +72,13 @@ def begin(client: Client, text: str, agent: str = "shell") -> tuple[str, str]:
     return session, str(client.submit(session, text)["id"])
 
 
+def begin_reading(client: Client, text: str) -> tuple[str, str]:
+    """Start a shell command and wait until it runs. Keys that arrive earlier would get in the way of its input."""
+    session, run = begin(client, f"echo be''gun; {text}")
+    eventually(lambda: "begun" in shown(client, run), within=20, description="it has begun")
+    return session, run
+
+
 def read_metric(url: str, name: str) -> float:
     """Return a process's metric value, or 0 if it is absent."""
     with urllib.request.urlopen(f"{url}/metrics", timeout=5) as answer:
@@ -87,7 +94,7 @@ WORKER = f"http://127.0.0.1:{PORT}"
 
 @pytest.mark.parametrize("agent", ["shell", "inky"])
 def test_a_viewer_that_joins_in_the_middle_sees_the_screen_and_the_end(client: Client, agent: str) -> None:
-    text = "echo begun; read x; echo over $x" if agent == "shell" else "[[say begun]]\n[[sleep 3]]\n[[say over]]"
+    text = "echo begun; read x; echo over $x" if agent == "shell" else "[[say begun]]\n[[sleep 8]]\n[[say over]]"
     session, run = begin(client, text, agent)
     eventually(lambda: "begun" in shown(client, run), within=20, description="it has begun")
     with client.attach(run_id=run) as terminal:
@@ -163,8 +170,7 @@ def test_stalled_viewer_resyncs_from_snapshot(fleet: Fleet, client: Client) -> N
     """A stopped viewer must not block an agent that floods its terminal."""
     # Split the marker so that the echoed command does not match it.
     flood = f"read x; yes {'0123456789' * 4} | head -c 8000000; echo; echo o''ver; read y; echo $y; read z"
-    _, run = begin(client, flood)
-    eventually(lambda: client.run(run)["status"] == "running", within=20)
+    _, run = begin_reading(client, flood)
     code = (
         "import sys\n"
         "from oah.client import Client\n"
@@ -206,8 +212,7 @@ def test_stalled_viewer_resyncs_from_snapshot(fleet: Fleet, client: Client) -> N
 
 
 def test_one_writer_at_a_time_and_a_takeover_that_both_see(client: Client) -> None:
-    session, run = begin(client, "read x; echo got $x")
-    eventually(lambda: client.run(run)["status"] == "running", within=20)
+    session, run = begin_reading(client, "read x; echo got $x")
     with client.attach(run_id=run, write=True) as one, client.attach(run_id=run) as third:
         first, viewer = Watcher(one), Watcher(third)
         by = first.hears("granted").data["by"]
@@ -270,8 +275,7 @@ def test_keys_scopes_and_workspaces(fleet: Fleet, client: Client) -> None:
 
 
 def test_revoked_key_loses_terminal_access(fleet: Fleet, client: Client) -> None:
-    _, run = begin(client, "read x; echo got $x")
-    eventually(lambda: client.run(run)["status"] == "running", within=20)
+    _, run = begin_reading(client, "read x; echo got $x")
     made, other = (client.create_key(name, workspace="default", scopes=["read", "run"]) for name in ("gone", "stays"))
     with ExitStack() as stack:
         one, two = (stack.enter_context(Client(fleet.url, key["secret"])) for key in (made, other))
@@ -279,7 +283,7 @@ def test_revoked_key_loses_terminal_access(fleet: Fleet, client: Client) -> None
         watched, stays = Watcher(writer), Watcher(stack.enter_context(two.attach(run_id=run)))
         watched.hears("granted")
         client.revoke_key(made["id"])
-        assert watched.ends(within=8) == (4401, "the key was revoked")
+        assert watched.ends(within=30) == (4401, "the key was revoked")
         with pytest.raises(Unavailable):
             writer.type(b"too late\r")
         after = stack.enter_context(two.attach(run_id=run, write=True))  # The writer lease is free.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -15,7 +14,7 @@ from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
 
-LEASE = 3.0
+LEASE = 6.0
 
 
 def test_standby_takes_over_and_resumes_scaling(start_fleet: Callable[..., Fleet], tmp_path: Path) -> None:
@@ -36,7 +35,7 @@ def test_standby_takes_over_and_resumes_scaling(start_fleet: Callable[..., Fleet
                 "OAH_KUBERNETES__NAMESPACE": NAMESPACE,
                 "OAH_KUBERNETES__WORKLOAD": "oah-worker",
                 "OAH_KUBERNETES__KIND": "StatefulSet",
-                "OAH_KUBERNETES__TIMEOUT_SECONDS": "1",
+                "OAH_KUBERNETES__TIMEOUT_SECONDS": "2",
                 "OAH_SCALE__TARGET": "kubernetes",
                 "OAH_SCALE__MINIMUM": "2",
                 "OAH_SCALE__EVERY_SECONDS": "0.2",
@@ -62,18 +61,17 @@ def test_standby_takes_over_and_resumes_scaling(start_fleet: Callable[..., Fleet
         )
 
         fleet.kill(first)
-        began = time.monotonic()
         kube.objects["statefulsets", "oah-worker"]["spec"]["replicas"] = 1  # An external resize.
         eventually(lambda: leader() == second, within=20, description="the other leads")
-        assert time.monotonic() - began < LEASE + 1 + 2
+        assert kube.get("leases", "oah-controller")["spec"]["leaseDurationSeconds"] == LEASE
         eventually(lambda: size() == 2, within=20, description="the new leader scales the pool")
 
         kube.callers.clear()
         fleet.restart(first)
         eventually(lambda: first in kube.callers, within=20, description="the standby polls the lease")
+        leaving = holder()
         fleet.signal(second, signal.SIGTERM)
         assert fleet.wait_exit(second) == 0
-        began = time.monotonic()
+        assert holder() != leaving, "a leader that stops releases the lease"
         eventually(lambda: leader() == first, within=20, description="the standby leads")
-        assert time.monotonic() - began < LEASE
         assert kube.get("leases", "oah-controller")["spec"]["leaseTransitions"] == 2

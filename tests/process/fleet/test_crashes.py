@@ -13,11 +13,11 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from oah.testing import processes
-from tests.support.arena import LEASE_SECONDS, FleetHarness, Own, first_long, open_fleet_harness
+from tests.support.arena import LEASE_SECONDS, FleetHarness, Own, first_long, ledger_line, open_fleet_harness
 from tests.support.proxy import Commits, Loss, Proxy, RedisReplies, Replies
 from tests.support.servers_redis import RealServer
 from tests.support.servers_sql import PostgresServer
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, until_exists
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
@@ -145,21 +145,27 @@ def test_a_start_in_doubt_is_looked_up(arena: FleetHarness) -> None:
     assert (row["status"], row["attempt"], row["recovery_attempts"]) == ("completed", 1, 0), arena.story(run)
 
 
-def test_an_outcome_in_doubt_is_looked_up(arena: FleetHarness) -> None:
-    session = arena.session("ledger")
-    run = arena.submit(session, "1")
+def hold_run(arena: FleetHarness, session: str, gate: Path) -> str:
+    """Start a run that ends once `gate` exists."""
+    run = arena.submit(session, f"{ledger_line(0.1)}; {until_exists(gate)}")
     arena.wait_lives(run)
+    return run
+
+
+def test_an_outcome_in_doubt_is_looked_up(arena: FleetHarness, short_tmp: Path) -> None:
+    run = hold_run(arena, arena.session("exec"), gate := short_tmp / "gate")
     wires.sql.lose("COMMIT")
+    gate.touch()
     [row] = arena.wait_done(run, within=20)
     assert wires.sql.lost
     assert (row["status"], row["attempt"], row["result"] != "") == ("completed", 1, True), arena.story(run)
 
 
-def test_lost_free_is_retried(arena: FleetHarness) -> None:
-    session = arena.session("ledger")
-    run, behind = arena.submit(session, "1"), arena.submit(session, "0.1")
-    arena.wait_lives(run)
+def test_lost_free_is_retried(arena: FleetHarness, short_tmp: Path) -> None:
+    session, gate = arena.session("exec"), short_tmp / "gate"
+    run, behind = hold_run(arena, session, gate), arena.submit(session, ledger_line(0.1))
     wires.redis.proxy.cut()
+    gate.touch()
     arena.wait_done(run, within=20)
     assert arena.place(session)["state"] == "leased"
     wires.redis.proxy.heal()
@@ -187,12 +193,12 @@ def test_crash_before_spawn_is_recovered(arena: FleetHarness) -> None:
     assert {line.attempt for line in arena.lines(run)} == {2}
 
 
-def test_restarted_worker_settles_spooled_outcome(arena: FleetHarness) -> None:
+def test_restarted_worker_settles_spooled_outcome(arena: FleetHarness, short_tmp: Path) -> None:
     """Spooled outcomes are settled before recovery and claims, so work is not repeated."""
-    session, other = arena.session("ledger"), arena.session("ledger")
-    run, behind = arena.submit(session, "1.5"), arena.submit(session, "0.1")
-    arena.wait_lives(run)
+    session, other, gate = arena.session("exec"), arena.session("ledger"), short_tmp / "gate"
+    run, behind = hold_run(arena, session, gate), arena.submit(session, ledger_line(0.1))
     wires.sql.proxy.cut()
+    gate.touch()
     history = arena.fleet.data_dir / "workers" / VICTIM / "history.db"
     eventually(lambda: _kept(history) == [run], within=20, description="the outcome is on the disk")
     unstarted = arena.submit(other, "0.1")

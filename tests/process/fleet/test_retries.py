@@ -9,10 +9,12 @@ from tests.support.servers_sql import PostgresServer
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
-LEASE = 6
+LEASE = 9
 SHORT = ledger_line(0.1)
 FAILS_ONCE = f'if [ "$OAH_ATTEMPT" = 1 ]; then {SHORT}; (exit 3); else {SHORT}; fi'
-RETRIES = {"max_retries": 3, "retry": {"initial_seconds": 3, "jitter": 0}}
+BACKOFF = 8
+"""Long enough for a test's fault, and for the two runs that overtake the failed one."""
+RETRIES = {"max_retries": 3, "retry": {"initial_seconds": BACKOFF, "jitter": 0}}
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +54,7 @@ def check_order(arena: FleetHarness, session: str, runs: list[str], order: str) 
     assert (row["status"], row["failed_attempts"], row["recovery_attempts"]) == ("completed", 1, 0)
     assert [each["reason"] for each in arena.attempts(a)] == ["first", "retried"]
     first, second = arena.attempts(a)
-    assert (second["started_at"] - first["ended_at"]).total_seconds() >= 2.9, "the pause was kept"
+    assert (second["started_at"] - first["ended_at"]).total_seconds() >= BACKOFF - 0.1, "the pause was kept"
 
 
 def test_retries_keep_order_and_timeouts_cause_no_duplicates(arena: FleetHarness) -> None:

@@ -19,6 +19,7 @@ from oah.client import Client, OwnRun
 from oah.errors import Conflict, Unauthorized
 from oah.testing.fleet import Fleet
 from tests.support import eventually
+from tests.support.waiting import until_exists
 from tests.support.warm import warm
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
@@ -34,7 +35,7 @@ HOOKED = """
 name = "hangs"
 when = ["before_run", "after_run"]
 command = ["sh", "-c", "echo begun; exec sleep 60"]
-timeout_seconds = 0.5
+timeout_seconds = 2
 [[hooks]]
 name = "writes"
 when = ["before_run", "on_cancel", "on_completed", "on_failed", "on_cancelled", "on_timed_out"]
@@ -113,11 +114,11 @@ SLEEP = "echo begun; sleep 600"
 def limited(client: Client) -> dict[str, str]:
     """Submit one run for each timeout reason."""
     blocked = client.create_session("exec")["id"]
-    submit(client, "sleep 5", session=blocked)
+    submit(client, "sleep 20", session=blocked)
     stuck = 'print(call("steps", name="slow", kind="{}", timeout_seconds=1)["number"]); import time; time.sleep(600)'
     return {
         "run_timeout": submit(client, SLEEP, timeout=1),
-        "deadline_exceeded": submit(client, SLEEP, deadline=datetime.now(UTC) + timedelta(seconds=3)),
+        "deadline_exceeded": submit(client, SLEEP, deadline=datetime.now(UTC) + timedelta(seconds=10)),
         "start_timeout": submit(client, "true", session=blocked, start_timeout=1),
         "queued deadline_exceeded": submit(
             client, "true", session=blocked, deadline=datetime.now(UTC) + timedelta(seconds=2)
@@ -171,13 +172,14 @@ def test_timeout_metric_is_labelled_by_reason(fleet: Fleet, runs: dict[str, str]
         )
 
 
-def test_next_run_starts_after_expired_run(client: Client) -> None:
+def test_next_run_starts_after_expired_run(client: Client, directory: Path) -> None:
     session = client.create_session("exec")["id"]
-    first = submit(client, "sleep 3", session=session)
+    first = submit(client, until_exists(gate := directory / "gate"), session=session)
     late = submit(client, "true", session=session, start_timeout=0.5)
     after = submit(client, "echo next", session=session)
+    assert client.wait(late, timeout=60)["error"]["code"] == "start_timeout"
+    gate.touch()
     assert client.wait(after, timeout=30)["status"] == "completed"
-    assert client.run(late)["error"]["code"] == "start_timeout"
     assert client.run(first)["status"] == "completed"
 
 
@@ -300,7 +302,7 @@ def test_hooks_that_hang_or_fail_hold_up_no_run(client: Client, directory: Path)
 
     eventually(reported, within=20)
     hung = next(e for e in events.values() if e.data["when"] == "before_run")
-    assert hung.data["output"] == "begun\n" and 0.4 < hung.data["seconds"] < 30
+    assert hung.data["output"] == "begun\n" and 1.9 < hung.data["seconds"] < 30
 
 
 def test_hooks_run_on_cancel_and_every_outcome(client: Client, directory: Path) -> None:

@@ -230,7 +230,7 @@ def test_free_text_answer_and_next_question_are_distinct(arena: FleetHarness, cl
 
 
 def test_waiting_run_can_time_out_or_be_cancelled(arena: FleetHarness, client: Client) -> None:
-    late, unwanted, short = ask(arena, agent=SHORT), ask(arena), ask(arena, timeout=4)
+    late, unwanted, short = ask(arena, agent=SHORT), ask(arena), ask(arena, timeout=10)
     wait_asked(arena, unwanted, short)
     tree = set(processes.children(arena.fleet.host_pid("worker-1")))
     client.cancel(unwanted)
@@ -240,10 +240,8 @@ def test_waiting_run_can_time_out_or_be_cancelled(arena: FleetHarness, client: C
     assert (row["status"], row["error_code"]) == ("timed_out", "wait_timeout")
     eventually(lambda: len(tree - set(processes.children(arena.fleet.host_pid("worker-1")))) >= 1, within=10)
     # Waiting does not count towards the run timeout.
-    waited = arena.sql(
-        "SELECT extract(epoch FROM clock_timestamp() - started_at)::float8 AS s FROM runs WHERE id = %s", short
-    )
-    eventually(lambda: waited[0]["s"] > 4 or client.run(short)["status"] == "waiting_tool")
+    overdue = "SELECT 1 FROM runs WHERE id = %s AND started_at < clock_timestamp() - interval '11 seconds'"
+    eventually(lambda: arena.sql(overdue, short), every=0.2, description="the timeout has passed")
     client.send_input(short, "1")
     (row,) = arena.wait_done(short, within=25)
     assert row["status"] == "completed"
@@ -269,20 +267,22 @@ def _answered(arena: FleetHarness, run: str) -> tuple[str, str]:
     return event["data"]["rule"], event["data"]["how"]
 
 
-@pytest.mark.parametrize("strategy", ["requeue_running", "requeue_all"])
-def test_waiting_run_is_recovered_after_worker_loss(arena: FleetHarness, client: Client, strategy: str) -> None:
-    if "worker-2" not in arena.fleet.pids:
-        arena.fleet.restart("worker-2")
+def _lose_waiting_run(arena: FleetHarness, strategy: str) -> str:
     run = ask(arena, pool="killed", recovery={"strategy": strategy})
     wait_asked(arena, run)
     arena.fleet.kill("worker-2")
-    if strategy == "requeue_running":
-        arena.fleet.restart("worker-2")
-        (row,) = arena.wait_done(run, within=30)
-        assert (row["status"], row["recovery_state"]) == ("failed", "quarantined")
-        assert row["recovery"]["reason"] == "waiting_tool_manual_resume_required"
-        return
     arena.fleet.restart("worker-2")
+    return run
+
+
+def test_requeue_running_quarantines_a_lost_waiting_run(arena: FleetHarness) -> None:
+    (row,) = arena.wait_done(_lose_waiting_run(arena, "requeue_running"), within=30)
+    assert (row["status"], row["recovery_state"]) == ("failed", "quarantined")
+    assert row["recovery"]["reason"] == "waiting_tool_manual_resume_required"
+
+
+def test_requeue_all_recovers_a_lost_waiting_run(arena: FleetHarness, client: Client) -> None:
+    run = _lose_waiting_run(arena, "requeue_all")
     arena.wait(lambda: arena.run(run)["attempt"] == 2, run, within=40, description="starts again")
     arena.wait(lambda: client.run(run)["question"], run, within=20, description="asks again")
     client.send_input(run, "1")

@@ -50,7 +50,7 @@ def delivered(fleet: Fleet, webhook: str, count: int, *, within: float = 60) -> 
 
 def test_webhook_delivery_survives_process_kills(start_fleet: Callable[..., Fleet], receiver: Receiver) -> None:
     fleet = start_fleet(workers=1, env=SETTINGS)
-    made = fleet.client.create_webhook(receiver.url, timeout=1)
+    made = fleet.client.create_webhook(receiver.url, timeout=5)
     webhook, secret = made["id"], made["secret"]
     session = fleet.client.create_session("noop")["id"]
 
