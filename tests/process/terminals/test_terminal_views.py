@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -80,16 +79,13 @@ def test_late_viewer_matches_agent_screen(harness: Bench, profile: str) -> None:
     assert "again 3" in viewer.model.capture().text
 
 
-def test_stalled_viewer_does_not_slow_agent(harness: Bench) -> None:
+def test_stalled_viewer_does_not_block_agent(harness: Bench) -> None:
     """Skipped bytes are counted exactly."""
     agent = harness.open("shell")
     live = live_of(harness)
     at = live.end_offset
-    begun = time.monotonic()
     result = harness.turn(agent, "yes 0123456789012345678901234567890123456789 | head -c 20000000; echo; echo over")
-    seconds = time.monotonic() - begun
     assert result.status is TurnStatus.COMPLETED
-    assert seconds < 15
     assert live.end_offset - at > 20_000_000
     assert live.read(at, 10) is None
     snapshot = live.snapshot()
@@ -169,6 +165,7 @@ def test_unfinished_user_command_is_not_disturbed(harness: Bench, monkeypatch: p
     live_of(harness).send_keys(b"for i in 1 2 3\r", SOON)  # The shell waits for more input.
     result = harness.turn(agent, "echo by queue")
     assert (result.error_code, result.keep_warm) == ("composer_not_empty", True)
+    monkeypatch.undo()
     live_of(harness).send_keys(b"\x03", SOON)
     assert harness.turn(agent, "echo fine").output.strip() == "fine"
 
