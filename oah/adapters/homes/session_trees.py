@@ -21,7 +21,7 @@ from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.snapshots.writer import save_tree
 from oah.core.model.home import FileWarning, FileWarningCode, HomeMode, HomeRules, Worktree
 from oah.core.model.session import Session, SessionState
-from oah.core.policy.snapshots import HOME_CACHES
+from oah.core.policy.snapshots import HOME_CACHES, HOME_SECRETS
 from oah.errors import AgentError
 from oah.ports.blobs import Blobs
 from oah.ports.worktrees import Worktrees
@@ -254,8 +254,13 @@ class SessionTrees:
         """Return how a tree is saved."""
         config = self._config
         if name == HOME:
-            exclude = (*HOME_CACHES, *self._rules.exclude)
-            return TreeRules(limit=config.limit, setting="OAH_LIMITS__HOME_BYTES", exclude=exclude, uid=config.uid)
+            return TreeRules(
+                limit=config.limit,
+                setting="OAH_LIMITS__HOME_BYTES",
+                exclude=(*HOME_CACHES, *HOME_SECRETS, *self._rules.exclude),
+                unlisted=HOME_SECRETS,
+                uid=config.uid,
+            )
         return TreeRules(
             limit=config.work_limit,
             setting="OAH_LIMITS__WORK_BYTES",

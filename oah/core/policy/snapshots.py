@@ -19,6 +19,8 @@ HOME_CACHES = (
     "~/.cache", "~/.npm", "~/.bun/install/cache", "~/.config/*/node_modules", "~/.config/*/Cache", "~/.*.json.lock",
 )  # fmt: skip
 """Downloads and locks of agents, which are always left out. Elsewhere in a home, these names may hold a user's work."""
+HOME_SECRETS = ("~/.*/shell_snapshots",)
+"""Copies of the environment, with its keys and secrets, that an agent keeps while it runs. They are never saved."""
 REBUILDABLE_NAMES = frozenset(
     {"node_modules", ".venv", "__pycache__", ".tox", ".nox", ".next", ".nuxt", ".turbo", ".terraform", ".cache"}
 )

@@ -66,6 +66,14 @@ def test_repository_is_intact_even_if_it_changes_during_every_pass(moving, monke
     assert moving.start("b", "git fsck --no-dangling; git log -1 --format=%s") == ["next"]
 
 
+@pytest.mark.parametrize("settled", [False, True])
+def test_copy_of_the_agents_environment_is_neither_saved_nor_missed(moving, settled):
+    moving.start("a", "cd; mkdir -p .codex/shell_snapshots; echo KEY=dummy > .codex/shell_snapshots/1.sh")
+    moving.settle(moving.save("a") if settled else moving.checkpoint("a"))
+    assert moving.start("b", "cd; find .") == [".", "./.codex"]
+    assert moving.place.omitted == ()  # An omission would repeat a repository's setup.
+
+
 def test_unchanged_files_store_nothing(moving):
     moving.start("a", "echo 1 > file")
     key, size = moving.checkpoint("a").snapshot, moving.stored_bytes

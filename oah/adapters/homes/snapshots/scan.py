@@ -49,6 +49,7 @@ class TreeRules:
         limit: Maximum size in bytes.
         setting: The setting that raises the limit.
         exclude: Glob patterns of names to leave out.
+        unlisted: Those of `exclude` whose absence a restore does not report, because nothing has to rebuild them.
         ignore: Paths that only have a meaning on this host.
         uid: If set, only this user's files are read.
         growing: Glob patterns of paths that are saved only up to their entry in `sizes`, and not at all without one.
@@ -57,6 +58,7 @@ class TreeRules:
     limit: int
     setting: str
     exclude: tuple[str, ...] = ()
+    unlisted: tuple[str, ...] = ()
     ignore: tuple[str, ...] = ()
     uid: int | None = None
     growing: tuple[str, ...] = ()

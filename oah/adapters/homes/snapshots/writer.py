@@ -155,8 +155,9 @@ class _Scanner:
         """Yield paths with their manifest lines."""
         skipped = {*self._rules.ignore, *dropped}
         is_growing = compile_globs(self._rules.growing).match
+        is_unlisted = compile_globs(self._rules.unlisted).match
         for entry in walk(self._directory, names=self._rules.exclude, paths=skipped):
-            if entry.skipped and entry.path not in skipped:
+            if entry.skipped and entry.path not in skipped and not is_unlisted(f"~/{entry.path}"):
                 self.excluded.append(entry.path)
             unmeasured = entry.path not in self._rules.sizes and stat.S_ISREG(entry.status.st_mode)
             if entry.skipped or is_git_lock(entry) or (unmeasured and is_growing(entry.path)):
