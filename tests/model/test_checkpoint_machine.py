@@ -60,6 +60,12 @@ class World:
         self.fail_a_checkpoint(Killed())
         self.recover(self.random.choice(HOSTS))
 
+    def kill_before_the_run_settles(self):
+        self.checkpoint()
+        self.call()
+        self.moving.save(self.host)
+        self.recover(self.host)
+
     def restart_on_the_same_disk(self):
         self.recover(self.host)
 
@@ -95,7 +101,7 @@ def test_attempts_start_on_the_recorded_checkpoint_or_newer_files(tmp_path, seed
     world = World(tmp_path, seed)
     saves = (world.checkpoint, world.checkpoint, world.lose_the_write, world.lose_the_reply, world.fail_a_checkpoint)
     kills = (world.kill_during_a_checkpoint, world.restart_on_the_same_disk, world.lose_the_disk, world.freeze)
-    steps = [*saves, *kills, world.wake_the_stale_attempt] * 3
+    steps = [*saves, *kills, world.kill_before_the_run_settles, world.wake_the_stale_attempt] * 3
     world.random.shuffle(steps)
     for step in steps:
         print(step.__name__, world.host)

@@ -19,6 +19,7 @@ from oah.adapters.homes.snapshots.removal import SavedFiles
 from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.snapshots.writer import save_tree
+from oah.core.model.artifact import is_checkpoint_key
 from oah.core.model.home import FileWarning, FileWarningCode, HomeMode, HomeRules, Worktree
 from oah.core.model.session import Session, SessionState
 from oah.core.policy.snapshots import HOME_CACHES, HOME_SECRETS
@@ -72,7 +73,7 @@ class SessionTrees:
             return None
 
     def is_based_on(self, name: str, key: str) -> bool:
-        """Return whether this copy was last saved as `key`, or as a checkpoint after it that SQL has not recorded."""
+        """Return whether this copy was last saved as `key`, or as a successor that SQL has not recorded."""
         saved_as = self.saved_as(name)
         return saved_as == key or {saved_as, key} <= set(self._read_lineage(self.paths[name]))
 
@@ -108,6 +109,8 @@ class SessionTrees:
             key = parent_key if parent_key and snapshot == parent else self.store.commit(snapshot, generation)
             for index in indexes:
                 index.commit()
+        if is_checkpoint_key(parent_key):  # If the run is lost before it settles, this copy is the newer one.
+            self.mark_checkpoint(key, parent_key)
         self._mark_saved(key)
         return SavedSnapshot(key, snapshot, failures)
 
