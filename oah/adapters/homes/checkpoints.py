@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
@@ -27,6 +28,8 @@ class Checkpoints:
     def __init__(self, config: HomeDirectories, trees: SessionTrees, session_id: str) -> None:
         self._config, self._trees, self._store = config, trees, trees.store
         self._baseline = baseline_directory(config.work.resolve(), session_id)
+        self._packs: set[str] = set()
+        """The packs of the trees that this operation has saved."""
 
     def save(
         self, state: SessionHome, session_ref: str | None, rules: HomeRules, position: TurnPosition, *, live: bool
@@ -38,16 +41,11 @@ class Checkpoints:
         parent = self._store.find(state.snapshot)
         previous = {} if parent is None else parent.trees
         generation = max(state.generation, self._store.last_generation()) + 1
-        trees = {HOME: self._save_home(previous.get(HOME), generation, rules, live=live)}
-        if WORK in self._trees.paths:
-            idle = live and trees[HOME] == previous.get(HOME)
-            trees |= self._save_work(dict(previous), generation, live=live, idle=idle)
-        marker = self._read_marker() if WORK in trees else ""
-        if marker:
-            try:
-                trees[BASELINE] = self._save(BASELINE, self._baseline / "git", previous.get(BASELINE), generation)
-            except TreeTooLarge:  # The turn matters more than the start of its diff.
-                marker = ""
+        try:
+            trees, marker = self._save_trees(previous, generation, rules, live=live)
+        except Exception:  # The failure may repeat for hours, and only a later success would collect these packs.
+            self._store.discard(self._packs - (set() if parent is None else parent.packs))
+            raise
         earlier = None if parent is None else parent.checkpoint
         if state.snapshot and earlier and earlier.position.turn == position.turn and trees == previous:
             key = state.snapshot
@@ -67,6 +65,22 @@ class Checkpoints:
             self._restore_baseline(snapshot.trees[BASELINE], note.baseline)
         return note.position
 
+    def _save_trees(
+        self, previous: Mapping[str, Tree], generation: int, rules: HomeRules, *, live: bool
+    ) -> tuple[dict[str, Tree], str]:
+        """Return the saved trees, and the text that identifies the baseline among them."""
+        trees = {HOME: self._save_home(previous.get(HOME), generation, rules, live=live)}
+        if WORK in self._trees.paths:
+            idle = live and trees[HOME] == previous.get(HOME)
+            trees |= self._save_work(previous, generation, live=live, idle=idle)
+        marker = self._read_marker() if WORK in trees else ""
+        if marker:
+            try:
+                trees[BASELINE] = self._save(BASELINE, self._baseline / "git", previous.get(BASELINE), generation)
+            except (TreeTooLarge, OSError):  # The turn matters more than the start of its diff.
+                marker = ""
+        return trees, marker
+
     def _save_home(self, previous: Tree | None, generation: int, rules: HomeRules, *, live: bool) -> Tree:
         """Save transcripts as they were before any other file was read, so that no result refers to a later file."""
         home = self._trees.paths[HOME]
@@ -76,7 +90,7 @@ class Checkpoints:
         sizes = measure_files(home, self._trees.tree_rules(HOME), rules.transcripts)
         return self._save(HOME, home, previous, generation, growing=growing, sizes=sizes)
 
-    def _save_work(self, previous: dict[str, Tree], generation: int, *, live: bool, idle: bool) -> dict[str, Tree]:
+    def _save_work(self, previous: Mapping[str, Tree], generation: int, *, live: bool, idle: bool) -> dict[str, Tree]:
         """Scan until two passes agree, because one can miss a moved file. The last pass follows the git state."""
         work, is_worktree = self._trees.paths[WORK], self._trees.worktree is not None
         trees = {name: previous[name] for name in (WORK, GIT_STATE) if name in previous}
@@ -106,6 +120,7 @@ class Checkpoints:
         with contextlib.closing(IndexWriter(path)) as index:
             tree = save_tree(self._store, path, rules, previous=previous, generation=generation, index=index)
             index.commit()
+        self._packs |= tree.packs
         return tree
 
     def _read_marker(self) -> str:

@@ -110,13 +110,15 @@ def test_first_run_cannot_be_forked_before_it_ends(moving):
         moving.fork()
 
 
-def test_directory_that_is_too_large_leaves_the_last_checkpoint(moving):
+def test_directory_that_is_too_large_leaves_the_last_checkpoint_and_no_garbage(moving):
     moving.options = {"work_limit": 50_000}
     moving.start("a", "echo one > ~/talk.jsonl")
     moving.checkpoint("a")
     moving.work("head -c 60000 /dev/urandom > big; echo two >> ~/talk.jsonl")
+    stored = moving.stored_bytes
     with pytest.raises(AgentError, match="OAH_LIMITS__WORK_BYTES"):
         moving.checkpoint("a")
+    assert moving.stored_bytes == stored
     assert moving.start("b", "cat ~/talk.jsonl; ls") == ["one"]
 
 
