@@ -5,6 +5,7 @@ import os
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
@@ -243,6 +244,14 @@ def test_continued_turn_survives_a_second_interruption_and_rolls_back_whole(harn
         interrupt(agent, attempt, *actions, continues=True)
     later = reopen(run_id="run_3", is_voided=lambda run: run == "run_2")
     assert (later.resume_info.open_turn, harness.turn(later, script(["history"])).output) == (None, "one")
+
+
+def test_turn_after_a_continued_one_is_not_marked_as_a_repeat(harness: Bench, tmp_path: Path) -> None:
+    request = TurnRequest(run_id="run_1", attempt=1, input=script(["say", "half"], ["exit", 1]), turn="key")
+    ref = harness.open("continuing", home=str(tmp_path)).run_turn(request, HeldTurn()).session_ref
+    agent = harness.open("continuing", home=str(tmp_path), session_ref=ref, run_id="run_1")
+    agent.run_turn(replace(request, attempt=2, input="notice", continues=True, goes_on=True), HeldTurn())
+    assert agent.run_turn(replace(request, attempt=2, input="fix it", turn=""), HeldTurn()).output == "fix it"
 
 
 def test_close_lets_the_program_exit_and_leaks_no_descriptor(harness: Bench) -> None:

@@ -204,9 +204,10 @@ class AcpAgent(CodingAgent):
         return self._drive(self._turn, monitor, control)
 
     def _begin_checkpoint(self, request: TurnRequest) -> TurnRequest:
-        """Mark the start of a new turn. A continued one keeps its mark, so that a rollback removes all of it."""
+        """Mark the start of the turn, unless it continues an earlier one."""
         self._closes_turn = request.goes_on
         if request.continues:
+            self._checkpoint.continue_turn()
             return request
         request = self._checkpoint.mark_repeat(request)
         first = not (self._prompted or self.conversation.is_resuming)

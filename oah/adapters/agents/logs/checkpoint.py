@@ -57,6 +57,10 @@ class Checkpoint:
         self._write({"run": run_id, "first": first, "files": files, "turn": turn})
         self._kept_run = None
 
+    def continue_turn(self) -> None:
+        """Keep the saved turn's mark, so that a rollback removes all of it. Later prompts are not repeats."""
+        self._kept_run = None
+
     def mark_repeat(self, request: TurnRequest) -> TurnRequest:
         """Add a note to the prompt if `restore` left an earlier attempt of its run in the conversation.
 
