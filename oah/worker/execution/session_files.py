@@ -126,6 +126,8 @@ class AttemptFiles:
 
     def save_live(self, assignment: Assignment, session_ref: str | None) -> None:
         """Record a checkpoint of the running turn. Its usage counts even if that fails. Raises OahError."""
+        if assignment.restored is not None and not assignment.progress.answered:
+            return  # Nothing is new yet. A response during the save would be stored with the earlier position.
         try:
             home = self._save_checkpoint(assignment, session_ref, live=True)
         except AgentError:

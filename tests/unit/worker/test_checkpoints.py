@@ -3,13 +3,13 @@
 import contextlib
 import itertools
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
 import pytest
 
 from oah.adapters.system.clock import SystemClock
-from oah.core.model.checkpoint import TurnProgress
+from oah.core.model.checkpoint import TurnPosition, TurnProgress
 from oah.core.model.home import HomeMode, HomeRules, SessionHome
 from oah.core.model.run import ReadyClass
 from oah.core.model.usage import Usage
@@ -23,6 +23,8 @@ from tests.support import eventually
 from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 HOME = SessionHome(mode=HomeMode.ARCHIVED, host="h", place="p", cwd="/w", snapshot="0")
+RULES = HomeRules(transcripts=("*.jsonl",))
+POSITION = TurnPosition(turn="key", attempt=7, at=datetime(2030, 1, 1, tzinfo=UTC), cwd="/w", place="p")
 AGENT = SimpleNamespace(is_alive=lambda: True, resume_info=ResumeInfo(session_ref="ref"))
 
 
@@ -62,6 +64,18 @@ def test_failed_checkpoint_is_a_warning_and_its_usage_counts():
     run_until(checkpoints, assignment, lambda: len(store.calls) >= 2)
     assert store.calls[0][1] == (fence(), None, Usage(input_tokens=3))
     assert (store.calls[1][1][1].snapshot, assignment.checkpoint_error) == ("1", "the disk is full")
+
+
+def test_restored_turn_is_not_saved_until_the_model_responds():
+    _, assignment, homes, _ = build()
+    files = AttemptFiles(
+        context(ScriptedStore(record_checkpoint=[True]), None, homes=homes, home_rules=lambda _: RULES)
+    )
+    assignment.restored = POSITION
+    files.save_live(assignment, "ref")
+    assignment.progress = TurnProgress(answered=True)
+    files.save_live(assignment, "ref")
+    assert [arguments[3].attempt for _, arguments, _ in homes.calls] == [assignment.fence.attempt]
 
 
 def test_checkpoints_end_with_the_lease():
