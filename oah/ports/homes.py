@@ -28,6 +28,8 @@ class PreparedHome:
         tmp: The session's private temporary directory. A session that names its `cwd` has none.
         omitted: Paths that were left out of the snapshot just restored. Those in the home start with `~/`.
         restored: Whether the home was replaced with that of a snapshot.
+        cwd_is_older: Whether the working directory may lack changes that the conversation describes. Either it alone
+            was restored, or it is the session's own and the host has changed.
         forked: Whether another session saved that snapshot.
         warnings: How the directories differ from those that the last run left.
     """
@@ -40,6 +42,7 @@ class PreparedHome:
     tmp: str | None = None
     omitted: tuple[str, ...] = ()
     restored: bool = False
+    cwd_is_older: bool = False
     forked: bool = False
     warnings: tuple[FileWarning, ...] = ()
 

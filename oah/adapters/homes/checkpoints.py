@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -10,7 +11,16 @@ from pathlib import Path
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.layout import baseline_directory, discard, staging
 from oah.adapters.homes.session_trees import SessionTrees
-from oah.adapters.homes.snapshots.format import BASELINE, GIT_STATE, HOME, WORK, CheckpointNote, Snapshot, Tree
+from oah.adapters.homes.snapshots.format import (
+    BASELINE,
+    GIT_STATE,
+    HOME,
+    WORK,
+    CheckpointNote,
+    Snapshot,
+    SnapshotDamaged,
+    Tree,
+)
 from oah.adapters.homes.snapshots.index import IndexWriter
 from oah.adapters.homes.snapshots.reader import TreeReader
 from oah.adapters.homes.snapshots.scan import TreeTooLarge, measure_files
@@ -18,7 +28,9 @@ from oah.adapters.homes.snapshots.writer import save_tree
 from oah.core.model.artifact import is_checkpoint_key
 from oah.core.model.checkpoint import TurnPosition
 from oah.core.model.home import HomeRules, SessionHome
+from oah.errors import OahError
 
+log = logging.getLogger(__name__)
 _MAX_PASSES = 3
 
 
@@ -62,7 +74,10 @@ class Checkpoints:
         if note is None or note.position.turn != turn:
             return None
         if note.baseline and note.baseline != self._read_marker():
-            self._restore_baseline(snapshot.trees[BASELINE], note.baseline)
+            try:
+                self._restore_baseline(snapshot.trees[BASELINE], note.baseline)
+            except (SnapshotDamaged, OSError, OahError) as error:  # The notice still needs the position.
+                log.warning("cannot restore the diff's baseline from %s: %s", key, error)
         return note.position
 
     def _save_trees(

@@ -106,6 +106,7 @@ class DirectoryHomes:
             lost=lost,
             omitted=recovered.omitted,
             restored=HOME in recovered.restored,
+            cwd_is_older=set(recovered.restored) == {WORK} or (session.cwd is not None and _has_moved(previous, state)),
             forked=recovered.forked,
             warnings=tuple(recovered.warnings),
         )
@@ -277,6 +278,11 @@ class DirectoryHomes:
         folder.mkdir(parents=True, exist_ok=True)
         if self._directories.uid is not None:
             folder.chmod(TRAVERSABLE_MODE)
+
+
+def _has_moved(previous: SessionHome | None, state: SessionHome) -> bool:
+    """Hosts with `shared` homes have one storage ID, so only their names differ."""
+    return previous is not None and (previous.place, previous.host) != (state.place, state.host)
 
 
 def _continue_from(previous: SessionHome, state: SessionHome, recovered: Recovered) -> SessionHome:

@@ -57,14 +57,15 @@ def write_notice(
     *,
     new_cwd: str | None = None,
     omitted: Sequence[str] = (),
-    cwd_left_behind: bool = False,
+    cwd_is_older: bool = False,
 ) -> str:
-    """Return the text for the agent. `cwd_left_behind` means that the host changed and no snapshot has the `cwd`."""
+    """Return the text for the agent. `cwd_is_older` means that the conversation may be ahead of the files."""
     lines = [f"{NOTICE_START} Continue that request, and do not redo finished steps."]
     if continuation.checkpoint_at is not None:
         lines.append("The conversation was restored from a checkpoint. The files may be slightly ahead of it.")
-    if cwd_left_behind:
-        lines.append("You are on another machine, and the working directory was not copied. Check it for your changes.")
+        lines.append("Files outside the home and the working directory, such as temporary ones, may be gone.")
+    if cwd_is_older:
+        lines.append("The working directory may lack changes that you have made. Check it for them.")
     if new_cwd is not None:
         lines.append(f"The session's directory is now {_quote(new_cwd)}.")
     if omitted:
@@ -78,6 +79,8 @@ def write_notice(
         lines += map(_describe, calls[:_MAX_LISTED])
         if len(calls) > _MAX_LISTED:
             lines.append(f"- and {len(calls) - _MAX_LISTED} later calls")
+    else:  # The steps may be unreadable, or the last ones were never recorded.
+        lines.append("Your last calls may be missing above. Check before you repeat one that has effects elsewhere.")
     lines.append("If the work is already complete, give your final reply again.")
     return "\n".join(lines)
 

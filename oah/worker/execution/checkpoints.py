@@ -35,13 +35,12 @@ class TurnCheckpoints:
             return
         steps, restored = self._read_steps(assignment), assignment.restored
         continuation = policy.plan_continuation(found, restored, steps)
-        before = started.session.home
         assignment.notice = policy.write_notice(
             continuation,
             steps,
             new_cwd=place.cwd if restored is not None and restored.cwd != place.cwd else None,
             omitted=[path for path in place.omitted if not path.startswith("~/")],
-            cwd_left_behind=bool(started.session.cwd and before and before.place != place.state.place),
+            cwd_is_older=place.cwd_is_older,
         )
         try:
             self._context.store.conversations.record_continuation(assignment.fence, continuation)

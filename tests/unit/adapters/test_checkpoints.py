@@ -1,6 +1,7 @@
 """Test checkpoints of directories that an agent is changing."""
 
 import os
+import shutil
 from dataclasses import replace
 from datetime import timedelta
 
@@ -128,6 +129,32 @@ def test_own_cwd_is_never_restored(moving, tmp_path):
     moving.checkpoint("a")
     moving.work("echo new > file")
     assert moving.start("b", "cat file ~/talk.jsonl") == ["new", "old"]
+
+
+@pytest.mark.parametrize("mode", [HomeMode.ARCHIVED, HomeMode.SHARED])
+@pytest.mark.parametrize("host", "ab")
+def test_own_cwd_may_be_older_only_on_another_host(moving, tmp_path, mode, host):
+    moving.options, moving.rules = {"shared": tmp_path / "shared"}, replace(moving.rules, mode=mode)
+    moving.session = replace(moving.session, cwd=str(tmp_path / "mine"))
+    moving.run("a", "touch ~/talk.jsonl")
+    moving.start(host, ":")
+    assert moving.place.cwd_is_older == (host == "b")
+
+
+def test_restored_work_beside_a_surviving_home_is_reported_as_older(moving):
+    moving.start("a", "echo old | tee file > ~/talk.jsonl")
+    moving.checkpoint("a")
+    moving.work("echo new | tee file > ~/talk.jsonl")
+    shutil.rmtree(moving.place.cwd)
+    assert (moving.start("a", "cat file ~/talk.jsonl"), moving.place.cwd_is_older) == (["old", "new"], True)
+    assert (moving.start("b", "cat file ~/talk.jsonl"), moving.place.cwd_is_older) == (["old", "old"], False)
+
+
+def test_position_is_known_even_if_the_baseline_cannot_be_restored(moving, tmp_path):
+    moving.start("a", "mkdir -p ../.ses_1.baseline/git; echo marker > ../.ses_1.baseline/tree")
+    moving.checkpoint("a")
+    moving.start("b", "touch ../.ses_1.baseline")
+    assert moving.homes("b").resume(moving.place, moving.session, moving.rules, "run_1/0/0").place == "a"
 
 
 def test_shared_volume_keeps_its_newer_files(moving, tmp_path):

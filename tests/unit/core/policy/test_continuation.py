@@ -84,6 +84,11 @@ def test_notice_is_short_valid_input_whatever_the_calls_hold():
     assert all(each in notice for each in ("and 460 later calls", '"/new"', '["target"]'))
 
 
+def test_notice_warns_of_missing_calls_and_files_without_any_steps():
+    notice = write_notice(plan_continuation(OpenTurn(KEY, 1), position(1, 30), ()), (), cwd_is_older=True)
+    assert all(each in notice for each in ("last calls may be missing", "temporary", "may lack changes"))
+
+
 def test_profile_that_continues_must_name_its_transcript():
     with pytest.raises(InvalidRequest, match="continues needs transcript"):
         parse_acp_rules({"continues": True}, source="p.toml")
