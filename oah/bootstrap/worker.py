@@ -290,8 +290,10 @@ def _find_profiles_missing_shared_home(settings: Settings, profiles: Sequence[Pr
 
 def _build_home_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], HomeRules | None]:
     default = HomeMode(settings.homes_mode)
-    rules = {name: parse_home_rules(p.tables, default) for name, p in catalogue.items() if p.kind is not Kind.NOOP}
-    return rules.get
+    # A blob directory may be on this host alone. A deployment that sets a mode or a wait has chosen its placement.
+    movable = bool(settings.blobs_url) and not settings.model_fields_set & {"homes_mode", "home_wait_seconds"}
+    profiles = {name: profile for name, profile in catalogue.items() if profile.kind is not Kind.NOOP}
+    return {name: parse_home_rules(each.tables, default, movable=movable) for name, each in profiles.items()}.get
 
 
 def _build_agent_factories(

@@ -88,7 +88,8 @@ class DirectoryHomes:
         except (OSError, ValueError, Unavailable) as error:
             raise AgentError(f"cannot prepare the session's files: {error}", code="home_unavailable") from error
         cwd = session.cwd or str(trees.paths[WORK])
-        state = SessionHome(mode=rules.mode, host=self._host, place=place, cwd=cwd)
+        own_cwd = session.cwd is None and trees.worktree is None  # Another host may lack a worktree's repository.
+        state = SessionHome(mode=rules.mode, host=self._host, place=place, cwd=cwd, movable=rules.movable and own_cwd)
         lost = None
         if previous is not None:
             state = _continue_from(previous, state, recovered)
@@ -100,7 +101,7 @@ class DirectoryHomes:
         return PreparedHome(
             home=str(trees.paths[HOME]),
             cwd=cwd,
-            own_cwd=session.cwd is None and trees.worktree is None,
+            own_cwd=own_cwd,
             tmp=None if tmp is None else str(tmp),
             state=replace(state, warnings=carry_warnings(previous, recovered.warnings)),
             lost=lost,

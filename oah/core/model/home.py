@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 from enum import StrEnum
 from typing import Any
 
-from oah.core.model.artifact import blob_generation, is_snapshot_key
+from oah.core.model.artifact import blob_generation, is_checkpoint_key, is_snapshot_key
 
 EMPTY_SNAPSHOT = "empty"
 """Stands for the snapshot of a session without files, which needs no blob."""
@@ -62,6 +62,7 @@ class HomeRules:
         same_cwd: Whether resuming requires the original working directory.
         worktree: Default for sessions that specify no working directory.
         transcripts: Globs of the conversation's append-only files. Set only if the agent can continue a turn.
+        movable: Whether another host may restore a `local` session's checkpoint without waiting for the session's host.
     """
 
     mode: HomeMode = HomeMode.LOCAL
@@ -71,6 +72,7 @@ class HomeRules:
     same_cwd: bool = True
     worktree: Worktree | None = None
     transcripts: tuple[str, ...] = ()
+    movable: bool = False
 
 
 class FileWarningCode(StrEnum):
@@ -132,6 +134,7 @@ class SessionHome:
         generation: Sequence number of the latest save, including a failed one.
         bound: Whether runs wait for this location. Cleared when it has been unavailable for too long.
         preferred: Whether a portable session waits briefly for this location. Cleared when that wait is over.
+        movable: Whether a `local` session is portable while `snapshot` is a checkpoint.
         branch: The git branch that was checked out in `cwd` when the run ended.
         forked_from: The session of which this one is a fork.
     """
@@ -147,6 +150,7 @@ class SessionHome:
     generation: int = 0
     bound: bool = True
     preferred: bool = True
+    movable: bool = False
     branch: str | None = None
     forked_from: str | None = None
     warnings: tuple[FileWarning, ...] = ()
@@ -157,15 +161,21 @@ class SessionHome:
         return not self.unsaved and (self.snapshot or self.archive) is not None
 
     @property
+    def has_movable_checkpoint(self) -> bool:
+        """Whether any host can continue this `local` session's turn."""
+        return self.movable and self.is_saved and is_checkpoint_key(self.snapshot)
+
+    @property
     def pinned_location(self) -> str | None:
         """The location that the session's runs wait for, or None if its home is portable or lost."""
         local = self.mode is HomeMode.LOCAL or (self.mode is HomeMode.ARCHIVED and not self.is_saved)
-        return self.place or None if local and self.bound else None
+        return self.place or None if local and self.bound and not self.has_movable_checkpoint else None
 
     @property
     def preferred_location(self) -> str | None:
         """The location where a portable session can start without a restore, while that is worth a short wait."""
-        portable = self.mode is HomeMode.ARCHIVED and self.snapshot is not None and not self.unsaved
+        archived = self.mode is HomeMode.ARCHIVED and self.snapshot is not None and not self.unsaved
+        portable = archived or self.has_movable_checkpoint
         return self.place or None if portable and self.bound and self.preferred else None
 
     def to_dict(self) -> dict[str, Any]:
@@ -178,7 +188,7 @@ class SessionHome:
         if self.snapshot and is_snapshot_key(self.snapshot) and (self.mode is HomeMode.ARCHIVED or not self.place):
             document["work"] = [self.snapshot]
             document["archive"] = None if self.bound else self.snapshot
-        optional = ("snapshot", "unsaved", "work", "branch", "forked_from", "warnings")
+        optional = ("snapshot", "unsaved", "movable", "work", "branch", "forked_from", "warnings")
         return {name: value for name, value in document.items() if value or name not in optional}
 
 

@@ -43,6 +43,8 @@ class SessionFiles:
         entry = FileEntry(upload.path, "file", len(upload.content))
         home = session.home
         only_copy = home is not None and (home.pinned_location is not None or home.mode is HomeMode.SHARED)
+        if home is not None and home.has_movable_checkpoint:  # Only a turn in progress would save the file.
+            only_copy = bool(self.owners.get_owners([session.id]))
         if only_copy and upload.path not in self.uploads.pending_sizes(session.id):
             with contextlib.suppress(Unavailable):
                 if (worker := self._find_worker(session)) is not None:

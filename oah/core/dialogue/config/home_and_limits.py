@@ -55,8 +55,8 @@ class LimitsTable(Schema):
     """Core dumps are off by default."""
 
 
-def parse_home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:
-    """Build the home rules from the tables of a validated profile."""
+def parse_home_rules(table: Mapping[str, Any], default: HomeMode, *, movable: bool = False) -> HomeRules:
+    """Build the home rules from a validated profile's tables. Its own `mode` overrides `default` and `movable`."""
     section, resume = table.get("home", {}), table.get("resume", {})
     moves = resume or table.get("acp", {})
     transcript = moves.get("transcript", "") if moves.get("continues") else ""
@@ -68,6 +68,7 @@ def parse_home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:
         same_cwd=bool(resume) and not resume.get("any_cwd", False),
         worktree=worktree_from_dict(table.get("worktree")),
         transcripts=(transcript.replace("{ref}", "*").replace("**/", "*"),) if transcript else (),
+        movable=movable and bool(transcript) and "mode" not in section,
     )
 
 

@@ -182,3 +182,16 @@ def test_unbind_allows_start_on_other_host(store: Store, store_driver: StoreDriv
     assert store.conversations.unbind_homes([(S1, "p1")]) == 1
     assert store.conversations.unbind_homes([(S1, "p1")]) == 0
     assert started(try_start_at(store_driver, "p2")).session.home == replace(LOCAL, bound=False)
+
+
+@pytest.mark.parametrize(
+    ("changes", "portable"),
+    [({}, True), ({"movable": False}, False), ({"unsaved": True}, False), ({"snapshot": "s1-2-x.snapshot"}, False)],
+)
+def test_local_home_moves_without_waiting_only_with_a_movable_checkpoint(store, store_driver, changes, portable):
+    home = replace(LOCAL, **{"snapshot": "s1-2-x.checkpoint.snapshot", "movable": True, **changes})
+    complete_run(store, store_driver, home)
+    store_driver.submit()
+    assert try_start_at(store_driver, "p2").portable == portable
+    assert store.conversations.end_preferences([S1]) == ({S1} if portable else set())
+    assert isinstance(try_start_at(store_driver, "p2"), SessionOnOtherHost) != portable
