@@ -17,43 +17,58 @@ from tests.support.separate_disks import fleet_with_separate_disks
 pytestmark = pytest.mark.timeout(900)
 
 AGENT = "codex-acp"
+SECRET = "dummy-secret-in-the-environment"
 
 
-def read_saved_transcript(store, session):
+def read_saved_home(store, session):
+    """Return the text of the files in the home of the session's latest snapshot or checkpoint."""
     snapshots = SnapshotStore(store.blobs, session)
     with suppress(SnapshotDamaged):  # A later checkpoint has replaced this one.
         home = snapshots.load(store.sessions.get_session(session, None).home.snapshot).trees[HOME]
-        nodes = [node for node in map(Node.decode, snapshots.read_manifest(home)) if node.path.endswith(".jsonl")]
-        return b"".join(chunk for node in nodes for chunk in snapshots.read_chunks(node.chunks)).decode()
+        chunks = (chunk for node in map(Node.decode, snapshots.read_manifest(home)) for chunk in node.chunks)
+        return b"".join(snapshots.read_chunks(chunks)).decode(errors="replace")
     return ""
 
 
 def test_turn_continues_after_a_lost_disk_and_a_drain(postgres_server, tmp_path):
-    def wait_for_checkpoint(call):
-        """Return the run's worker once the model is stalled before a call, and everything earlier is saved."""
+    def wait_for_checkpoint(call, attempt):
+        """Return the run's worker once the model is stalled before a call, and everything earlier is recorded."""
+
+        def is_recorded():
+            ended = [step for step in store.runs.list_steps(run_id) if step.kind == "tool" and step.ended_at]
+            tokens = store.runs.get_run(run_id, None).report.usage.output_tokens
+            if (len(ended), tokens) != (call - 2, (call - 2) * TOKENS):
+                return False
+            saved = read_saved_home(store, session)
+            assert SECRET not in saved
+            return f"finished-{call - 1}" in saved and f'"answered": true, "attempt": {attempt}' in saved
+
         eventually(lambda: call in model.calls, within=300, every=0.1)
-        eventually(lambda: f"finished-{call - 1}" in read_saved_transcript(store, session), within=120, every=0.5)
-        tokens = (call - 2) * TOKENS
-        eventually(lambda: store.runs.get_run(run_id, None).report.usage.output_tokens == tokens, within=60, every=0.5)
+        eventually(is_recorded, within=180, every=0.5)
         return client.attempts(run_id)[-1]["worker_id"]
 
-    env = {"PATH": real_agents.path(AGENT), "OAH_WORKER__CHECKPOINT_SECONDS": "2"}
+    env = {
+        "PATH": real_agents.path(AGENT),
+        "OAH_WORKER__CHECKPOINT_SECONDS": "2",
+        "OAH_WORKER__PROFILES": f'["{AGENT}"]',
+        "OAH_BUS__IN_CONTROLLER": "false",
+    }
     with (
         fleet_with_separate_disks(postgres_server, env) as fleet,
         closing(open_store(fleet.plan.env["OAH_DATABASE_URL"])) as store,
         closing(NumberedCalls(AGENT, 1, "git init -q; echo {n} >> f{n}", stalls=(4, 5))) as model,
     ):
         client, provider = fleet.client, real_agents.environment(AGENT, model.url, tmp_path)
-        session = client.create_session(AGENT, permissions="all", env=provider)["id"]
+        session = client.create_session(AGENT, permissions="all", env={**provider, "TOKEN": SECRET})["id"]
         assert client.wait(client.submit(session, "Make a repository.")["id"], timeout=400)["status"] == "completed"
         model.count = 5
         client.upload_file(session, "f2", "uploaded\n")
         run_id = client.submit(session, PROMPT)["id"]
 
-        worker = fleet.worker_of(wait_for_checkpoint(4))
+        worker = fleet.worker_of(wait_for_checkpoint(4, attempt=1))
         fleet.kill(worker)
         shutil.move(fleet.data_dir.with_name(worker), fleet.data_dir.with_name("lost"))
-        survivor = wait_for_checkpoint(5)
+        survivor = wait_for_checkpoint(5, attempt=2)
         client.drain(survivor, deadline_seconds=0, stay=True)
         eventually(lambda: client.attempts(run_id)[-1]["outcome"] == "released", within=120, every=0.5)
         client.uncordon(survivor)
