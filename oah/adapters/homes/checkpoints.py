@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 import contextlib
+import logging
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.layout import baseline_directory, discard, staging
 from oah.adapters.homes.session_trees import SessionTrees
-from oah.adapters.homes.snapshots.format import BASELINE, GIT_STATE, HOME, WORK, CheckpointNote, Snapshot, Tree
+from oah.adapters.homes.snapshots.format import (
+    BASELINE,
+    GIT_STATE,
+    HOME,
+    WORK,
+    CheckpointNote,
+    Snapshot,
+    SnapshotDamaged,
+    Tree,
+)
 from oah.adapters.homes.snapshots.index import IndexWriter
 from oah.adapters.homes.snapshots.reader import TreeReader
 from oah.adapters.homes.snapshots.scan import TreeTooLarge, measure_files
@@ -17,7 +28,9 @@ from oah.adapters.homes.snapshots.writer import save_tree
 from oah.core.model.artifact import is_checkpoint_key
 from oah.core.model.checkpoint import TurnPosition
 from oah.core.model.home import HomeRules, SessionHome
+from oah.errors import OahError
 
+log = logging.getLogger(__name__)
 _MAX_PASSES = 3
 
 
@@ -27,6 +40,8 @@ class Checkpoints:
     def __init__(self, config: HomeDirectories, trees: SessionTrees, session_id: str) -> None:
         self._config, self._trees, self._store = config, trees, trees.store
         self._baseline = baseline_directory(config.work.resolve(), session_id)
+        self._packs: set[str] = set()
+        """The packs of the trees that this operation has saved."""
 
     def save(
         self, state: SessionHome, session_ref: str | None, rules: HomeRules, position: TurnPosition, *, live: bool
@@ -38,16 +53,11 @@ class Checkpoints:
         parent = self._store.find(state.snapshot)
         previous = {} if parent is None else parent.trees
         generation = max(state.generation, self._store.last_generation()) + 1
-        trees = {HOME: self._save_home(previous.get(HOME), generation, rules, live=live)}
-        if WORK in self._trees.paths:
-            idle = live and trees[HOME] == previous.get(HOME)
-            trees |= self._save_work(dict(previous), generation, live=live, idle=idle)
-        marker = self._read_marker() if WORK in trees else ""
-        if marker:
-            try:
-                trees[BASELINE] = self._save(BASELINE, self._baseline / "git", previous.get(BASELINE), generation)
-            except TreeTooLarge:  # The turn matters more than the start of its diff.
-                marker = ""
+        try:
+            trees, marker = self._save_trees(previous, generation, rules, live=live)
+        except Exception:  # The failure may repeat for hours, and only a later success would collect these packs.
+            self._store.discard(self._packs - (set() if parent is None else parent.packs))
+            raise
         earlier = None if parent is None else parent.checkpoint
         if state.snapshot and earlier and earlier.position.turn == position.turn and trees == previous:
             key = state.snapshot
@@ -64,8 +74,27 @@ class Checkpoints:
         if note is None or note.position.turn != turn:
             return None
         if note.baseline and note.baseline != self._read_marker():
-            self._restore_baseline(snapshot.trees[BASELINE], note.baseline)
+            try:
+                self._restore_baseline(snapshot.trees[BASELINE], note.baseline)
+            except (SnapshotDamaged, OSError, OahError) as error:  # The notice still needs the position.
+                log.warning("cannot restore the diff's baseline from %s: %s", key, error)
         return note.position
+
+    def _save_trees(
+        self, previous: Mapping[str, Tree], generation: int, rules: HomeRules, *, live: bool
+    ) -> tuple[dict[str, Tree], str]:
+        """Return the saved trees, and the text that identifies the baseline among them."""
+        trees = {HOME: self._save_home(previous.get(HOME), generation, rules, live=live)}
+        if WORK in self._trees.paths:
+            idle = live and trees[HOME] == previous.get(HOME)
+            trees |= self._save_work(previous, generation, live=live, idle=idle)
+        marker = self._read_marker() if WORK in trees else ""
+        if marker:
+            try:
+                trees[BASELINE] = self._save(BASELINE, self._baseline / "git", previous.get(BASELINE), generation)
+            except (TreeTooLarge, OSError):  # The turn matters more than the start of its diff.
+                marker = ""
+        return trees, marker
 
     def _save_home(self, previous: Tree | None, generation: int, rules: HomeRules, *, live: bool) -> Tree:
         """Save transcripts as they were before any other file was read, so that no result refers to a later file."""
@@ -76,7 +105,7 @@ class Checkpoints:
         sizes = measure_files(home, self._trees.tree_rules(HOME), rules.transcripts)
         return self._save(HOME, home, previous, generation, growing=growing, sizes=sizes)
 
-    def _save_work(self, previous: dict[str, Tree], generation: int, *, live: bool, idle: bool) -> dict[str, Tree]:
+    def _save_work(self, previous: Mapping[str, Tree], generation: int, *, live: bool, idle: bool) -> dict[str, Tree]:
         """Scan until two passes agree, because one can miss a moved file. The last pass follows the git state."""
         work, is_worktree = self._trees.paths[WORK], self._trees.worktree is not None
         trees = {name: previous[name] for name in (WORK, GIT_STATE) if name in previous}
@@ -106,6 +135,7 @@ class Checkpoints:
         with contextlib.closing(IndexWriter(path)) as index:
             tree = save_tree(self._store, path, rules, previous=previous, generation=generation, index=index)
             index.commit()
+        self._packs |= tree.packs
         return tree
 
     def _read_marker(self) -> str:

@@ -88,7 +88,8 @@ class DirectoryHomes:
         except (OSError, ValueError, Unavailable) as error:
             raise AgentError(f"cannot prepare the session's files: {error}", code="home_unavailable") from error
         cwd = session.cwd or str(trees.paths[WORK])
-        state = SessionHome(mode=rules.mode, host=self._host, place=place, cwd=cwd)
+        own_cwd = session.cwd is None and trees.worktree is None  # Another host may lack a worktree's repository.
+        state = SessionHome(mode=rules.mode, host=self._host, place=place, cwd=cwd, movable=rules.movable and own_cwd)
         lost = None
         if previous is not None:
             state = _continue_from(previous, state, recovered)
@@ -100,12 +101,13 @@ class DirectoryHomes:
         return PreparedHome(
             home=str(trees.paths[HOME]),
             cwd=cwd,
-            own_cwd=session.cwd is None and trees.worktree is None,
+            own_cwd=own_cwd,
             tmp=None if tmp is None else str(tmp),
             state=replace(state, warnings=carry_warnings(previous, recovered.warnings)),
             lost=lost,
             omitted=recovered.omitted,
             restored=HOME in recovered.restored,
+            cwd_is_older=set(recovered.restored) == {WORK} or (session.cwd is not None and _has_moved(previous, state)),
             forked=recovered.forked,
             warnings=tuple(recovered.warnings),
         )
@@ -277,6 +279,11 @@ class DirectoryHomes:
         folder.mkdir(parents=True, exist_ok=True)
         if self._directories.uid is not None:
             folder.chmod(TRAVERSABLE_MODE)
+
+
+def _has_moved(previous: SessionHome | None, state: SessionHome) -> bool:
+    """Hosts with `shared` homes have one storage ID, so only their names differ."""
+    return previous is not None and (previous.place, previous.host) != (state.place, state.host)
 
 
 def _continue_from(previous: SessionHome, state: SessionHome, recovered: Recovered) -> SessionHome:
