@@ -8,8 +8,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from oah.adapters.git.worktree import BRANCH
 from oah.cli.local_checkout import is_applied, run_git
-from oah.core.model.repository import session_branch
 from oah.core.parsing.patch import split_patch
 from oah.errors import Conflict
 
@@ -32,7 +32,7 @@ class LocalWorktree:
     @property
     def branch(self) -> str:
         """The name of the session's branch."""
-        return session_branch(self.session_id)
+        return BRANCH.format(session=self.session_id)
 
     @property
     def _has_files(self) -> bool:
