@@ -75,6 +75,7 @@ def build_worker(
     endpoint: PrivateEndpoint | None = None,
     api_url: Callable[[], str | None] | None = None,
     on_drain: Callable[[], None] | None = None,
+    caller_secrets: Callable[[str], Mapping[str, str]] = lambda _: {},
 ) -> Worker:
     """Build a worker under the configured name or the next free one.
 
@@ -169,6 +170,7 @@ def build_worker(
         free_disk_space=build_disk_eviction(resources, homes, home_rules),
         home_rules=home_rules,
         secrets=resources.secrets,
+        caller_secrets=caller_secrets,
         provider_rules=collect_provider_rules(catalogue).get,
         start_proxy=start_proxy,
         reloads_env=lambda profile: "run.env" in catalogue[profile].boot,
@@ -323,7 +325,7 @@ def _build_agent_factories(
     return AgentsByProfile(pty, NoopAgentFactory()), commands
 
 
-def run_worker(settings: Settings) -> int:
+def run_worker(settings: Settings, *, caller_secrets: Callable[[str], Mapping[str, str]] = lambda _: {}) -> int:
     """Run `oah-worker` and return its exit code."""
     require_redis_server(settings, "oah-worker")
     resources = open_resources(settings, process="worker")
@@ -336,7 +338,9 @@ def run_worker(settings: Settings) -> int:
         stuck=lambda: worker.liveness.stuck(),
         pages={"/pool": lambda: worker.slot_scaler.view()},
     )
-    worker = build_worker(resources, endpoint=endpoint, on_drain=lambda: _request_stop(group))
+    worker = build_worker(
+        resources, endpoint=endpoint, on_drain=lambda: _request_stop(group), caller_secrets=caller_secrets
+    )
     startup_gate = build_startup_gate(resources, "worker-prelude", resources.store.migrate, lambda: [worker])
     collector = Loop("gc", collect_garbage, interval=timedelta(minutes=1), clock=resources.clock)
     group = ComponentGroup([collector, endpoint.component, startup_gate], clock=resources.clock)

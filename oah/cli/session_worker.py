@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import click
 
@@ -12,7 +12,6 @@ from oah.cli.commands.serve import ServeCommand
 from oah.cli.connection import load_settings
 from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import allow_repositories
-from oah.core.policy.caller import CALLER_WORKSPACE
 from oah.runtime.gc_tuning import pause_gc
 
 
@@ -32,13 +31,13 @@ def session_worker_run(ctx: click.Context, /, name: str, lifeline: int) -> None:
             return
         watch_parent()
         request = WorkerRequest(**json.loads(line))
-        _apply(request)
+        secrets = {request.session["id"]: _apply(request)}
         options = {"name": name, "pool": request.session["pool"], "check_profiles": "program"}
-        ctx.exit(run_worker(load_settings(worker=options)))
+        ctx.exit(run_worker(load_settings(worker=options), caller_secrets=lambda each: secrets.get(each, {})))
 
 
-def _apply(request: WorkerRequest) -> None:
-    """Put the caller's variables and secrets into the environment, from which the worker takes its settings."""
+def _apply(request: WorkerRequest) -> Mapping[str, str]:
+    """Put the caller's variables into the environment, from which the worker takes its settings. Return the secrets."""
     for name, value in request.variables.items():
         if name == "PATH":
             os.environ[name] = os.pathsep.join(filter(None, (value, os.environ.get(name))))
@@ -53,6 +52,5 @@ def _apply(request: WorkerRequest) -> None:
 
         caller = CallerEnvironment(session["agent"], find_profile(settings.data_dir, session["agent"]))
         secrets = caller.worker_secrets(session, settings.data_dir)
-    secrets = {**secrets, CALLER_WORKSPACE: session["workspace_id"]}
-    os.environ.update({f"OAH_SECRET_{name}": value for name, value in secrets.items()})
     os.environ.update(allow_repositories(settings, *([session["worktree"]["repo"]] if session["worktree"] else [])))
+    return secrets

@@ -162,6 +162,8 @@ class WorkerContext:
     reloads_env: Callable[[str], bool] = lambda profile: False
     """Whether a profile's program reads its variables from `run.env` before each run."""
     secrets: Secrets = field(default_factory=NullSecrets)
+    caller_secrets: Callable[[str], Mapping[str, str]] = lambda session_id: {}
+    """Returns the keys and rules of the user whose `oah exec` started a session, if this worker can get them."""
     provider_rules: Callable[[str], ProviderRules | None] = lambda profile: None
     """Returns how a profile's program reaches its model, or None if it has no model."""
     start_proxy: Callable[[TicketOffice], Proxy] | None = None

@@ -97,7 +97,7 @@ class ProxyWorker:
         started = replace(started, session=replace(started.session, env=env))
         assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE)
         self.table.record_start(started, assignment.fence.token, begun_at=0)
-        given = self.secrets.resolve(assignment, warm)
+        given = self.secrets.resolve(assignment, warm, {})
 
         def ask(**options):
             headers = {"x-api-key": given["KEY"], **options.pop("headers", {})}

@@ -13,7 +13,6 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import is_secret_name
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.parsing.text import decode_text
-from oah.core.policy.caller import CALLER_WORKSPACE, SECRET_PREFIX
 from oah.errors import AgentError, OahError
 
 PREFIX = "OAH_SECRET_"
@@ -49,8 +48,6 @@ class WorkerSecrets:
             except (OSError, OahError) as error:
                 # Falling back to a global secret would give the agent another account's credentials.
                 raise AgentError(f"cannot read the secret {name}: {error}", code="secret_missing") from error
-        if name.startswith(SECRET_PREFIX) and self._env_secrets.get(CALLER_WORKSPACE, workspace_id) != workspace_id:
-            return None
         return self._env_secrets.get(name)
 
     def _find_files(self, directory: Path, name: str, workspace_id: WorkspaceId) -> Iterator[Path]:

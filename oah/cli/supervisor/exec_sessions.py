@@ -1,7 +1,8 @@
 """Serve the sessions of `oah exec` from `oah up`.
 
 A command asks for a worker with its keys and rules. A prompt from the console or the API starts one on demand: with the
-variables of the session's last command if `oah up` has seen it, and otherwise with those of `oah up` itself.
+variables of the session's last command if `oah up` has seen it, and otherwise with those of `oah up` itself. Only
+the sessions that `oah exec` has recorded in the data directory get a worker.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from oah.cli.supervisor.session_workers import SessionWorker, SessionWorkers, Wo
 from oah.cli.supervisor.stack import EXEC_LOCK_FILE, StackPlan, fetch_page
 from oah.core.policy.caller import is_exec_pool
 from oah.errors import Unavailable
+from oah.runtime.exec_records import ExecRecords
 
 _POLL_SECONDS = 1.0
 _RETRY_SECONDS = 15.0
@@ -38,6 +40,7 @@ class ExecSessions:
         self._plan, self._workers, self._report, self._has_workers = plan, workers, report, has_workers
         self._commands: dict[str, WorkerRequest] = {}
         """The last command's request for each pool, without its secrets."""
+        self._records = ExecRecords(plan.data_dir)
         self._tried_at: dict[str, float] = {}
         self._stopped = threading.Event()
         self._control: ControlServer | None = None
@@ -95,24 +98,16 @@ class ExecSessions:
         now = time.monotonic()
         self._tried_at = {pool: at for pool, at in self._tried_at.items() if pool in busy and now - at < _RETRY_SECONDS}
         unserved = {pool for pool, load in busy.items() if not (load["workers"] or self._workers.serves(pool))}
-        if wanted := unserved - self._tried_at.keys():
-            self._tried_at |= dict.fromkeys(wanted, now)
-            self._adopt(wanted)
+        for pool in unserved - self._tried_at.keys():
+            self._tried_at[pool] = now
+            if session_id := self._records.find_session(pool):
+                self._adopt(self._get(f"/v1/sessions/{session_id}"))
 
-    def _adopt(self, pools: set[str]) -> None:
-        runs = self._get("/v1/runs?status=queued&limit=200")["items"]
-        for session_id in dict.fromkeys(run["session_id"] for run in runs):
-            session = self._get(f"/v1/sessions/{session_id}")
-            pool = session["pool"]
-            last = self._commands.get(pool, WorkerRequest(session={"workspace_id": "default"}))
-            # Anyone can name a pool, so another workspace does not get this user's keys by doing so.
-            if pool in pools and session["workspace_id"] == last.session["workspace_id"]:
-                self._report(f"starting a worker for session {session_id}")
-                worker = self._workers.acquire(WorkerRequest(session=session, variables=last.variables))
-                self._workers.release(worker, keep=True)
-                pools.discard(pool)
-            if not pools:
-                return
+    def _adopt(self, session: Mapping[str, Any]) -> None:
+        self._report(f"starting a worker for session {session['id']}")
+        last = self._commands.get(session["pool"], WorkerRequest(session=session))
+        worker = self._workers.acquire(WorkerRequest(session=session, variables=last.variables))
+        self._workers.release(worker, keep=True)
 
     def _get(self, path: str) -> Any:
         body = fetch_page(self._plan, path, key=read_admin_key(self._plan.data_dir))

@@ -18,9 +18,7 @@ from oah.errors import AgentError
 POOL_PREFIX = "private-"
 SECRET_PREFIX = "CALLER_"
 CALLER_SECRET = "CALLER_ENVIRONMENT"
-"""The worker's secret that holds the encoded `Caller`."""
-CALLER_WORKSPACE = "CALLER_WORKSPACE_ID"
-"""The worker's secret that names the only workspace that gets the caller's secrets. Any workspace can name a pool."""
+"""The name of the caller's secret that holds the encoded `Caller`."""
 EXPORTED_ENDPOINTS = "oah.exported_endpoints"
 """Metadata key for the endpoint variables that a session got from the environment, not from an option or a default."""
 

@@ -16,13 +16,15 @@ from oah.core.model.ids import RunId
 from oah.core.model.session import Session
 from oah.core.options import SessionOptions
 from oah.core.policy import auto_answer
-from oah.core.policy.caller import CALLER_SECRET, POOL_PREFIX, Caller, apply_login, combine_environment
+from oah.core.policy.caller import CALLER_SECRET, Caller, apply_login, combine_environment
 from oah.core.policy.repositories import with_git_instructions
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome
 from oah.ports.store.resume_state import OpenedAgent
+from oah.runtime.exec_records import ExecRecords
 from oah.worker.context import WorkerContext
+from oah.worker.execution.callers import Callers
 from oah.worker.execution.provider_access import ProviderAccess
 from oah.worker.execution.reporter import AttemptReporter
 from oah.worker.execution.repository_steps import RepositorySteps
@@ -52,6 +54,7 @@ class AgentLauncher:
         self._files = files
         self._repositories = repositories
         self._secrets = AgentSecrets(context.secrets, context.reloads_env, providers)
+        self._callers = Callers(context.store, ExecRecords(context.data_dir), context.caller_secrets)
         self._context = context
         self._table = table
         self._warm_agents = parked
@@ -70,10 +73,7 @@ class AgentLauncher:
         patterns = self.answer_rules(session).deny_patterns
         agent = self._warm_agents.take(session.id)
         try:
-            if (caller := self._find_caller(session)) is not None:
-                session = replace(session, env=combine_environment(session, caller))
-                assignment.started = replace(assignment.started, session=session)
-            env = self._secrets.resolve(assignment, agent)
+            env = self._resolve_environment(assignment, agent)
             reused = agent is not None and self._reuse(assignment, entry, agent, env, patterns)
         except Exception:
             _close(agent)
@@ -97,12 +97,14 @@ class AgentLauncher:
         profile = self._context.answers(session.lane.profile)
         return auto_answer.Rules(self._context.workspace_answers(session.workspace_id), profile + own)
 
-    def _find_caller(self, session: Session) -> Caller | None:
-        """Return the user's environment, if this worker belongs to a private server."""
-        if not session.lane.pool.startswith(POOL_PREFIX):
-            return None
-        encoded = self._context.secrets.get_secret(CALLER_SECRET, session.workspace_id)
-        return None if encoded is None else apply_login(session, Caller.decode(encoded))
+    def _resolve_environment(self, assignment: Assignment, warm: Agent | None) -> dict[str, str]:
+        """Return the agent's variables. A session of `oah exec` also gets its user's, and the attempt a `caller`."""
+        session = assignment.started.session
+        if secrets := self._callers.find_secrets(session):
+            assignment.caller = apply_login(session, Caller.decode(secrets[CALLER_SECRET]))
+            session = replace(session, env=combine_environment(session, assignment.caller))
+            assignment.started = replace(assignment.started, session=session)
+        return self._secrets.resolve(assignment, warm, secrets)
 
     def _reuse(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]
@@ -173,7 +175,7 @@ class AgentLauncher:
         deadline = self._table.deadline(session.id, entry.token)
         if deadline is None:
             raise LeaseError("the session's lease was lost before its agent started")
-        caller = self._find_caller(session)
+        caller = assignment.caller
         return self._context.agents.open(
             AgentSpec(
                 agent_id=agent_id,

@@ -36,17 +36,22 @@ class AgentSecrets:
         self._providers = providers
         self._given: WeakKeyDictionary[Agent, _Given] = WeakKeyDictionary()
 
-    def resolve(self, assignment: Assignment, warm: Agent | None) -> dict[str, str]:
+    def resolve(self, assignment: Assignment, warm: Agent | None, callers: Mapping[str, str]) -> dict[str, str]:
         """Return the session's current environment and set the attempt's mask. Raises AgentError or Unavailable.
 
-        A key that stays in the worker's proxy appears as a placeholder.
+        A key that stays in the worker's proxy appears as a placeholder. `callers` has the secrets of the user whose
+        `oah exec` started the session.
         """
         session, env, bound, values = assignment.started.session, {}, {}, []
         for name, value in session.env.items():
             if isinstance(value, str):
                 env[name] = value
                 continue
-            secret = self._require(assignment, warm, value.get("secret", ""))
+            wanted = value.get("secret", "")
+            if wanted in callers:
+                secret = ResolvedSecret(wanted, callers[wanted].strip())
+            else:
+                secret = self._require(assignment, warm, wanted)
             values.append(secret.value)
             if secret.origin is None:
                 env[name] = secret.value

@@ -17,6 +17,7 @@ from oah.core.model.result_source import ResultSource
 from oah.core.model.run import ReadyClass, RunKind
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
+from oah.core.policy.caller import Caller
 from oah.core.policy.step_tracker import StepTracker
 from oah.ports.agent import Agent, TurnResult
 from oah.ports.homes import PreparedHome
@@ -104,6 +105,8 @@ class Assignment:
     """Set if the session uses the worker's proxy."""
     proxy_url: str | None = None
     """The address that replaces the provider's, if the program's model requests pass the proxy."""
+    caller: Caller | None = None
+    """The environment of the user whose `oah exec` started the session."""
     meter: AttemptMeter | None = None
     baseline: Baseline | None = None
     """The state of the git working tree before the run."""

@@ -4,16 +4,14 @@ import json
 import os
 import signal
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 
-from oah.adapters.system.secrets import PREFIX, WorkerSecrets
-from oah.cli import session_worker
-from oah.cli.supervisor import control, exec_sessions
+from oah.cli.supervisor import control, exec_sessions, session_workers
 from oah.cli.supervisor.session_workers import IDLE_SECONDS, SessionWorkers, WorkerRequest
 from oah.cli.supervisor.stack import StackPlan
 from oah.errors import Unavailable
+from oah.runtime.exec_records import ExecRecords
 from tests.support import eventually
 
 
@@ -100,43 +98,28 @@ def test_killed_worker_is_restarted_for_its_command(stack):
 OWN_POOL = "private-0123456789ab"
 
 
-@pytest.mark.parametrize(
-    ("pool", "commanded", "queued", "variables"),
-    [
-        (OWN_POOL, None, "default", [{}]),
-        (OWN_POOL, "ws_a", "ws_a", [{"KEY": "dummy-a"}]),
-        (OWN_POOL, None, "ws_a", []),
-        (OWN_POOL, "default", "ws_a", []),
-        (OWN_POOL, "ws_a", "default", []),
-        ("private-gpu", None, "default", []),
-    ],
-)
-def test_up_starts_a_worker_only_for_an_exec_pool_in_its_own_workspace(
-    tmp_path, monkeypatch, pool, commanded, queued, variables
-):
+@pytest.fixture
+def up(tmp_path, monkeypatch, stack):
+    """The supervisor of `oah up`, whose API has one session with a queued run in a private pool."""
+    session = {"id": "ses_1", "pool": OWN_POOL, "active_run_id": None, "queued_count": 1}
     pages = {
-        "/v1/pools": {"items": [{"pool": pool, "sure": True, "ready": 1, "workers": 0}]},
-        "/v1/runs": {"items": [{"session_id": "ses_1"}]},
-        "/v1/sessions/ses_1": {"pool": pool, "workspace_id": queued},
+        "/v1/pools": {"items": [{"pool": OWN_POOL, "sure": True, "ready": 1, "workers": 0}]},
+        "/v1/sessions/ses_1": session,
     }
-    monkeypatch.setattr(exec_sessions, "fetch_page", lambda _, path, key: json.dumps(pages[path.partition("?")[0]]))
-    workers = Mock(serves=lambda _: False)
-    supervisor = exec_sessions.ExecSessions(StackPlan(tmp_path), workers, print, has_workers=True)
-    if commanded:
-        session = {"pool": pool, "workspace_id": commanded}
-        supervisor.acquire(WorkerRequest(session=session, variables={"KEY": "dummy-a"}))
+    monkeypatch.setattr(exec_sessions, "fetch_page", lambda _, path, key: json.dumps(pages[path]))
+    monkeypatch.setattr(session_workers, "is_ready", lambda *_: True)
+    return exec_sessions.ExecSessions(StackPlan(tmp_path), stack.workers, print, has_workers=True), session
+
+
+def test_up_starts_a_worker_only_for_a_session_that_exec_has_recorded(tmp_path, stack, up):
+    supervisor, session = up
+    ExecRecords(tmp_path).add("ses_2", "private-ba9876543210")
     supervisor._poll()
-    assert [call.args[0].variables for call in workers.acquire.call_args_list] == variables
-
-
-def test_worker_gives_the_callers_keys_only_to_the_sessions_workspace(tmp_path, monkeypatch):
-    env = {"OAH_DATA_DIR": str(tmp_path), "OAH_SECRET_SHARED": "dummy-shared"}
-    monkeypatch.setattr(os, "environ", env)
-    session = {"workspace_id": "ws_a", "worktree": None}
-    session_worker._apply(WorkerRequest(session=session, secrets={"CALLER_KEY": "dummy-a"}))
-    secrets = WorkerSecrets(environment={name.removeprefix(PREFIX): value for name, value in env.items()})
-    assert [secrets.get_secret("CALLER_KEY", each) for each in ("ws_a", "ws_b")] == ["dummy-a", None]
-    assert secrets.get_secret("SHARED", "ws_b") == "dummy-shared"
+    assert stack.children == []
+    ExecRecords(tmp_path).add("ses_1", OWN_POOL)
+    supervisor._tried_at.clear()
+    supervisor._poll()
+    assert [json.loads(child.lifeline.readline())["session"] for child in stack.children] == [session]
 
 
 class Supervisor:

@@ -23,7 +23,8 @@ from oah.cli.connection import Connection, is_inside_run, is_local, load_setting
 from oah.cli.errors import print_warning
 from oah.cli.supervisor.control import SupervisorLink
 from oah.core.policy.caller import POOL_PREFIX
-from oah.errors import InvalidRequest
+from oah.errors import Conflict, InvalidRequest
+from oah.runtime.exec_records import ExecRecords
 from oah.runtime.running_stack import read_published_settings
 
 if TYPE_CHECKING:
@@ -51,6 +52,7 @@ class ExecServer:
         self.local = not self.shared or is_local(connection.url)
         self.keeps_agent = self._has_callers_keys = False
         self._data_dir = self._private.data_dir if self._private else connection.data_dir
+        self._records = ExecRecords(self._data_dir)
         self.client = connection.client if self._private is None else self._start(self._private)
         name = str(self._data_dir) if self._private or self._is_own_up else connection.url
         self.conversations = Conversations(self.client, name, local=self.local)
@@ -106,9 +108,25 @@ class ExecServer:
         fields = CallerEnvironment(agent, profile).session_fields(spec, defaults.get("env") or {}, shared=self.shared)
         return {"pool": POOL_PREFIX + secrets.token_hex(6), **fields}
 
+    def record(self, session: Document) -> None:
+        """Give the user's keys from now on to a session that this command has created for them, or the user named."""
+        if self._has_own_pool(session):
+            self._records.add(session["id"], session["pool"])
+
+    def require_recorded(self, session: Document) -> None:
+        """Refuse a session that expects the user's keys, but that somebody else may have created. Raises Conflict."""
+        if self._has_own_pool(session) and not self._records.has(session["id"]):
+            raise Conflict(
+                f"this directory's last session, {session['id']}, is not known to come from your `oah exec`",
+                hint=f"to give it your keys, pass --session {session['id']} instead of --continue",
+            )
+
+    def _has_own_pool(self, session: Document) -> bool:
+        return session["pool"].startswith(POOL_PREFIX) and (not self.shared or self._is_own_up)
+
     def serve(self, session: Document) -> None:
         """Start the session's own worker, if it needs one. Raises InvalidRequest or Unavailable."""
-        self._has_callers_keys = session["pool"].startswith(POOL_PREFIX) and (not self.shared or self._is_own_up)
+        self._has_callers_keys = self._has_own_pool(session)
         if self._has_callers_keys or self._private:
             request = build_request(session, self._data_dir)
             host = self._private or self._up or self._start_beside_up()

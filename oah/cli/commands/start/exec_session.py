@@ -25,11 +25,14 @@ def open_session(server: ExecServer, *, session_spec: Spec, keep: bool, **option
     session: Document
     if options["resume"]:
         session = server.conversations.find_last(agent=session_spec.get("agent"), workspace=options["workspace"])
+        server.require_recorded(session)
         click.echo(f"continuing session {session['id']} with {session['agent']}", err=True)
     elif options["session"] is not None:
         session = server.client.session(options["session"])
+        server.record(session)
     else:
         session = _create(server, session_spec, no_cwd=options["no_cwd"], workspace=options["workspace"])
+        server.record(session)
         server.conversations.remember(session)
         return session, not (keep or "repository" in session)  # Only an open session can publish its work.
     was_open = session["state"] == "open"

@@ -32,6 +32,7 @@ from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.policy.caller import POOL_PREFIX
 from oah.errors import OahError
 from oah.runtime.credentials import credentials_path
+from oah.runtime.exec_records import ExecRecords
 
 if TYPE_CHECKING:
     from oah.cli.output import Document
@@ -80,6 +81,7 @@ def start_for_command(connection: Connection) -> Client | None:
     if command in _WORKER_COMMANDS:
         session = client.session(context.params["session_id"])
         if session["pool"].startswith(POOL_PREFIX):
+            ExecRecords(server.data_dir).add(session["id"], session["pool"])
             server.serve(build_request(session, server.data_dir))
     return client
 

@@ -1,0 +1,40 @@
+"""Record the sessions that get a user's keys and rules.
+
+Anyone who can create a session can choose its pool and metadata, so neither proves that it came from `oah exec`. Only
+the user can write to the data directory.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from oah.core.policy.caller import is_exec_pool
+
+
+class ExecRecords:
+    """One file for each session of `oah exec`, and one for each private pool that names the pool's first session."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self._directory = data_dir / "exec-sessions"
+
+    def add(self, session_id: str, pool: str) -> None:
+        """Record a session. Raises OSError."""
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        (self._directory / session_id).touch()
+        if is_exec_pool(pool) and self.find_session(pool) is None:
+            (self._directory / pool).write_text(session_id, encoding="ascii")
+
+    def exist(self) -> bool:
+        """Return whether any session was recorded."""
+        return self._directory.is_dir()
+
+    def has(self, session_id: str) -> bool:
+        """Return whether a session was recorded."""
+        return (self._directory / session_id).is_file()
+
+    def find_session(self, pool: str) -> str | None:
+        """Return the ID of the session for which `oah exec` created a private pool."""
+        try:
+            return (self._directory / pool).read_text(encoding="ascii") or None
+        except FileNotFoundError:
+            return None
