@@ -10,6 +10,7 @@ import click
 
 from oah.cli.commands.serve import ServeCommand
 from oah.cli.connection import load_settings
+from oah.cli.supervisor.control import request_secrets
 from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import allow_repositories
 from oah.runtime.gc_tuning import pause_gc
@@ -31,13 +32,19 @@ def session_worker_run(ctx: click.Context, /, name: str, lifeline: int) -> None:
             return
         watch_parent()
         request = WorkerRequest(**json.loads(line))
-        secrets = {request.session["id"]: _apply(request)}
-        options = {"name": name, "pool": request.session["pool"], "check_profiles": "program"}
-        ctx.exit(run_worker(load_settings(worker=options), caller_secrets=lambda each: secrets.get(each, {})))
+        _apply(request)
+        settings = load_settings(worker={"name": name, "pool": request.session["pool"], "check_profiles": "program"})
+
+        def read_secrets(session_id: str) -> Mapping[str, str]:
+            if request.secrets is None:
+                return request_secrets(settings.data_dir, session_id)
+            return request.secrets if session_id == request.session["id"] else {}
+
+        ctx.exit(run_worker(settings, caller_secrets=read_secrets))
 
 
-def _apply(request: WorkerRequest) -> Mapping[str, str]:
-    """Put the caller's variables into the environment, from which the worker takes its settings. Return the secrets."""
+def _apply(request: WorkerRequest) -> None:
+    """Put the caller's variables into the environment, from which the worker takes its settings."""
     for name, value in request.variables.items():
         if name == "PATH":
             os.environ[name] = os.pathsep.join(filter(None, (value, os.environ.get(name))))
@@ -45,12 +52,5 @@ def _apply(request: WorkerRequest) -> Mapping[str, str]:
             os.environ.pop(name, None)
         else:
             os.environ[name] = value
-    settings, session, secrets = load_settings(), request.session, request.secrets
-    if secrets is None:
-        from oah.cli.commands.start.caller_environment import CallerEnvironment
-        from oah.cli.commands.start.local_profiles import find_profile
-
-        caller = CallerEnvironment(session["agent"], find_profile(settings.data_dir, session["agent"]))
-        secrets = caller.worker_secrets(session, settings.data_dir)
-    os.environ.update(allow_repositories(settings, *([session["worktree"]["repo"]] if session["worktree"] else [])))
-    return secrets
+    worktree = request.session["worktree"]
+    os.environ.update(allow_repositories(load_settings(), *([worktree["repo"]] if worktree else [])))

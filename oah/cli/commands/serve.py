@@ -5,6 +5,9 @@ Each blocks until its server stops and exits with that server's exit code.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 import click
@@ -49,7 +52,13 @@ def worker_run(ctx: click.Context, /, **options: Any) -> None:
         settings = load_settings(worker=options)
         from oah.bootstrap.worker import run_worker
 
-        ctx.exit(run_worker(settings))
+        ctx.exit(run_worker(settings, caller_secrets=partial(_request_caller_secrets, settings.data_dir)))
+
+
+def _request_caller_secrets(data_dir: Path, session_id: str) -> Mapping[str, str]:
+    from oah.cli.supervisor.control import request_secrets  # Most workers never run a session of `oah exec`.
+
+    return request_secrets(data_dir, session_id)
 
 
 @click.command("run", cls=ServeCommand)

@@ -1,4 +1,4 @@
-"""The socket through which commands reach the supervisor of a data directory: `oah up` or an idle private server.
+"""The socket to the supervisor of a data directory: `oah up` or an idle private server.
 
 Provider keys pass only through this socket, and only between processes of one user. A command also proves that it can
 read the data directory, because some sandboxes hide files but not sockets. Each message is one line of JSON.
@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from oah.cli.supervisor.session_workers import WorkerRequest
-from oah.errors import Unavailable
+from oah.errors import AgentError, Unavailable
 
 if TYPE_CHECKING:
     from oah.cli.supervisor.session_workers import SessionWorker
@@ -35,8 +35,11 @@ class Supervisor(Protocol):
     def describe(self) -> Mapping[str, Any]:
         """Wait until the API is ready, and return its `url` and the supervisor's `fingerprint`. Raises Unavailable."""
 
-    def acquire(self, request: WorkerRequest) -> SessionWorker:
-        """Return a ready worker. Raises Unavailable."""
+    def acquire(self, request: WorkerRequest) -> SessionWorker | None:
+        """Return a ready worker, or None if the shared workers serve the session. Raises Unavailable."""
+
+    def read_secrets(self, session_id: str) -> Mapping[str, str]:
+        """Return the user's secrets for a session, or none. Raises AgentError or Unavailable."""
 
     def release(self, worker: SessionWorker, *, finished: bool) -> None:
         """End the use of a worker. `finished` is false if the command was killed."""
@@ -106,6 +109,11 @@ class ControlServer:
             self._accepting = False
             self._listener.shutdown(socket.SHUT_RDWR)
 
+    def refuse_commands(self) -> None:
+        """Like `close`, but keep answering workers, which may have claimed a run already."""
+        with self._lock:
+            self._accepting = False
+
     def _accept(self) -> None:
         with suppress(OSError), self._listener:
             while True:
@@ -114,11 +122,15 @@ class ControlServer:
 
     def _admit(self, connection: socket.socket) -> None:
         with suppress(OSError, ValueError), closing(_Channel(connection)) as channel:
-            token = str(channel.receive().get("token")).encode()
+            greeting = channel.receive()
+            token = str(greeting.get("token")).encode()
+            if not (_is_own(connection) and secrets.compare_digest(token, self._token.encode())):
+                return
+            if "secrets_of" in greeting:
+                self._answer_worker(channel, str(greeting["secrets_of"]))
+                return
             with self._lock:
-                if not (
-                    self._accepting and _is_own(connection) and secrets.compare_digest(token, self._token.encode())
-                ):
+                if not self._accepting:
                     return
                 self.commands += 1
             try:
@@ -130,6 +142,12 @@ class ControlServer:
                 with self._lock:
                     self.commands -= 1
 
+    def _answer_worker(self, channel: _Channel, session_id: str) -> None:
+        try:
+            channel.send(secrets=self._supervisor.read_secrets(session_id))
+        except (AgentError, Unavailable) as error:
+            channel.send(error=error.message, hint=error.hint, final=isinstance(error, AgentError))
+
     def _answer(self, channel: _Channel) -> None:
         channel.send(**self._supervisor.describe())
         message = channel.receive()
@@ -139,7 +157,8 @@ class ControlServer:
                 channel.send(ready=True)
                 finished = "done" in channel.receive()
             finally:
-                self._supervisor.release(worker, finished=finished)
+                if worker is not None:
+                    self._supervisor.release(worker, finished=finished)
         elif "stop" in message:
             self._watchers.append(channel.socket.dup())  # The command sees this close when the process exits.
             self._supervisor.shut_down()
@@ -170,6 +189,7 @@ class SupervisorLink:
         url: The API's base URL.
         fingerprint: Identifies a private server's version and settings. None for `oah up`.
         has_workers: Whether the supervisor is meant to run agents on this machine.
+        repositories: The directories in which the shared workers may create worktrees.
     """
 
     def __init__(self, channel: _Channel, greeting: Mapping[str, Any]) -> None:
@@ -177,16 +197,15 @@ class SupervisorLink:
         self.url = str(greeting["url"])
         self.fingerprint: str | None = greeting.get("fingerprint")
         self.has_workers = bool(greeting.get("has_workers", True))
+        self.repositories = [Path(each) for each in greeting.get("repositories", ()) if os.path.isabs(each)]
 
     @classmethod
     def connect(cls, data_dir: Path) -> SupervisorLink | None:
         """Return a link if this user runs a supervisor on the directory. Raises Unavailable if its API failed."""
         channel, link = _Channel(socket.socket(socket.AF_UNIX)), None
         try:
-            with suppress(OSError, ValueError), _short_path(data_dir) as directory:
-                channel.socket.settimeout(_REPLY_SECONDS)
-                channel.socket.connect(f"{directory}/{SOCKET_FILE}")
-                if _is_own(channel.socket):
+            with suppress(OSError, ValueError):
+                if _connect(channel.socket, data_dir):
                     channel.send(token=read_token(data_dir))
                     greeting = _check(channel.receive())
                     link = cls(channel, greeting) if "url" in greeting else None
@@ -217,6 +236,31 @@ class SupervisorLink:
         with suppress(OSError):
             self._channel.send(done=True)
         self._channel.close()
+
+
+def request_secrets(data_dir: Path, session_id: str) -> Mapping[str, str]:
+    """Return a session's secrets from this user's supervisor, or none without one. Raises AgentError or Unavailable."""
+    with closing(_Channel(socket.socket(socket.AF_UNIX))) as channel:
+        if not _connect(channel.socket, data_dir):
+            return {}
+        reply = {}
+        with suppress(OSError, ValueError):
+            channel.send(token=read_token(data_dir), secrets_of=session_id)
+            reply = channel.receive()
+    if reply.get("final"):
+        raise AgentError(reply["error"], code="secret_missing", hint=reply["hint"])
+    if "secrets" not in _check(reply):
+        raise Unavailable(f"the supervisor did not send the user's settings for session {session_id}")
+    return dict(reply["secrets"])
+
+
+def _connect(connection: socket.socket, data_dir: Path) -> bool:
+    """Return whether a supervisor of this user has accepted the connection."""
+    with suppress(OSError), _short_path(data_dir) as directory:
+        connection.settimeout(_REPLY_SECONDS)
+        connection.connect(f"{directory}/{SOCKET_FILE}")
+        return _is_own(connection)
+    return False
 
 
 def _check(reply: dict[str, Any]) -> dict[str, Any]:

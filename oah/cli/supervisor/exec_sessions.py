@@ -1,8 +1,8 @@
 """Serve the sessions of `oah exec` from `oah up`.
 
-A command asks for a worker with its keys and rules. A prompt from the console or the API starts one on demand: with the
-variables of the session's last command if `oah up` has seen it, and otherwise with those of `oah up` itself. Only
-the sessions that `oah exec` has recorded in the data directory get a worker.
+A command hands over its keys and rules, and the worker of each run asks for them. A session in a private pool also gets
+a worker, which a prompt from the console or the API starts on demand. Only the sessions that `oah exec` has recorded in
+the data directory get either.
 """
 
 from __future__ import annotations
@@ -14,20 +14,19 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import replace
 from typing import Any
 
 from oah.cli.connection import read_admin_key
+from oah.cli.supervisor.caller_cache import CallerCache
 from oah.cli.supervisor.control import ControlServer, listen, read_token
 from oah.cli.supervisor.session_workers import SessionWorker, SessionWorkers, WorkerRequest
-from oah.cli.supervisor.stack import EXEC_LOCK_FILE, StackPlan, fetch_page
-from oah.core.policy.caller import is_exec_pool
+from oah.cli.supervisor.stack import EXEC_LOCK_FILE, REPOSITORIES_VARIABLE, StackPlan, fetch_page
+from oah.core.policy.caller import POOL_PREFIX, is_exec_pool
 from oah.errors import Unavailable
 from oah.runtime.exec_records import ExecRecords
 
 _POLL_SECONDS = 1.0
 _RETRY_SECONDS = 15.0
-_REMEMBERED_SESSIONS = 1_000
 _WORK_FIELDS = ("ready", "running", "waiting", "unserved", "bound")
 
 
@@ -38,8 +37,7 @@ class ExecSessions:
         self, plan: StackPlan, workers: SessionWorkers, report: Callable[[str], None], *, has_workers: bool
     ) -> None:
         self._plan, self._workers, self._report, self._has_workers = plan, workers, report, has_workers
-        self._commands: dict[str, WorkerRequest] = {}
-        """The last command's request for each pool, without its secrets."""
+        self._callers = CallerCache(plan, self._get_session)
         self._records = ExecRecords(plan.data_dir)
         self._tried_at: dict[str, float] = {}
         self._stopped = threading.Event()
@@ -59,21 +57,26 @@ class ExecSessions:
         """Refuse commands, and tell the workers to drain."""
         self._stopped.set()
         if self._control is not None:
-            self._control.close()
+            self._control.refuse_commands()
         self._workers.terminate()
 
     def describe(self) -> Mapping[str, Any]:
         """See `Supervisor`."""
         can_watch = read_admin_key(self._plan.data_dir) is not None  # Otherwise, no worker would ever be found idle.
-        return {"url": self._plan.url, "has_workers": self._has_workers and can_watch}
+        repositories = json.loads(self._plan.env.get(REPOSITORIES_VARIABLE, "[]"))
+        return {"url": self._plan.url, "has_workers": self._has_workers and can_watch, "repositories": repositories}
 
-    def acquire(self, request: WorkerRequest) -> SessionWorker:
+    def acquire(self, request: WorkerRequest) -> SessionWorker | None:
         """See `Supervisor`."""
         (self._plan.data_dir / EXEC_LOCK_FILE).touch()
-        self._commands[request.session["pool"]] = replace(request, secrets=None)
-        for pool in list(self._commands)[:-_REMEMBERED_SESSIONS]:
-            self._commands.pop(pool, None)
-        return self._workers.acquire_ready(request)
+        self._callers.remember(request)
+        if not request.session["pool"].startswith(POOL_PREFIX):
+            return None
+        return self._workers.acquire_ready(WorkerRequest(session=request.session, variables=request.variables))
+
+    def read_secrets(self, session_id: str) -> Mapping[str, str]:
+        """See `Supervisor`."""
+        return self._callers.read_secrets(session_id) if self._records.has(session_id) else {}
 
     def release(self, worker: SessionWorker, *, finished: bool) -> None:
         """See `Supervisor`. The run of a killed command continues, as on any server."""
@@ -101,13 +104,16 @@ class ExecSessions:
         for pool in unserved - self._tried_at.keys():
             self._tried_at[pool] = now
             if session_id := self._records.find_session(pool):
-                self._adopt(self._get(f"/v1/sessions/{session_id}"))
+                self._adopt(self._get_session(session_id))
 
     def _adopt(self, session: Mapping[str, Any]) -> None:
         self._report(f"starting a worker for session {session['id']}")
-        last = self._commands.get(session["pool"], WorkerRequest(session=session))
-        worker = self._workers.acquire(WorkerRequest(session=session, variables=last.variables))
+        variables = self._callers.get_variables(session["id"])
+        worker = self._workers.acquire(WorkerRequest(session=session, variables=variables))
         self._workers.release(worker, keep=True)
+
+    def _get_session(self, session_id: str) -> Any:
+        return self._get(f"/v1/sessions/{session_id}")
 
     def _get(self, path: str) -> Any:
         body = fetch_page(self._plan, path, key=read_admin_key(self._plan.data_dir))

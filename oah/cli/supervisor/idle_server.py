@@ -82,6 +82,10 @@ class IdleServer:
         """See `Supervisor`."""
         return self._stack.workers.acquire_ready(request)
 
+    def read_secrets(self, session_id: str) -> Mapping[str, str]:
+        """See `Supervisor`. Only the worker that a command has asked for gets its secrets."""
+        return {}
+
     def release(self, worker: SessionWorker, *, finished: bool) -> None:
         """See `Supervisor`. A killed command leaves no agent working, and a shared pool gets no lasting worker."""
         keep = finished and not self._stopping and str(worker.pool).startswith(POOL_PREFIX)

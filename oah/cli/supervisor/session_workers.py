@@ -36,14 +36,12 @@ class WorkerRequest:
     Attributes:
         session: The session's document.
         variables: Changes to the worker's environment. None removes a variable.
-        secrets: The caller's keys and rules, or None if the worker reads them from its environment.
-        program: Identifies the installed version of the agent's program.
+        secrets: The caller's keys and rules, or None if the worker asks the supervisor at each run.
     """
 
     session: Mapping[str, Any] = field(compare=False)
     variables: Mapping[str, str | None] = field(default_factory=dict, repr=False)
     secrets: Mapping[str, str] | None = field(default=None, repr=False)
-    program: str = ""
 
 
 @dataclass(slots=True, eq=False)

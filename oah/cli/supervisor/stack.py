@@ -35,6 +35,7 @@ SERVER = "server"
 WORKER = "worker"
 """Prefix of worker names."""
 EMBEDDED_URL = "embedded://"
+REPOSITORIES_VARIABLE = "OAH_WORKER__REPOSITORIES"
 EXEC_LOCK_FILE = "exec.lock"
 """Exists in a data directory that `oah exec` has used."""
 
@@ -151,7 +152,7 @@ def plan_from_settings(settings: Settings, *, workers: int, slots: int | None, g
 def allow_repositories(settings: Settings, *directories: str) -> dict[str, str]:
     """Return the setting that lets a user's own workers use these directories, and all URLs unless some are listed."""
     urls = () if settings.worker.repository_urls else URL_SCHEMES
-    return {"OAH_WORKER__REPOSITORIES": json.dumps([*map(str, settings.worker.repositories), *directories, *urls])}
+    return {REPOSITORIES_VARIABLE: json.dumps([*map(str, settings.worker.repositories), *directories, *urls])}
 
 
 def is_port_in_use(host: str, port: int) -> bool:

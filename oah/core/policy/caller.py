@@ -1,7 +1,7 @@
-"""Combine a session's variables with those of the user who runs its private server.
+"""Combine a session's variables with those of the user who runs `oah exec`.
 
 A session's variables are fixed when it is created, but each `oah exec` brings the user's current keys, proxy and
-rules. The command gives them to its own worker, and none of them is stored in the database.
+rules. The command gives them to a worker of the same user, and none of them is stored in the database.
 """
 
 from __future__ import annotations
@@ -57,6 +57,7 @@ class Caller:
         login: The `env`, `home_files` and `home_links` that lead the agent to the user's stored login. The program
             reads and refreshes it in place, so no copy can end up in a snapshot or outdate the user's token.
         rules: Permission settings for profiles with `options.user_rules`.
+        program: Identifies the installed version of the agent's program, so that an update restarts a warm agent.
     """
 
     session_id: str
@@ -67,6 +68,7 @@ class Caller:
     home_links: Mapping[str, str] = field(default_factory=dict)
     login: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     rules: Mapping[str, object] = field(default_factory=dict)
+    program: str = ""
 
     def encode(self) -> str:
         """Serialize as JSON."""

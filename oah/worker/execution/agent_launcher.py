@@ -60,7 +60,7 @@ class AgentLauncher:
         self._warm_agents = parked
         self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
         self._deny_patterns: WeakKeyDictionary[Agent, tuple[str, ...]] = WeakKeyDictionary()
-        self._options: WeakKeyDictionary[Agent, SessionOptions] = WeakKeyDictionary()
+        self._settings: WeakKeyDictionary[Agent, tuple[SessionOptions, Caller | None]] = WeakKeyDictionary()
         self._agent_numbers = itertools.count(int(context.ids.nonce()[:11], 16))
         """Starts at a random value, so that agent IDs differ between workers."""
 
@@ -83,7 +83,7 @@ class AgentLauncher:
         else:
             _close(agent)
             agent = self._launch(assignment, entry, env)
-            kind, self._options[agent] = agent.resume_info.kind, session.options
+            kind, self._settings[agent] = agent.resume_info.kind, (session.options, assignment.caller)
             if agent.resume_info.resumable:
                 self._deny_patterns[agent] = patterns
         self._secrets.record(assignment, agent, env)
@@ -109,8 +109,9 @@ class AgentLauncher:
     def _reuse(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]
     ) -> bool:
-        """Bind a warm agent to the run, unless it must restart to get new options, deny rules or secrets."""
-        if self._options.get(agent, options := assignment.started.session.options) != options:
+        """Bind a warm agent to the run, unless it must restart to get new options, rules or secrets."""
+        settings = assignment.started.session.options, assignment.caller
+        if self._settings.get(agent, settings) != settings:
             return False
         if self._deny_patterns.get(agent, patterns) != patterns or not self._secrets.refresh(assignment, agent, env):
             return False

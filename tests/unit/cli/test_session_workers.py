@@ -8,9 +8,10 @@ from types import SimpleNamespace
 import pytest
 
 from oah.cli.supervisor import control, exec_sessions, session_workers
+from oah.cli.supervisor.caller_cache import CallerCache
 from oah.cli.supervisor.session_workers import IDLE_SECONDS, SessionWorkers, WorkerRequest
 from oah.cli.supervisor.stack import StackPlan
-from oah.errors import Unavailable
+from oah.errors import AgentError, Unavailable
 from oah.runtime.exec_records import ExecRecords
 from tests.support import eventually
 
@@ -122,6 +123,25 @@ def test_up_starts_a_worker_only_for_a_session_that_exec_has_recorded(tmp_path, 
     assert [json.loads(child.lifeline.readline())["session"] for child in stack.children] == [session]
 
 
+def test_up_keeps_the_keys_of_a_default_pool_session_and_starts_no_worker(tmp_path, stack, up):
+    supervisor, session = up
+    command = WorkerRequest(session={**session, "pool": "default"}, secrets={"KEY": "dummy-a"})
+    assert supervisor.acquire(command) is None and stack.children == []
+    assert supervisor.read_secrets("ses_1") == {}
+    ExecRecords(tmp_path).add("ses_1", "default")
+    assert supervisor.read_secrets("ses_1") == {"KEY": "dummy-a"}
+
+
+def test_old_secrets_are_read_again_with_the_last_commands_variables(tmp_path, stack, monkeypatch):
+    monkeypatch.setattr(CallerCache, "_load", lambda _, session, variables: {"FROM": variables.get("KEY", "up")})
+    cache = CallerCache(StackPlan(tmp_path), lambda name: {"id": name}, clock=lambda: stack.now)
+    assert cache.read_secrets("ses_1") == {"FROM": "up"}
+    cache.remember(WorkerRequest(session={"id": "ses_1"}, variables={"KEY": "shell"}, secrets={"FROM": "command"}))
+    assert cache.read_secrets("ses_1") == {"FROM": "command"}
+    stack.now += IDLE_SECONDS + 1
+    assert cache.read_secrets("ses_1") == {"FROM": "shell"}
+
+
 class Supervisor:
     def __init__(self):
         self.released = []
@@ -133,6 +153,11 @@ class Supervisor:
         if not wanted.secrets["KEY"]:
             raise Unavailable("no worker")
         return wanted
+
+    def read_secrets(self, session_id):
+        if session_id == "ses_broken":
+            raise AgentError("cannot read the rules", code="secret_missing")
+        return {"KEY": "dummy-a"}
 
     def release(self, worker, *, finished):
         self.released.append((worker, finished))
@@ -159,6 +184,19 @@ def test_command_holds_a_worker_until_it_ends(served):
     with pytest.raises(Unavailable, match="no worker"):
         link.serve(request(key=""))
     link.close()
+
+
+def test_worker_gets_secrets_until_the_supervisor_exits(served, monkeypatch):
+    data_dir, _, server = served
+    server.refuse_commands()
+    assert control.SupervisorLink.connect(data_dir) is None
+    assert control.request_secrets(data_dir, "ses_1") == {"KEY": "dummy-a"}
+    with pytest.raises(AgentError, match="cannot read the rules"):
+        control.request_secrets(data_dir, "ses_broken")
+    monkeypatch.setattr(control, "read_token", lambda _: "guessed")
+    with pytest.raises(Unavailable):
+        control.request_secrets(data_dir, "ses_1")
+    assert control.request_secrets(data_dir.parent, "ses_1") == {}
 
 
 def test_no_link_without_the_token_or_to_another_user_or_a_stopped_server(served, monkeypatch):

@@ -1,4 +1,4 @@
-"""Decide what an agent on a private server gets from the environment of the command that started it."""
+"""Decide what a local agent gets from the environment of the command that started it."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ class CallerEnvironment:
                     hint=f"export {name} with the address that the key is for",
                 )
 
-    def worker_secrets(self, session: Document, data_dir: Path) -> dict[str, str]:
+    def worker_secrets(self, session: Document, data_dir: Path, *, program: str = "") -> dict[str, str]:
         """Return the secrets for the session's worker, and report unused settings. Raises InvalidRequest."""
         checkout, directory = _find_checkout(session), session["metadata"].get(_SETTINGS_DIRECTORY)
         loaded = linked = None
@@ -136,6 +136,7 @@ class CallerEnvironment:
             home_links=settings.home_links,
             login=settings.login,
             rules=settings.rules,
+            program=program,
         ).encode()
         if len(caller) > _MAX_VARIABLE_BYTES:
             raise InvalidRequest(f"the rules in {settings.source} exceed {_MAX_VARIABLE_BYTES} bytes")

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import secrets
+import socket
 from collections.abc import Mapping
 from contextlib import ExitStack
 from functools import cached_property
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from oah.cli.commands.start.caller_environment import CallerEnvironment
@@ -38,7 +40,7 @@ class ExecServer:
     Attributes:
         shared: Whether other commands can reach the server, for example to answer a question.
         local: Whether the server's workers see this machine's directories.
-        keeps_agent: Whether the session's worker stays for a later prompt.
+        keeps_agent: Whether the session's agent stays for a later prompt.
     """
 
     def __init__(self, connection: Connection, cleanup: ExitStack, *, continues: bool) -> None:
@@ -79,10 +81,14 @@ class ExecServer:
             self._cleanup.callback(link.close)
         return link if link is not None and link.url == self._connection.url else None
 
-    @property
+    @cached_property
     def takes_callers_keys(self) -> bool:
-        """Whether a new session can get a worker with this user's keys and rules."""
-        return self._private is not None or (self._up is not None and self._up.has_workers)
+        """Whether the workers of a new session can get this user's keys and rules."""
+        if self._up is None:
+            return self._private is not None
+        if not self._up.has_workers or read_published_settings(self._data_dir).get("redis_url"):  # It is embedded.
+            return self._up.has_workers
+        return all(each["host"] == socket.gethostname() for each in self.client.workers() if each["pool"] == "default")
 
     @cached_property
     def _installed(self) -> InstalledAgents:
@@ -93,23 +99,35 @@ class ExecServer:
         served = [each["name"] for each in self.client.agents() if each["workers"]] if self.shared else []
         return self._installed.choose(served, local=self.takes_callers_keys)
 
-    def session_fields(self, agent: str, spec: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
-        """Return a new session's private pool and the caller's fields, if it gets them. Raises InvalidRequest.
+    def create_session(self, agent: str, spec: Mapping[str, Any], defaults: Mapping[str, Any]) -> Document:
+        """Create a session, with the user's keys and rules if its workers can get them. Raises InvalidRequest."""
+        fields = self._build_callers_fields(agent, spec, defaults) if self.takes_callers_keys else None
+        session = self.client.create_session(**{**spec, **(fields or {})})
+        if fields is not None:
+            self._records.add(session["id"], session["pool"])
+        return session
 
-        On `oah up`, only an agent that uses a provider gets them, and not if a pool was chosen.
-        """
-        if not self.takes_callers_keys:
-            return {}
+    def _build_callers_fields(
+        self, agent: str, spec: Mapping[str, Any], defaults: Mapping[str, Any]
+    ) -> dict[str, Any] | None:
+        """On `oah up`, only an agent that uses a provider gets the user's keys, and not if a pool was chosen."""
         profile = find_profile(self._data_dir, agent)
         if self.shared and (not (profile and profile.provider_env) or spec.get("pool") or defaults.get("pool")):
-            return {}
+            return None
         if not self.shared and profile and (fault := self._installed.find_fault(profile)):
             raise InvalidRequest(f"cannot run the agent '{agent}': {fault}", code="program_not_found")
         fields = CallerEnvironment(agent, profile).session_fields(spec, defaults.get("env") or {}, shared=self.shared)
-        return {"pool": POOL_PREFIX + secrets.token_hex(6), **fields}
+        return fields if self._fits_shared_workers(spec) else {"pool": POOL_PREFIX + secrets.token_hex(6), **fields}
+
+    def _fits_shared_workers(self, spec: Mapping[str, Any]) -> bool:
+        """Return whether the session can stay in the default pool, whose pauses, cordons and slots then apply."""
+        if self._up is None or "worktree" not in spec:
+            return self._up is not None
+        repository = Path(spec["worktree"]["repo"]).resolve()
+        return any(repository.is_relative_to(each.resolve()) for each in self._up.repositories)
 
     def record(self, session: Document) -> None:
-        """Give the user's keys from now on to a session that this command has created for them, or the user named."""
+        """Give the user's keys from now on to a session in a private pool that the user has named."""
         if self._has_own_pool(session):
             self._records.add(session["id"], session["pool"])
 
@@ -125,13 +143,18 @@ class ExecServer:
         return session["pool"].startswith(POOL_PREFIX) and (not self.shared or self._is_own_up)
 
     def serve(self, session: Document) -> None:
-        """Start the session's own worker, if it needs one. Raises InvalidRequest or Unavailable."""
-        self._has_callers_keys = self._has_own_pool(session)
+        """Hand over the user's keys, and start a worker if the session needs one.
+
+        Raises InvalidRequest or Unavailable.
+        """
+        self._has_callers_keys = bool(self._private or self._up or self._has_own_pool(session)) and self._records.has(
+            session["id"]
+        )
         if self._has_callers_keys or self._private:
             request = build_request(session, self._data_dir)
             host = self._private or self._up or self._start_beside_up()
             host.serve(request)
-            self.keeps_agent = self._has_callers_keys and (isinstance(host, SupervisorLink) or host.stays)
+            self.keeps_agent = isinstance(host, SupervisorLink) or (host.stays and self._has_own_pool(session))
         applies_rules = self._has_callers_keys or not self.local or is_inside_run()
         if not applies_rules and (warning := describe_unapplied_rules(session["agent"])):
             print_warning(warning)

@@ -32,7 +32,6 @@ def open_session(server: ExecServer, *, session_spec: Spec, keep: bool, **option
         server.record(session)
     else:
         session = _create(server, session_spec, no_cwd=options["no_cwd"], workspace=options["workspace"])
-        server.record(session)
         server.conversations.remember(session)
         return session, not (keep or "repository" in session)  # Only an open session can publish its work.
     was_open = session["state"] == "open"
@@ -55,8 +54,7 @@ def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | No
     if agent is None and not is_inside_run():
         agent = spec["agent"] = server.choose_agent()
         click.echo(f"using the agent {agent}", err=True)
-    spec |= server.session_fields(str(agent), spec, defaults)
-    return server.client.create_session(**spec, **omit_unset(workspace=workspace))
+    return server.create_session(str(agent), spec | omit_unset(workspace=workspace), defaults)
 
 
 def _warn_about_uncommitted(repository: Path) -> None:

@@ -58,13 +58,16 @@ class InstalledAgents:
     def choose(self, served: Collection[str] = (), *, local: bool) -> str:
         """Return the available coding agent, or among several the one with a key. Raises InvalidRequest.
 
-        `served` names the agents of a running server. With `local`, the user's own programs and keys count too.
+        `served` names the agents of a running server. With `local`, the user's keys count too, and their own programs
+        if the server has no coding agent.
         """
         from oah.core.dialogue.config.profile import list_recommended
 
         own = [name for name, profile in self.profiles.items() if local and self.find_fault(profile) is None]
         configured = [name for name, each in self.profiles.items() if local and CallerEnvironment(name, each).exported]
-        return choose_agent(list_recommended(self.profiles), {*served, *own}, configured)
+        recommended = list_recommended(self.profiles)
+        is_served = any(name in served for names in recommended for name in names)
+        return choose_agent(recommended, served if is_served else {*served, *own}, configured)
 
     def find_fault(self, profile: Profile) -> str | None:
         """Return why the profile's program cannot be run, or None if it can."""

@@ -79,9 +79,9 @@ def start_for_command(connection: Connection) -> Client | None:
         return None
     client = server.start(with_worker=command in _WORKER_COMMANDS)
     if command in _WORKER_COMMANDS:
-        session = client.session(context.params["session_id"])
-        if session["pool"].startswith(POOL_PREFIX):
-            ExecRecords(server.data_dir).add(session["id"], session["pool"])
+        session, records = client.session(context.params["session_id"]), ExecRecords(server.data_dir)
+        if session["pool"].startswith(POOL_PREFIX) or records.has(session["id"]):
+            records.add(session["id"], session["pool"])
             server.serve(build_request(session, server.data_dir))
     return client
 
@@ -90,8 +90,8 @@ def build_request(session: Document, data_dir: Path) -> WorkerRequest:
     """Describe the worker that this user's environment calls for. Raises InvalidRequest."""
     profile = find_profile(data_dir, session["agent"])
     caller = CallerEnvironment(session["agent"], profile)
-    secrets = caller.worker_secrets(session, data_dir)
-    return WorkerRequest(session=session, variables=caller.variables(), secrets=secrets, program=stamp_program(profile))
+    secrets = caller.worker_secrets(session, data_dir, program=stamp_program(profile))
+    return WorkerRequest(session=session, variables=caller.variables(), secrets=secrets)
 
 
 def leads_terminal() -> bool:

@@ -1,0 +1,84 @@
+"""Which session `oah exec` uses beside `oah up`, and whether it gets the user's keys."""
+
+import os
+import socket
+from contextlib import ExitStack
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from oah.cli.commands.start import exec_server
+from oah.cli.commands.start.exec_session import open_session
+from oah.core.policy.caller import is_exec_pool
+from oah.errors import Conflict
+from oah.runtime.exec_records import ExecRecords
+
+URL = "http://127.0.0.1:1"
+SESSION = {"id": "ses_1", "pool": "default", "state": "open", "cwd": None, "worktree": None, "env": {}, "metadata": {}}
+
+
+@pytest.fixture
+def up(tmp_path, monkeypatch):
+    """A user with an exported key, beside their own `oah up`. `run` does the work of a command up to its prompt."""
+    monkeypatch.setattr(os, "environ", {"HOME": str(tmp_path), "ANTHROPIC_API_KEY": "dummy-key"})
+    monkeypatch.chdir(tmp_path)
+    link = Mock(url=URL, has_workers=True, repositories=[Path("/allowed")])
+    client = Mock(
+        create_session=lambda **spec: SESSION | spec, workspace=lambda _: {}, identity=lambda: {"workspace_id": None}
+    )
+    published = {"api_url": URL, "redis_url": "embedded://"}
+    monkeypatch.setattr(exec_server.SupervisorLink, "connect", lambda _: link)
+    monkeypatch.setattr(exec_server, "read_published_settings", lambda _: published)
+    connection = SimpleNamespace(url=URL, url_is_given=True, has_server=True, data_dir=tmp_path, client=client)
+
+    def run(*, resume=False, session=None, **spec):
+        server = exec_server.ExecServer(connection, ExitStack(), continues=resume)
+        options = {"resume": resume, "session": session, "keep": False, "no_cwd": False, "workspace": None}
+        opened, _ = open_session(server, session_spec=spec, **options)
+        server.serve(opened)
+        return opened
+
+    def has_keys():
+        return link.serve.called and ExecRecords(tmp_path).has("ses_1")
+
+    return SimpleNamespace(run=run, client=client, published=published, has_keys=has_keys)
+
+
+@pytest.mark.parametrize(
+    ("spec", "pool", "has_keys"),
+    [
+        ({}, "default", True),
+        ({"worktree": {"repo": "/allowed/project"}}, "default", True),
+        ({"worktree": {"repo": "/other"}}, "private", True),
+        ({"pool": "gpu"}, "gpu", False),
+        ({"agent": "shell"}, "default", False),
+    ],
+)
+def test_session_stays_in_the_default_pool_if_its_workers_can_run_it(up, spec, pool, has_keys):
+    session = up.run(**{"agent": "claude-code-acp", **spec})
+    assert ("private" if is_exec_pool(session["pool"]) else session["pool"], up.has_keys()) == (pool, has_keys)
+
+
+@pytest.mark.parametrize("host", [socket.gethostname(), "elsewhere"], ids=["local", "remote"])
+def test_session_expects_no_keys_if_another_machine_may_run_it(up, host):
+    up.published["redis_url"] = None
+    up.client.workers.return_value = [{"pool": "default", "host": host}, {"pool": "gpu", "host": "elsewhere"}]
+    session = up.run(agent="claude-code-acp")
+    assert bool(session["env"]) == up.has_keys() == (host != "elsewhere")
+
+
+def leave_session(up, **fields):
+    """Make a session the directory's last one."""
+    up.client.runs.return_value = [{"session_id": "ses_1", "parent_run_id": None, "created_at": "2026"}]
+    up.client.session.return_value = SESSION | {"agent": "claude-code-acp", "cwd": os.getcwd(), **fields}
+
+
+def test_unrecorded_session_in_a_private_pool_gets_keys_only_if_the_user_names_it(up):
+    leave_session(up, pool="private-0123456789ab")
+    with pytest.raises(Conflict, match="not known to come from"):
+        up.run(resume=True)
+    assert not up.has_keys()
+    up.run(session="ses_1")
+    assert up.has_keys() and up.run(resume=True)["id"] == "ses_1"
