@@ -12,7 +12,7 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -39,6 +39,7 @@ class ExecSessions:
         self._plan, self._workers, self._report, self._has_workers = plan, workers, report, has_workers
         self._callers = CallerCache(plan, self._get_session)
         self._records = ExecRecords(plan.data_dir)
+        self._busy_pools: Collection[str] = ()
         self._tried_at: dict[str, float] = {}
         self._stopped = threading.Event()
         self._control: ControlServer | None = None
@@ -72,7 +73,9 @@ class ExecSessions:
         self._callers.remember(request)
         if not request.session["pool"].startswith(POOL_PREFIX):
             return None
-        return self._workers.acquire_ready(WorkerRequest(session=request.session, variables=request.variables))
+        session = self._get_session(request.session["id"])  # A prompt from the console may have started since.
+        busy = bool(session["active_run_id"] or session["queued_count"]) or session["pool"] in self._busy_pools
+        return self._workers.acquire_ready(self._build_request(session), busy=busy)
 
     def read_secrets(self, session_id: str) -> Mapping[str, str]:
         """See `Supervisor`."""
@@ -97,6 +100,7 @@ class ExecSessions:
     def _poll(self) -> None:
         pools = [each for each in self._get("/v1/pools")["items"] if is_exec_pool(each["pool"])]
         busy = {each["pool"]: each for each in pools if not each["sure"] or any(each[name] for name in _WORK_FIELDS)}
+        self._busy_pools = busy
         self._workers.maintain(busy)
         now = time.monotonic()
         self._tried_at = {pool: at for pool, at in self._tried_at.items() if pool in busy and now - at < _RETRY_SECONDS}
@@ -108,9 +112,13 @@ class ExecSessions:
 
     def _adopt(self, session: Mapping[str, Any]) -> None:
         self._report(f"starting a worker for session {session['id']}")
-        variables = self._callers.get_variables(session["id"])
-        worker = self._workers.acquire(WorkerRequest(session=session, variables=variables))
-        self._workers.release(worker, keep=True)
+        self._workers.release(self._workers.acquire(self._build_request(session), busy=True), keep=True)
+
+    def _build_request(self, session: Mapping[str, Any]) -> WorkerRequest:
+        """Name only the variables that differ, so that a command from an equal shell can use a running worker."""
+        variables = self._callers.get_variables(session["id"]).items()
+        changed = {name: value for name, value in variables if os.environ.get(name) != value}
+        return WorkerRequest(session=session, variables=changed)
 
     def _get_session(self, session_id: str) -> Any:
         return self._get(f"/v1/sessions/{session_id}")

@@ -60,6 +60,12 @@ class SessionWorker:
         """The pool that it serves, or None while it waits for a request."""
         return None if self.request is None else str(self.request.session["pool"])
 
+    def can_serve(self, request: WorkerRequest, *, busy: bool) -> bool:
+        """Return whether to use this worker. Other variables alone are no reason to interrupt its run."""
+        if self.request is None or self.outdated or not self.process.running:
+            return False
+        return self.request == request or (bool(busy or self.users) and self.request.secrets == request.secrets)
+
 
 class SessionWorkers:
     """Thread-safe owner of the session workers of one stack."""
@@ -94,27 +100,29 @@ class SessionWorkers:
             self._active.append(SessionWorker(process, lock, self._clock()))
             return self._active[-1]
 
-    def acquire(self, request: WorkerRequest) -> SessionWorker:
+    def acquire(self, request: WorkerRequest, *, busy: bool = False) -> SessionWorker:
         """Return a worker for the request, which may still be starting. Pass it to `release` afterwards.
 
-        The pool's other workers have older keys or rules, so they stop as soon as no command needs them.
+        The pool's other workers have an older environment, so they stop as soon as no command needs them. One that
+        works for a command, or in a `busy` pool, is used instead if only its variables differ.
         """
         with self._lock:
             found = None
             for worker in [each for each in self._active if each.pool == request.session["pool"]]:
-                if worker.request == request and worker.process.running and not worker.outdated:
+                if worker.can_serve(request, busy=busy):
                     found = worker
                 else:
                     self._outdate(worker)
             if found is None:
                 found = self.prepare()
+                found.request = request
                 _send(found.process, request)
-            found.request, found.users = request, found.users + 1
+            found.users += 1
             return found
 
-    def acquire_ready(self, request: WorkerRequest) -> SessionWorker:
+    def acquire_ready(self, request: WorkerRequest, *, busy: bool = False) -> SessionWorker:
         """Like `acquire`, but wait until the worker accepts runs. Raises Unavailable."""
-        worker = self.acquire(request)
+        worker = self.acquire(request, busy=busy)
         try:
             self._wait_ready(worker)
         except Unavailable:

@@ -123,6 +123,19 @@ def test_up_starts_a_worker_only_for_a_session_that_exec_has_recorded(tmp_path, 
     assert [json.loads(child.lifeline.readline())["session"] for child in stack.children] == [session]
 
 
+def test_command_queues_behind_a_prompt_from_the_console(tmp_path, stack, up):
+    supervisor, session = up
+    ExecRecords(tmp_path).add("ses_1", OWN_POOL)
+    supervisor._adopt(session)
+    session |= {"active_run_id": "run_1", "queued_count": 0}
+    command = WorkerRequest(session=session, variables={"PATH": "/other"}, secrets={"KEY": "dummy-b"})
+    stack.workers.release(supervisor.acquire(command), keep=True)
+    assert (stack.running(), supervisor.read_secrets("ses_1")) == ([True], {"KEY": "dummy-b"})
+    session["active_run_id"] = None
+    supervisor.acquire(command)
+    assert stack.running() == [False, True]
+
+
 def test_up_keeps_the_keys_of_a_default_pool_session_and_starts_no_worker(tmp_path, stack, up):
     supervisor, session = up
     command = WorkerRequest(session={**session, "pool": "default"}, secrets={"KEY": "dummy-a"})
