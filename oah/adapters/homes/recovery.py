@@ -85,8 +85,9 @@ class Recovery:
             message = f"{previous.host} is unavailable; the run started from {source}, without any later uploads"
             warnings.append(FileWarning(FileWarningCode.MOVED, message))
         warnings += self._trees.restore(snapshot, trees)
-        if absent := list_paths(trees, lambda tree: tree.dropped + tree.unreadable):
-            warnings.append(FileWarning(FileWarningCode.NOT_RESTORED, f"the run started without {', '.join(absent)}"))
+        absent = list_paths(trees, lambda tree: tree.dropped + tree.unreadable)
+        if lacking := ", ".join((*absent, *(trees[WORK].excluded if WORK in trees else ()))):  # A home excludes caches.
+            warnings.append(FileWarning(FileWarningCode.NOT_RESTORED, f"the run started without {lacking}"))
         omitted = (*absent, *list_paths(trees, lambda tree: tree.excluded))
         forked = any(Path(tree.path).name != self._trees.paths[name].name for name, tree in trees.items())
         return Recovered(key, trees.keys(), missing, omitted, forked, warnings)

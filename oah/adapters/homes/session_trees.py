@@ -21,7 +21,7 @@ from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.snapshots.writer import save_tree
 from oah.core.model.home import FileWarning, FileWarningCode, HomeMode, HomeRules, Worktree
 from oah.core.model.session import Session, SessionState
-from oah.core.policy.snapshots import HOME_CACHES
+from oah.core.policy.snapshots import HOME_CACHES, may_hold_work
 from oah.errors import AgentError
 from oah.ports.blobs import Blobs
 from oah.ports.worktrees import Worktrees
@@ -187,19 +187,23 @@ class SessionTrees:
         """Remove this copy if the snapshot `key` can replace it, and return whether it was removed.
 
         If the copy is the `current` one, its working directory must not have changed since. Agents write to their home
-        as they exit, so changes there are set aside.
+        as they exit, so changes there are set aside. A closed session gives up the packages and caches that its
+        snapshot left out, but no other directory, because it can be reopened.
         """
         if any(map(is_gathered, self.paths.values())):  # An agent still uses them.
             return False
         snapshot = self.store.find(key)
         if snapshot is None or not snapshot.trees.keys() >= self.paths.keys():
             return False
-        closed = self._session.state is SessionState.CLOSED
-        if current and not closed and any(tree.dropped or tree.unreadable for tree in snapshot.trees.values()):
+        dropped = [path for tree in snapshot.trees.values() for path in tree.dropped]
+        rebuilds = self._session.state is SessionState.CLOSED and not any(map(may_hold_work, dropped))
+        if current and not rebuilds and any(tree.dropped or tree.unreadable for tree in snapshot.trees.values()):
             return False
-        copies = self._compare(self.paths, snapshot.trees, without_dropped=closed)
+        copies = self._compare(self.paths, snapshot.trees, without_dropped=rebuilds)
         if current and WORK in copies and not (copies[WORK].is_complete() and self._may_evict_worktree()):
             return False
+        if rebuilds and dropped:
+            log.info("session %s: evicting %s, which no snapshot contains", self._session.id, ", ".join(dropped))
         self._remove(copies)
         discard(self._config.temporary_directory(self._session.id))
         return True

@@ -27,6 +27,7 @@ _REBUILDABLE_PATHS = frozenset({
     ".m2/repository", ".gradle/caches", ".gradle/wrapper", ".nuget/packages", ".nvm", ".pyenv", ".local/lib",
     ".local/share/pnpm", ".local/share/uv", ".bun",
 })  # fmt: skip
+_AMBIGUOUS_PATHS = frozenset({"build", "dist", "logs", "tmp"})
 _REBUILDABLE_MARKERS = ("CACHEDIR.TAG", "pyvenv.cfg")
 _EVICTION_MARGIN = 0.2
 _AMPLE_DISK_BYTES = 10 * 1024**3
@@ -40,6 +41,11 @@ def rebuildable_directory(path: str, *, is_directory: bool) -> str | None:
         known = name in REBUILDABLE_NAMES or path in _REBUILDABLE_PATHS
         return path if known and "/.git/" not in f"/{path}" else None
     return parent if parent and name in _REBUILDABLE_MARKERS else None
+
+
+def may_hold_work(omitted: str) -> bool:
+    """Return whether a directory that a snapshot left out has a name that people also use for their own files."""
+    return omitted in _AMBIGUOUS_PATHS
 
 
 def choose_omissions(rebuildable: Mapping[str, int], *, excess: int) -> list[str] | None:

@@ -241,6 +241,17 @@ def test_closed_session_is_evicted_with_its_rebuildable_directories_and_cleaned_
     assert list((tmp_path / "a").rglob("*ses_1*")) == []
 
 
+@pytest.mark.parametrize(("path", "evicted"), [("logs", False), ("node_modules", True), ("excluded", True)])
+def test_reopened_session_keeps_omitted_files_or_is_told_of_their_loss(moving, path, evicted):
+    moving.options = {"work_limit": 50_000, "work_exclude": ("ex*",)}
+    moving.run("a", f"touch source; {fill(f'{path}/file')}")
+    moving.session = replace(moving.session, state=SessionState.CLOSED)
+    assert moving.evict("a") is evicted
+    moving.session = replace(moving.session, state=SessionState.OPEN)
+    assert (path not in moving.run("a", "ls")) is evicted
+    assert [each.message for each in moving.place.warnings] == [f"the run started without {path}"] * evicted
+
+
 @pytest.mark.parametrize(
     ("used", "free_gib", "expected"), [(0.7, 1, False), (0.8, 4, True), (0.85, 90, False), (0.92, 90, True)]
 )

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from oah.cli.commands.start import exec_server
+from oah.cli.commands.start import exec_server, execute
 from oah.cli.commands.start.exec_session import open_session
 from oah.core.policy.caller import is_exec_pool
 from oah.errors import Conflict
@@ -82,3 +82,10 @@ def test_unrecorded_session_in_a_private_pool_gets_keys_only_if_the_user_names_i
     assert not up.has_keys()
     up.run(session="ses_1")
     assert up.has_keys() and up.run(resume=True)["id"] == "ses_1"
+
+
+def test_lost_files_are_reported_even_if_quiet(capsys):
+    lost = {"code": "files_lost", "message": "no snapshot has the home"}
+    run = {"output": "", "file_warnings": [lost], "check": None, "publication": None}
+    execute._print_result(run, "", quiet=True, as_json=False)
+    assert "warning: no snapshot has the home" in capsys.readouterr().err

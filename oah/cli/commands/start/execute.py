@@ -225,6 +225,7 @@ def _print_result(run: Document, shown: str, *, quiet: bool, as_json: bool) -> N
         _print_reply(run["output"] or "", shown)
         if not quiet:
             _print_summary(run)
+    print_file_warnings(run)
     print_repository_results(run, err=True)
     print_run_warnings(run)
 
@@ -248,6 +249,5 @@ def _print_summary(run: Document) -> None:
     _print_changes(run, preview=True)
     if (run.get("session_diff") or {}).get("files") and not run["publication"]:
         click.echo(f"bring the change into your checkout with: oah session apply {run['session_id']}", err=True)
-    print_file_warnings(run)
     if usage := describe_usage(run["usage"]):
         click.echo(usage, err=True)
