@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NoReturn
 
 if TYPE_CHECKING:
@@ -48,6 +47,7 @@ def extract_json(reply: str, schema: dict[str, Any]) -> str:
 
 
 def _find_value(reply: str) -> Any:
+    """Take only JSON that is set apart. Within a sentence, it may be an example in a report of failure."""
     blocks = f"\n{reply}".split("\n```")
     fenced = blocks[-2].partition("\n")[2] if len(blocks) > 2 else ""
     starts = [index for opening in ("\n{", "\n[") if (index := reply.find(opening)) >= 0]
@@ -56,17 +56,4 @@ def _find_value(reply: str) -> Any:
             return json.loads(candidate)
         except (ValueError, RecursionError):
             continue
-    return _find_only_object(reply)
-
-
-def _find_only_object(reply: str) -> Any:
-    """Return the object within a text. A second or a broken one makes it unclear what the model meant.
-
-    An empty one is more likely a piece of code than a result.
-    """
-    before, opening, rest = reply.partition("{")
-    with suppress(ValueError, RecursionError):
-        value, end = json.JSONDecoder().raw_decode(opening + rest)
-        if value and not (before.rstrip().endswith("[") or {"{", "}"} & set(rest[end - 1 :])):
-            return value
     raise ValueError("it is not JSON")

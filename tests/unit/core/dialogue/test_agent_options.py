@@ -83,8 +83,6 @@ def test_mcp_server_may_use_sse_or_a_variable_in_its_url(server, refusing):
         '{"a":"```"}',
         'Here:\n{"a": "```"}',
         'Here:\n```json\n{"a": "```"}\n```\nDone.',
-        'The result [1] is {"a": "```"}',
-        '{"a": "```"}\nAsk if you need more.',
     ],
 )
 def test_json_is_found_in_a_reply(reply):
@@ -101,10 +99,18 @@ def test_invalid_reply_is_an_error(reply):
         extract_json(reply, {"required": ["a"]})
 
 
-def test_empty_braces_in_a_sentence_are_not_a_result():
-    assert extract_json("{}", {"type": "object"}) == "{}"
+@pytest.mark.parametrize(
+    "reply",
+    [
+        'I failed; the format would be {"ok": true}',
+        'I failed. The format would be: {"ok": true}',
+        '{"ok": true}\nis what I would have said, but the build is broken.',
+        "I could not run the check, because load() returns {} here.",
+    ],
+)
+def test_json_within_a_sentence_is_not_a_result(reply):
     with pytest.raises(ValueError, match="not JSON"):
-        extract_json("I could not run the check, because load() returns {} here.", {"type": "object"})
+        extract_json(reply, {"type": "object"})
 
 
 @pytest.mark.parametrize(
