@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import tempfile
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -62,6 +63,14 @@ class LocalWorktree:
         if tip:
             versions.append((tip, tip))
         return sorted({*changed_submodules, *(path for each in versions for path in self._compare(*each))})
+
+    def explain_saving(self, unapplied: Sequence[str]) -> str:
+        """Say how to keep the changes that `list_unapplied` returned. A patch cannot carry a nested repository."""
+        paths = [self.directory / path for path in unapplied] if self.directory else []
+        nested = [str(path) for path in paths if (path / ".git").exists()]
+        steps = [f"run `oah session apply {self.session_id}`"] * (len(nested) < len(unapplied))
+        steps += [f"commit and push the work in {', '.join(nested)}, or move it elsewhere"] * bool(nested)
+        return ", and ".join(steps)
 
     def _compare(self, commit: str, tree: str) -> list[str]:
         """Return the unapplied files of `tree`, compared with the last ancestor of `commit` that another ref has."""

@@ -11,8 +11,9 @@ import pytest
 
 from oah.cli.commands.start import exec_server, execute
 from oah.cli.commands.start.exec_session import open_session
+from oah.cli.commands.work.changes import DISCARDED
 from oah.core.policy.caller import is_exec_pool
-from oah.errors import Conflict
+from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.runtime.exec_records import ExecRecords
 
 URL = "http://127.0.0.1:1"
@@ -82,6 +83,28 @@ def test_unrecorded_session_in_a_private_pool_gets_keys_only_if_the_user_names_i
     assert not up.has_keys()
     up.run(session="ses_1")
     assert up.has_keys() and up.run(resume=True)["id"] == "ses_1"
+
+
+def test_discarded_session_is_skipped_until_it_has_run_again(up):
+    discarded = {"state": "closed", "metadata": {DISCARDED: "run_1"}}
+    leave_session(up, last_run={"id": "run_1"}, **discarded)
+    with pytest.raises(NotFound, match="no conversation"):
+        up.run(resume=True)
+    leave_session(up, last_run={"id": "run_2"}, **discarded)
+    up.client.reopen_session.return_value = up.client.session.return_value | {"state": "open"}
+    assert up.run(resume=True)["id"] == "ses_1"
+
+
+def test_failure_to_reopen_or_to_change_options_leaves_the_session_as_it_was(up):
+    leave_session(up, state="closed")
+    up.client.reopen_session.side_effect = [Conflict("expired"), SESSION]
+    up.client.update_session.side_effect = InvalidRequest("unsupported")
+    with pytest.raises(Conflict):
+        up.run(session="ses_1", permissions="all")
+    up.client.update_session.assert_not_called()
+    with pytest.raises(InvalidRequest):
+        up.run(session="ses_1", permissions="all")
+    up.client.close_session.assert_called_once_with("ses_1")
 
 
 def test_lost_files_are_reported_even_if_quiet(capsys):

@@ -169,6 +169,8 @@ def test_repository_inside_the_worktree_is_never_applied(worktree, merged):
     else:
         apply_patch(git(repo, "diff", "HEAD", worktree.branch).encode(), repo, "ses_1")
     assert worktree.list_unapplied() == ["app"]
+    assert worktree.explain_saving(["app"]) == f"commit and push the work in {directory}/app, or move it elsewhere"
+    assert worktree.explain_saving(["a", "app"]).startswith("run `oah session apply ses_1`, and commit")
 
 
 def test_submodule_counts_only_with_commits_that_its_remote_lacks(worktree):

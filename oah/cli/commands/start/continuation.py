@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oah.cli.commands.work.changes import DISCARDED
+from oah.cli.commands.work.changes import is_discarded
 from oah.cli.connection import is_inside_run
 from oah.errors import NotFound
 
@@ -54,7 +54,7 @@ class Conversations:
                 self._client.runs(session=recorded, agent=agent, workspace=workspace, limit=1) if recorded else ()
             ):
                 candidates.append((run["created_at"], self._client.session(recorded)))
-        candidates = [each for each in candidates if DISCARDED not in each[1]["metadata"]]
+        candidates = [each for each in candidates if not is_discarded(each[1])]
         if not candidates:
             raise describe_missing_conversation(agent)
         return max(candidates, key=lambda candidate: candidate[0])[1]

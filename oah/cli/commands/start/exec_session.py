@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +13,7 @@ from oah.cli.arguments import omit_unset
 from oah.cli.connection import is_inside_run
 from oah.cli.errors import print_warning
 from oah.core.options import CHANGEABLE_OPTIONS
+from oah.errors import OahError
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_server import ExecServer
@@ -36,12 +38,20 @@ def open_session(server: ExecServer, *, session_spec: Spec, keep: bool, **option
         return session, not (keep or "repository" in session)  # Only an open session can publish its work.
     was_open = session["state"] == "open"
     changes = {name: session_spec[name] for name in CHANGEABLE_OPTIONS if name in session_spec}
-    if changes:
-        session = server.client.update_session(session["id"], **changes)
-    if not was_open:
-        session = server.client.reopen_session(session["id"])
+    with ExitStack() as undo:
+        if not was_open:
+            session = server.client.reopen_session(session["id"])
+            undo.callback(_close_again, server.client, session["id"])
+        if changes:
+            session = server.client.update_session(session["id"], **changes)
+        undo.pop_all()
     server.conversations.remember(session)
     return session, not (keep or was_open)
+
+
+def _close_again(client: Client, session_id: str) -> None:
+    with suppress(OahError):  # The error that caused this says more.
+        client.close_session(session_id)
 
 
 def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | None) -> Document:

@@ -15,7 +15,7 @@ from oah.core.parsing.patch import FilePatch, split_patch
 from oah.errors import Conflict, NotFound
 
 DISCARDED = "oah.discarded"
-"""Metadata key of a session whose worktree was deleted. `oah exec --continue` skips it."""
+"""Metadata key for the last run before a session's worktree was deleted. A later run restores the worktree."""
 _MAX_FILE_LINES = 120
 _MAX_PREVIEW_LINES = 200
 _MAX_FILE_BYTES = 20_000
@@ -101,12 +101,22 @@ def discard(connection: Connection, /, session_id: str, *, force: bool) -> None:
         listed = ", ".join(unapplied[:10]) + f" and {len(unapplied) - 10} more" * (len(unapplied) > 10)
         raise Conflict(
             format_cell(f"{name} has changes that were not applied: {listed}"),
-            hint=f"run `oah session apply {session['id']}`, or pass --force to lose them",
+            hint=format_cell(f"{worktree.explain_saving(unapplied)}, or pass --force to lose the changes"),
         )
     client.close_session(session["id"])
     worktree.remove()
-    client.update_session(session["id"], metadata={**session["metadata"], DISCARDED: True})
+    client.update_session(session["id"], metadata={**session["metadata"], DISCARDED: _get_last_run_id(session)})
     click.echo(f"deleted the worktree and the branch {worktree.branch}")
+
+
+def is_discarded(session: Document) -> bool:
+    """Return whether a session's worktree was deleted, and the session has not been used since."""
+    return session["state"] != "open" and session["metadata"].get(DISCARDED) == _get_last_run_id(session)
+
+
+def _get_last_run_id(session: Document) -> str:
+    last_run = session.get("last_run")  # A server of 0.3.0 or earlier does not send it.
+    return last_run["id"] if last_run else ""
 
 
 @click.command()
