@@ -1,10 +1,13 @@
-"""`oah exec` without a server."""
+"""`oah exec` without a server, and beside `oah up`."""
 
 import re
 import signal
 import subprocess
+from importlib import resources
 
+from oah.core.dialogue import profiles
 from tests.support.laptop import laptop as open_laptop
+from tests.support.up import Up
 
 
 def test_commands_run_side_by_side_keep_sessions_and_leave_nothing_running():
@@ -46,3 +49,24 @@ def test_answer_rules_can_be_set_before_the_first_run():
         rules.write_text('[{"action": "deny", "name": "no-rm", "matches": "rm "}]')
         laptop.oah("workspace", "update", "default", "--answers", str(rules))
         assert "no-rm" in laptop.oah("workspace", "show", "default", "--json")
+
+
+def test_pause_of_the_default_pool_holds_a_run_that_has_the_users_key():
+    with open_laptop() as laptop:
+        directory = laptop.repository / ".oah" / profiles.PROFILES_DIR
+        directory.mkdir(parents=True)
+        shell = (resources.files(profiles) / "shell.toml").read_text()
+        (directory / "keyed.toml").write_text(shell.replace('"shell"', '"keyed"\nprovider_env = ["MY_KEY"]', 1))
+        up = Up(directory.parent, "--workers", "1", "--no-gateway", env={**laptop.env, "OAH_LEASE_SECONDS": "120"})
+        try:
+            up.wait_for("ready: ", within=200)
+            laptop.env["MY_KEY"] = "dummy-exported"
+            with up.client as client:
+                client.pause("pool", "default")
+                with laptop.start("--agent", "keyed", "--stdin=ignore", "echo ${MY_KEY#dummy-}") as command:
+                    assert any("pool default is paused" in line for line in command.stderr)
+                    client.resume("pool", "default")
+                    assert command.communicate(timeout=200)[0] == "exported\n"
+        finally:
+            up.process.terminate()
+            up.process.wait(200)

@@ -73,9 +73,16 @@ class ExecSessions:
         self._callers.remember(request)
         if not request.session["pool"].startswith(POOL_PREFIX):
             return None
-        session = self._get_session(request.session["id"])  # A prompt from the console may have started since.
-        busy = bool(session["active_run_id"] or session["queued_count"]) or session["pool"] in self._busy_pools
-        return self._workers.acquire_ready(self._build_request(session), busy=busy)
+        return self._workers.acquire_ready(
+            self._build_request(request.session), busy=self._may_be_busy(request.session)
+        )
+
+    def _may_be_busy(self, session: Mapping[str, Any]) -> bool:
+        try:
+            current = self._get_session(session["id"])  # A prompt from the console may have started since.
+        except Unavailable:
+            return True
+        return bool(current["active_run_id"] or current["queued_count"]) or session["pool"] in self._busy_pools
 
     def read_secrets(self, session_id: str) -> Mapping[str, str]:
         """See `Supervisor`."""

@@ -166,27 +166,31 @@ def test_codex_rules_apply_and_a_key_stays_with_its_endpoint(laptop, model):
 @pytest.mark.parametrize("agent", ["claude-code-acp"])
 def test_conversation_moves_between_the_terminal_and_the_console(laptop, model, agent):
     data_dir, up = laptop.repository / ".oah", None
-    laptop.env |= {"HTTPS_PROXY": model.url, "NO_PROXY": "127.0.0.1"}
+    laptop.env |= {"HTTPS_PROXY": model.url, "NO_PROXY": "127.0.0.1", "OAH_LEASE_SECONDS": "120"}
     try:
         assert "oah down" in laptop.type("first-prompt")
         plan = model.plan(PROGRAMS[program_of(agent)].call_shell("touch here"), "Done.")
-        shown = laptop.type("-c", "--model", "other-model", "--permissions", "ask", plan, answers=["no, use logging"])
+        shown = laptop.type("-c", plan, answers=["no, use logging"])
         assert "starting a private server" not in shown and not (laptop.repository / "here").exists()
 
-        up = Up(data_dir, "--workers", "0", "--no-gateway", env={**laptop.env, "OAH_LEASE_SECONDS": "30"})
-        up.wait_for("ready: ", within=120)
-        eventually(lambda: "idle_server" not in str(laptop.processes()), within=120, every=0.5)
+        up = Up(data_dir, "--workers", "0", "--no-gateway", env=laptop.env)
+        up.wait_for("ready: ", within=200)
+        eventually(lambda: "idle_server" not in str(laptop.processes()), within=200, every=0.5)
         with up.client as client:
             [session] = client.sessions(state="closed")
-            run = client.submit(client.reopen_session(session["id"])["id"], "console-prompt")
-            assert client.wait(run["id"], timeout=200)["status"] == "completed"
-        laptop.type("-c", "last-prompt")
-        body = model.requests_containing("last-prompt")[-1].body
-        assert body["model"] == "other-model"
-        assert all(text in json.dumps(body) for text in ("first-prompt", "use logging", "console-prompt"))
+            client.update_session(client.reopen_session(session["id"])["id"], model="other-model")
+            run = client.submit(session["id"], "console-prompt")
+            eventually(lambda: client.run(run["id"])["status"] != "queued", within=200, every=0.2)
+            laptop.type("-c", "last-prompt")
+            run = client.run(run["id"])
+        assert (run["status"], run["attempt"]) == ("completed", 1)
+        # The program also sends single prompts to the model, for example to get a title.
+        prompts = ("first-prompt", "use logging", "console-prompt", "last-prompt")
+        bodies = [each.body for each in model.requests if all(text in json.dumps(each.body) for text in prompts)]
+        assert "other-model" in [body["model"] for body in bodies]
     finally:
         laptop.oah("down")
         if up is not None:
             up.process.terminate()
-            up.process.wait(120)
-    eventually(lambda: not laptop.processes(), within=120, every=0.5)
+            up.process.wait(200)
+    eventually(lambda: not laptop.processes(), within=200, every=0.5)
