@@ -15,7 +15,7 @@ from oah.cli.arguments import read_file
 from oah.cli.connection import load_client_settings
 from oah.cli.environment import parse_env_file
 from oah.cli.errors import print_warning
-from oah.cli.output import Document, emit_json, field, json_option, print_table
+from oah.cli.output import emit_json, field, json_option, print_table
 from oah.core.parsing.masking import MASK, mask_text, mask_url
 from oah.errors import InvalidRequest
 
@@ -68,7 +68,7 @@ def find_ignored_settings() -> dict[str, str]:
     return ignored
 
 
-def _describe_settings(settings: Settings) -> Iterator[Document]:
+def _describe_settings(settings: Settings) -> Iterator[dict[str, object]]:
     from oah.settings.sources import env_name, read_sources, setting_paths
 
     sources, values = read_sources(type(settings)), settings.model_dump(exclude_none=True)

@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 import sys
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from enum import IntEnum
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -27,6 +27,10 @@ from oah.errors import (
     Unauthorized,
     Unavailable,
 )
+
+if TYPE_CHECKING:
+    from oah.core import documents
+    from oah.core.documents.results import RunReport
 
 
 class Exit(IntEnum):
@@ -65,13 +69,19 @@ def one_line(text: str) -> str:
     return "".join(c if c.isprintable() else " " for c in " ".join(text.split()))
 
 
-def print_run_warnings(run: Mapping[str, Any]) -> None:
+def get_error_code(run: documents.Run) -> str | None:
+    """Return the code of a run's error, if it has one."""
+    error = run.get("error")
+    return error["code"] if error else None
+
+
+def print_run_warnings(run: RunReport) -> None:
     """Print the limits that affected a run."""
     for warning in run.get("warnings") or ():
         print_warning(warning)
 
 
-def print_file_warnings(run: Mapping[str, Any]) -> None:
+def print_file_warnings(run: RunReport) -> None:
     """Print a run's warnings about lost or unsaved files on stderr."""
     for warning in run.get("file_warnings") or ():
         click.echo(f"warning: {one_line(warning['message'])}", err=True)

@@ -12,11 +12,14 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-Document = Mapping[str, Any]
+if TYPE_CHECKING:
+    from oah.core import documents
+
+_Item = TypeVar("_Item")
 
 STATUS_COLOURS: Mapping[str, str] = {
     "completed": "green",
@@ -119,15 +122,16 @@ def format_duration(seconds: float) -> str:
     return f"{int(seconds)}s"
 
 
-Column = tuple[str, Callable[[Document], Any]]
+Column = tuple[str, Callable[[_Item], object]]
+"""A column's title, and the function that takes its cell from an item."""
 
 
-def version_cell(worker: Document) -> str:
+def version_cell(worker: documents.Worker) -> str:
     """Format a worker's version, flagging it if it differs from the API's."""
     return f"{worker.get('version')} (differs from API)" if worker.get("version_skew") else str(worker.get("version"))
 
 
-def slots_cell(worker: Document) -> str:
+def slots_cell(worker: documents.Worker) -> str:
     """Format busy, open and maximum slots as `3/4 of 8`, with the run weight in parentheses if it differs."""
     busy, slots, maximum = worker.get("busy") or 0, worker.get("slots") or 0, worker.get("slots_max") or 0
     weight = worker.get("weight") or busy
@@ -135,29 +139,29 @@ def slots_cell(worker: Document) -> str:
     return f"{taken}/{slots} of {maximum}" if maximum > slots else f"{taken}/{slots}"
 
 
-def pressure_cell(worker: Document) -> str:
+def pressure_cell(worker: documents.Worker) -> str:
     """Format the resources under pressure on a worker."""
     return ",".join(str(each) for each in worker.get("pressure") or ()) or "-"
 
 
-def seconds_cell(name: str) -> Callable[[Document], Any]:
+def seconds_cell(name: str) -> Callable[[Mapping[str, object]], Any]:
     """Return a column getter that formats a duration field."""
 
-    def pick(item: Document) -> str | None:
+    def pick(item: Mapping[str, object]) -> str | None:
         seconds = item.get(name)
-        if seconds is None:
+        if not isinstance(seconds, int | float):
             return None
-        return f"{float(seconds) * 1000:.0f}ms" if 0 < float(seconds) < 1 else format_duration(float(seconds))
+        return f"{seconds * 1000:.0f}ms" if 0 < seconds < 1 else format_duration(seconds)
 
     return pick
 
 
-def field(name: str) -> Callable[[Document], Any]:
+def field(name: str) -> Callable[[Mapping[str, object]], Any]:
     """Return a column getter for a field."""
     return lambda item: item.get(name)
 
 
-def print_table(items: Iterable[Document], columns: Sequence[Column]) -> None:
+def print_table(items: Iterable[_Item], columns: Sequence[Column[_Item]]) -> None:
     """Print aligned columns with a header. Statuses are coloured on a terminal."""
     rows = [
         [format_cell(pick(item), width=60 if title in _FREE_TEXT_COLUMNS else None) for title, pick in columns]
@@ -172,13 +176,20 @@ def print_table(items: Iterable[Document], columns: Sequence[Column]) -> None:
         click.echo("  ".join(_colour_cell(v, w) for v, w in zip(row, widths, strict=True)).rstrip())
 
 
+def append_table(items: Sequence[_Item], columns: Sequence[Column[_Item]]) -> None:
+    """Print an empty line and a table, unless there are no items."""
+    if items:
+        click.echo()
+        print_table(items, columns)
+
+
 def _colour_cell(value: str, width: int) -> str:
     colour = STATUS_COLOURS.get(value)
     padded = value.ljust(width)
     return click.style(padded, fg=colour) if colour else padded
 
 
-def print_fields(item: Document, *, skip: Sequence[str] = ()) -> None:
+def print_fields(item: Mapping[str, object], *, skip: Sequence[str] = ()) -> None:
     """Print one field per line, flattening nested names with dots and omitting nulls."""
     lines = [(name, value) for name, value in _flatten(item) if name not in skip and value is not None]
     width = max((len(name) for name, _ in lines), default=0)
@@ -188,7 +199,7 @@ def print_fields(item: Document, *, skip: Sequence[str] = ()) -> None:
         click.echo(f"{name.ljust(width)}  {click.style(shown, fg=colour) if colour else shown}")
 
 
-def _flatten(item: Document, prefix: str = "") -> Iterable[tuple[str, Any]]:
+def _flatten(item: Mapping[str, object], prefix: str = "") -> Iterable[tuple[str, Any]]:
     for name, value in item.items():
         if isinstance(value, Mapping) and value:
             yield from _flatten(value, f"{prefix}{name}.")
@@ -197,7 +208,7 @@ def _flatten(item: Document, prefix: str = "") -> Iterable[tuple[str, Any]]:
 
 
 def print_list(
-    items: Sequence[Document], columns: Sequence[Column], *, as_json: bool, limit: int | None = None
+    items: Sequence[_Item], columns: Sequence[Column[_Item]], *, as_json: bool, limit: int | None = None
 ) -> None:
     """Print items as a table or as `{items, more}` JSON.
 
@@ -213,7 +224,7 @@ def print_list(
         click.echo(f"only the first {limit} are shown; raise --limit to see more", err=True)
 
 
-def print_item(item: Document, *, as_json: bool, skip: Sequence[str] = ()) -> None:
+def print_item(item: Mapping[str, object], *, as_json: bool, skip: Sequence[str] = ()) -> None:
     """Print one item as JSON or as one field per line."""
     if as_json:
         emit_json(item)

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING
 import click
 
 from oah.cli.connection import is_inside_run
-from oah.cli.output import Document, format_cell
+from oah.cli.output import format_cell
 from oah.errors import OahError
 
 if TYPE_CHECKING:
     from oah.client import Client
+    from oah.core import documents
 
 _FIRST_POLL_SECONDS = 1.0
 _MAX_POLL_SECONDS = 5.0
@@ -59,10 +60,10 @@ def _report_changes(client: Client, run_id: str, done: threading.Event, *, queue
     while not done.wait(delay):
         delay = min(delay * 1.5, _MAX_POLL_SECONDS)
         try:
-            run: Document = client.run(run_id)
+            run = client.run(run_id)
         except (OahError, RuntimeError):
             continue  # The main thread reports API failures. RuntimeError means that it has closed the client.
-        state = (run["status"], (run.get("wait_reason") or {}).get("code"))
+        state = (run["status"], get_wait_code(run))
         if queued_only and run["status"] != "queued" and state[1] != "provider_rate_limit":
             continue
         if state != reported and not run.get("ended_at") and not done.is_set():
@@ -70,7 +71,13 @@ def _report_changes(client: Client, run_id: str, done: threading.Event, *, queue
             click.echo(describe_state(run), err=True)
 
 
-def describe_state(run: Document) -> str:
+def get_wait_code(run: documents.Run) -> str | None:
+    """Return the code of a run's wait reason, if it has one."""
+    reason = run.get("wait_reason")
+    return reason["code"] if reason else None
+
+
+def describe_state(run: documents.Run) -> str:
     """Describe a run's status and wait reason in one line."""
     text = f"{run['id']} is {run['status']}"
     if reason := run.get("wait_reason"):

@@ -13,9 +13,9 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -28,6 +28,7 @@ from oah.errors import Unavailable
 
 if TYPE_CHECKING:
     from oah.client import Client, SubmitItem
+    from oah.core import documents
 
 LEASE_SECONDS = 6
 """The minimum allowed lease. Recovery takes slightly longer than one lease period."""
@@ -45,7 +46,6 @@ SHELL_INPUTS = ("pwd; uname -s", _STEPS, "echo $((1 + 2 + 3 + 4 + 5))")
 PYTHON_INPUTS = ("print('the answer is', 6 * 7)", "import time; time.sleep(0.5)", "print(sum(range(10**6)))")
 
 MessageSink = Callable[[str], None]
-Json = Mapping[str, Any]
 
 
 def demo_plan(data_dir: Path) -> StackPlan:
@@ -128,32 +128,35 @@ def advance_scenario(stack: LocalStack, client: Client, state: DemoState, report
         report(f"{state.killed_worker} restarted")
 
 
-def _kill_worker(stack: LocalStack, client: Client, state: DemoState, victim: Json, report: MessageSink) -> None:
+def _kill_worker(
+    stack: LocalStack, client: Client, state: DemoState, victim: documents.Run, report: MessageSink
+) -> None:
     """Kill the worker once the run has been running for a second, so that it is past startup."""
-    if victim["status"] != "running" or not victim.get("worker_id"):
+    worker_id = victim.get("worker_id")
+    if victim["status"] != "running" or not worker_id:
         return
     if state.working_since is None:
         state.working_since = time.monotonic()
     if time.monotonic() - state.working_since < KILL_AFTER_SECONDS:
         return
-    name = {worker["id"]: worker["name"] for worker in client.workers()}.get(victim["worker_id"])
+    name = {worker["id"]: worker["name"] for worker in client.workers()}.get(worker_id)
     if name in stack.worker_names:
         pid = stack.kill(name)
         state.killed_at = time.monotonic()
-        state.killed_worker, state.killed_id = name, victim["worker_id"]
+        state.killed_worker, state.killed_id = name, worker_id
         report(f"kill -9 {pid}: {name} is killed while executing {state.victim}")
 
 
 def find_failures(client: Client, state: DemoState) -> list[str]:
     """Return the demo's failures, or an empty list if it succeeded."""
     failures = [
-        f"{run['id']} {run['status']} {(run.get('error') or {}).get('message', '')}".strip()
+        f"{run['id']} {run['status']} {error.get('message', '') if (error := run.get('error')) else ''}".strip()
         for run in state.seen.values()
         if run["status"] != "completed"
     ]
     if state.killed_worker is None:
-        victim = state.seen.get(state.victim, {})
-        cause = describe_state(victim) if victim.get("status") == "queued" else "the target run ended too soon"
+        victim = state.seen.get(state.victim)
+        cause = describe_state(victim) if victim and victim["status"] == "queued" else "the target run ended too soon"
         return [*failures, f"no worker was killed: {cause}"]
     attempts = client.attempts(state.victim)
     if len(attempts) < 2 or attempts[0]["worker_id"] != state.killed_id:

@@ -89,7 +89,7 @@ class DemoDisplay:
                 marks.append(f"{mark}{run['attempt'] if run['attempt'] > 1 else ''} ", style=colour)
             active = next((r for r in runs if r["status"] == "running"), None)
             now = str(active["input"])[:_NOW_WIDTH] if active else ""
-            worker = str((active or {}).get("worker_id") or "").rpartition(".")[0]
+            worker = (active.get("worker_id") or "" if active else "").rpartition(".")[0]
             table.add_row(session[-8:], agent, marks, Text(now), worker)
         return Group(table, Text("\n".join(self._messages)))
 

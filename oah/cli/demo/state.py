@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
-Json = Mapping[str, Any]
+if TYPE_CHECKING:
+    from oah.core import documents
+
 
 TERMINAL_STATUSES = frozenset({"completed", "failed", "cancelled", "timed_out"})
 
@@ -31,7 +32,7 @@ class DemoState:
     recovered_after: float | None = None
     """Seconds from the kill to the start of the next attempt."""
     restarted: bool = False
-    seen: dict[str, Json] = field(default_factory=dict)
+    seen: dict[str, documents.Run] = field(default_factory=dict)
     """Latest run document by run ID."""
 
     def counts(self) -> dict[str, int]:

@@ -6,22 +6,35 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
-from oah.cli.output import Document, format_duration
+from oah.cli.output import format_duration
 from oah.core.parsing.masking import mask_text
 from oah.errors import OahError
 
 if TYPE_CHECKING:
+    from oah.core import documents
+    from oah.ports.store.bus import BusStatus
     from oah.settings import Settings
 
 UNDELIVERED_SECONDS = 300
 
 
-def is_bus_used(settings: Settings, status: Document) -> bool:
+def build_status_document(status: BusStatus) -> documents.BusStatus:
+    """Convert a status that was read from the database to the API's form."""
+    return {
+        "outbox": dict(status.outbox),
+        "inbox": dict(status.inbox),
+        "open_requests": status.open_requests,
+        "undelivered": status.undelivered,
+        "oldest_undelivered_seconds": status.oldest_undelivered_seconds,
+    }
+
+
+def is_bus_used(settings: Settings, status: documents.BusStatus) -> bool:
     """Return whether the bus is configured or has carried messages. Many deployments run no relay."""
     return settings.bus.url is not None or settings.bus.in_controller or any(status["inbox"].values())
 
 
-def check_bus_status(status: Document) -> Iterator[Finding]:
+def check_bus_status(status: documents.BusStatus) -> Iterator[Finding]:
     """Report dead-lettered messages and those that their receiver does not read."""
     if dead := status["outbox"]["DLQ"]:
         hint = "oah dead-letter list shows the cause; fix it and run oah bus redrive"
@@ -33,7 +46,7 @@ def check_bus_status(status: Document) -> Iterator[Finding]:
         yield warn("bus_backlog", message, "check that the relay and the applications run, with valid API keys")
 
 
-def examine_bus(settings: Settings, status: Document) -> Iterator[Finding]:
+def examine_bus(settings: Settings, status: documents.BusStatus) -> Iterator[Finding]:
     """Check the stored messages and the access to the bus broker."""
     from oah.bootstrap.bus_probe import probe_bus_broker
 

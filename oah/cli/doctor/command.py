@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypedDict, cast
 
 import click
 
@@ -19,7 +19,7 @@ from oah import __version__
 from oah.cli.configuration import find_ignored_settings
 from oah.cli.connection import Connection, load_client_settings, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
-from oah.cli.doctor.bus import check_bus_status, examine_bus
+from oah.cli.doctor.bus import build_status_document, check_bus_status, examine_bus
 from oah.cli.doctor.consistency import check_consistency, check_epoch
 from oah.cli.doctor.execution import examine_blobs, examine_isolation, examine_spawn
 from oah.cli.doctor.files import examine_files, examine_stored_files
@@ -43,12 +43,13 @@ from oah.cli.doctor.secrets import examine_secrets, examine_stored_secrets
 from oah.cli.doctor.servers import check_database_server, check_redis_server
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.errors import Exit
-from oah.cli.output import STATUS_COLOURS, Document, emit_json, json_option
+from oah.cli.output import STATUS_COLOURS, emit_json, json_option
 from oah.core.model.worker import describe_pressure
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.errors import InvalidRequest, NotFound, OahError
 
 if TYPE_CHECKING:
+    from oah.core import documents
     from oah.ports.broker.protocol import Broker
     from oah.ports.store.protocol import Store
     from oah.settings import Settings
@@ -143,7 +144,13 @@ def examine_api(connection: Connection) -> list[Finding]:
     return [*found, *(finding for check, probe in probes.items() for finding in run_check(check, probe))]
 
 
-def check_workers(workers: Sequence[Document], *, needed: bool = True) -> Iterator[Finding]:
+class _Leadership(TypedDict):
+    """The part of the controller's document that the broker knows."""
+
+    leader: str | None
+
+
+def check_workers(workers: Sequence[documents.Worker], *, needed: bool = True) -> Iterator[Finding]:
     """Check that workers can take runs and use this release. Unless they are `needed`, having none is a warning."""
     accepting = [worker for worker in workers if not (worker.get("cordoned") or worker.get("draining"))]
     if not workers:
@@ -168,7 +175,7 @@ def check_workers(workers: Sequence[Document], *, needed: bool = True) -> Iterat
         yield warn("versions", f"worker versions differ: {found}; the CLI is {__version__}", "oah rollout restart POOL")
 
 
-def check_cordons(cordons: Sequence[Document]) -> Iterator[Finding]:
+def check_cordons(cordons: Sequence[documents.WorkerCordon]) -> Iterator[Finding]:
     """Report cordons, warning about those that would block a successor of an exited worker."""
     for alive in (True, False):
         names = [f"{each['name']} on {each['host']}" for each in cordons if bool(each.get("alive")) is alive]
@@ -184,7 +191,7 @@ def check_cordons(cordons: Sequence[Document]) -> Iterator[Finding]:
             yield warn("cordons", message, "oah worker cordons, oah worker uncordon NAME")
 
 
-def _check_capacity(accepting: Sequence[Document], workers: int) -> Iterator[Finding]:
+def _check_capacity(accepting: Sequence[documents.Worker], workers: int) -> Iterator[Finding]:
     """Report the available slots and any workers under resource pressure."""
     under_pressure = [worker for worker in accepting if worker.get("pressure")]
     healthy = [worker for worker in accepting if not worker.get("pressure")]
@@ -198,7 +205,7 @@ def _check_capacity(accepting: Sequence[Document], workers: int) -> Iterator[Fin
         yield warn("pressure", message, hint) if healthy else fail("pressure", message, hint)
 
 
-def check_leader(controller: Document) -> Iterator[Finding]:
+def check_leader(controller: documents.Controller | _Leadership) -> Iterator[Finding]:
     """Check that there is a leader to recover lost runs."""
     leader = controller.get("leader")
     if leader:
@@ -207,7 +214,7 @@ def check_leader(controller: Document) -> Iterator[Finding]:
         yield fail("leader", "there is no leader, so runs of lost workers are not recovered", "start oah-controller")
 
 
-def check_queue(queue: Document) -> Iterator[Finding]:
+def check_queue(queue: documents.QueueHealth) -> Iterator[Finding]:
     """Check that live workers can claim the ready sessions."""
     waiting, schedulable = queue.get("uniqueReadySessionCount") or 0, queue.get("readySessionCount") or 0
     if waiting > schedulable:
@@ -245,7 +252,7 @@ def examine_stores(settings: Settings) -> list[Finding]:
             found.extend(run_check("secrets", lambda: examine_stored_secrets(settings, store)))
             found.extend(run_check("spawn", lambda: examine_spawn(settings)))
             found.extend(run_check("broker", lambda: _examine_broker(settings, store)))
-            found.extend(run_check("bus", lambda: examine_bus(settings, asdict(store.bus.status(None)))))
+            found.extend(run_check("bus", lambda: examine_bus(settings, build_status_document(store.bus.status(None)))))
 
     database_findings = run_check("database", database)
     return [*database_findings, *found]
@@ -287,16 +294,14 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             yield from examine_clocks(store, broker, margin=settings.margin.total_seconds())
             yield from check_epoch(store, broker)
             yield from check_leader({"leader": broker.leader()})
-            workers = [asdict(worker) for worker in broker.list_workers()]
+            # A report has the fields that the checks read, under the same names.
+            workers = [cast("documents.Worker", asdict(worker)) for worker in broker.list_workers()]
             yield from check_workers(workers, needed=bool(store.stats.count_queued_runs()))
             yield from check_poison(broker)
             yield from examine_stored_files(store)
             yield from check_consistency(store, broker, lease=settings.lease, pause=time.sleep).findings()
-            yield from check_diagnosis(
-                wait_reasons.serialize_diagnosis(
-                    wait_reasons.diagnose(store.wait_reasons, store.recovery, broker, None, lease=settings.lease)
-                )
-            )
+            diagnosis = wait_reasons.diagnose(store.wait_reasons, store.recovery, broker, None, lease=settings.lease)
+            yield from check_diagnosis(cast("documents.Diagnosis", wait_reasons.serialize_diagnosis(diagnosis)))
     except InvalidRequest as error:
         yield (warn if settings.in_process else fail)("broker", error.message, error.hint)
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
 from oah.cli.output import format_age
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 _HINT = "oah controller decisions"
 _MAXIMUM_HINT = "OAH_SCALE__MAXIMUM"
@@ -17,11 +20,11 @@ SLOW_DRAIN_THRESHOLD = timedelta(hours=1)
 
 
 def check_scaling(
-    pools: Sequence[Mapping[str, Any]], decisions: Sequence[Mapping[str, Any]], *, now: datetime | None = None
+    pools: Sequence[documents.Pool], decisions: Sequence[documents.ScaleDecision], *, now: datetime | None = None
 ) -> Iterator[Finding]:
     """Check each pool's latest scaling decision. `decisions` must be ordered newest first."""
     ready = {pool["pool"]: int(pool.get("ready") or 0) for pool in pools}
-    last: dict[str, Mapping[str, Any]] = {}
+    last: dict[str, documents.ScaleDecision] = {}
     for each in decisions:
         last.setdefault(str(each["pool"]), each)
     found = [
@@ -32,7 +35,7 @@ def check_scaling(
     yield from found or [ok("scaling", f"{len(last)} pool(s) checked")]
 
 
-def _check_pool(pool: str, decision: Mapping[str, Any], ready: int, now: datetime) -> Iterator[Finding]:
+def _check_pool(pool: str, decision: documents.ScaleDecision, ready: int, now: datetime) -> Iterator[Finding]:
     detail, inputs = decision.get("detail") or {}, decision.get("inputs") or {}
     outcome, target = decision.get("outcome"), decision.get("target")
     if outcome == "failed":

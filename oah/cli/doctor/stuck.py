@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Literal
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
 from oah.cli.output import format_duration
 from oah.core.policy.wait_reasons import format_withdrawals
 
+if TYPE_CHECKING:
+    from oah.core import documents
+
 _MAX_LISTED = 5
 
-_ERROR_MESSAGES = {
+_ERROR_MESSAGES: Mapping[Literal["silent", "unheeded", "unkillable"], tuple[str, str]] = {
     "silent": (
         "session(s) have had no worker heartbeat for over a lease period and have not been recovered",
         "check the leader with oah controller show and oah controller decisions --at HOST:PORT",
@@ -27,7 +30,7 @@ _ERROR_MESSAGES = {
 }
 
 
-def check_diagnosis(document: Mapping[str, Any]) -> Iterator[Finding]:
+def check_diagnosis(document: documents.Diagnosis) -> Iterator[Finding]:
     """Yield one finding with examples for each kind of stall, or a passing finding if there are none."""
     truncated = set(document.get("truncated") or ())
     found = []
@@ -57,7 +60,7 @@ def check_diagnosis(document: Mapping[str, Any]) -> Iterator[Finding]:
     yield from found or [ok("stuck", "no stalled work")]
 
 
-def _check_waiting_runs(document: Mapping[str, Any], cut: set[str]) -> Iterator[Finding]:
+def _check_waiting_runs(document: documents.Diagnosis, cut: set[str]) -> Iterator[Finding]:
     waiting = document.get("waiting") or ()
     if not waiting:
         return
@@ -72,7 +75,7 @@ def _check_waiting_runs(document: Mapping[str, Any], cut: set[str]) -> Iterator[
     )
 
 
-def _check_undelivered_messages(document: Mapping[str, Any], cut: set[str]) -> Iterator[Finding]:
+def _check_undelivered_messages(document: documents.Diagnosis, cut: set[str]) -> Iterator[Finding]:
     waiting = document.get("undelivered") or ()
     if waiting:
         yield warn(
@@ -83,7 +86,7 @@ def _check_undelivered_messages(document: Mapping[str, Any], cut: set[str]) -> I
         )
 
 
-def _check_unserved_lanes(document: Mapping[str, Any]) -> Iterator[Finding]:
+def _check_unserved_lanes(document: documents.Diagnosis) -> Iterator[Finding]:
     lanes = document.get("unserved_lanes") or ()
     if lanes:
         message = ", ".join(
@@ -97,11 +100,11 @@ def _check_unserved_lanes(document: Mapping[str, Any]) -> Iterator[Finding]:
         )
 
 
-def _format_count(items: Sequence[Any], cut: set[str], name: str) -> str:
+def _format_count(items: Sequence[object], cut: set[str], name: str) -> str:
     return f"{'at least ' if name in cut else ''}{len(items)}"
 
 
-def _format_items(items: Sequence[Mapping[str, Any]]) -> str:
+def _format_items(items: Sequence[documents.StalledWork]) -> str:
     return _join_truncated(
         [f"{each.get('run_id') or each['session_id']} (for {format_duration(each['seconds'])})" for each in items]
     )

@@ -8,11 +8,14 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from oah.cli.supervisor.session_workers import IDLE_SECONDS, START_SECONDS, WorkerRequest
 from oah.cli.supervisor.stack import StackPlan
 from oah.errors import AgentError, Unavailable
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 _REMEMBERED_SESSIONS = 1_000
 
@@ -23,7 +26,7 @@ class CallerCache:
     def __init__(
         self,
         plan: StackPlan,
-        get_session: Callable[[str], Mapping[str, Any]],
+        get_session: Callable[[str], documents.Session],
         *,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -59,7 +62,7 @@ class CallerCache:
         if len(self._requests) > _REMEMBERED_SESSIONS:
             del self._requests[next(iter(self._requests))]
 
-    def _load(self, session: Mapping[str, Any], variables: Mapping[str, str | None]) -> Mapping[str, str]:
+    def _load(self, session: documents.Session, variables: Mapping[str, str | None]) -> Mapping[str, str]:
         env = {name: value for name, value in {**self._plan.environment(), **variables}.items() if value is not None}
         command = [sys.executable, "-P", "-m", "oah.cli.caller_secrets", str(self._plan.data_dir)]
         try:

@@ -14,7 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from oah.cli.connection import read_admin_key
 from oah.cli.supervisor.caller_cache import CallerCache
@@ -24,6 +24,9 @@ from oah.cli.supervisor.stack import EXEC_LOCK_FILE, REPOSITORIES_VARIABLE, Stac
 from oah.core.policy.caller import POOL_PREFIX, is_exec_pool
 from oah.errors import Unavailable
 from oah.runtime.exec_records import ExecRecords
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 _POLL_SECONDS = 1.0
 _RETRY_SECONDS = 15.0
@@ -77,7 +80,7 @@ class ExecSessions:
             self._build_request(request.session), busy=self._may_be_busy(request.session)
         )
 
-    def _may_be_busy(self, session: Mapping[str, Any]) -> bool:
+    def _may_be_busy(self, session: documents.Session) -> bool:
         try:
             current = self._get_session(session["id"])  # A prompt from the console may have started since.
         except Unavailable:
@@ -117,18 +120,19 @@ class ExecSessions:
             if session_id := self._records.find_session(pool):
                 self._adopt(self._get_session(session_id))
 
-    def _adopt(self, session: Mapping[str, Any]) -> None:
+    def _adopt(self, session: documents.Session) -> None:
         self._report(f"starting a worker for session {session['id']}")
         self._workers.release(self._workers.acquire(self._build_request(session), busy=True), keep=True)
 
-    def _build_request(self, session: Mapping[str, Any]) -> WorkerRequest:
+    def _build_request(self, session: documents.Session) -> WorkerRequest:
         """Name only the variables that differ, so that a command from an equal shell can use a running worker."""
         variables = self._callers.get_variables(session["id"]).items()
         changed = {name: value for name, value in variables if os.environ.get(name) != value}
         return WorkerRequest(session=session, variables=changed)
 
-    def _get_session(self, session_id: str) -> Any:
-        return self._get(f"/v1/sessions/{session_id}")
+    def _get_session(self, session_id: str) -> documents.Session:
+        session: documents.Session = self._get(f"/v1/sessions/{session_id}")
+        return session
 
     def _get(self, path: str) -> Any:
         body = fetch_page(self._plan, path, key=read_admin_key(self._plan.data_dir))

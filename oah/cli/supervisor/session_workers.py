@@ -15,12 +15,15 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING
 
 from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
 from oah.cli.supervisor.stack import StackPlan, describe_exit
 from oah.errors import Unavailable
 from oah.worker.identity import is_ready
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 IDLE_SECONDS = 300
 START_SECONDS = 120
@@ -39,7 +42,7 @@ class WorkerRequest:
         secrets: The caller's keys and rules, or None if the worker asks the supervisor at each run.
     """
 
-    session: Mapping[str, Any] = field(compare=False)
+    session: documents.Session = field(compare=False)
     variables: Mapping[str, str | None] = field(default_factory=dict, repr=False)
     secrets: Mapping[str, str] | None = field(default=None, repr=False)
 

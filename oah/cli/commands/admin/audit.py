@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from oah.cli.arguments import PAST_TIME, limit_option, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import field, json_option, print_list
+from oah.cli.output import Column, field, json_option, print_list
 
-_COLUMNS = (
+if TYPE_CHECKING:
+    from oah.core import documents
+
+_COLUMNS: Sequence[Column[documents.AuditRecord]] = (
     ("AT", field("at")),
     ("ACTOR", field("actor")),
     ("ACTION", field("action")),

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -11,10 +12,13 @@ from oah.cli.arguments import INPUT_FILE, WORKTREE, Choice, omit_unset, read_fil
 from oah.cli.commands.work.usage import budget
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import print_warning
-from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
+from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.spec_options import STRATEGIES, Spec, merge_specs, session_options
 
-_COLUMNS = (
+if TYPE_CHECKING:
+    from oah.core import documents
+
+_COLUMNS: Sequence[Column[documents.Workspace]] = (
     ("WORKSPACE", field("id")),
     ("NAME", field("name")),
     ("WEIGHT", field("weight")),

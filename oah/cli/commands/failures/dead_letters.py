@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -11,10 +11,13 @@ from oah.cli.arguments import PAST_TIME, limit_option, omit_unset, workspace_opt
 from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error
-from oah.cli.output import Document, emit_json, field, format_age, format_cell, json_option, print_item, print_list
+from oah.cli.output import Column, emit_json, field, format_age, format_cell, json_option, print_item, print_list
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 KINDS = ("run", "message", "outbox", "poison")
-_COLUMNS = (
+_COLUMNS: Sequence[Column[documents.DeadLetter]] = (
     ("DEAD LETTER", field("id")),
     ("KIND", field("kind")),
     ("STATE", field("state")),
@@ -174,7 +177,7 @@ def _build_selection(letters: Sequence[str], options: dict[str, Any], *, everyth
     return {"ids": list(letters) or None, **selection}
 
 
-def _confirm(verb: str, preview: Document) -> None:
+def _confirm(verb: str, preview: documents.DeadLetterResult) -> None:
     """Ask for confirmation on stderr, leaving out items that would be refused."""
     affected = [item for item in preview["items"] if item["error"] is None]
     for item in affected[:_MAX_PREVIEW_ITEMS]:
@@ -184,7 +187,7 @@ def _confirm(verb: str, preview: Document) -> None:
     confirm(f"{verb} {len(affected)} dead letter(s)?", abort=True)
 
 
-def _report(done: Document, *, as_json: bool) -> Exit:
+def _report(done: documents.DeadLetterResult, *, as_json: bool) -> Exit:
     if as_json:
         emit_json(done)
     else:
@@ -195,7 +198,7 @@ def _report(done: Document, *, as_json: bool) -> Exit:
     return Exit.NOT_FOUND if all(code == "not_found" for code in refused) else Exit.REFUSED
 
 
-def _print_results(done: Document) -> None:
+def _print_results(done: documents.DeadLetterResult) -> None:
     conditional = "would be " if done["dry_run"] else ""
     for item in done["items"]:
         if item["error"] is None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,12 +12,15 @@ from oah.cli.arguments import DURATION, limit_option, omit_unset
 from oah.cli.commands.serve import ServeCommand
 from oah.cli.connection import Connection, load_settings, pass_connection
 from oah.cli.errors import Exit, print_error
-from oah.cli.output import Document, emit_json, field, format_age, json_option, print_fields, print_list
+from oah.cli.output import Column, emit_json, field, format_age, json_option, print_fields, print_list
 from oah.cli.waiting import progress_bar
 from oah.runtime.gc_tuning import pause_gc
 
+if TYPE_CHECKING:
+    from oah.core import documents
+
 _STATES = ("queued", "running", "completed", "failed", "cancelled")
-_COLUMNS = (
+_COLUMNS: Sequence[Column[documents.Job]] = (
     ("JOB", field("id")),
     ("KIND", field("kind")),
     ("STATE", field("state")),
@@ -122,7 +125,7 @@ def follow_job(connection: Connection, job_id: str, *, timeout: float | None = N
     return report_job_result(ended, as_json=as_json)
 
 
-def report_job_result(ended: Document, *, as_json: bool) -> Exit:
+def report_job_result(ended: documents.JobDetail, *, as_json: bool) -> Exit:
     """Print a job's result and return the exit code, which is 0 only if it completed without failed items."""
     if as_json:
         emit_json(ended)
@@ -131,13 +134,14 @@ def report_job_result(ended: Document, *, as_json: bool) -> Exit:
         summary = ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items()))
         click.echo(f"{ended['id']} {ended['state']}: {summary or str(ended['done']) + ' done'}")
     if ended["state"] != "completed":
-        print_error(f"job {ended['id']} {ended['state']}{': ' + ended['error'] if ended.get('error') else ''}")
+        error = ended.get("error")
+        print_error(f"job {ended['id']} {ended['state']}{f': {error}' if error else ''}")
         return Exit.FAILED
     return Exit.FAILED if ended["failed"] else Exit.DONE
 
 
 @contextmanager
-def job_progress_bar(title: str) -> Iterator[Callable[[Document], None]]:
+def job_progress_bar(title: str) -> Iterator[Callable[[documents.Job], None]]:
     """Yield a callback that updates a progress bar from a job. The bar is shown only if stderr is a terminal."""
     with progress_bar(title) as advance:
-        yield lambda job: advance(job["done"] + job["failed"], job["total"])
+        yield lambda job: advance(job["done"] + job["failed"], job["total"] or 0)

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
 import click
 
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import emit_json, field, format_age, json_option, print_fields, print_table
+from oah.cli.output import Column, emit_json, field, format_age, json_option, print_fields, print_table
 
-_COLUMNS = (
+if TYPE_CHECKING:
+    from oah.core import documents
+
+_COLUMNS: Sequence[Column[documents.Run]] = (
     ("RUN", field("id")),
     ("SESSION", field("session_id")),
-    ("REASON", lambda item: (item.get("recovery") or {}).get("reason")),
-    ("ATTEMPTS", lambda item: (item.get("recovery") or {}).get("attempts")),
+    ("REASON", lambda item: recovery.get("reason") if (recovery := item.get("recovery")) else None),
+    ("ATTEMPTS", lambda item: recovery.get("attempts") if (recovery := item.get("recovery")) else None),
     ("ENDED", lambda item: format_age(item.get("ended_at"))),
     ("NOTE", field("note")),
 )

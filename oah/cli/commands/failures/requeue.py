@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -12,20 +12,21 @@ from oah.cli.commands.failures.jobs import follow_job, job_progress_bar, report_
 from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_option, direct_store
-from oah.cli.errors import Exit, print_error
-from oah.cli.output import Document, emit_json, field, format_age, format_cell, json_option, print_table, to_jsonable
+from oah.cli.errors import Exit, get_error_code, print_error
+from oah.cli.output import Column, emit_json, field, format_age, format_cell, json_option, print_table, to_jsonable
 
 if TYPE_CHECKING:
+    from oah.core import documents
     from oah.ports.store.jobs import Job
     from oah.ports.store.protocol import Store
     from oah.settings import Settings
 
 _REQUEUEABLE_STATUSES = ("failed", "timed_out", "cancelled")
-_SAMPLE_COLUMNS = (
+_SAMPLE_COLUMNS: Sequence[Column[documents.Run]] = (
     ("RUN", field("id")),
     ("SESSION", field("session_id")),
     ("STATUS", field("status")),
-    ("ERROR", lambda item: (item.get("error") or {}).get("code")),
+    ("ERROR", get_error_code),
     ("NOTE", field("note")),
     ("ENDED", lambda item: format_age(item.get("ended_at"))),
 )
@@ -134,20 +135,20 @@ def _requeue_by_id(
     return Exit.DONE if response["total"] == len(response["items"]) else Exit.FAILED
 
 
-def _print_preview(found: Document) -> None:
+def _print_preview(found: documents.RequeueResult) -> None:
     print_table(found["sample"], _SAMPLE_COLUMNS)
     click.echo(f"{found['total']} would be requeued" + _format_sample_note(found))
 
 
-def _confirm(found: Document) -> bool:
+def _confirm(found: documents.RequeueResult) -> bool:
     """Ask for confirmation on stderr, leaving stdout for the result."""
     for item in found["sample"][:5]:
-        error = (item.get("error") or {}).get("code")
+        error = get_error_code(item)
         click.echo(format_cell(f"  {item['id']} {item['status']} {error or ''}"), err=True)
     return confirm(f"Requeue {found['total']} runs?")
 
 
-def _format_sample_note(found: Document) -> str:
+def _format_sample_note(found: documents.RequeueResult) -> str:
     return f", {len(found['sample'])} are shown" if len(found["sample"]) < found["total"] else ""
 
 
@@ -158,24 +159,25 @@ class _ApiBackend:
         self._connection = connection
         self._client = connection.client
 
-    def requeue_one(self, run_id: str, *, reason: str | None) -> Document:
+    def requeue_one(self, run_id: str, *, reason: str | None) -> documents.RunReceipt:
         """Requeue one run. Raises `NotFound` or `Conflict`."""
         return self._client.requeue(run_id, reason=reason)
 
-    def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> Document:
+    def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> documents.RequeueResult:
         """Requeue runs by ID and return individual results or a job."""
         return self._client.requeue_many(run_ids, dry_run=dry_run, reason=reason)
 
-    def preview(self, selection: dict[str, Any]) -> Document:
+    def preview(self, selection: dict[str, Any]) -> documents.RequeueResult:
         """Return the number of matching runs and a sample."""
         return self._client.requeue_many(filter=selection, dry_run=True)
 
     def requeue_matching(self, selection: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
         """Start a job that requeues the matching runs."""
-        started: Document = self._client.requeue_many(filter=selection, reason=reason)
-        return self.report_job(started["job"], wait=wait, as_json=as_json)
+        job = self._client.requeue_many(filter=selection, reason=reason)["job"]
+        assert job is not None  # A filter always starts one.
+        return self.report_job(job, wait=wait, as_json=as_json)
 
-    def report_job(self, receipt: Document, *, wait: bool, as_json: bool) -> Exit:
+    def report_job(self, receipt: documents.Job, *, wait: bool, as_json: bool) -> Exit:
         """Wait for the job or print its ID."""
         if wait:
             return follow_job(self._connection, receipt["id"], as_json=as_json)
@@ -197,15 +199,15 @@ class _DirectBackend:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
 
-    def requeue_one(self, run_id: str, *, reason: str | None) -> Document:
+    def requeue_one(self, run_id: str, *, reason: str | None) -> documents.RunReceipt:
         """Requeue one run. Raises `NotFound` or `Conflict`."""
         from oah.core.model.ids import RunId
 
         with direct_store(self._settings) as store:
             run = store.requeues.requeue(RunId(run_id), None, by=get_cli_actor(), reason=reason).run
-        return {"id": run.id, "session_id": run.session_id, "status": run.status, "position": run.position}
+        return {"id": run.id, "session_id": run.session_id, "status": run.status.value, "position": run.position}
 
-    def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> Document:
+    def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> documents.RequeueResult:
         """Requeue runs by ID and return individual results."""
         from oah.core.model.ids import RunId
         from oah.ports.store.requeue import RequeueOutcome, RequeueResult
@@ -227,18 +229,16 @@ class _DirectBackend:
             for each in done
         ]
         total = sum(each.outcome is RequeueOutcome.REQUEUED for each in done)
-        return {"dry_run": dry_run, "total": total, "items": items, "job": None}
+        # The entries lack only `session_id`, which the command does not read.
+        return cast("documents.RequeueResult", {"dry_run": dry_run, "total": total, "items": items, "job": None})
 
-    def preview(self, selection: dict[str, Any]) -> Document:
+    def preview(self, selection: dict[str, Any]) -> documents.RequeueResult:
         """Return the number of matching runs and a sample."""
         with direct_store(self._settings) as store:
             found = store.requeues.count_requeue(_build_store_filter(store, selection))
-        return {
-            "dry_run": True,
-            "total": found.total,
-            "items": [],
-            "sample": [to_jsonable(run) for run in found.sample],
-        }
+        sample = [to_jsonable(run) for run in found.sample]
+        # A preview has no `job`, which the command does not read.
+        return cast("documents.RequeueResult", {"dry_run": True, "total": found.total, "items": [], "sample": sample})
 
     def requeue_matching(self, selection: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
         """Requeue the matching runs synchronously, regardless of `wait`."""
@@ -253,7 +253,7 @@ class _DirectBackend:
                 seen=lambda job: advance(_job_document(job)),
             )
             outcomes = store.requeues.count_job_outcomes(ended.id)
-        return report_job_result({**_job_document(ended), "outcomes": outcomes}, as_json=as_json)
+        return report_job_result({**_job_document(ended), "outcomes": dict(outcomes)}, as_json=as_json)
 
 
 def _build_store_filter(store: Store, selection: dict[str, Any]) -> Any:
@@ -274,6 +274,6 @@ def _build_store_filter(store: Store, selection: dict[str, Any]) -> Any:
     return RequeueFilter(**fields)
 
 
-def _job_document(job: Job) -> dict[str, Any]:
-    document: dict[str, Any] = to_jsonable(job)
+def _job_document(job: Job) -> documents.Job:
+    document: documents.Job = to_jsonable(job)
     return document

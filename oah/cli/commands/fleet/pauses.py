@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 import click
 
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Document, emit_json, field, format_age, json_option, print_list
+from oah.cli.output import Column, emit_json, field, format_age, json_option, print_list
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 _KINDS = click.Choice(["workspace", "pool", "profile", "session", "all"])
-_PAUSE_COLUMNS = (
+_PAUSE_COLUMNS: Sequence[Column[documents.Pause]] = (
     ("KIND", field("kind")),
     ("NAME", field("name")),
     ("SINCE", lambda item: format_age(item.get("at"))),
     ("BY", field("by")),
     ("REASON", field("reason")),
 )
-_CAP_COLUMNS = (
+_CAP_COLUMNS: Sequence[Column[documents.Cap]] = (
     ("KIND", field("kind")),
     ("NAME", field("name")),
     ("MAX ACTIVE", field("max_active_runs")),
@@ -46,7 +51,7 @@ def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str
     if kind == "session":
         if reason is not None:
             raise click.UsageError("--reason is not supported for sessions")
-        result: Document = connection.client.pause_session(name or "")
+        result: Mapping[str, object] = connection.client.pause_session(name or "")
     else:
         result = connection.client.pause(kind, name, reason=reason)
     _print_result(result, f"{kind} {name} paused" if name else "all paused", as_json=as_json)
@@ -118,7 +123,7 @@ def set_(connection: Connection, /, kind: str, name_and_limit: tuple[str, ...], 
     limit = None if word == "none" else int(word)
     client = connection.client
     if kind == "workspace":
-        result: Document = client.update_workspace(names[0], max_active_runs=limit)
+        result: Mapping[str, object] = client.update_workspace(names[0], max_active_runs=limit)
     else:
         result = client.set_cap(kind, names[0] if names else None, max_active_runs=limit)
     _print_result(
@@ -126,7 +131,7 @@ def set_(connection: Connection, /, kind: str, name_and_limit: tuple[str, ...], 
     )
 
 
-def _print_result(document: Document, words: str, *, as_json: bool) -> None:
+def _print_result(document: Mapping[str, object], words: str, *, as_json: bool) -> None:
     if as_json:
         emit_json(document)
     else:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
 import click
 
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import print_warning
 from oah.cli.output import (
+    Column,
+    append_table,
     emit_json,
     field,
     format_age,
@@ -14,12 +19,14 @@ from oah.cli.output import (
     pressure_cell,
     print_fields,
     print_list,
-    print_table,
     seconds_cell,
     slots_cell,
 )
 
-POOL_COLUMNS = (
+if TYPE_CHECKING:
+    from oah.core import documents
+
+POOL_COLUMNS: Sequence[Column[documents.Pool]] = (
     ("POOL", field("pool")),
     ("LOAD", field("load")),
     ("READY", field("ready")),
@@ -35,7 +42,7 @@ POOL_COLUMNS = (
     ("P95", seconds_cell("wait_p95_seconds")),
     ("RELIABLE", field("sure")),
 )
-_WORKER_COLUMNS = (
+_WORKER_COLUMNS: Sequence[Column[documents.Worker]] = (
     ("WORKER", field("id")),
     ("HOST", field("host")),
     ("STATE", lambda item: "draining" if item.get("draining") else item.get("state")),
@@ -46,7 +53,7 @@ _WORKER_COLUMNS = (
     ("SEEN", lambda item: format_age(item.get("last_seen_at"))),
     ("VERSION", field("version")),
 )
-_DECISION_COLUMNS = (
+_DECISION_COLUMNS: Sequence[Column[documents.ScaleDecision]] = (
     ("AT", field("at")),
     ("CURRENT", field("current")),
     ("DESIRED", field("desired")),
@@ -84,10 +91,8 @@ def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
         emit_json(found)
         return
     print_fields(found, skip=("members", "decisions"))
-    for items, columns in ((found["members"], _WORKER_COLUMNS), (found["decisions"], _DECISION_COLUMNS)):
-        if items:
-            click.echo()
-            print_table(items, columns)
+    append_table(found["members"], _WORKER_COLUMNS)
+    append_table(found["decisions"], _DECISION_COLUMNS)
 
 
 @pool.command()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -14,7 +14,8 @@ from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
 from oah.cli.errors import Exit
 from oah.cli.output import (
-    Document,
+    Column,
+    append_table,
     emit_json,
     field,
     format_cell,
@@ -28,6 +29,7 @@ from oah.errors import Forbidden
 
 if TYPE_CHECKING:
     from oah.client import Client
+    from oah.core import documents
     from oah.settings import Settings
 
 _MAX_LISTED = 5
@@ -41,7 +43,7 @@ _QUEUE_COLUMNS = (
 )
 
 
-_LANE_COLUMNS = (
+_LANE_COLUMNS: Sequence[Column[documents.LaneDepth]] = (
     ("LANE", field("lane")),
     ("CLASS", field("class")),
     ("SESSIONS", field("sessions")),
@@ -68,10 +70,8 @@ def stats(connection: Connection, /, *, as_json: bool) -> None:
         emit_json(found)
         return
     print_fields(found, skip=("lanes", "pools"))
-    for items, columns in ((found.get("lanes"), _LANE_COLUMNS), (found.get("pools"), POOL_COLUMNS)):
-        if items:
-            click.echo()
-            print_table(items, columns)
+    append_table(found.get("lanes") or (), _LANE_COLUMNS)
+    append_table(found.get("pools") or (), POOL_COLUMNS)
 
 
 @queue.command()
@@ -158,12 +158,12 @@ def repair(
     ctx.exit(Exit.FAILED if unrepaired else Exit.DONE)
 
 
-def _scan_via_api(connection: Connection, *, dry_run: bool, reconcile: bool) -> Iterator[Document]:
+def _scan_via_api(connection: Connection, *, dry_run: bool, reconcile: bool) -> Iterator[documents.QueueScan]:
     client = connection.client
     return client.queue_faults() if dry_run else client.repair_queue(reconcile=reconcile)
 
 
-def _scan_directly(settings: Settings, *, dry_run: bool, reconcile: bool) -> Iterator[Document]:
+def _scan_directly(settings: Settings, *, dry_run: bool, reconcile: bool) -> Iterator[documents.QueueScan]:
     from oah.services.recovery.queue_repair import QueueRepair
 
     with direct_store(settings) as store, direct_broker(settings) as broker:
@@ -171,13 +171,20 @@ def _scan_directly(settings: Settings, *, dry_run: bool, reconcile: bool) -> Ite
         cursor: str | None = None
         while True:
             if dry_run:
-                scan, repaired = ready.check_page(cursor), []
+                scan, repaired, reconciled = ready.check_page(cursor), [], 0
             else:
                 page = ready.repair_page(cursor, by=get_cli_actor(), reconcile=reconcile)
-                scan, repaired = page.scan, list(page.repaired)
-            faults = {str(fault): list(names) for fault, names in scan.faults.items()}
-            yield {"part": scan.part, "looked": scan.looked, "faults": faults, "repaired": repaired}
+                scan, repaired, reconciled = page.scan, list(page.repaired), page.reconciled
+            faults = {str(fault): [*map(str, names)] for fault, names in scan.faults.items()}
             cursor = scan.next_cursor
+            yield {
+                "part": scan.part.value,
+                "looked": scan.looked,
+                "faults": faults,
+                "repaired": [*map(str, repaired)],
+                "reconciled": reconciled,
+                "next_cursor": cursor,
+            }
             if cursor is None:
                 return
 
@@ -190,7 +197,7 @@ class _RepairSummary:
         self.faults: dict[str, list[str]] = {}
         self.repaired: set[str] = set()
 
-    def add(self, page: Document) -> None:
+    def add(self, page: documents.QueueScan) -> None:
         """Add one page to the totals."""
         self.scanned[str(page["part"])] += page["looked"]
         for fault, names in page["faults"].items():
@@ -209,7 +216,7 @@ class _RepairSummary:
             if fault in LEADER_ONLY_FAULTS or name not in self.repaired
         }
 
-    def document(self, left: set[str]) -> Document:
+    def document(self, left: set[str]) -> dict[str, object]:
         """Serialize the totals for `--json`."""
         return {
             "queued_sessions": self.scanned["sessions"],

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -11,9 +11,12 @@ from oah.cli.arguments import DURATION, limit_option, omit_unset
 from oah.cli.commands.fleet.workers import drain_options
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error
-from oah.cli.output import Document, emit_json, field, format_age, json_option, print_fields, print_list
+from oah.cli.output import Column, emit_json, field, format_age, json_option, print_fields, print_list
 
-_COLUMNS = (
+if TYPE_CHECKING:
+    from oah.core import documents
+
+_COLUMNS: Sequence[Column[documents.Rollout]] = (
     ("ROLLOUT", field("id")),
     ("POOL", field("pool")),
     ("STATE", field("state")),
@@ -23,7 +26,7 @@ _COLUMNS = (
     ("AGE", lambda item: format_age(item.get("created_at"))),
     ("ERROR", field("error")),
 )
-_WORKER_COLUMNS = (
+_WORKER_COLUMNS: Sequence[Column[documents.RolloutMember]] = (
     ("WORKER", field("name")),
     ("HOST", field("host")),
     ("STAGE", field("stage")),
@@ -148,11 +151,11 @@ def _follow(connection: Connection, rollout_id: str, *, timeout: float | None, a
     return Exit.DONE
 
 
-def _build_progress_printer() -> Callable[[Document], None]:
+def _build_progress_printer() -> Callable[[documents.Rollout], None]:
     """Return a callback that prints each worker's stage changes to stderr."""
     last: dict[str, str] = {}
 
-    def print_progress(found: Document) -> None:
+    def print_progress(found: documents.Rollout) -> None:
         for member in found["members"]:
             worker, stage = f"{member['name']} on {member['host']}", str(member["stage"])
             if last.get(member["worker_id"]) != stage and stage != "pending":

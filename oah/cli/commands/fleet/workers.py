@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -12,6 +12,7 @@ from oah.cli.arguments import DURATION
 from oah.cli.commands.serve import worker_run
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import (
+    Column,
     emit_json,
     field,
     format_age,
@@ -24,24 +25,27 @@ from oah.cli.output import (
 )
 from oah.cli.supervisor.worker_pool import supervise
 
+if TYPE_CHECKING:
+    from oah.core import documents
 
-def _cordon_cell(worker: Mapping[str, Any]) -> Any:
+
+def _cordon_cell(worker: documents.Worker) -> Any:
     """Format a worker's cordon status, with the operator and expiry if it is persistent."""
     persistent = worker.get("cordon")
     return worker.get("cordoned") if not persistent else _format_cordon(persistent)
 
 
-def _format_cordon(cordon: Mapping[str, Any]) -> str:
+def _format_cordon(cordon: documents.Cordon) -> str:
     until = cordon.get("until")
     return f"by {cordon.get('by')}" + (f" until {until[:16]}Z" if until else "")
 
 
-_SESSION_COLUMNS = (
+_SESSION_COLUMNS: Sequence[Column[documents.SessionResources]] = (
     ("SESSION", field("session_id")),
     ("MEMORY", lambda item: f"{item['memory_bytes'] / 2**20:.0f} MiB"),
     ("PROCESSES", field("processes")),
 )
-_COLUMNS = (
+_COLUMNS: Sequence[Column[documents.Worker]] = (
     ("WORKER", field("id")),
     ("HOST", field("host")),
     ("PID", field("pid")),
@@ -58,7 +62,7 @@ _COLUMNS = (
 )
 
 
-_CORDON_COLUMNS = (
+_CORDON_COLUMNS: Sequence[Column[documents.WorkerCordon]] = (
     ("NAME", field("name")),
     ("HOST", field("host")),
     ("POOL", field("pool")),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
@@ -9,7 +10,8 @@ import click
 
 from oah.cli.commands.serve import ServeCommand
 from oah.cli.connection import Connection, load_settings, pass_connection
-from oah.cli.output import Document, emit_json, field, json_option, print_list, print_table
+from oah.cli.doctor.bus import build_status_document
+from oah.cli.output import emit_json, field, json_option, print_list, print_table
 from oah.errors import NotFound
 from oah.runtime.gc_tuning import pause_gc
 
@@ -33,7 +35,7 @@ def bus() -> None:
 @pass_connection
 def status(connection: Connection, /, *, database: str | None, as_json: bool) -> None:
     """Count bus messages by state."""
-    found: Document = connection.client.bus_status() if database is None else asdict(_open(database).status())
+    found = connection.client.bus_status() if database is None else build_status_document(_open(database).status())
     if as_json:
         emit_json(found)
         return
@@ -57,7 +59,7 @@ def trace(connection: Connection, /, request_id: str, *, database: str | None, a
 
     ID is a request ID or a W3C trace ID.
     """
-    steps: list[Document]
+    steps: list[Mapping[str, object]]
     if database is None:
         steps = [*connection.client.bus_trace(request_id)]
     else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -14,7 +14,7 @@ from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit
 from oah.cli.output import (
-    Document,
+    Column,
     emit_json,
     field,
     format_age,
@@ -25,8 +25,12 @@ from oah.cli.output import (
     write_bytes,
 )
 
+if TYPE_CHECKING:
+    from oah.client.mailboxes import Message
+    from oah.core import documents
+
 PRIORITIES = ("normal", "urgent", "critical")
-_COLUMNS = (
+_COLUMNS: Sequence[Column[documents.Mailbox]] = (
     ("MAILBOX", field("address")),
     ("PUBLIC", field("public")),
     ("MESSAGES", field("messages")),
@@ -34,7 +38,7 @@ _COLUMNS = (
     ("DESCRIPTION", field("description")),
     ("AGE", lambda item: format_age(item.get("created_at"))),
 )
-_MESSAGE_COLUMNS = (
+_MESSAGE_COLUMNS: Sequence[Column[documents.MessageSummary]] = (
     ("SEQ", field("seq")),
     ("PRIORITY", field("priority")),
     ("SIZE", field("size")),
@@ -368,14 +372,14 @@ def purge(connection: Connection, /, address: str, *, yes: bool, workspace: str 
     _print_result({"deleted": deleted}, f"{deleted} message(s) deleted", as_json=as_json)
 
 
-def _print_result(document: Mapping[str, Any], words: str, *, as_json: bool) -> None:
+def _print_result(document: Mapping[str, object], words: str, *, as_json: bool) -> None:
     if as_json:
         emit_json(document)
     else:
         click.echo(words)
 
 
-def _write_message(message: Document, output: Path | None, *, as_json: bool) -> None:
+def _write_message(message: Message, output: Path | None, *, as_json: bool) -> None:
     """Write a message to the output file or stdout."""
     if output is not None:
         output.write_bytes(message["payload"])
@@ -385,7 +389,7 @@ def _write_message(message: Document, output: Path | None, *, as_json: bool) -> 
         write_bytes(message["payload"])
 
 
-def _message_document(message: Document) -> Document:
+def _message_document(message: Message) -> dict[str, object]:
     """Convert a message for JSON output, with its payload as UTF-8 text or base64."""
     import base64
 

@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from oah.cli.arguments import DURATION, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
+from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 
-def _format_last_attempt(delivery: Mapping[str, Any]) -> str:
+def _format_last_attempt(delivery: documents.WebhookDelivery) -> str:
     """Format the result of a delivery's latest attempt."""
     log = delivery.get("log") or [{}]
     entry = log[-1]
     return str(entry.get("error") or entry.get("status") or entry.get("outcome") or "")
 
 
-_COLUMNS = (
+_COLUMNS: Sequence[Column[documents.Webhook]] = (
     ("WEBHOOK", field("id")),
     ("URL", field("url")),
     ("EVENTS", field("events")),
@@ -29,7 +32,7 @@ _COLUMNS = (
     ("FAILURES", field("failures")),
     ("AGE", lambda item: format_age(item.get("created_at"))),
 )
-_DELIVERY_COLUMNS = (
+_DELIVERY_COLUMNS: Sequence[Column[documents.WebhookDelivery]] = (
     ("DELIVERY", field("id")),
     ("TYPE", field("type")),
     ("RUN", field("run_id")),

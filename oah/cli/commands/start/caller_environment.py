@@ -27,7 +27,7 @@ from oah.core.policy.caller import (
 from oah.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from oah.cli.output import Document
+    from oah.core import documents
     from oah.core.dialogue.config.profile import Profile
 
 _PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
@@ -110,7 +110,7 @@ class CallerEnvironment:
                     hint=f"export {name} with the address that the key is for",
                 )
 
-    def worker_secrets(self, session: Document, data_dir: Path, *, program: str = "") -> dict[str, str]:
+    def worker_secrets(self, session: documents.Session, data_dir: Path, *, program: str = "") -> dict[str, str]:
         """Return the secrets for the session's worker, and report unused settings. Raises InvalidRequest."""
         checkout, directory = _find_checkout(session), session["metadata"].get(_SETTINGS_DIRECTORY)
         loaded = linked = None
@@ -149,7 +149,7 @@ class CallerEnvironment:
         login = self._layout.login_variable if self._layout else ""
         return {name: os.environ.get(name) for name in (*names, login) if name}
 
-    def explain_key(self, session: Document, *, private: bool) -> str | None:
+    def explain_key(self, session: documents.Session, *, private: bool) -> str | None:
         """Say how to give the agent a valid key, or return None if its profile names no variable for one."""
         names = [name for name in self._names if is_key(name)]
         if not names:
@@ -173,8 +173,9 @@ class CallerEnvironment:
         return {name: refer_to(name) if is_key(name) else value for name, value in self.exported.items()}
 
 
-def _find_checkout(session: Document) -> Path | None:
-    directory = session["worktree"]["repo"] if session.get("worktree") else session.get("cwd")
+def _find_checkout(session: documents.Session) -> Path | None:
+    worktree = session.get("worktree")
+    directory = worktree["repo"] if worktree else session.get("cwd")
     return Path(directory) if directory else None
 
 

@@ -13,8 +13,8 @@ from oah.cli.connection import is_inside_run
 from oah.errors import NotFound
 
 if TYPE_CHECKING:
-    from oah.cli.output import Document
     from oah.client import Client
+    from oah.core import documents
 
 _RECENT_RUNS = 50
 
@@ -32,16 +32,16 @@ class Conversations:
         name = hashlib.sha256(os.fsencode(f"{server}\0{self._directory}")).hexdigest()[:32]
         self._record = state / "oah/last-session" / name
 
-    def remember(self, session: Document) -> None:
+    def remember(self, session: documents.Session) -> None:
         """Record a session that the server would not find by this directory. A read-only home only loses the record."""
         if not (is_inside_run() or (self._local and session["cwd"] == self._directory)):
             with suppress(OSError):
                 self._record.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 self._record.write_text(session["id"], encoding="ascii")
 
-    def find_last(self, *, agent: str | None, workspace: str | None) -> Document:
+    def find_last(self, *, agent: str | None, workspace: str | None) -> documents.Session:
         """Return the session with the latest prompt. Raises NotFound."""
-        candidates: list[tuple[str, Document]] = []
+        candidates: list[tuple[str, documents.Session]] = []
         if self._local:
             runs = self._client.runs(cwd=self._directory, agent=agent, workspace=workspace, limit=_RECENT_RUNS)
             if run := next((each for each in runs if not each["parent_run_id"]), None):

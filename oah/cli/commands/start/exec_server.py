@@ -30,8 +30,8 @@ from oah.runtime.exec_records import ExecRecords
 from oah.runtime.running_stack import read_published_settings
 
 if TYPE_CHECKING:
-    from oah.cli.output import Document
     from oah.client import Client
+    from oah.core import documents
 
 
 class ExecServer:
@@ -99,7 +99,7 @@ class ExecServer:
         served = [each["name"] for each in self.client.agents() if each["workers"]] if self.shared else []
         return self._installed.choose(served, local=self.takes_callers_keys)
 
-    def create_session(self, agent: str, spec: Mapping[str, Any], defaults: Mapping[str, Any]) -> Document:
+    def create_session(self, agent: str, spec: Mapping[str, Any], defaults: Mapping[str, Any]) -> documents.Session:
         """Create a session, with the user's keys and rules if its workers can get them. Raises InvalidRequest."""
         fields = self._build_callers_fields(agent, spec, defaults) if self.takes_callers_keys else None
         session = self.client.create_session(**{**spec, **(fields or {})})
@@ -126,12 +126,12 @@ class ExecServer:
         repository = Path(spec["worktree"]["repo"]).resolve()
         return any(repository.is_relative_to(each.resolve()) for each in self._up.repositories)
 
-    def record(self, session: Document) -> None:
+    def record(self, session: documents.Session) -> None:
         """Give the user's keys from now on to a session in a private pool that the user has named."""
         if self._has_own_pool(session):
             self._records.add(session["id"], session["pool"])
 
-    def require_recorded(self, session: Document) -> None:
+    def require_recorded(self, session: documents.Session) -> None:
         """Refuse a session that expects the user's keys, but that somebody else may have created. Raises Conflict."""
         if self._has_own_pool(session) and not self._records.has(session["id"]):
             raise Conflict(
@@ -139,10 +139,10 @@ class ExecServer:
                 hint=f"to give it your keys, pass --session {session['id']} instead of --continue",
             )
 
-    def _has_own_pool(self, session: Document) -> bool:
+    def _has_own_pool(self, session: documents.Session) -> bool:
         return session["pool"].startswith(POOL_PREFIX) and (not self.shared or self._is_own_up)
 
-    def serve(self, session: Document) -> None:
+    def serve(self, session: documents.Session) -> None:
         """Hand over the user's keys, and start a worker if the session needs one.
 
         Raises InvalidRequest or Unavailable.
@@ -172,7 +172,7 @@ class ExecServer:
             each["name"] == agent and each.get("options") for each in self.client.agents()
         )
 
-    def explain_key(self, session: Document) -> str | None:
+    def explain_key(self, session: documents.Session) -> str | None:
         """Say how to supply the provider's key for this session."""
         caller = CallerEnvironment(session["agent"], find_profile(self._data_dir, session["agent"]))
         return caller.explain_key(session, private=self._has_callers_keys)

@@ -17,14 +17,15 @@ from oah.errors import OahError
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_server import ExecServer
-    from oah.cli.output import Document
     from oah.cli.spec_options import Spec
     from oah.client import Client
+    from oah.core import documents
 
 
-def open_session(server: ExecServer, *, session_spec: Spec, keep: bool, **options: Any) -> tuple[Document, bool]:
+def open_session(
+    server: ExecServer, *, session_spec: Spec, keep: bool, **options: Any
+) -> tuple[documents.Session, bool]:
     """Return an open session, and whether to close it afterwards. A session that was open stays open."""
-    session: Document
     if options["resume"]:
         session = server.conversations.find_last(agent=session_spec.get("agent"), workspace=options["workspace"])
         server.require_recorded(session)
@@ -54,7 +55,7 @@ def _close_again(client: Client, session_id: str) -> None:
         client.close_session(session_id)
 
 
-def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | None) -> Document:
+def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | None) -> documents.Session:
     _set_directory(spec, no_cwd=no_cwd, local=server.local)
     if server.local and "worktree" in spec and "ref" not in spec["worktree"]:
         _warn_about_uncommitted(Path(spec["worktree"]["repo"]))
@@ -74,7 +75,7 @@ def _warn_about_uncommitted(repository: Path) -> None:
         print_warning(f"the worktree starts at the last commit, without your uncommitted changes in {repository}")
 
 
-def _get_workspace_defaults(client: Client, workspace: str | None) -> Document:
+def _get_workspace_defaults(client: Client, workspace: str | None) -> dict[str, Any]:
     if is_inside_run():
         return {}
     return client.workspace(workspace or client.identity()["workspace_id"] or "default").get("defaults") or {}

@@ -23,7 +23,7 @@ from oah.cli.commands.work.usage import describe_usage
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_warning
 from oah.cli.grouped_help import GroupedCommand
-from oah.cli.output import Document, emit_json, json_option, write_text
+from oah.cli.output import emit_json, json_option, write_text
 from oah.cli.spec_options import Spec, reject_session_options, run_options, session_options, to_submit_arguments
 from oah.cli.waiting import report_waiting
 from oah.core.options import CHANGEABLE_OPTIONS
@@ -31,6 +31,13 @@ from oah.errors import NotFound, OahError
 
 if TYPE_CHECKING:
     from oah.client import Client
+    from oah.core import documents
+
+    class _FinishedRun(documents.RunDetail, documents.RunResult):
+        """A run with its result and its patch, as `--json` prints it."""
+
+        patch: str | None
+
 
 _KEY_ERRORS = ("provider_authentication", "agent_blocked")
 _FIRST_PROMPT_FIELDS = ("attachments", "command", "delay_seconds", "run_at", "on_busy")
@@ -140,7 +147,7 @@ def _check_continuation(options: Mapping[str, Any]) -> None:
 
 def _converse(
     client: Client, session_id: str, prompt: str, spec: Spec, follow: Callable[[str], RunFollower], *, quiet: bool
-) -> tuple[Document, str, bool]:
+) -> tuple[_FinishedRun, str, bool]:
     """Run the prompt, and then the reason for each refused request.
 
     Returns the last run, its live output and whether the user interrupted it.
@@ -179,7 +186,7 @@ def _hang_up(_number: int, _frame: object) -> None:
     raise KeyboardInterrupt
 
 
-def _close_session(server: ExecServer, session: Document) -> None:
+def _close_session(server: ExecServer, session: documents.Session) -> None:
     """Close the session. A reopened one may have got prompts from elsewhere, which keep it open."""
     try:
         server.client.close_session(session["id"], cancel=not session["event_seq"], keep_agent=server.keeps_agent)
@@ -202,9 +209,9 @@ def _follow_or_cancel(client: Client, run_id: str, follower: RunFollower) -> boo
     return True
 
 
-def _collect_result(client: Client, run_id: str) -> Document:
+def _collect_result(client: Client, run_id: str) -> _FinishedRun:
     """Return the run with its full output and its patch."""
-    run: dict[str, Any] = {**client.wait(run_id), **client.result(run_id), "patch": None}
+    run: _FinishedRun = {**client.wait(run_id), **client.result(run_id), "patch": None}
     if not run["output_complete"]:
         try:
             run["output"] = client.output(run_id)
@@ -218,7 +225,7 @@ def _collect_result(client: Client, run_id: str) -> Document:
     return run
 
 
-def _print_result(run: Document, shown: str, *, quiet: bool, as_json: bool) -> None:
+def _print_result(run: _FinishedRun, shown: str, *, quiet: bool, as_json: bool) -> None:
     if as_json:
         emit_json(run)
     else:
@@ -238,16 +245,16 @@ def _print_reply(reply: str, shown: str) -> None:
     write_text(reply if not reply or reply.endswith("\n") else reply + "\n")
 
 
-def _print_changes(run: Document, *, preview: bool) -> None:
+def _print_changes(run: _FinishedRun, *, preview: bool) -> None:
     if preview:
         print_preview(run["patch"] or "")
     if run["diff"]:
         click.echo(describe_diff(run["diff"]) + (f" (oah run diff {run['id']})" if run["patch"] else ""), err=True)
 
 
-def _print_summary(run: Document) -> None:
+def _print_summary(run: _FinishedRun) -> None:
     _print_changes(run, preview=True)
-    if (run.get("session_diff") or {}).get("files") and not run["publication"]:
+    if (change := run.get("session_diff")) and change["files"] and not run["publication"]:
         click.echo(f"bring the change into your checkout with: oah session apply {run['session_id']}", err=True)
     if usage := describe_usage(run["usage"]):
         click.echo(usage, err=True)

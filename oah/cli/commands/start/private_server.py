@@ -35,8 +35,8 @@ from oah.runtime.credentials import credentials_path
 from oah.runtime.exec_records import ExecRecords
 
 if TYPE_CHECKING:
-    from oah.cli.output import Document
     from oah.client import Client
+    from oah.core import documents
     from oah.settings import Settings
 
 _DATA_GROUPS = ("secret", "repo", "workspace", "usage")
@@ -86,7 +86,7 @@ def start_for_command(connection: Connection) -> Client | None:
     return client
 
 
-def build_request(session: Document, data_dir: Path) -> WorkerRequest:
+def build_request(session: documents.Session, data_dir: Path) -> WorkerRequest:
     """Describe the worker that this user's environment calls for. Raises InvalidRequest."""
     profile = find_profile(data_dir, session["agent"])
     caller = CallerEnvironment(session["agent"], profile)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypedDict
 
 import click
 
 from oah.cli.commands.start.standard_input import StandardInput
-from oah.cli.commands.work.run_steps import format_question
+from oah.cli.commands.work.run_steps import format_question, get_announced_wait
 from oah.cli.errors import print_error
-from oah.cli.output import Document, format_cell
+from oah.cli.output import format_cell
 from oah.core.dialogue.acp.forms import FORM_ACTIONS
 from oah.core.model.question import question_from_dict
 from oah.core.policy import auto_answer
@@ -18,8 +18,16 @@ from oah.errors import Conflict, InvalidRequest
 
 if TYPE_CHECKING:
     from oah.client import Client, Event
+    from oah.core import documents
 
 _ALLOW = auto_answer.Rules(auto_answer.PERMISSION_RULES["all"])
+
+
+class _AnnouncedWait(TypedDict):
+    """A script's announcement that it waits for input. Unlike a question, it has no number."""
+
+    number: None
+    text: str
 
 
 class RunFollower:
@@ -85,8 +93,8 @@ class RunFollower:
                 print_error("nobody can answer this question", hint="use a terminal, --yes or --permissions")
                 self._client.cancel(self._run_id)
 
-    def _print_question(self, question: Document) -> None:
-        if not question["number"]:
+    def _print_question(self, question: documents.Question | _AnnouncedWait) -> None:
+        if question["number"] is None:
             self._print_line(format_cell(question["text"]))
             return
         self._asked += 1
@@ -103,15 +111,15 @@ class RunFollower:
             self._client.cancel(self._run_id)
         return reason is not None
 
-    def _open_question(self) -> Document | None:
+    def _open_question(self) -> documents.Question | _AnnouncedWait | None:
         """Return the agent's dialog, or the wait that a script has announced, which has no number."""
         run = self._client.run(self._run_id)
         if run["question"] is not None:
             return None if run["question"]["answered"] else run["question"]
-        announced = run["wait_reason"].get("asked") if run["wait_reason"] else None
+        announced = get_announced_wait(run)
         return {"number": None, "text": announced} if announced else None
 
-    def _send(self, answer: str, question: Document) -> bool:
+    def _send(self, answer: str, question: documents.Question | _AnnouncedWait) -> bool:
         """Send an answer. Return False if it matches none of the choices."""
         try:
             with contextlib.suppress(Conflict):  # The question was answered elsewhere.

@@ -16,7 +16,8 @@ import click
 from oah.cli.arguments import DURATION
 from oah.cli.commands.fleet.pools import POOL_COLUMNS
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import STATUS_COLOURS, Document, format_age, format_cell, pressure_cell, slots_cell
+from oah.cli.output import STATUS_COLOURS, format_age, format_cell, pressure_cell, slots_cell
+from oah.cli.waiting import get_wait_code
 from oah.core.model.ids import WorkerId, worker_name
 from oah.errors import Unavailable
 
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from rich.table import Table
 
     from oah.client import Client
+    from oah.core import documents
 
 _MAX_RUNS = 15
 _MIN_REFRESH_SECONDS = 0.2
@@ -120,7 +122,7 @@ def _create_table(title: str) -> Table:
     return Table(title=title, title_justify="left", box=None, pad_edge=False, padding=(0, 1, 0, 0))
 
 
-def _render_pools(pools: Sequence[Document]) -> RenderableType:
+def _render_pools(pools: Sequence[documents.Pool]) -> RenderableType:
     table = _create_table("pools")
     columns = [(name, pick) for name, pick in POOL_COLUMNS if name in _POOL_COLUMN_NAMES]
     for name, _ in columns:
@@ -130,7 +132,7 @@ def _render_pools(pools: Sequence[Document]) -> RenderableType:
     return table
 
 
-def _render_workers(workers: Sequence[Document]) -> RenderableType:
+def _render_workers(workers: Sequence[documents.Worker]) -> RenderableType:
     table = _create_table("workers")
     for name in ("worker", "state", "busy", "pressure", "parked", "cpu", "rss", "seen"):
         table.add_column(name, no_wrap=name != "worker", overflow="fold")
@@ -149,7 +151,7 @@ def _render_workers(workers: Sequence[Document]) -> RenderableType:
     return table
 
 
-def _render_runs(runs: Sequence[Document]) -> RenderableType:
+def _render_runs(runs: Sequence[documents.ListedRun]) -> RenderableType:
     from rich.text import Text
 
     table = _create_table("runs, newest first")
@@ -167,7 +169,7 @@ def _render_runs(runs: Sequence[Document]) -> RenderableType:
             format_cell(run.get("attempt")),
             format_age(run.get("created_at")),
             format_cell(
-                (run.get("wait_reason") or {}).get("code") or worker_name(run.get("worker_id") or WorkerId("")),
+                get_wait_code(run) or worker_name(WorkerId(run.get("worker_id") or "")),
                 width=18,
             ),
             format_cell(run.get("input"), width=200),

@@ -21,7 +21,7 @@ import click
 
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error
-from oah.cli.output import Document, emit_json, format_cell, write_text
+from oah.cli.output import emit_json, format_cell, write_text
 from oah.core.dialogue.frames import Frame, Note, Output, Snapshot
 from oah.core.dialogue.terminal.escapes import EscapeFilter, ModeSet, toggles_alternate_screen
 from oah.errors import OahError, Unavailable
@@ -29,6 +29,7 @@ from oah.errors import OahError, Unavailable
 if TYPE_CHECKING:
     from oah.client import Client
     from oah.client.terminal import Terminal
+    from oah.core import documents
 
 DETACH = b"\x1d"
 """Ctrl-]."""
@@ -118,7 +119,7 @@ def _attach(client: Client, target: dict[str, str], *, write: bool, takeover: bo
     return _report_close(code, reason, viewer.status)
 
 
-def _print_screen(shown: Document, *, as_json: bool) -> None:
+def _print_screen(shown: documents.Screen, *, as_json: bool) -> None:
     if as_json:
         emit_json(shown)
     else:

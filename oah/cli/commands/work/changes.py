@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
-from oah.cli.output import Document, emit_json, format_cell, json_option
+from oah.cli.output import emit_json, format_cell, json_option
 from oah.cli.waiting import report_waiting
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.errors import Conflict, NotFound
+
+if TYPE_CHECKING:
+    from oah.core import documents
+    from oah.core.documents.results import RunReport
 
 DISCARDED = "oah.discarded"
 """Metadata key for the last run before a session's worktree was deleted. A later run restores the worktree."""
@@ -33,7 +37,8 @@ def diff(connection: Connection, /, run_id: str, *, stat: bool) -> None:
     Apply it at the top of a repository with: oah run diff RUN | git apply
     """
     patch = connection.client.diff(run_id)
-    summary: Document = connection.client.run(run_id)["diff"] or {}
+    summary = connection.client.run(run_id)["diff"]
+    assert summary is not None  # Otherwise, the run has no patch either.
     if stat:
         _list_files(split_patch(patch), err=True)  # Scripts read the total from standard output.
     if stat or not patch or summary["warning"] or summary["since_attempt"] > 1:
@@ -109,12 +114,12 @@ def discard(connection: Connection, /, session_id: str, *, force: bool) -> None:
     click.echo(f"deleted the worktree and the branch {worktree.branch}")
 
 
-def is_discarded(session: Document) -> bool:
+def is_discarded(session: documents.Session) -> bool:
     """Return whether a session's worktree was deleted, and the session has not been used since."""
     return session["state"] != "open" and session["metadata"].get(DISCARDED) == _get_last_run_id(session)
 
 
-def _get_last_run_id(session: Document) -> str:
+def _get_last_run_id(session: documents.Session) -> str:
     last_run = session.get("last_run")  # A server of 0.3.0 or earlier does not send it.
     return last_run["id"] if last_run else ""
 
@@ -159,7 +164,7 @@ def print_preview(patch: str) -> None:
     _list_files(files, err=True)
 
 
-def print_repository_results(run: Document, *, err: bool) -> None:
+def print_repository_results(run: RunReport, *, err: bool) -> None:
     """Print whether the check passed and where the change was published."""
     if check := run.get("check"):
         click.echo(f"check: {check['status'].replace('_', ' ')}", err=err)
@@ -188,7 +193,7 @@ def _list_files(files: list[FilePatch], *, err: bool) -> None:
         click.echo(f"{file.change:<9}{counts:<13} {format_cell(name)}", err=err)
 
 
-def describe_diff(summary: Document) -> str:
+def describe_diff(summary: documents.DiffSummary) -> str:
     """Describe a diff's size and anything that it leaves out."""
     if summary["error"]:
         return format_cell(f"no diff: {summary['error']}")

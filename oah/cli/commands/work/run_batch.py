@@ -19,7 +19,7 @@ from oah.cli.agent_arguments import parse_attachment
 from oah.cli.arguments import DURATION, INPUT_FILE, omit_unset, parse_worktree, read_file, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error
-from oah.cli.output import Document, emit_json, json_option
+from oah.cli.output import emit_json, json_option
 from oah.cli.spec_options import (
     Spec,
     merge_specs,
@@ -231,7 +231,7 @@ def _submit_chunk(client: Client, chunk: Sequence[Entry], disposable: Container[
 
     The session of a refused run is closed if it is `disposable`.
     """
-    results: Sequence[Document]
+    results: Sequence[Mapping[str, object]]
     try:
         results = client.submit_many([cast("SubmitItem", request) for _, request in chunk])
     except PayloadTooLarge as error:
@@ -259,14 +259,14 @@ def _wait_for_all(client: Client, runs: Sequence[dict[str, Any]], timeout: float
                     client.wait(run["id"], timeout=min(remaining, _REPORT_SECONDS))
                     break
                 except TimeoutError:
-                    current: Document = client.run(run["id"])
+                    current = client.run(run["id"])
                     if (reason := current.get("wait_reason")) and reason["code"] not in reported:
                         reported.add(reason["code"])
                         click.echo(describe_state(current), err=True)
             run.update(client.result(run["id"]))
 
 
-def _report(items: Sequence[Document], *, waited: bool, as_json: bool) -> Exit:
+def _report(items: Sequence[dict[str, Any]], *, waited: bool, as_json: bool) -> Exit:
     if as_json:
         emit_json({"items": items})
     code = Exit.DONE

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -12,11 +12,12 @@ from oah.cli.arguments import DURATION, omit_unset, read_text, selection_options
 from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, exit_code, print_error
-from oah.cli.output import Document, emit_json, field, format_cell, json_option, print_list
+from oah.cli.output import emit_json, field, format_cell, json_option, print_list
 from oah.errors import Forbidden, InvalidRequest, OahError
 
 if TYPE_CHECKING:
     from oah.client import Client
+    from oah.core import documents
 
 
 _CANCELLABLE = ("queued", "running", "waiting_tool")
@@ -74,18 +75,18 @@ def cancel(
         ctx.exit(_cancel_all(client, selected, grace=grace, force=force, as_json=as_json))
 
 
-def _find_cancellable(client: Client, filters: dict[str, Any]) -> Sequence[Document]:
+def _find_cancellable(client: Client, filters: dict[str, Any]) -> Sequence[documents.ListedRun]:
     """Return unfinished runs, newest first, so that cancelling an active run does not start the one behind it."""
     if "" in (*filters.values(), *filters.get("label", ())):
         raise click.UsageError("a filter is empty")  # Usually an unset shell variable.
-    runs: Sequence[Document] = client.runs(**{"status": _CANCELLABLE, **filters})
+    runs = client.runs(**{"status": _CANCELLABLE, **filters})
     # Version 0.1.0, whose runs have no agent field, ignores these filters and returns every run.
     if filters.keys() & {"agent", "label", "since", "until"} and any("agent" not in run for run in runs):
         raise InvalidRequest("the API is too old to filter by agent, label or time", hint="upgrade it, or pass run IDs")
     return runs
 
 
-def _confirm(runs: Sequence[Document], *, yes: bool) -> list[str]:
+def _confirm(runs: Sequence[documents.ListedRun], *, yes: bool) -> list[str]:
     if not runs:
         click.echo("no unfinished runs match", err=True)
     elif not yes:
@@ -104,31 +105,32 @@ def _expand(client: Client, run_id: str) -> str:
 
 
 def _cancel_all(client: Client, run_ids: Sequence[str], *, grace: float | None, force: bool, as_json: bool) -> Exit:
-    items: list[Document] = []
+    items: list[Mapping[str, object]] = []
     code = Exit.DONE
     run_ids = [_expand(client, run_id) for run_id in run_ids]
-    cancelled: dict[str, Document] = {}
+    cancelled: dict[str, documents.Cancellation] = {}
     with suppress(InvalidRequest, Forbidden):  # An older API and a run key cancel one run at a time.
         for start in range(0, len(run_ids), _MAX_RUNS_PER_REQUEST):
             batch = run_ids[start : start + _MAX_RUNS_PER_REQUEST]
             cancelled |= {each["id"]: each for each in client.cancel_many(batch, grace=grace, force=force)}
     for run_id in run_ids:
         try:
-            items.append(cancelled.get(run_id) or client.cancel(run_id, grace=grace, force=force))
+            response = cancelled.get(run_id) or client.cancel(run_id, grace=grace, force=force)
         except OahError as error:
             code = code or exit_code(error)
             print_error(f"{run_id}: {error.message}", hint=error.hint)
             items.append({"id": run_id, "error": {"code": error.code, "message": error.message}})
         else:
+            items.append(response)
             if not as_json:
-                _print_cancelled(items[-1])
+                _print_cancelled(response)
     if as_json:
         emit_json({"items": items})
     return code
 
 
-def _print_cancelled(response: Document) -> None:
-    click.echo(f"{response['id']} {response.get('result') or response['status']}")
+def _print_cancelled(response: documents.Cancellation) -> None:
+    click.echo(f"{response['id']} {response.get('result', response.get('status'))}")
 
 
 @click.command()

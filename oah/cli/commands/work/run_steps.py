@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import difflib
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 import click
 
 from oah.cli.arguments import DURATION, read_text
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Document, emit_json, field, format_cell, json_option, print_list
+from oah.cli.output import emit_json, field, format_cell, json_option, print_list
 from oah.errors import Conflict
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 
 @click.command("input")
@@ -46,21 +51,27 @@ def give_input(
         click.echo(f"{response['id']} {response['delivery']}")
 
 
-def _show_question(run: Document, *, as_json: bool) -> None:
+def _show_question(run: documents.RunDetail, *, as_json: bool) -> None:
     """Print the run's question or wait reason. Raises `Conflict` if the run is not waiting."""
-    question, reason = run.get("question"), run.get("wait_reason") or {}
+    question, reason = run.get("question"), run.get("wait_reason")
     if run["status"] != "waiting_tool":
         hint = "to type into a running script, use: oah run steer SESSION TEXT" if run["status"] == "running" else None
         raise Conflict(f"the run is {run['status']} and is not waiting for input", code="run_not_waiting", hint=hint)
     if as_json:
         emit_json({"id": run["id"], "status": run["status"], "question": question, "wait_reason": reason or None})
     elif question is None:
-        click.echo(format_cell(reason.get("asked") or "the run is waiting but has not asked a question"))
+        click.echo(format_cell(get_announced_wait(run) or "the run is waiting but has not asked a question"))
     else:
         click.echo("\n".join(format_question(question)))
 
 
-def format_question(question: Document) -> list[str]:
+def get_announced_wait(run: documents.Run) -> str | None:
+    """Return the text with which a script has announced that it waits for input."""
+    reason: Mapping[str, object] = run.get("wait_reason") or {}  # Each code has its own further fields.
+    return str(reason["asked"]) if reason.get("asked") else None
+
+
+def format_question(question: documents.Question) -> list[str]:
     """Format a question's text and edits, followed by its choices and their keys."""
     lines = [format_cell(line) for line in str(question.get("text") or "").splitlines() if line.strip()]
     for edit in question.get("edits") or ():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -24,9 +24,9 @@ from oah.cli.commands.work.run_batch import batch
 from oah.cli.commands.work.run_control import cancel, steer
 from oah.cli.commands.work.run_steps import format_question, give_input, steps, wait_children
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_warning
+from oah.cli.errors import Exit, get_error_code, print_error, print_file_warnings, print_run_warnings, print_warning
 from oah.cli.output import (
-    Document,
+    Column,
     emit_json,
     field,
     format_age,
@@ -42,10 +42,11 @@ from oah.cli.spec_options import (
     run_options,
     to_submit_arguments,
 )
-from oah.cli.waiting import report_waiting
+from oah.cli.waiting import get_wait_code, report_waiting
 
 if TYPE_CHECKING:
     from oah.client import Client, Event
+    from oah.core import documents
 
 STATUSES = ("queued", "running", "waiting_tool", "completed", "failed", "cancelled", "timed_out")
 TERMINAL = frozenset({"completed", "failed", "cancelled", "timed_out"})
@@ -53,14 +54,14 @@ TERMINAL = frozenset({"completed", "failed", "cancelled", "timed_out"})
 _LOG_READ_SECONDS = 1.0
 """How long `logs` reads from an unfinished run when `--follow` is not set."""
 
-_COLUMNS = (
+_COLUMNS: Sequence[Column[documents.Run]] = (
     ("RUN", field("id")),
     ("SESSION", field("session_id")),
     ("STATUS", field("status")),
     ("CLASS", field("class")),
     ("ATTEMPT", field("attempt")),
-    ("ERROR", lambda item: (item.get("error") or {}).get("code")),
-    ("WAIT REASON", lambda item: (item.get("wait_reason") or {}).get("code")),
+    ("ERROR", get_error_code),
+    ("WAIT REASON", get_wait_code),
     ("AGE", lambda item: format_age(item.get("created_at"))),
     ("INPUT", lambda item: "(messages)" if item.get("kind") == "wake" else item.get("input")),
 )
@@ -141,14 +142,14 @@ def _ensure_newline(text: str) -> str:
     return text if not text or text.endswith("\n") else text + "\n"
 
 
-def _report_outcome(ended: Document) -> Exit:
+def _report_outcome(ended: documents.RunDetail | documents.RunResult) -> Exit:
     """Return 0 for a completed run. Otherwise print the reason and return 1."""
     print_file_warnings(ended)
     print_run_warnings(ended)
     if ended["status"] == "completed":
         return Exit.DONE
-    error = ended.get("error") or {}
-    reason = ": ".join(str(error[name]) for name in ("code", "message") if error.get(name))
+    error = ended.get("error")
+    reason = ": ".join(filter(None, (error.get("code"), error.get("message")))) if error else ""
     print_error(
         f"run {ended['id']} {ended['status']}{': ' + reason if reason else ''}", hint=f"oah run logs {ended['id']}"
     )
@@ -338,8 +339,8 @@ def requeue(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
     _report(connection.client.requeue(run_id), as_json=as_json)
 
 
-def _report(answer: Document, *, as_json: bool) -> None:
+def _report(answer: documents.RunReceipt, *, as_json: bool) -> None:
     if as_json:
         emit_json(answer)
     else:
-        click.echo(f"{answer['id']} {answer.get('result') or answer['status']}")
+        click.echo(f"{answer['id']} {answer['status']}")

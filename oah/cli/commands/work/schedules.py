@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from oah.cli.arguments import TIMEZONE, limit_option, omit_unset, read_text, workspace_option
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
+from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.spec_options import (
     Spec,
     merge_specs,
@@ -17,7 +18,10 @@ from oah.cli.spec_options import (
     session_options,
 )
 
-_COLUMNS = (
+if TYPE_CHECKING:
+    from oah.core import documents
+
+_COLUMNS: Sequence[Column[documents.Schedule]] = (
     ("SCHEDULE", field("name")),
     ("CRON", field("cron")),
     ("ZONE", field("timezone")),
@@ -26,7 +30,7 @@ _COLUMNS = (
     ("NEXT", lambda item: "paused" if item.get("paused") else item.get("next_at") or "never"),
     ("LAST", lambda item: format_age(item.get("last_at"))),
 )
-_FIRING_COLUMNS = (
+_FIRING_COLUMNS: Sequence[Column[documents.Firing]] = (
     ("FIRE TIME", field("fire_at")),
     ("OUTCOME", field("outcome")),
     ("RUN", field("run_id")),

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from oah.cli.arguments import DURATION, limit_option, omit_unset, read_text
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import print_warning
-from oah.cli.output import emit_json, field, format_age, json_option, print_list
+from oah.cli.output import Column, emit_json, field, format_age, json_option, print_list
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import OahError
 
-_MESSAGE_COLUMNS = (
+if TYPE_CHECKING:
+    from oah.core import documents
+
+_MESSAGE_COLUMNS: Sequence[Column[documents.AgentMessage]] = (
     ("MESSAGE", field("id")),
     ("SEQ", field("seq")),
     ("MODE", field("mode")),

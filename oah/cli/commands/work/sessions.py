@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -18,13 +19,16 @@ from oah.cli.commands.work.changes import apply, discard, publish, session_diff
 from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Document, emit_json, field, format_age, json_option, print_item, print_list
+from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.spec_options import (
     Spec,
     session_options,
 )
 
-_COLUMNS = (
+if TYPE_CHECKING:
+    from oah.core import documents
+
+_COLUMNS: Sequence[Column[documents.Session]] = (
     ("SESSION", field("id")),
     ("AGENT", field("agent")),
     ("POOL", field("pool")),
@@ -175,6 +179,6 @@ def _report(item: Any, *, as_json: bool) -> None:
     click.echo(f"{item['id']} {item['state']}{' held: ' + ', '.join(holds) if holds else ''}")
 
 
-def _get_hold_reasons(item: Document) -> list[str]:
+def _get_hold_reasons(item: documents.Session) -> list[str]:
     """Return the reasons why the session is held."""
     return [str(hold["reason"]) for hold in item.get("holds") or ()]

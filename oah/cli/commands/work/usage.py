@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from datetime import UTC, date, datetime
+from typing import TYPE_CHECKING
 
 import click
 
 from oah.cli.arguments import Parsed, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Document, emit_json, field, json_option, print_list
+from oah.cli.output import emit_json, field, json_option, print_list
 from oah.core.parsing.values import parse_timestamp
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 _DAY = Parsed("day", lambda text: parse_timestamp(text, now=datetime.now(UTC), zone=UTC).astimezone(UTC).date())
 _COLUMNS = (
@@ -89,9 +94,10 @@ def budget(
     if max_cost is not None and math.isnan(max_cost):
         raise click.UsageError("--max-cost must be a number")
     client = connection.client
-    result: Document = client.remove_budget(workspace) if remove else client.usage(workspace)
+    result: documents.WorkspaceBudget = client.remove_budget(workspace) if remove else client.usage(workspace)
     if changes:
-        kept = {name: (result["budget"] or {}).get(name) for name in ("period", "max_tokens", "max_cost_usd")}
+        current: Mapping[str, object] = result["budget"] or {}
+        kept = {name: current.get(name) for name in ("period", "max_tokens", "max_cost_usd")}
         result = client.set_budget(workspace, **omit_unset(**kept) | changes)
     if as_json:
         emit_json({"workspace_id": result["workspace_id"], "budget": result["budget"]})
@@ -99,15 +105,19 @@ def budget(
         click.echo(_describe_budget(result["budget"]) if result["budget"] else "no budget")
 
 
-def describe_usage(totals: Document) -> str:
+def describe_usage(totals: documents.Usage) -> str:
     """Describe the known usage values in one line, which is empty if there are none."""
-    counts = ((totals[f"{kind}_tokens"], kind) for kind in ("input", "output", "cached"))
+    counts = (
+        (totals["input_tokens"], "input"),
+        (totals["output_tokens"], "output"),
+        (totals["cached_tokens"], "cached"),
+    )
     tokens = ", ".join(f"{count:,} {kind}" for count, kind in counts if count is not None)
     cost = "" if totals["cost_usd"] is None else f"cost: ${totals['cost_usd']:,.4f}"
     return "; ".join(filter(None, (tokens and f"tokens: {tokens}", cost)))
 
 
-def _describe_budget(status: Document) -> str:
+def _describe_budget(status: documents.Budget) -> str:
     used, parts = status["used"], []
     if status["max_tokens"] is not None:
         parts.append(
