@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
 import click
 
 from oah.cli.arguments import read_credential, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import print_warning
-from oah.cli.output import emit_json, field, format_age, json_option, print_list
+from oah.cli.output import Column, emit_json, field, format_age, json_option, print_list
 
-_COLUMNS = (
+if TYPE_CHECKING:
+    from oah.core import documents
+
+_COLUMNS: Sequence[Column[documents.Secret]] = (
     ("SECRET", field("name")),
     ("UPDATED", lambda item: format_age(item.get("updated_at"))),
     ("BY", field("updated_by")),
