@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import tempfile
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from oah.adapters.git.worktree import BRANCH
 from oah.cli.local_checkout import is_applied, run_git
-from oah.core.model.repository import session_branch
 from oah.core.parsing.patch import split_patch
 from oah.errors import Conflict
 
@@ -32,7 +33,7 @@ class LocalWorktree:
     @property
     def branch(self) -> str:
         """The name of the session's branch."""
-        return session_branch(self.session_id)
+        return BRANCH.format(session=self.session_id)
 
     @property
     def _has_files(self) -> bool:
@@ -62,6 +63,14 @@ class LocalWorktree:
         if tip:
             versions.append((tip, tip))
         return sorted({*changed_submodules, *(path for each in versions for path in self._compare(*each))})
+
+    def explain_saving(self, unapplied: Sequence[str]) -> str:
+        """Say how to keep the changes that `list_unapplied` returned. A patch cannot carry a nested repository."""
+        paths = [self.directory / path for path in unapplied] if self.directory else []
+        nested = [str(path) for path in paths if (path / ".git").exists()]
+        steps = [f"run `oah session apply {self.session_id}`"] * (len(nested) < len(unapplied))
+        steps += [f"commit and push the work in {', '.join(nested)}, or move it elsewhere"] * bool(nested)
+        return ", and ".join(steps)
 
     def _compare(self, commit: str, tree: str) -> list[str]:
         """Return the unapplied files of `tree`, compared with the last ancestor of `commit` that another ref has."""

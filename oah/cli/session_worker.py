@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import click
 
 from oah.cli.commands.serve import ServeCommand
 from oah.cli.connection import load_settings
+from oah.cli.supervisor.control import request_secrets
 from oah.cli.supervisor.session_workers import WorkerRequest
 from oah.cli.supervisor.stack import allow_repositories
-from oah.core.policy.caller import CALLER_WORKSPACE
 from oah.runtime.gc_tuning import pause_gc
 
 
@@ -33,12 +33,18 @@ def session_worker_run(ctx: click.Context, /, name: str, lifeline: int) -> None:
         watch_parent()
         request = WorkerRequest(**json.loads(line))
         _apply(request)
-        options = {"name": name, "pool": request.session["pool"], "check_profiles": "program"}
-        ctx.exit(run_worker(load_settings(worker=options)))
+        settings = load_settings(worker={"name": name, "pool": request.session["pool"], "check_profiles": "program"})
+
+        def read_secrets(session_id: str) -> Mapping[str, str]:
+            if request.secrets is None:
+                return request_secrets(settings.data_dir, session_id)
+            return request.secrets if session_id == request.session["id"] else {}
+
+        ctx.exit(run_worker(settings, caller_secrets=read_secrets))
 
 
 def _apply(request: WorkerRequest) -> None:
-    """Put the caller's variables and secrets into the environment, from which the worker takes its settings."""
+    """Put the caller's variables into the environment, from which the worker takes its settings."""
     for name, value in request.variables.items():
         if name == "PATH":
             os.environ[name] = os.pathsep.join(filter(None, (value, os.environ.get(name))))
@@ -46,13 +52,5 @@ def _apply(request: WorkerRequest) -> None:
             os.environ.pop(name, None)
         else:
             os.environ[name] = value
-    settings, session, secrets = load_settings(), request.session, request.secrets
-    if secrets is None:
-        from oah.cli.commands.start.caller_environment import CallerEnvironment
-        from oah.cli.commands.start.local_profiles import find_profile
-
-        caller = CallerEnvironment(session["agent"], find_profile(settings.data_dir, session["agent"]))
-        secrets = caller.worker_secrets(session, settings.data_dir)
-    secrets = {**secrets, CALLER_WORKSPACE: session["workspace_id"]}
-    os.environ.update({f"OAH_SECRET_{name}": value for name, value in secrets.items()})
-    os.environ.update(allow_repositories(settings, *([session["worktree"]["repo"]] if session["worktree"] else [])))
+    worktree = request.session["worktree"]
+    os.environ.update(allow_repositories(load_settings(), *([worktree["repo"]] if worktree else [])))

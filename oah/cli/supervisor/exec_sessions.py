@@ -1,7 +1,8 @@
 """Serve the sessions of `oah exec` from `oah up`.
 
-A command asks for a worker with its keys and rules. A prompt from the console or the API starts one on demand: with the
-variables of the session's last command if `oah up` has seen it, and otherwise with those of `oah up` itself.
+A command hands over its keys and rules, and the worker of each run asks for them. A session in a private pool also gets
+a worker, which a prompt from the console or the API starts on demand. Only the sessions that `oah exec` has recorded in
+the data directory get either.
 """
 
 from __future__ import annotations
@@ -11,21 +12,24 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from oah.cli.connection import read_admin_key
+from oah.cli.supervisor.caller_cache import CallerCache
 from oah.cli.supervisor.control import ControlServer, listen, read_token
 from oah.cli.supervisor.session_workers import SessionWorker, SessionWorkers, WorkerRequest
-from oah.cli.supervisor.stack import EXEC_LOCK_FILE, StackPlan, fetch_page
-from oah.core.policy.caller import is_exec_pool
+from oah.cli.supervisor.stack import EXEC_LOCK_FILE, REPOSITORIES_VARIABLE, StackPlan, fetch_page
+from oah.core.policy.caller import POOL_PREFIX, is_exec_pool
 from oah.errors import Unavailable
+from oah.runtime.exec_records import ExecRecords
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 _POLL_SECONDS = 1.0
 _RETRY_SECONDS = 15.0
-_REMEMBERED_SESSIONS = 1_000
 _WORK_FIELDS = ("ready", "running", "waiting", "unserved", "bound")
 
 
@@ -36,8 +40,9 @@ class ExecSessions:
         self, plan: StackPlan, workers: SessionWorkers, report: Callable[[str], None], *, has_workers: bool
     ) -> None:
         self._plan, self._workers, self._report, self._has_workers = plan, workers, report, has_workers
-        self._commands: dict[str, WorkerRequest] = {}
-        """The last command's request for each pool, without its secrets."""
+        self._callers = CallerCache(plan, self._get_session)
+        self._records = ExecRecords(plan.data_dir)
+        self._busy_pools: Collection[str] = ()
         self._tried_at: dict[str, float] = {}
         self._stopped = threading.Event()
         self._control: ControlServer | None = None
@@ -56,21 +61,35 @@ class ExecSessions:
         """Refuse commands, and tell the workers to drain."""
         self._stopped.set()
         if self._control is not None:
-            self._control.close()
+            self._control.refuse_commands()
         self._workers.terminate()
 
     def describe(self) -> Mapping[str, Any]:
         """See `Supervisor`."""
         can_watch = read_admin_key(self._plan.data_dir) is not None  # Otherwise, no worker would ever be found idle.
-        return {"url": self._plan.url, "has_workers": self._has_workers and can_watch}
+        repositories = json.loads(self._plan.env.get(REPOSITORIES_VARIABLE, "[]"))
+        return {"url": self._plan.url, "has_workers": self._has_workers and can_watch, "repositories": repositories}
 
-    def acquire(self, request: WorkerRequest) -> SessionWorker:
+    def acquire(self, request: WorkerRequest) -> SessionWorker | None:
         """See `Supervisor`."""
         (self._plan.data_dir / EXEC_LOCK_FILE).touch()
-        self._commands[request.session["pool"]] = replace(request, secrets=None)
-        for pool in list(self._commands)[:-_REMEMBERED_SESSIONS]:
-            self._commands.pop(pool, None)
-        return self._workers.acquire_ready(request)
+        self._callers.remember(request)
+        if not request.session["pool"].startswith(POOL_PREFIX):
+            return None
+        return self._workers.acquire_ready(
+            self._build_request(request.session), busy=self._may_be_busy(request.session)
+        )
+
+    def _may_be_busy(self, session: documents.Session) -> bool:
+        try:
+            current = self._get_session(session["id"])  # A prompt from the console may have started since.
+        except Unavailable:
+            return True
+        return bool(current["active_run_id"] or current["queued_count"]) or session["pool"] in self._busy_pools
+
+    def read_secrets(self, session_id: str) -> Mapping[str, str]:
+        """See `Supervisor`."""
+        return self._callers.read_secrets(session_id) if self._records.has(session_id) else {}
 
     def release(self, worker: SessionWorker, *, finished: bool) -> None:
         """See `Supervisor`. The run of a killed command continues, as on any server."""
@@ -91,28 +110,29 @@ class ExecSessions:
     def _poll(self) -> None:
         pools = [each for each in self._get("/v1/pools")["items"] if is_exec_pool(each["pool"])]
         busy = {each["pool"]: each for each in pools if not each["sure"] or any(each[name] for name in _WORK_FIELDS)}
+        self._busy_pools = busy
         self._workers.maintain(busy)
         now = time.monotonic()
         self._tried_at = {pool: at for pool, at in self._tried_at.items() if pool in busy and now - at < _RETRY_SECONDS}
         unserved = {pool for pool, load in busy.items() if not (load["workers"] or self._workers.serves(pool))}
-        if wanted := unserved - self._tried_at.keys():
-            self._tried_at |= dict.fromkeys(wanted, now)
-            self._adopt(wanted)
+        for pool in unserved - self._tried_at.keys():
+            self._tried_at[pool] = now
+            if session_id := self._records.find_session(pool):
+                self._adopt(self._get_session(session_id))
 
-    def _adopt(self, pools: set[str]) -> None:
-        runs = self._get("/v1/runs?status=queued&limit=200")["items"]
-        for session_id in dict.fromkeys(run["session_id"] for run in runs):
-            session = self._get(f"/v1/sessions/{session_id}")
-            pool = session["pool"]
-            last = self._commands.get(pool, WorkerRequest(session={"workspace_id": "default"}))
-            # Anyone can name a pool, so another workspace does not get this user's keys by doing so.
-            if pool in pools and session["workspace_id"] == last.session["workspace_id"]:
-                self._report(f"starting a worker for session {session_id}")
-                worker = self._workers.acquire(WorkerRequest(session=session, variables=last.variables))
-                self._workers.release(worker, keep=True)
-                pools.discard(pool)
-            if not pools:
-                return
+    def _adopt(self, session: documents.Session) -> None:
+        self._report(f"starting a worker for session {session['id']}")
+        self._workers.release(self._workers.acquire(self._build_request(session), busy=True), keep=True)
+
+    def _build_request(self, session: documents.Session) -> WorkerRequest:
+        """Name only the variables that differ, so that a command from an equal shell can use a running worker."""
+        variables = self._callers.get_variables(session["id"]).items()
+        changed = {name: value for name, value in variables if os.environ.get(name) != value}
+        return WorkerRequest(session=session, variables=changed)
+
+    def _get_session(self, session_id: str) -> documents.Session:
+        session: documents.Session = self._get(f"/v1/sessions/{session_id}")
+        return session
 
     def _get(self, path: str) -> Any:
         body = fetch_page(self._plan, path, key=read_admin_key(self._plan.data_dir))

@@ -15,12 +15,15 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING
 
 from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
 from oah.cli.supervisor.stack import StackPlan, describe_exit
 from oah.errors import Unavailable
 from oah.worker.identity import is_ready
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 IDLE_SECONDS = 300
 START_SECONDS = 120
@@ -36,14 +39,12 @@ class WorkerRequest:
     Attributes:
         session: The session's document.
         variables: Changes to the worker's environment. None removes a variable.
-        secrets: The caller's keys and rules, or None if the worker reads them from its environment.
-        program: Identifies the installed version of the agent's program.
+        secrets: The caller's keys and rules, or None if the worker asks the supervisor at each run.
     """
 
-    session: Mapping[str, Any] = field(compare=False)
+    session: documents.Session = field(compare=False)
     variables: Mapping[str, str | None] = field(default_factory=dict, repr=False)
     secrets: Mapping[str, str] | None = field(default=None, repr=False)
-    program: str = ""
 
 
 @dataclass(slots=True, eq=False)
@@ -61,6 +62,12 @@ class SessionWorker:
     def pool(self) -> str | None:
         """The pool that it serves, or None while it waits for a request."""
         return None if self.request is None else str(self.request.session["pool"])
+
+    def can_serve(self, request: WorkerRequest, *, busy: bool) -> bool:
+        """Return whether to use this worker. Other variables alone are no reason to interrupt its run."""
+        if self.request is None or self.outdated or not self.process.running:
+            return False
+        return self.request == request or (bool(busy or self.users) and self.request.secrets == request.secrets)
 
 
 class SessionWorkers:
@@ -96,27 +103,29 @@ class SessionWorkers:
             self._active.append(SessionWorker(process, lock, self._clock()))
             return self._active[-1]
 
-    def acquire(self, request: WorkerRequest) -> SessionWorker:
+    def acquire(self, request: WorkerRequest, *, busy: bool = False) -> SessionWorker:
         """Return a worker for the request, which may still be starting. Pass it to `release` afterwards.
 
-        The pool's other workers have older keys or rules, so they stop as soon as no command needs them.
+        The pool's other workers have an older environment, so they stop as soon as no command needs them. One that
+        works for a command, or in a `busy` pool, is used instead if only its variables differ.
         """
         with self._lock:
             found = None
             for worker in [each for each in self._active if each.pool == request.session["pool"]]:
-                if worker.request == request and worker.process.running and not worker.outdated:
+                if worker.can_serve(request, busy=busy):
                     found = worker
                 else:
                     self._outdate(worker)
             if found is None:
                 found = self.prepare()
+                found.request = request
                 _send(found.process, request)
-            found.request, found.users = request, found.users + 1
+            found.users += 1
             return found
 
-    def acquire_ready(self, request: WorkerRequest) -> SessionWorker:
+    def acquire_ready(self, request: WorkerRequest, *, busy: bool = False) -> SessionWorker:
         """Like `acquire`, but wait until the worker accepts runs. Raises Unavailable."""
-        worker = self.acquire(request)
+        worker = self.acquire(request, busy=busy)
         try:
             self._wait_ready(worker)
         except Unavailable:

@@ -4,16 +4,15 @@ import json
 import os
 import signal
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 
-from oah.adapters.system.secrets import PREFIX, WorkerSecrets
-from oah.cli import session_worker
-from oah.cli.supervisor import control, exec_sessions
+from oah.cli.supervisor import control, exec_sessions, session_workers
+from oah.cli.supervisor.caller_cache import CallerCache
 from oah.cli.supervisor.session_workers import IDLE_SECONDS, SessionWorkers, WorkerRequest
 from oah.cli.supervisor.stack import StackPlan
-from oah.errors import Unavailable
+from oah.errors import AgentError, Unavailable
+from oah.runtime.exec_records import ExecRecords
 from tests.support import eventually
 
 
@@ -100,43 +99,60 @@ def test_killed_worker_is_restarted_for_its_command(stack):
 OWN_POOL = "private-0123456789ab"
 
 
-@pytest.mark.parametrize(
-    ("pool", "commanded", "queued", "variables"),
-    [
-        (OWN_POOL, None, "default", [{}]),
-        (OWN_POOL, "ws_a", "ws_a", [{"KEY": "dummy-a"}]),
-        (OWN_POOL, None, "ws_a", []),
-        (OWN_POOL, "default", "ws_a", []),
-        (OWN_POOL, "ws_a", "default", []),
-        ("private-gpu", None, "default", []),
-    ],
-)
-def test_up_starts_a_worker_only_for_an_exec_pool_in_its_own_workspace(
-    tmp_path, monkeypatch, pool, commanded, queued, variables
-):
+@pytest.fixture
+def up(tmp_path, monkeypatch, stack):
+    """The supervisor of `oah up`, whose API has one session with a queued run in a private pool."""
+    session = {"id": "ses_1", "pool": OWN_POOL, "active_run_id": None, "queued_count": 1}
     pages = {
-        "/v1/pools": {"items": [{"pool": pool, "sure": True, "ready": 1, "workers": 0}]},
-        "/v1/runs": {"items": [{"session_id": "ses_1"}]},
-        "/v1/sessions/ses_1": {"pool": pool, "workspace_id": queued},
+        "/v1/pools": {"items": [{"pool": OWN_POOL, "sure": True, "ready": 1, "workers": 0}]},
+        "/v1/sessions/ses_1": session,
     }
-    monkeypatch.setattr(exec_sessions, "fetch_page", lambda _, path, key: json.dumps(pages[path.partition("?")[0]]))
-    workers = Mock(serves=lambda _: False)
-    supervisor = exec_sessions.ExecSessions(StackPlan(tmp_path), workers, print, has_workers=True)
-    if commanded:
-        session = {"pool": pool, "workspace_id": commanded}
-        supervisor.acquire(WorkerRequest(session=session, variables={"KEY": "dummy-a"}))
+    monkeypatch.setattr(exec_sessions, "fetch_page", lambda _, path, key: json.dumps(pages[path]))
+    monkeypatch.setattr(session_workers, "is_ready", lambda *_: True)
+    return exec_sessions.ExecSessions(StackPlan(tmp_path), stack.workers, print, has_workers=True), session
+
+
+def test_up_starts_a_worker_only_for_a_session_that_exec_has_recorded(tmp_path, stack, up):
+    supervisor, session = up
+    ExecRecords(tmp_path).add("ses_2", "private-ba9876543210")
     supervisor._poll()
-    assert [call.args[0].variables for call in workers.acquire.call_args_list] == variables
+    assert stack.children == []
+    ExecRecords(tmp_path).add("ses_1", OWN_POOL)
+    supervisor._tried_at.clear()
+    supervisor._poll()
+    assert [json.loads(child.lifeline.readline())["session"] for child in stack.children] == [session]
 
 
-def test_worker_gives_the_callers_keys_only_to_the_sessions_workspace(tmp_path, monkeypatch):
-    env = {"OAH_DATA_DIR": str(tmp_path), "OAH_SECRET_SHARED": "dummy-shared"}
-    monkeypatch.setattr(os, "environ", env)
-    session = {"workspace_id": "ws_a", "worktree": None}
-    session_worker._apply(WorkerRequest(session=session, secrets={"CALLER_KEY": "dummy-a"}))
-    secrets = WorkerSecrets(environment={name.removeprefix(PREFIX): value for name, value in env.items()})
-    assert [secrets.get_secret("CALLER_KEY", each) for each in ("ws_a", "ws_b")] == ["dummy-a", None]
-    assert secrets.get_secret("SHARED", "ws_b") == "dummy-shared"
+def test_command_queues_behind_a_prompt_from_the_console(tmp_path, stack, up):
+    supervisor, session = up
+    ExecRecords(tmp_path).add("ses_1", OWN_POOL)
+    supervisor._adopt(session)
+    session |= {"active_run_id": "run_1", "queued_count": 0}
+    command = WorkerRequest(session=session, variables={"PATH": "/other"}, secrets={"KEY": "dummy-b"})
+    stack.workers.release(supervisor.acquire(command), keep=True)
+    assert (stack.running(), supervisor.read_secrets("ses_1")) == ([True], {"KEY": "dummy-b"})
+    session["active_run_id"] = None
+    supervisor.acquire(command)
+    assert stack.running() == [False, True]
+
+
+def test_up_keeps_the_keys_of_a_default_pool_session_and_starts_no_worker(tmp_path, stack, up):
+    supervisor, session = up
+    command = WorkerRequest(session={**session, "pool": "default"}, secrets={"KEY": "dummy-a"})
+    assert supervisor.acquire(command) is None and stack.children == []
+    assert supervisor.read_secrets("ses_1") == {}
+    ExecRecords(tmp_path).add("ses_1", "default")
+    assert supervisor.read_secrets("ses_1") == {"KEY": "dummy-a"}
+
+
+def test_old_secrets_are_read_again_with_the_last_commands_variables(tmp_path, stack, monkeypatch):
+    monkeypatch.setattr(CallerCache, "_load", lambda _, session, variables: {"FROM": variables.get("KEY", "up")})
+    cache = CallerCache(StackPlan(tmp_path), lambda name: {"id": name}, clock=lambda: stack.now)
+    assert cache.read_secrets("ses_1") == {"FROM": "up"}
+    cache.remember(WorkerRequest(session={"id": "ses_1"}, variables={"KEY": "shell"}, secrets={"FROM": "command"}))
+    assert cache.read_secrets("ses_1") == {"FROM": "command"}
+    stack.now += IDLE_SECONDS + 1
+    assert cache.read_secrets("ses_1") == {"FROM": "shell"}
 
 
 class Supervisor:
@@ -150,6 +166,11 @@ class Supervisor:
         if not wanted.secrets["KEY"]:
             raise Unavailable("no worker")
         return wanted
+
+    def read_secrets(self, session_id):
+        if session_id == "ses_broken":
+            raise AgentError("cannot read the rules", code="secret_missing")
+        return {"KEY": "dummy-a"}
 
     def release(self, worker, *, finished):
         self.released.append((worker, finished))
@@ -176,6 +197,19 @@ def test_command_holds_a_worker_until_it_ends(served):
     with pytest.raises(Unavailable, match="no worker"):
         link.serve(request(key=""))
     link.close()
+
+
+def test_worker_gets_secrets_until_the_supervisor_exits(served, monkeypatch):
+    data_dir, _, server = served
+    server.refuse_commands()
+    assert control.SupervisorLink.connect(data_dir) is None
+    assert control.request_secrets(data_dir, "ses_1") == {"KEY": "dummy-a"}
+    with pytest.raises(AgentError, match="cannot read the rules"):
+        control.request_secrets(data_dir, "ses_broken")
+    monkeypatch.setattr(control, "read_token", lambda _: "guessed")
+    with pytest.raises(Unavailable):
+        control.request_secrets(data_dir, "ses_1")
+    assert control.request_secrets(data_dir.parent, "ses_1") == {}
 
 
 def test_no_link_without_the_token_or_to_another_user_or_a_stopped_server(served, monkeypatch):

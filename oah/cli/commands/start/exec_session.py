@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,37 +13,49 @@ from oah.cli.arguments import omit_unset
 from oah.cli.connection import is_inside_run
 from oah.cli.errors import print_warning
 from oah.core.options import CHANGEABLE_OPTIONS
+from oah.errors import OahError
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_server import ExecServer
-    from oah.cli.output import Document
     from oah.cli.spec_options import Spec
     from oah.client import Client
+    from oah.core import documents
 
 
-def open_session(server: ExecServer, *, session_spec: Spec, keep: bool, **options: Any) -> tuple[Document, bool]:
+def open_session(
+    server: ExecServer, *, session_spec: Spec, keep: bool, **options: Any
+) -> tuple[documents.Session, bool]:
     """Return an open session, and whether to close it afterwards. A session that was open stays open."""
-    session: Document
     if options["resume"]:
         session = server.conversations.find_last(agent=session_spec.get("agent"), workspace=options["workspace"])
+        server.require_recorded(session)
         click.echo(f"continuing session {session['id']} with {session['agent']}", err=True)
     elif options["session"] is not None:
         session = server.client.session(options["session"])
+        server.record(session)
     else:
         session = _create(server, session_spec, no_cwd=options["no_cwd"], workspace=options["workspace"])
         server.conversations.remember(session)
         return session, not (keep or "repository" in session)  # Only an open session can publish its work.
     was_open = session["state"] == "open"
     changes = {name: session_spec[name] for name in CHANGEABLE_OPTIONS if name in session_spec}
-    if changes:
-        session = server.client.update_session(session["id"], **changes)
-    if not was_open:
-        session = server.client.reopen_session(session["id"])
+    with ExitStack() as undo:
+        if not was_open:
+            session = server.client.reopen_session(session["id"])
+            undo.callback(_close_again, server.client, session["id"])
+        if changes:
+            session = server.client.update_session(session["id"], **changes)
+        undo.pop_all()
     server.conversations.remember(session)
     return session, not (keep or was_open)
 
 
-def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | None) -> Document:
+def _close_again(client: Client, session_id: str) -> None:
+    with suppress(OahError):  # The error that caused this says more.
+        client.close_session(session_id)
+
+
+def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | None) -> documents.Session:
     _set_directory(spec, no_cwd=no_cwd, local=server.local)
     if server.local and "worktree" in spec and "ref" not in spec["worktree"]:
         _warn_about_uncommitted(Path(spec["worktree"]["repo"]))
@@ -52,8 +65,7 @@ def _create(server: ExecServer, spec: Spec, *, no_cwd: bool, workspace: str | No
     if agent is None and not is_inside_run():
         agent = spec["agent"] = server.choose_agent()
         click.echo(f"using the agent {agent}", err=True)
-    spec |= server.session_fields(str(agent), spec, defaults)
-    return server.client.create_session(**spec, **omit_unset(workspace=workspace))
+    return server.create_session(str(agent), spec | omit_unset(workspace=workspace), defaults)
 
 
 def _warn_about_uncommitted(repository: Path) -> None:
@@ -63,7 +75,7 @@ def _warn_about_uncommitted(repository: Path) -> None:
         print_warning(f"the worktree starts at the last commit, without your uncommitted changes in {repository}")
 
 
-def _get_workspace_defaults(client: Client, workspace: str | None) -> Document:
+def _get_workspace_defaults(client: Client, workspace: str | None) -> dict[str, Any]:
     if is_inside_run():
         return {}
     return client.workspace(workspace or client.identity()["workspace_id"] or "default").get("defaults") or {}

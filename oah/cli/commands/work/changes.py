@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
-from oah.cli.output import Document, emit_json, format_cell, json_option
+from oah.cli.output import emit_json, format_cell, json_option
 from oah.cli.waiting import report_waiting
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.errors import Conflict, NotFound
 
+if TYPE_CHECKING:
+    from oah.core import documents
+    from oah.core.documents.results import RunReport
+
 DISCARDED = "oah.discarded"
-"""Metadata key of a session whose worktree was deleted. `oah exec --continue` skips it."""
+"""Metadata key for the last run before a session's worktree was deleted. A later run restores the worktree."""
 _MAX_FILE_LINES = 120
 _MAX_PREVIEW_LINES = 200
 _MAX_FILE_BYTES = 20_000
@@ -33,7 +37,8 @@ def diff(connection: Connection, /, run_id: str, *, stat: bool) -> None:
     Apply it at the top of a repository with: oah run diff RUN | git apply
     """
     patch = connection.client.diff(run_id)
-    summary: Document = connection.client.run(run_id)["diff"] or {}
+    summary = connection.client.run(run_id)["diff"]
+    assert summary is not None  # Otherwise, the run has no patch either.
     if stat:
         _list_files(split_patch(patch), err=True)  # Scripts read the total from standard output.
     if stat or not patch or summary["warning"] or summary["since_attempt"] > 1:
@@ -101,12 +106,22 @@ def discard(connection: Connection, /, session_id: str, *, force: bool) -> None:
         listed = ", ".join(unapplied[:10]) + f" and {len(unapplied) - 10} more" * (len(unapplied) > 10)
         raise Conflict(
             format_cell(f"{name} has changes that were not applied: {listed}"),
-            hint=f"run `oah session apply {session['id']}`, or pass --force to lose them",
+            hint=format_cell(f"{worktree.explain_saving(unapplied)}, or pass --force to lose the changes"),
         )
     client.close_session(session["id"])
     worktree.remove()
-    client.update_session(session["id"], metadata={**session["metadata"], DISCARDED: True})
+    client.update_session(session["id"], metadata={**session["metadata"], DISCARDED: _get_last_run_id(session)})
     click.echo(f"deleted the worktree and the branch {worktree.branch}")
+
+
+def is_discarded(session: documents.Session) -> bool:
+    """Return whether a session's worktree was deleted, and the session has not been used since."""
+    return session["state"] != "open" and session["metadata"].get(DISCARDED) == _get_last_run_id(session)
+
+
+def _get_last_run_id(session: documents.Session) -> str:
+    last_run = session.get("last_run")  # A server of 0.3.0 or earlier does not send it.
+    return last_run["id"] if last_run else ""
 
 
 @click.command()
@@ -149,7 +164,7 @@ def print_preview(patch: str) -> None:
     _list_files(files, err=True)
 
 
-def print_repository_results(run: Document, *, err: bool) -> None:
+def print_repository_results(run: RunReport, *, err: bool) -> None:
     """Print whether the check passed and where the change was published."""
     if check := run.get("check"):
         click.echo(f"check: {check['status'].replace('_', ' ')}", err=err)
@@ -178,7 +193,7 @@ def _list_files(files: list[FilePatch], *, err: bool) -> None:
         click.echo(f"{file.change:<9}{counts:<13} {format_cell(name)}", err=err)
 
 
-def describe_diff(summary: Document) -> str:
+def describe_diff(summary: documents.DiffSummary) -> str:
     """Describe a diff's size and anything that it leaves out."""
     if summary["error"]:
         return format_cell(f"no diff: {summary['error']}")
