@@ -92,6 +92,12 @@ class Clone(Protocol):
     def read_turn_note(self) -> str:
         """Return that note, or an empty string."""
 
+    def write_description_note(self, text: str) -> None:
+        """Store a note about the files that the agent is describing."""
+
+    def read_description_note(self) -> str:
+        """Return that note, or an empty string."""
+
     def tree(self, commit: str | None = None) -> str:
         """Return the ID of a commit's tree, or of the tree that a commit would have now."""
 

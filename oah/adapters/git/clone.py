@@ -29,6 +29,7 @@ SYNCED_REF = "refs/oah/synced"
 RETIRED_REF = "refs/oah/retired"
 """The last merged commit, after which the clone restarted from the base branch."""
 _TURN_NOTE = ".git/oah-turn"
+_DESCRIPTION_NOTE = ".git/oah-describing"
 _COMMAND_NOTE = ".git/oah-command"
 _SETUP_DONE = ".git/oah-setup-done"
 _SETUP_ONCE = ".git/oah-setup-once"
@@ -291,6 +292,14 @@ class GitClone:
     def read_turn_note(self) -> str:
         """Return that note, or an empty string."""
         return self._read(_TURN_NOTE)
+
+    def write_description_note(self, text: str) -> None:
+        """Store a note about the files that the agent is describing."""
+        self._write(_DESCRIPTION_NOTE, text)
+
+    def read_description_note(self) -> str:
+        """Return that note, or an empty string."""
+        return self._read(_DESCRIPTION_NOTE)
 
     def tree(self, commit: str | None = None) -> str:
         """Return the ID of a commit's tree, or of the tree that a commit would have now."""

@@ -50,8 +50,11 @@ class Descriptions:
         return replace(self._texts, title=None, body=None)
 
     def next_prompt(self, request: PublishRequest) -> str | None:
-        """Return the prompt for the texts that the publication lacks, if any. Call `accept` after that turn."""
-        clone, state = self._clone, self._record.state
+        """Return the prompt for the texts that the publication lacks, if any. Call `accept` after that turn.
+
+        The files are saved first, so that an attempt that follows a lost one resumes after the run's own turn.
+        """
+        clone, state, prompt = self._clone, self._record.state, None
         has_pull_request = request.pull_request or state.pull_request_url is not None
         for_pull_request = has_pull_request and not (request.title and request.body is not None)
         with contextlib.suppress(AgentError):  # The commit reports a clone that git cannot read.
@@ -67,21 +70,40 @@ class Descriptions:
             )
             self._texts = ChangeTexts(tree=tree, base=state.base_commit, for_pull_request=for_pull_request)
             if for_commit or for_pull_request:
-                return self._tools.hide(ask_for_texts(summary, commit=for_commit, pull_request=for_pull_request))
-        return None
+                prompt = self._tools.hide(ask_for_texts(summary, commit=for_commit, pull_request=for_pull_request))
+        if prompt is not None:
+            clone.write_description_note(f"{self._turn_digest} {self._texts.tree} {self._head}")
+            self._tools.save_files()
+        return prompt
 
     def accept(self, reply: str | None) -> None:
         """Take the texts from the reply, which is None if the turn failed, and undo any change that the turn made."""
-        if kept := self._clone.restore(self._texts.tree, self._head):
-            self._record.warn(
-                f"the agent changed files while it described its work; those changes are only in commit {kept[:12]}"
-            )
+        self._undo_changes(self._texts.tree, self._head)
         if reply is not None:
             self._texts = read_texts(self._tools.hide(reply), self._texts)
             self._record.update(texts=self._texts)
+
+    def recover(self) -> None:
+        """Undo the changes of a describing turn during which the worker was lost."""
+        fields = self._clone.read_description_note().split()
+        if fields[:-2] == [self._turn_digest]:
+            self._undo_changes(*fields[1:])
 
     def forget(self) -> None:
         """Ask again next time, because a hook or the server may have refused the commit message."""
         self._texts = ChangeTexts()
         if self._record.state.texts is not None:
             self._record.update(texts=None)
+
+    @property
+    def _turn_digest(self) -> str:
+        """Identify the described turn, because the note of a run that was never recovered stays in the clone."""
+        turn = self._record.state.finished_turn
+        return "none" if turn is None else turn.digest
+
+    def _undo_changes(self, tree: str, head: str) -> None:
+        if kept := self._clone.restore(tree, head):
+            self._record.warn(
+                f"the agent changed files while it described its work; those changes are only in commit {kept[:12]}"
+            )
+        self._clone.write_description_note("")

@@ -99,6 +99,8 @@ class RepositoryWorkflow:
                 self._follow_move()
             if finished is None:
                 self._pull()
+            else:
+                self.descriptions.recover()
         if finished is None:
             self._copy_review()
         self._set_up_before_turn(lost_directories=bool(omitted))

@@ -1,5 +1,7 @@
 """Publish the agent's commit messages, titles and descriptions, with real git."""
 
+import pytest
+
 from tests.support.git_repos import git
 from tests.support.published_session import BRANCH, PublishedSession
 
@@ -44,6 +46,21 @@ def test_describing_changes_no_files_and_is_not_repeated_after_a_kill(tmp_path):
     assert (result.attempts, len(session.prompts), result.warned("only in commit")) == (2, 1, True)
     assert (session.server.changes(), session.server.subjects()) == ({"a"}, ["Add a"])
     assert session.shell("ls; cat app").stdout.split() == ["a", "app", "local"]
+
+
+@pytest.mark.parametrize("move", [False, True])
+def test_kill_while_describing_repeats_only_that_turn_and_publishes_none_of_its_edits(tmp_path, move):
+    session = PublishedSession(tmp_path)
+
+    def meddle():
+        session.describe = texts("a")
+        assert session.shell("echo x > notes").returncode == 0
+        session.die()
+
+    session.describe = meddle
+    result = session.run("echo a > a", move=move)
+    assert (result.attempts, result.turns, result.warned("only in commit")) == (2, 1, not move)
+    assert (session.server.changes(), session.server.subjects()) == ({"a"}, ["Add a"])
 
 
 def test_texts_about_work_that_is_merged_meanwhile_do_not_describe_the_next_pull_request(tmp_path):
