@@ -184,6 +184,7 @@ def build_worker(
         answers=compile_profile_rules(catalogue),
         workspace_answers=WorkspaceRuleCache(resources.store.access, resources.clock),
         takes_messages=_build_message_support(catalogue),
+        has_model=lambda name: name in catalogue and catalogue[name].has_model,
         takes_instructions=lambda name: name in catalogue and "instructions" in catalogue[name].supported_options,
         message_attempts=settings.mail.max_attempts,
         wait_timeout=build_wait_timeouts(settings, catalogue),

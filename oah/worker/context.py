@@ -184,6 +184,8 @@ class WorkerContext:
     """Returns a workspace's auto-answer rules, which may be slightly stale."""
     takes_messages: Callable[[str], bool] = lambda profile: True
     """Returns whether a profile's agent accepts messages as input."""
+    has_model: Callable[[str], bool] = lambda profile: False
+    """Returns whether a profile's program is known to pass its input to a model, instead of executing it."""
     takes_instructions: Callable[[str], bool] = lambda profile: False
     """Returns whether a profile can add text to its agent's system prompt."""
     message_attempts: int = 5

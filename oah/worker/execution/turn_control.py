@@ -33,13 +33,15 @@ class WorkerTurnControl:
     asked_at: float | None = None
     stops_when_withdrawn: bool = False
     """Set for a command beside the agent, which a drain or a lost lease does not close."""
+    abandons_turn: bool = False
+    """Set to cancel the turn, but not its run."""
 
     def cancel_requested(self) -> bool:
         """Return whether the run was asked to stop for a reason other than a timeout or lease loss.
 
         With `stops_when_withdrawn`, a drain or a lost lease also counts as a request to stop.
         """
-        if self.stops_when_withdrawn and self.assignment.is_withdrawn():
+        if self.abandons_turn or (self.stops_when_withdrawn and self.assignment.is_withdrawn()):
             return True
         if (requests := self.assignment.requests) is not None and requests.must_interrupt():
             return not self.stops_when_withdrawn or self.entry.cancel_requested

@@ -96,6 +96,11 @@ class Profile:
         """Whether the agent receives messages. Off by default for agents that would execute them as code."""
         return self.kind not in (Kind.MARKER, Kind.COMMAND) if self.messages is None else self.messages
 
+    @property
+    def has_model(self) -> bool:
+        """Whether the program is known to pass its input to a model. One without a transcript may be a shell."""
+        return self.kind is Kind.ACP or (self.kind in (Kind.SCREEN, Kind.HEADLESS) and "signals" in self.tables)
+
 
 _String = Annotated[str, Field(description="a string")]
 _Flag = Annotated[bool, Field(description="true or false")]
