@@ -25,7 +25,7 @@ from oah.ports.store.resume_state import OpenedAgent
 from oah.worker.context import WorkerContext
 from oah.worker.execution.provider_access import ProviderAccess
 from oah.worker.execution.reporter import AttemptReporter
-from oah.worker.execution.repository_steps import RepositorySteps
+from oah.worker.execution.repository_steps import NO_ATTEMPT, RepositorySteps
 from oah.worker.execution.secrets import AgentSecrets
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.state.assignments import Assignment
@@ -181,7 +181,7 @@ class AgentLauncher:
                 workspace_id=session.workspace_id,
                 profile=session.lane.profile,
                 run_id=run.id,
-                attempt=run.attempt,
+                attempt=run.attempt if assignment.held_result is None else NO_ATTEMPT,
                 worker_id=self._context.worker_id,
                 cwd="/" if place is None else place.cwd,
                 own_cwd=place is not None and place.own_cwd,

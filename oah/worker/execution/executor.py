@@ -301,7 +301,14 @@ class AttemptExecutor:
         assignment.started = replace(started, session=replace(started.session, session_ref=ref))
         if not (result.tree_empty or agent.close(CLOSE_GRACE)):
             return self._failures.handle_unkillable(assignment, started_at, "")
-        return self._acquire_agent(assignment, entry, started_at)
+        opened = self._acquire_agent(assignment, entry, started_at)
+        if assignment.held_result is None or not isinstance(opened, FinishedAttempt) or opened.settlement.hold:
+            return opened
+        # A launch that fails, as it does after a usage limit, costs only the description.
+        error = opened.settlement.outcome.error
+        message = None if error is None else error.message
+        assignment.finished_turn = TurnResult(status=TurnStatus.FAILED, error_message=message, tree_empty=True)
+        return agent, str(agent.resume_info.kind)
 
     def _run_turn(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, started_at: float
@@ -350,6 +357,8 @@ class AttemptExecutor:
         request, control = self._build_request(assignment), self._build_control(entry, assignment)
         suspended, answer = assignment.waited, assignment.answer
         assignment.waited = assignment.answer = None
+        if assignment.held_result is not None:
+            return _describe(agent, replace(request, timeout=self._repositories.time_to_describe(assignment)), control)
         if suspended is None:
             return apply_output_schema(agent.run_turn(request, control), request.options)
         assignment.steps.restart_timers(self._context.clock.boottime())
@@ -467,6 +476,17 @@ class AttemptExecutor:
     def _is_lease_expired(self, entry: LeaseEntry) -> bool:
         deadline = self._table.deadline(entry.session_id, entry.token)
         return deadline is None or self._context.clock.boottime() >= deadline
+
+
+def _describe(agent: Agent, request: TurnRequest, control: WorkerTurnControl) -> TurnResult:
+    """Run a describing turn. A question ends it, because the run's work is done and nobody expects one."""
+    result = agent.run_turn(request, control)
+    if result.status is not TurnStatus.WAITING:
+        return result
+    result = agent.resume(request, None, replace(control, abandons_turn=True))
+    if result.status is TurnStatus.WAITING:
+        result = _terminate_waiting_turn(result, control, agent)
+    return replace(result, status=TurnStatus.FAILED, error_message="it asked for an approval or an answer")
 
 
 def _terminate_waiting_turn(result: TurnResult, control: WorkerTurnControl, agent: Agent) -> TurnResult:

@@ -37,10 +37,11 @@ from oah.worker.state.waiting_runs import time_until_deadline
 log = logging.getLogger(__name__)
 
 _POLL_SECONDS = 0.1
-_TIME_TO_DESCRIBE = timedelta(minutes=1)
-"""A run with less time left publishes with the fallback texts."""
-_NO_ATTEMPT = 0
-"""Commands store their recording and long output under this attempt number, which leaves the agent's alone."""
+_MIN_TIME_TO_DESCRIBE = timedelta(seconds=30)
+"""A run that cannot spare this time publishes with the fallback texts."""
+_MAX_TIME_TO_DESCRIBE = timedelta(minutes=3)
+NO_ATTEMPT = 0
+"""Commands, and an agent that starts only to describe, use this attempt number to leave the run's recording alone."""
 
 
 class RunStopped(Exception):
@@ -89,13 +90,15 @@ class RepositorySteps:
         """
         workflow, held = assignment.workflow, assignment.held_result
         assignment.held_result, reply = None, result.output if result.status is TurnStatus.COMPLETED else None
-        result = _join_replies(assignment, result) if held is None else _with_reply_of(held, result)
+        result = _join_replies(assignment, result) if held is None else _end_description(assignment, held, result)
         if workflow is None or (result.status is not TurnStatus.COMPLETED and held is None):
             return result
         try:
             with workflow.recording_failure():
                 if held is None:
                     return self._check(assignment, workflow, result)
+                if assignment.is_lost():  # Another worker may be using the files.
+                    raise LeaseError("the attempt no longer owns its session")
                 workflow.descriptions.accept(reply)
                 return self._publish(assignment, workflow, result, may_ask=False)
         except RunStopped as stop:
@@ -108,6 +111,15 @@ class RepositorySteps:
         except Exception as error:  # The agent's work must still be saved and reported.
             log.exception("run %s", assignment.fence.run_id)
             return replace(result, status=TurnStatus.FAILED, error_code="repository_failed", error_message=repr(error))
+
+    def time_to_describe(self, assignment: Assignment) -> timedelta:
+        """Return the limit for a describing turn, which leaves half of the run's remaining time for the push."""
+        timeout = assignment.started.run.timeout
+        limits = (
+            None if timeout is None else timeout - assignment.spent,
+            time_until_deadline(self.context, assignment),
+        )
+        return min([_MAX_TIME_TO_DESCRIBE, *(left / 2 for left in limits if left is not None)])
 
     def _check(self, assignment: Assignment, workflow: RepositoryWorkflow, result: TurnResult) -> TurnResult | None:
         run, session, publish = assignment.started.run, assignment.started.session, _find_publish_options(assignment)
@@ -131,14 +143,17 @@ class RepositorySteps:
         if publish is None or result.status is not TurnStatus.COMPLETED:
             return result
         request = self._build_request(assignment, publish, result)
-        reads_prompts = self.context.takes_messages(assignment.started.session.lane.profile)
+        profile = assignment.started.session.lane.profile
+        reads_prompts = self.context.takes_messages(profile)
         if (
             may_ask
             and reads_prompts
-            and self._has_time(assignment)
+            and self.context.has_model(profile)
+            and self.time_to_describe(assignment) >= _MIN_TIME_TO_DESCRIBE
             and (prompt := workflow.descriptions.next_prompt(request))
         ):
-            assignment.follow_up, assignment.held_result, assignment.may_have_messages = prompt, result, False
+            assignment.held_result = replace(result, source=assignment.source)
+            assignment.follow_up, assignment.may_have_messages = prompt, False
             return None
         try:
             workflow.publish(request)
@@ -148,14 +163,6 @@ class RepositorySteps:
             assignment.follow_up, assignment.first_reply = hook_fix_prompt(error.message), result.output
             return None
         return result
-
-    def _has_time(self, assignment: Assignment) -> bool:
-        timeout = assignment.started.run.timeout
-        limits = (
-            None if timeout is None else timeout - assignment.spent,
-            time_until_deadline(self.context, assignment),
-        )
-        return all(left is None or left >= _TIME_TO_DESCRIBE for left in limits)
 
     def _build_request(self, assignment: Assignment, publish: PublishOptions, result: TurnResult) -> PublishRequest:
         run, session, hide = assignment.started.run, assignment.started.session, assignment.mask.text
@@ -192,12 +199,23 @@ def _join_replies(assignment: Assignment, result: TurnResult) -> TurnResult:
     return result
 
 
-def _with_reply_of(held: TurnResult, described: TurnResult) -> TurnResult:
-    """Combine the run's reply with the agent's state after describing. A failure to describe does not fail the run."""
-    result = replace(described, output=held.output, output_blob=held.output_blob, output_cut=held.output_cut)
-    if described.status is TurnStatus.CANCELLED or described.error_code in ("host_lost", "agent_unkillable"):
-        return result
-    return replace(result, status=held.status, exit_code=held.exit_code, error_code=None, error_message=None)
+def _end_description(assignment: Assignment, held: TurnResult, described: TurnResult) -> TurnResult:
+    """Combine the run's result with the agent's state after describing. A failure to describe does not fail the run."""
+    assignment.source = held.source
+    result = replace(
+        held,
+        keep_warm=held.keep_warm and described.keep_warm,  # Closing the agent stops the run's background commands.
+        tree_empty=described.tree_empty,
+        recording=held.recording or described.recording,
+        session_ref=described.session_ref or held.session_ref,
+    )
+    code, message = described.error_code, described.error_message
+    if described.status is TurnStatus.CANCELLED or code in ("host_lost", "agent_unkillable"):
+        return replace(result, status=described.status, error_code=code, error_message=message)
+    if described.status is not TurnStatus.COMPLETED:
+        reason = "it took too long" if described.status is TurnStatus.TIMED_OUT else message or code
+        assignment.warnings += (assignment.mask.text(f"the agent did not describe its change: {reason}"),)
+    return result
 
 
 def _count_requeues(assignment: Assignment) -> int:
@@ -248,7 +266,8 @@ class _AttemptTools:
     ) -> None:
         self._context, self._table, self._adapters = steps.context, steps.table, adapters
         self._files = steps.files
-        self._control, self._assignment = control, control.assignment
+        # Unlike a turn, these steps make no model request, so a usage limit does not stop them.
+        self._control, self._assignment = replace(control, stops_when_withdrawn=True), control.assignment
         self._repository, self._place, self._env = repository, place, env
         self._numbers = itertools.count()
         self._counted_until: float | None = None
@@ -263,10 +282,10 @@ class _AttemptTools:
         return self._assignment.mask.text(text).encode(errors="replace").decode()
 
     def raise_if_stopped(self) -> None:
-        assignment = self._assignment
+        assignment, cancelled = self._assignment, self._control.cancel_requested()
         if assignment.is_withdrawn():
             raise RunStopped(TurnStatus.FAILED, "worker_drained", "the worker stopped during a repository step")
-        if self._control.cancel_requested():
+        if cancelled:
             raise RunStopped(TurnStatus.CANCELLED)
         limits = (
             (self._time_left(), TimeoutReason.RUN),
@@ -307,7 +326,7 @@ class _AttemptTools:
         assignment, fence, left = self._assignment, self._assignment.fence, self._time_left()
         request = TurnRequest(
             run_id=fence.run_id,
-            attempt=_NO_ATTEMPT,
+            attempt=NO_ATTEMPT,
             input=f"exec </dev/null; set -e\n{command}",
             timeout=timeout if left is None else min(timeout, left),
             deadline_in=time_until_deadline(self._context, assignment),
@@ -316,7 +335,7 @@ class _AttemptTools:
         process = self._adapters.commands.open(self._describe_process())
         try:
             self._table.set_command(fence.session_id, fence.token, process.agent_id)
-            result = process.run_turn(request, replace(self._control, stops_when_withdrawn=True))
+            result = process.run_turn(request, self._control)
         finally:
             empty = process.close(timedelta(0))
             self._table.set_command(fence.session_id, fence.token, None)
@@ -388,7 +407,7 @@ class _AttemptTools:
             workspace_id=self._assignment.started.session.workspace_id,
             profile="exec",
             run_id=fence.run_id,
-            attempt=_NO_ATTEMPT,
+            attempt=NO_ATTEMPT,
             worker_id=context.worker_id,
             cwd=place.cwd,
             home=place.home,
