@@ -151,6 +151,7 @@ class TurnRequest:
         delivered: Called once in the slot thread after verified or unverified delivery. Must not block.
         turn: Identifies the run's own input in `ResumeInfo.open_turn`. Empty for other input.
         continues: `input` is a notice that continues `ResumeInfo.open_turn`.
+        follows_up: `input` is OAH's own prompt after the run's input. A rollback removes both turns.
         progressed: Called in the slot thread by drivers that can continue a turn. Must not block.
     """
 
@@ -171,6 +172,7 @@ class TurnRequest:
     delivered: Callable[[InjectionOutcome], None] = lambda outcome: None
     turn: str = ""
     continues: bool = False
+    follows_up: bool = False
     progressed: Callable[[TurnProgress], None] = lambda progress: None
 
 

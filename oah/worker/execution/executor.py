@@ -393,6 +393,7 @@ class AttemptExecutor:
             command=run.allows_command and is_own,
             turn=turn_key(run) if is_own else "",
             continues=is_own and assignment.notice is not None,
+            follows_up=message is None and assignment.follow_up is not None,
             progressed=record_progress,
             timeout=None if run.timeout is None else max(run.timeout - assignment.spent, timedelta(0)),
             deadline_in=time_until_deadline(self._context, assignment),

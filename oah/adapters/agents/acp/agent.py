@@ -197,7 +197,7 @@ class AcpAgent(CodingAgent):
             collector=self.create_collector(request, control, monitor),
             terminal=process.terminal,
             steering=self.steering,
-            signals=self.begin_logged_turn(request.input),
+            signals=self.begin_logged_turn(request, request.input),
             hook=self.tool_hook,
         )
         request.delivered(InjectionOutcome.CONFIRMED)
@@ -206,7 +206,7 @@ class AcpAgent(CodingAgent):
     def _begin_checkpoint(self, request: TurnRequest) -> TurnRequest:
         """Mark the start of a new turn. A continued one keeps its mark, so that a rollback removes all of it."""
         self._closes_turn = request.goes_on
-        if request.continues:
+        if request.continues or self._checkpoint.covers(request):
             return request
         request = self._checkpoint.mark_repeat(request)
         first = not (self._prompted or self.conversation.is_resuming)

@@ -58,9 +58,10 @@ class CodingAgent(PtyAgent):
             parts.append(format_instruction(request.options["output_schema"]))
         return replace(request, input="\n\n".join([request.input, *parts]))
 
-    def begin_logged_turn(self, prompt: str) -> SignalReader | None:
+    def begin_logged_turn(self, request: TurnRequest, prompt: str) -> SignalReader | None:
         """Save a checkpoint before the prompt is sent, and return a reader if the profile describes a log."""
-        self.conversation.save_checkpoint(self._run)
+        if not self.conversation.has_checkpoint_for(request):
+            self.conversation.save_checkpoint(self._run)
         paths = (Path(self.spec.cwd, name) for name in self.profile.mount_points)
         self._mount_points = [path for path in paths if not os.path.lexists(path)]
         if self.signal_rules is None:

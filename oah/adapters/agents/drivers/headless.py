@@ -132,7 +132,7 @@ class HeadlessAgent(CodingAgent):
             self.write_scratch_file(STDOUT_FILE, "")
             if self._headless.stdin:
                 self.write_scratch_file("prompt", text)
-            signals = self.begin_logged_turn(text)
+            signals = self.begin_logged_turn(request, text)
             process = self.spawn(
                 self._build_argv(text, stdout_path), {**self._headless.env, **self.launch.env, **request.env}
             )

@@ -88,6 +88,10 @@ class Conversation:
         if self._checkpoint is not None:
             self._checkpoint.save(run_id, self.opening.session_ref, first=not self.is_resuming and not self._turns)
 
+    def has_checkpoint_for(self, request: TurnRequest) -> bool:
+        """See `Checkpoint.covers`."""
+        return self._checkpoint is not None and self._checkpoint.covers(request)
+
     def mark_repeat(self, request: TurnRequest) -> TurnRequest:
         """See `Checkpoint.mark_repeat`. A program without signals may not be a model, so its input is never changed."""
         return self._checkpoint.mark_repeat(request) if self._checkpoint and self._has_signals else request

@@ -204,7 +204,7 @@ class ScreenAgent(CodingAgent):
             collector,
             self.steering,
             self.throttle,
-            on_submit=self.begin_logged_turn,
+            on_submit=lambda text: self.begin_logged_turn(request, text),
             dismiss_hints=self.signal_rules is not None,
             recorded=self._read_recorded_reply,
         )

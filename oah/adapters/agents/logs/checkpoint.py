@@ -57,12 +57,16 @@ class Checkpoint:
         self._write({"run": run_id, "first": first, "files": files, "turn": turn})
         self._kept_run = None
 
+    def covers(self, request: TurnRequest) -> bool:
+        """Return whether the request follows up on the saved turn, whose mark must then stay."""
+        return request.follows_up and self._saved.get("run") == request.run_id
+
     def mark_repeat(self, request: TurnRequest) -> TurnRequest:
         """Add a note to the prompt if `restore` left an earlier attempt of its run in the conversation.
 
         The prompt itself is always sent, because programs may drop an unfinished turn when they resume.
         """
-        if request.run_id != self._kept_run or request.command:
+        if request.run_id != self._kept_run or request.command or request.follows_up:
             return request
         return replace(request, input=request.input + REPEAT_NOTE)
 

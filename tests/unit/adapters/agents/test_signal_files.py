@@ -191,5 +191,9 @@ def test_repeated_prompt_is_marked_if_the_earlier_turn_is_kept(spec: AgentSpec, 
     request = TurnRequest(run_id=spec.run_id, attempt=2, input="two")
     assert second.mark_repeat(request).input == f"two{note}"
     assert second.mark_repeat(replace(request, command=True)).input == "two"
+    follow_up = replace(request, follows_up=True)
+    assert second.mark_repeat(follow_up).input == "two"
+    asked = (follow_up, request, replace(follow_up, run_id="another"))
+    assert [second.has_checkpoint_for(each) for each in asked] == [True, False, False]
     second.save_checkpoint(spec.run_id)
     assert second.mark_repeat(request).input == "two"
