@@ -112,6 +112,12 @@ class GitTransport:
         if "SSL_CERT_FILE" in env:
             env.setdefault("GIT_SSL_CAINFO", env["SSL_CERT_FILE"])
         settings = {"http.followRedirects": "false", "gc.autoDetach": "false", "lfs.locksverify": "false"}
+        if "PRIVATE KEY-----" in credential and not address.is_ssh:  # Git would quote a line of it in its error.
+            raise AgentError(
+                f"secret {self.repository.secret} holds a private key, but {self.repository.url} needs a token",
+                code="repository_authentication",
+                hint="pass --app-id for a GitHub App's key, or use the repository's SSH URL",
+            )
         if credential and not address.is_ssh:
             user, _, token = credential.partition(":") if ":" in credential else ("x-access-token", "", credential)
             env |= {"OAH_GIT_USER": user, "OAH_GIT_TOKEN": token}

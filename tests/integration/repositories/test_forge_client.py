@@ -128,19 +128,29 @@ def test_redirect_is_followed_only_within_the_origin():
     assert leaked == []
 
 
+def transport(tmp_path, url, credential="dummy"):
+    return GitTransport(
+        repository=GitRepository(url=url),
+        credential=lambda: credential,
+        progress=SimpleNamespace(show=print, raise_if_stopped=lambda: None),
+        private=tmp_path,
+        search_path=os.environ["PATH"],
+        stall=timedelta(minutes=2),
+    )
+
+
+def test_private_key_is_not_used_as_a_password(tmp_path):
+    with serving({}) as (origin, requests), pytest.raises(AgentError, match="holds a private key"):
+        transport(tmp_path, origin + "/shop", "-----BEGIN PRIVATE KEY-----\ndummy").locate(origin + "/shop")
+    assert requests == []
+
+
 def test_git_adds_the_suffix_to_a_redirected_url_without_following_it(tmp_path):
     with (
         serving({}) as (other, leaked),
         serving({"GET /shop/info/refs": (301, {"Location": other}, {})}) as (origin, _),
     ):
-        git = GitTransport(
-            repository=GitRepository(url=f"{origin}/shop"),
-            credential=lambda: "dummy",
-            progress=SimpleNamespace(show=print, raise_if_stopped=lambda: None),
-            private=tmp_path,
-            search_path=os.environ["PATH"],
-            stall=timedelta(minutes=2),
-        )
+        git = transport(tmp_path, f"{origin}/shop")
         assert (git.locate(f"{origin}/shop"), leaked) == (f"{origin}/shop.git", [])
 
 
