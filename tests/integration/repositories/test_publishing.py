@@ -1,5 +1,7 @@
 """Publish a session's work with real git, in the cases that the model test does not generate."""
 
+import shutil
+
 import pytest
 
 from tests.support.git_repos import git
@@ -299,6 +301,13 @@ def test_secret_scan_reads_only_added_text_and_names_the_place(tmp_path):
     assert "secret DB to binary," in session.run(r"git checkout moved; printf '\0postgres' > binary").error.message
     assert "secret DB to the message" in session.run(f"echo x > binary; {COMMIT} postgres").error.message
     assert session.server.subjects() == ["Run 1"]
+
+
+def test_git_that_discovers_no_bare_repository_publishes(session):
+    wrapper = session.root / "bin/git"
+    wrapper.write_text(f'#!/bin/sh\nexec {shutil.which("git")} -c safe.bareRepository=explicit "$@"\n')
+    wrapper.chmod(0o755)
+    assert (session.run("echo a > a").error, session.server.changes()) == (None, {"a"})
 
 
 def test_branch_named_oah_is_a_permanent_error(session):
