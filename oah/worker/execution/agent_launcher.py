@@ -57,7 +57,7 @@ class AgentLauncher:
         self._warm_agents = parked
         self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
         self._deny_patterns: WeakKeyDictionary[Agent, tuple[str, ...]] = WeakKeyDictionary()
-        self._options: WeakKeyDictionary[Agent, SessionOptions] = WeakKeyDictionary()
+        self._options: WeakKeyDictionary[Agent, dict[str, object]] = WeakKeyDictionary()
         self._agent_numbers = itertools.count(int(context.ids.nonce()[:11], 16))
         """Starts at a random value, so that agent IDs differ between workers."""
 
@@ -83,7 +83,7 @@ class AgentLauncher:
         else:
             _close(agent)
             agent = self._launch(assignment, entry, env)
-            kind, self._options[agent] = agent.resume_info.kind, session.options
+            kind, self._options[agent] = agent.resume_info.kind, _launch_options(session)
             if agent.resume_info.resumable:
                 self._deny_patterns[agent] = patterns
         self._secrets.record(assignment, agent, env)
@@ -108,7 +108,7 @@ class AgentLauncher:
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]
     ) -> bool:
         """Bind a warm agent to the run, unless it must restart to get new options, deny rules or secrets."""
-        if self._options.get(agent, options := assignment.started.session.options) != options:
+        if self._options.get(agent, options := _launch_options(assignment.started.session)) != options:
             return False
         if self._deny_patterns.get(agent, patterns) != patterns or not self._secrets.refresh(assignment, agent, env):
             return False
@@ -235,6 +235,11 @@ class AgentLauncher:
             )
         except OahError as error:
             log.warning("session %s: cannot record its agent: %s", assignment.fence.session_id, error)
+
+
+def _launch_options(session: Session) -> dict[str, object]:
+    """Return the options whose change needs a new agent. A repository's definition is read for each run."""
+    return {name: value for name, value in session.options.items() if name != "repository"}
 
 
 def _close(agent: Agent | None) -> None:
