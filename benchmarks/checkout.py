@@ -54,9 +54,8 @@ def main() -> None:
             session = SimpleNamespace(id=session_id, workspace_id="default")
             place = SimpleNamespace(cwd=root / "work" / session_id, home=root / "homes" / session_id)
             progress = SimpleNamespace(show=lambda _: None, raise_if_stopped=lambda: None)
-            checkouts.open(session, place, GitRepository(url=hosted.url), lambda: server.token, progress)[1].check_out(
-                None
-            )
+            _, remote = checkouts.open(session, place, GitRepository(url=hosted.url), lambda: server.token, progress)
+            remote.check_out(None, continues=True)
 
         first, url = seconds(partial(check_out, "first")), hosted.git("remote", "get-url", "origin")
         pairs = [
