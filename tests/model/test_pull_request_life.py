@@ -13,7 +13,7 @@ from tests.support.ordering import FULL
 from tests.support.published_session import BRANCH, PublishedSession
 
 SEEDS, STEPS = (range(40), 40) if FULL else (range(2), 16)
-CHECK = "ls | grep -vx -e report -e app > report; cp report ../../checked"
+CHECK = "ls | sed -e /^report$/d -e /^app$/d > report; cp report ../../checked"
 REWRITES = (
     "git rebase -q --autostash origin/main",
     "git merge -q --no-edit origin/main",
