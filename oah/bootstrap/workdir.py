@@ -7,6 +7,7 @@ from pathlib import Path
 
 from oah.adapters.git.checkouts import GitCheckouts
 from oah.adapters.git.diffs import GitChanges
+from oah.adapters.homes.setup_cache import BlobSetupCaches
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.local import HostDirectories
@@ -57,6 +58,12 @@ def build_checkouts(settings: Settings) -> GitCheckouts:
         search_path=agent_path(settings),
         timeout=timedelta(seconds=settings.worker.git_seconds),
     )
+
+
+def build_setup_caches(settings: Settings, blobs: Blobs) -> BlobSetupCaches:
+    """Build the cache of the results of repositories' setups."""
+    roots = build_home_directories(settings)
+    return BlobSetupCaches(blobs=blobs, limit=roots.work_limit, user=roots.user, search_path=agent_path(settings))
 
 
 def build_session_files(store: Store, registry: WorkerRegistry, blobs: Blobs, *, limit: int) -> SessionFiles:

@@ -44,7 +44,7 @@ from oah.bootstrap.resources import (
 from oah.bootstrap.sandbox import build_sandbox, prepare_isolation
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.bootstrap.webhooks import create_http_sender
-from oah.bootstrap.workdir import build_change_tracker, build_checkouts, build_host_directories
+from oah.bootstrap.workdir import build_change_tracker, build_checkouts, build_host_directories, build_setup_caches
 from oah.core.dialogue.config.home_and_limits import parse_home_rules
 from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.profile import Kind, Profile, collect_provider_rules
@@ -161,7 +161,10 @@ def build_worker(
         homes=homes,
         directories=build_host_directories(settings),
         repositories=RepositoryAdapters(
-            checkouts=build_checkouts(settings), forge=HttpForge(sign=sign_rs256), commands=commands
+            checkouts=build_checkouts(settings),
+            setups=build_setup_caches(settings, blobs),
+            forge=HttpForge(sign=sign_rs256),
+            commands=commands,
         ),
         changes=build_change_tracker(settings, blobs),
         place=homes.mark(),

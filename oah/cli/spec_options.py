@@ -92,7 +92,7 @@ SESSION_OPTIONS = (
     SpecOption(
         "--setup-input",
         "repository.setup_inputs",
-        "Repeat the setup if this file changes. Repeatable.",
+        "Cache the setup until this file changes. Repeatable.",
         list,
         multiple=True,
         metavar="GLOB",

@@ -50,7 +50,7 @@ class RepositoryFields(TypedDict):
     author: NotRequired[Annotated[str, "Author and committer, as `NAME <EMAIL>`."]]
     signing_secret: NotRequired[Annotated[str, "Secret with the SSH key that signs commits."]]
     hooks: NotRequired[Annotated[bool, "Whether OAH runs the clone's git hooks."]]
-    setup_inputs: NotRequired[Annotated[list[str], "Paths or globs whose change repeats the setup."]]
+    setup_inputs: NotRequired[Annotated[list[str], "Paths or globs on which the cached setup depends."]]
 
 
 class RepositoryOptions(RepositoryFields):

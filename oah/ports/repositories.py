@@ -41,6 +41,38 @@ class Progress(Protocol):
         """Raise if the run was cancelled, timed out or left this worker."""
 
 
+class SetupTools(Progress, Protocol):
+    """The services of a run that the setup cache needs."""
+
+    def warn(self, text: str) -> None:
+        """Add a warning to the run."""
+
+    def hide(self, text: str) -> str:
+        """Mask the session's secrets."""
+
+    def find_secret(self, content: Iterable[bytes]) -> str | None:
+        """Return the name of a secret of the session or the repository that the content has."""
+
+
+class SetupCache(Protocol):
+    """Shares the result of a setup between new sessions."""
+
+    def run(self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool) -> tuple[bool, str]:
+        """Restore a result into a new clone, or else call `setup`. Return whether that succeeded, and its output.
+
+        Only sessions with the same base branch share results.
+        """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CloneState:
+    """The edited tracked files, the local settings, and a description of the refs, the index and the submodules."""
+
+    edited: frozenset[str]
+    config: Mapping[str, list[str]]
+    history: str
+
+
 class Clone(Protocol):
     """The repository in a session's directory. The agent controls it, so it is used without credentials."""
 
@@ -58,6 +90,15 @@ class Clone(Protocol):
 
     def digest_files(self, patterns: Sequence[str]) -> str:
         """Identify the current content of the files that match these globs."""
+
+    def list_tracked(self, patterns: Sequence[str]) -> frozenset[str]:
+        """Return the tracked files that match these globs."""
+
+    def read_state(self) -> CloneState:
+        """Return what a setup can change in git."""
+
+    def configure(self, name: str, values: Sequence[str]) -> None:
+        """Replace all values of one of the clone's settings."""
 
     def read_setup(self) -> str | None:
         """Return the key of the setup that has succeeded on these files. Release 0.3.0 left an empty key."""
@@ -212,6 +253,15 @@ class Checkouts(Protocol):
 
         Raises `repository_forbidden` if the URL is not allowed.
         """
+
+
+class SetupCaches(Protocol):
+    """Opens the setup cache for a worker's sessions."""
+
+    def open(
+        self, session: Session, place: PreparedHome, repository: GitRepository, clone: Clone, tools: SetupTools
+    ) -> SetupCache | None:
+        """Return the cache for a session in whose directories no agent has run, if its setup may be cached."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

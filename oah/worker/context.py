@@ -25,7 +25,7 @@ from oah.ports.homes import Homes
 from oah.ports.hooks import HookCaller, NullHookCaller
 from oah.ports.outcome_spool import OutcomeSpool
 from oah.ports.proxy import Proxy, TicketOffice
-from oah.ports.repositories import Checkouts, Forge
+from oah.ports.repositories import Checkouts, Forge, SetupCaches
 from oah.ports.resources import NullResourceMonitor, ResourceMonitor
 from oah.ports.secrets import NullSecrets, Secrets
 from oah.ports.store.protocol import Store
@@ -93,6 +93,7 @@ class RepositoryAdapters:
     """The adapters for sessions with a repository. `commands` runs setup and check commands with the profile `exec`."""
 
     checkouts: Checkouts
+    setups: SetupCaches
     forge: Forge
     commands: AgentFactory
 

@@ -10,6 +10,7 @@ from datetime import timedelta
 from types import SimpleNamespace
 
 from oah.adapters.git.checkouts import GitCheckouts
+from oah.adapters.homes.setup_cache import BlobSetupCaches
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.branches import PullRequestState
 from oah.core.model.repository import Checkout, FinishedTurn, GitRepository, from_stored
@@ -129,18 +130,21 @@ class PublishedSession:
     """One session. It takes the worker's part of each run, and implements `AttemptTools`.
 
     `publishing` has further fields of each request, `describe` returns the agent's texts, and `values` has secrets.
+    `blobs` turns the setup cache on.
     """
 
     def __init__(self, root, files=None, *, forge=True, env=None, secrets=None, **fields):
         self.root, self.forge, self.env, self.secrets = root, forge, env or {}, secrets or {}
         self.server = Server(root, files or {"app": b"1\n2\n3\n4\n5\n6\n7\n8\n9\n"})
         self.server.after_call = self._may_die
+        self.tools = root / "bin"
         (root / "bin").mkdir()
         (root / "bin/ssh").write_text(SSH)
         (root / "bin/ssh").chmod(0o755)
         self.repository = GitRepository(url=f"ssh://127.0.0.1{self.server.path}", api_secret="TOKEN", **fields)
         self.stored, self.disk, self.runs, self.requeues = None, "first", 0, 0
         self.publishing, self.describe, self.prompts, self.values = {}, None, [], {}
+        self.blobs, self.limit = None, 2**30
         self.paused, self.unsaved, self._omitted = [], (), ()
         self._steps_left, self._result = None, Result()
 
@@ -196,12 +200,13 @@ class PublishedSession:
         result, run_id = self._result, f"run_{self.runs}"
         result.attempts, result.warnings = result.attempts + 1, []
         checkout = self.stored and from_stored(Checkout, json.loads(self.stored))
-        session = SimpleNamespace(id="ses_1", workspace_id="default", checkout=checkout)
+        env = self.env | {name: {"secret": name} for name in self.secrets}
+        session = SimpleNamespace(id="ses_1", workspace_id="default", checkout=checkout, env=env)
         checkouts = GitCheckouts(
             caches=self.work.with_name("caches"),
             allowed=("ssh://",),
             user=AgentUser(),
-            search_path=f"{self.root / 'bin'}:{os.environ['PATH']}",
+            search_path=f"{self.tools}:{os.environ['PATH']}",
             timeout=timedelta(minutes=2),
         )
         place = SimpleNamespace(cwd=self.work, home=self.work.with_name("home"))
@@ -210,7 +215,9 @@ class PublishedSession:
             session, run_id, self.repository, clone=clone, remote=remote, forge=self.server, tools=self
         )
         omitted, self._omitted = self._omitted, ()
-        if workflow.prepare(omitted=omitted, requeues=self.requeues) is None and script is not None:
+        caches = BlobSetupCaches(blobs=self.blobs, limit=self.limit, user=AgentUser(), search_path=str(self.tools))
+        cache = caches.open(session, place, self.repository, clone, self) if self.blobs and not checkout else None
+        if workflow.prepare(omitted=omitted, requeues=self.requeues, cache=cache) is None and script is not None:
             result.turns += 1
             done = self.shell(script)
             assert done.returncode == 0, done.stdout + done.stderr

@@ -22,6 +22,7 @@ from oah.core.policy.change_texts import ChangeSummary
 from oah.core.policy.repositories import REVIEW_FILE
 from oah.core.policy.snapshots import REBUILDABLE_NAMES
 from oah.errors import AgentError
+from oah.ports.repositories import CloneState
 
 _MAX_TRACKED_FILES = 200
 SYNCED_REF = "refs/oah/synced"
@@ -99,6 +100,12 @@ if [ -n "$2" ] || [ -n "$(g --literal-pathspecs ls-tree -d {BASE_REF} -- "$1")" 
 _DIGEST_FILES = """
 g ls-files -coz --exclude-per-directory=.gitignore -- "$@" | sort -uz |
   xargs -0r sh -c 'for path; do [ ! -f "$path" ] || sha256sum "./$path"; done' sh
+"""
+_READ_HISTORY = "g for-each-ref; g rev-parse HEAD --symbolic-full-name HEAD; g ls-files -sv; ls .git/modules 2>&1 || :"
+_CONFIGURE = """
+name=$1; shift
+g config --unset-all -- "$name" || :
+for value; do g config --add -- "$name" "$value" || exit; done
 """
 _UNDO_UNPUSHED = f"""
 [ -n "$(g rev-list -1 HEAD --not --remotes=origin --ignore-missing {BASE_REF} {SYNCED_REF})" ] &&
@@ -228,6 +235,25 @@ class GitClone:
         """Identify the current content of the files that match these globs."""
         listing = self.shell(_DIGEST_FILES, *(f":(glob){each}" for each in patterns)) if patterns else ""
         return hashlib.sha256(os.fsencode(listing)).hexdigest()
+
+    def list_tracked(self, patterns: Sequence[str]) -> frozenset[str]:
+        """Return the tracked files that match these globs."""
+        return frozenset(self.shell('g ls-files -z -- "$@"', *(f":(glob){each}" for each in patterns)).split("\0")) - {
+            ""
+        }
+
+    def read_state(self) -> CloneState:
+        """Return what a setup can change in git."""
+        config: dict[str, list[str]] = {}
+        for entry in filter(None, self.shell("g config --local -z --list").split("\0")):
+            name, has_value, value = entry.partition("\n")
+            config.setdefault(name, []).append(value if has_value else "true")
+        edited = self.shell("g diff -z --name-only --ignore-submodules=untracked HEAD --").split("\0")
+        return CloneState(edited=frozenset(edited) - {""}, config=config, history=self.shell(_READ_HISTORY))
+
+    def configure(self, name: str, values: Sequence[str]) -> None:
+        """Replace all values of one of the clone's settings."""
+        self.shell(_CONFIGURE, name, *values)
 
     def read_setup(self) -> str | None:
         """Return the key of the setup that has succeeded on these files. Release 0.3.0 left an empty key."""

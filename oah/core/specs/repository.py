@@ -111,7 +111,7 @@ class RepositorySpec(Body):
     )
     hooks: bool | None = Field(default=None, description="Run the clone's git hooks when OAH commits and pushes.")
     setup_inputs: Annotated[list[_Path], Field(max_length=50)] | None = Field(
-        default=None, description="Paths or globs, from the top of the repository, whose change repeats the setup."
+        default=None, description="Paths or globs, from the top of the repository, on which the cached setup depends."
     )
 
     @model_validator(mode="after")

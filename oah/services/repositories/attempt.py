@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import timedelta
@@ -10,13 +10,13 @@ from typing import Any, Protocol, TypeVar
 
 from oah.core.model.repository import Checkout
 from oah.errors import AgentError
-from oah.ports.repositories import Progress, RetryLater
+from oah.ports.repositories import RetryLater, SetupTools
 
 T = TypeVar("T")
 _RETRY_SECONDS = (1, 2, 4, 8)
 
 
-class AttemptTools(Progress, Protocol):
+class AttemptTools(SetupTools, Protocol):
     """The worker's services for one attempt."""
 
     def step(self, name: str, subject: str) -> AbstractContextManager[dict[str, Any]]:
@@ -28,12 +28,6 @@ class AttemptTools(Progress, Protocol):
     def pause(self, seconds: float) -> None:
         """Wait, unless the run is stopped."""
 
-    def warn(self, text: str) -> None:
-        """Add a warning to the run."""
-
-    def hide(self, text: str) -> str:
-        """Mask the session's secrets."""
-
     def save(self, checkout: Checkout) -> None:
         """Store the checkout's state. Raises if the attempt no longer owns the session."""
 
@@ -42,9 +36,6 @@ class AttemptTools(Progress, Protocol):
 
     def secret(self, name: str) -> str:
         """Return a secret's current value. For a GitHub App's key, return a token instead."""
-
-    def find_secret(self, content: Iterable[bytes]) -> str | None:
-        """Return the name of a secret of the session or the repository that the content has."""
 
 
 class CheckoutRecord:

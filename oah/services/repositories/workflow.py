@@ -7,6 +7,7 @@ that follows a lost one therefore resumes after the turn, with the same commit.
 from __future__ import annotations
 
 import contextlib
+import functools
 import hashlib
 import json
 import shlex
@@ -22,7 +23,7 @@ from oah.core.policy import repositories as policy
 from oah.core.policy.branches import Proceed, find_rejected, list_repeated, protect
 from oah.core.policy.change_texts import Text, enclose
 from oah.errors import AgentError
-from oah.ports.repositories import Clone, Forge, PullRequest, Remote
+from oah.ports.repositories import Clone, Forge, PullRequest, Remote, SetupCache
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry
 from oah.services.repositories.branch_sync import BranchSync
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
@@ -75,13 +76,13 @@ class RepositoryWorkflow:
         self._own_commit: str | None = None
 
     def prepare(
-        self, *, omitted: Sequence[str], requeues: int, may_resume: bool = True
+        self, *, omitted: Sequence[str], requeues: int, may_resume: bool = True, cache: SetupCache | None = None
     ) -> tuple[FinishedTurn, str] | None:
         """Create the clone if it is missing, follow the server, and run the setup if needed.
 
         Returns the turn and its reply if an earlier attempt of this run has finished it on these files, and the run
         has not been requeued manually since. `requeues` counts those requeues. `omitted` has the paths that were left
-        out of a snapshot that this attempt has restored.
+        out of a snapshot that this attempt has restored. `cache` is given only if no agent has run in the session.
         """
         finished = self._find_finished_turn(requeues, omitted, may_resume=may_resume)
         has_result = self._state.check != "not_run"
@@ -89,6 +90,7 @@ class RepositoryWorkflow:
         if not self._clone.exists():
             self._check_out()
         else:
+            cache = None
             self._clone.set_author(self.repository.author)
             if omitted:
                 self._restore_tracked(omitted)
@@ -103,7 +105,7 @@ class RepositoryWorkflow:
                 self.descriptions.recover()
         if finished is None:
             self._copy_review()
-        self._set_up_before_turn(lost_directories=bool(omitted))
+        self._set_up_before_turn(cache, lost_directories=bool(omitted))
         if has_result:  # If this attempt ends early, its files are unchecked.
             self._tools.save(replace(self._state, check="not_run", checked_tree=None))
         return finished
@@ -287,17 +289,17 @@ class RepositoryWorkflow:
                 return self._forge.read(repository.web_address, read_token(self._tools, repository.token_secret), url)
         return None
 
-    def _set_up_before_turn(self, *, lost_directories: bool) -> None:
+    def _set_up_before_turn(self, cache: SetupCache | None, *, lost_directories: bool) -> None:
         """Run the setup. If changed inputs break it, only the agent can repair them, so its turn goes ahead."""
         is_repeated = bool(self.repository.setup_inputs) and self._clone.was_set_up()
         try:
-            self._set_up_if_needed(force=lost_directories)
+            self._set_up_if_needed(force=lost_directories, cache=cache)
         except AgentError as error:
             if error.code != "setup_failed" or not is_repeated:
                 raise
             self._record.warn(f"the run started although {error.message}")
 
-    def _set_up_if_needed(self, *, force: bool = False) -> None:
+    def _set_up_if_needed(self, *, force: bool = False, cache: SetupCache | None = None) -> None:
         command, inputs = self.repository.setup, self.repository.setup_inputs
         if not command:
             return
@@ -311,15 +313,21 @@ class RepositoryWorkflow:
             if not known or known == build_key():
                 return
         self._clone.mark_set_up(None)
-        passed, output = self._run_command("setup", command, self.start_directory())
+        passed, output = self._run_command("setup", command, self.start_directory(), cache)
         if not passed:
             raise AgentError(f"the setup `{command}` failed: {output[-_MAX_ERROR_CHARACTERS:]}", code="setup_failed")
         self._clone.mark_set_up(build_key())  # The setup may have rewritten its own inputs.
 
-    def _run_command(self, name: str, command: str, directory: str | None = None) -> tuple[bool, str]:
+    def _run_command(
+        self, name: str, command: str, directory: str | None = None, cache: SetupCache | None = None
+    ) -> tuple[bool, str]:
         script = command if directory is None else f"cd {shlex.quote(f'./{directory}')}\n{command}"
+        run = functools.partial(self._tools.run_command, script, timedelta(seconds=self.repository.timeout_seconds))
+        if cache is not None:  # Other commits, such as those of a pull request, may run code that nobody has reviewed.
+            is_reviewed = self._clone.head() == self._remote.base_head()
+            run = functools.partial(cache.run, run, base=self._remote.base_branch(), may_save=is_reviewed)
         with self._tools.step(name, command) as data, self._clone.ignoring_generated(setup=name == "setup"):
-            passed, output = self._tools.run_command(script, timedelta(seconds=self.repository.timeout_seconds))
+            passed, output = run()
             data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
         return passed, output[-_MAX_OUTPUT_CHARACTERS:].strip()
 

@@ -70,16 +70,18 @@ class RepositorySteps:
         if adapters is None:
             raise AgentError("this worker cannot check out repositories", code="repository_forbidden")
         tools = _AttemptTools(self, adapters, self.build_control(entry, assignment), repository, place, env)
+        is_new = session.checkout is None and session.home is None
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
         session = replace(session, checkout=checkout)
         clone, remote = adapters.checkouts.open(session, place, repository, tools.credential, tools, env)
+        cache = adapters.setups.open(session, place, repository, clone, tools) if is_new else None
         assignment.workflow = RepositoryWorkflow(
             session, assignment.fence.run_id, repository, clone=clone, remote=remote, forge=adapters.forge, tools=tools
         )
         # An upload that is written again here would undo the finished turn's edits of that file.
         rewrites = session.has_uploads and self.context.store.uploads.missing_from(session.id, place.state.place)
         if finished := assignment.workflow.prepare(
-            omitted=place.omitted, requeues=_count_requeues(assignment), may_resume=not rewrites
+            omitted=place.omitted, requeues=_count_requeues(assignment), may_resume=not rewrites, cache=cache
         ):
             _resume_after(assignment, *finished)
 

@@ -70,7 +70,7 @@ def _fit_to_limit(directory: Path, rules: TreeRules) -> list[str]:
     """Return the rebuildable directories to leave out. Raises TreeTooLarge if that is not enough."""
 
     def entries() -> Iterator[Entry]:
-        return (entry for entry in walk(directory, names=rules.exclude, paths=rules.ignore) if not entry.skipped)
+        return (entry for entry in walk(directory, names=rules.exclude, paths=set(rules.ignore)) if not entry.skipped)
 
     excess = sum(map(_weight, entries())) - rules.limit
     if excess <= 0:

@@ -37,7 +37,11 @@ def repo() -> None:
 @click.option("--signing-secret", metavar="NAME", help="Secret with an SSH private key that signs all commits.")
 @click.option("--hooks", is_flag=True, help="Run the repository's git hooks when OAH commits and pushes.")
 @click.option(
-    "--setup-input", "setup_inputs", metavar="GLOB", multiple=True, help="Repeat the setup if this changes. Repeatable."
+    "--setup-input",
+    "setup_inputs",
+    metavar="GLOB",
+    multiple=True,
+    help="Cache the setup until this changes. Repeatable.",
 )
 @click.option("--web-url", help="The repository's page, if an SSH URL does not lead to it.")
 @workspace_option

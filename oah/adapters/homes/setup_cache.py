@@ -1,0 +1,258 @@
+"""Reuse the result of a repository's setup in new sessions.
+
+The result is what the setup added to a new clone and to an empty home, and its changes of git's configuration. It is
+stored in the format of snapshots, and each session gets its own copy.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import logging
+import os
+import platform
+import secrets
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from oah.adapters.homes.layout import resolve_path, staging
+from oah.adapters.homes.snapshots import overlay
+from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDamaged
+from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
+from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.core.model.artifact import home_archive_prefix
+from oah.core.model.repository import GitRepository
+from oah.core.model.session import Session, secret_names
+from oah.core.policy import setup_cache as policy
+from oah.errors import AgentError, OahError, Unavailable
+from oah.ports.blobs import Blobs
+from oah.ports.homes import PreparedHome
+from oah.ports.repositories import Clone, CloneState, SetupTools
+
+log = logging.getLogger(__name__)
+
+_FORMAT = 1
+_RECORD = "record"
+"""The blob that completes an entry."""
+_SKIPPED = {
+    WORK: tuple(f".git/{name}" for name in ("objects", "lfs", "logs", "modules")),
+    HOME: (".npm/_cacache", ".npm/_logs", ".cache/pip", ".cache/uv"),  # Downloads of packages that are now installed.
+}
+_SAVED_IN_GIT = (".git/hooks/", ".git/info/")
+_FAILURES = (AgentError, Unavailable, OSError, SnapshotDamaged, TreeTooLarge)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _State:
+    """A session's directories at one time."""
+
+    signatures: Mapping[str, Mapping[str, str]]
+    git: CloneState
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlobSetupCaches:
+    """Implements `SetupCaches`. `limit` is the maximum size of a result in each directory. 0 turns the cache off."""
+
+    blobs: Blobs
+    limit: int
+    user: AgentUser
+    search_path: str
+
+    def open(
+        self, session: Session, place: PreparedHome, repository: GitRepository, clone: Clone, tools: SetupTools
+    ) -> BlobSetupCache | None:
+        """Return the cache if the repository names the setup's inputs."""
+        if not (self.limit and repository.setup_inputs):
+            return None
+        return BlobSetupCache(host=self, session=session, place=place, repository=repository, clone=clone, tools=tools)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlobSetupCache:
+    """Implements `SetupCache`."""
+
+    host: BlobSetupCaches
+    session: Session
+    place: PreparedHome
+    repository: GitRepository
+    clone: Clone
+    tools: SetupTools
+
+    def run(self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool) -> tuple[bool, str]:
+        """Restore a setup's result, or else run the setup and save its result. A fault of the cache is a warning."""
+        before, key, inputs = None, "", frozenset[str]()
+        with self._warning("the setup cache was not used"):
+            patterns = self.repository.setup_inputs
+            if not (inputs := self.clone.list_tracked(patterns)):
+                raise FileNotFoundError(f"no file of the repository matches {', '.join(patterns)}")
+            key = self._build_key(base)
+            before = self._read_state() if may_save else None
+            if self._restore(key):
+                return True, "restored from the cache"
+        passed, output = setup()
+        if passed and before is not None:
+            with self._warning("the setup's result was not cached"):
+                self._save(key, before, inputs)
+        return passed, output
+
+    @contextlib.contextmanager
+    def _warning(self, text: str) -> Iterator[None]:
+        try:
+            yield
+        except _FAILURES as error:
+            self.tools.warn(self.tools.hide(f"{text}: {error}"))
+
+    @property
+    def _roots(self) -> dict[str, Path]:
+        return {WORK: resolve_path(self.place.cwd), HOME: resolve_path(self.place.home)}
+
+    @property
+    def _paths(self) -> list[str]:
+        """The forms in which a file can name the session's directories."""
+        return [str(each) for each in (*self._roots.values(), self.place.cwd, self.place.home)]
+
+    def _build_key(self, base: str) -> str:
+        repository, path = self.repository, self.session.env.get("PATH")
+        conditions = {
+            "format": _FORMAT,
+            "setup": [repository.setup, repository.directory, base],
+            "inputs": self.clone.digest_files(repository.setup_inputs),
+            "variables": dict(self.session.env),  # It has the names of secrets, not their values.
+            "tools": _digest_tools(path if isinstance(path, str) else self.host.search_path),
+            "path_lengths": [len(os.fsencode(each)) for each in self._paths],
+        }
+        return policy.name_key(self.session.workspace_id, repository.url, conditions)
+
+    def _read_state(self) -> _State:
+        signatures = {name: overlay.list_signatures(root, _SKIPPED[name]) for name, root in self._roots.items()}
+        return _State(signatures=signatures, git=self.clone.read_state())
+
+    # Restoring
+
+    def _restore(self, key: str) -> bool:
+        """Return whether there was an entry. Nothing is changed before all of it has been read and verified."""
+        entry = policy.choose_entry(
+            (entry for entry, name in self._list_blobs(key) if name == _RECORD), now=time.time()
+        )
+        if entry is None:
+            return False
+        store, user = SnapshotStore(self.host.blobs, entry), self.host.user
+        record = json.loads(store.read_pack(_RECORD))
+        moves = dict(zip(record["paths"], self._paths, strict=True))
+        encoded = {os.fsencode(old): os.fsencode(new) for old, new in moves.items()}
+        with contextlib.ExitStack() as stack:
+            renames = []
+            for name, tree in Snapshot.decode(record["snapshot"].encode()).trees.items():
+                root = overlay.unpack(store, tree, stack.enter_context(staging(self._roots[name])), user)
+                overlay.relocate(root, record["mentions"][name], encoded, user)
+                renames += overlay.plan_moves(root, self._roots[name], record["replaced"][name])
+            self.tools.raise_if_stopped()
+            for source, target in renames:
+                source.rename(target)
+        for name, values in record["config"].items():
+            self._configure(name, values, moves)
+        return True
+
+    def _configure(self, name: str, values: Sequence[str], moves: Mapping[str, str]) -> None:
+        for old, new in moves.items():
+            values = [value.replace(old, new) for value in values]
+        self.clone.configure(name, values)
+
+    # Saving
+
+    def _save(self, key: str, before: _State, inputs: frozenset[str]) -> None:
+        after = self._read_state()
+        replaced, written = _compare(before, after, inputs)
+        names = before.git.config.keys() | after.git.config.keys()
+        config = {
+            name: after.git.config.get(name, [])
+            for name in names
+            if after.git.config.get(name) != before.git.config.get(name)
+        }
+        rules = TreeRules(limit=self.host.limit, setting="OAH_LIMITS__WORK_BYTES", uid=self.host.user.uid)
+        writers = {
+            name: overlay.OverlayWriter(
+                root, replace(rules, ignore=_SKIPPED[name]), after.signatures[name], written[name]
+            )
+            for name, root in self._roots.items()
+        }
+        for name, writer in writers.items():
+            if secret := self._find_secret(writer.read([os.fsencode(each) for each in self._paths])):
+                raise PermissionError(f"{'~/' if name == HOME else ''}{writer.current} contains the secret {secret}")
+        if secret := self._find_secret(os.fsencode(f"{name} {each}") for name in config for each in config[name]):
+            raise PermissionError(f".git/config contains the secret {secret}")
+        mentions = {name: writer.mentions for name, writer in writers.items()}
+        self._upload(key, writers, {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config})
+        self._prune()
+
+    def _find_secret(self, content: Iterator[bytes]) -> str | None:
+        """Read the content to its end, unless it has one of the session's secrets."""
+        if secret_names(self.session):
+            return self.tools.find_secret(content)
+        for _ in content:
+            self.tools.raise_if_stopped()
+        return None
+
+    def _upload(self, key: str, writers: Mapping[str, overlay.OverlayWriter], record: dict[str, Any]) -> None:
+        entry = policy.name_entry(key, now=time.time(), nonce=secrets.token_hex(4))
+        store = SnapshotStore(self.host.blobs, entry)
+        try:
+            snapshot = Snapshot({name: writer.save(store) for name, writer in writers.items()}, "", None)
+        except (OSError, TreeTooLarge):
+            store.discard([name for _, name in self._list_blobs(entry)])
+            raise
+        store.write(_RECORD, json.dumps({**record, "snapshot": snapshot.encode().decode()}).encode())
+
+    def _prune(self) -> None:
+        """Delete expired entries, each with its record first. Those of interrupted saves expire like any other."""
+        try:
+            blobs = sorted(self._list_blobs(policy.ROOT), key=lambda blob: blob[1] != _RECORD)
+            expired = policy.find_expired_entries((entry for entry, _ in blobs), now=time.time())
+            for entry, name in blobs:
+                if entry in expired:
+                    self.host.blobs.delete(home_archive_prefix(entry) + name)
+        except OahError as error:
+            log.warning("cannot delete expired setups: %s", error)
+
+    def _list_blobs(self, directory: str) -> list[tuple[str, str]]:
+        """Return the entry and the name of each blob below a directory."""
+        prefix = home_archive_prefix(directory)
+        paths = (f"{directory}/{key.removeprefix(prefix)}".rpartition("/") for key in self.host.blobs.keys(prefix))
+        return [(entry, name) for entry, _, name in paths]
+
+
+def _compare(before: _State, after: _State, inputs: frozenset[str]) -> tuple[dict[str, list[str]], dict[str, set[str]]]:
+    """Return the paths that the setup replaced, and all that it wrote. Raises if they would not suit another commit."""
+    if after.git.history != before.git.history:
+        raise PermissionError("it changed git's commits, branches, index or submodules")
+    edited = after.git.edited - before.git.edited
+    if removed := sorted(edited - after.signatures[WORK].keys()):
+        raise PermissionError(f"it deleted {removed[0]}")
+    if others := sorted(edited - inputs):
+        raise PermissionError(f"it changed {others[0]}, which is not a setup input")
+    home, earlier = after.signatures[HOME], before.signatures[HOME]
+    replaced = {
+        WORK: sorted(edited),
+        HOME: [path for path in earlier if home.get(path, earlier[path]) != earlier[path]],
+    }
+    written = {name: after.signatures[name].keys() - before.signatures[name].keys() for name in replaced}
+    written[WORK] = {path for path in written[WORK] if not path.startswith(".git/") or path.startswith(_SAVED_IN_GIT)}
+    return replaced, {name: paths.union(replaced[name]) for name, paths in written.items()}
+
+
+def _digest_tools(search_path: str) -> str:
+    """Identify the operating system and the programs on the PATH. Workers with the same image get the same result."""
+    facts: list[object] = [platform.machine(), platform.libc_ver()]
+    for directory in search_path.split(os.pathsep):
+        with contextlib.suppress(OSError):
+            for name in sorted(os.listdir(directory)) if os.path.isabs(directory) else ():
+                with contextlib.suppress(OSError):
+                    status = os.stat(os.path.join(directory, name))
+                    facts.append((directory, name, status.st_size, int(status.st_mtime)))
+    return hashlib.sha256(json.dumps(facts).encode()).hexdigest()

@@ -1,0 +1,117 @@
+"""Save the files that a command adds to a directory as a tree, and lay that tree over another directory.
+
+No process of either session is alive meanwhile. Links are never followed, because a repository can contain any link.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import os
+import re
+import stat
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from oah.adapters.homes.layout import staging
+from oah.adapters.homes.snapshots.format import SnapshotDamaged, Tree
+from oah.adapters.homes.snapshots.index import IndexWriter, signature
+from oah.adapters.homes.snapshots.reader import TreeReader
+from oah.adapters.homes.snapshots.scan import Entry, TreeRules, TreeTooLarge, read_chunks, walk
+from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.homes.snapshots.writer import save_tree
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.core.policy.setup_cache import list_untouched
+
+
+def list_signatures(root: Path, skipped: Collection[str]) -> dict[str, str]:
+    """Return a value for each entry that changes when the entry does. Raises TreeTooLarge or OSError."""
+    return {entry.path: signature(entry.path, entry.status) for entry in walk(root, paths=skipped) if not entry.skipped}
+
+
+class OverlayWriter:
+    """Saves the entries `written` of a directory that has the entries `paths`. Raises the errors of `save_tree`."""
+
+    def __init__(self, root: Path, rules: TreeRules, paths: Collection[str], written: Collection[str]) -> None:
+        self._root = root
+        self._rules = replace(rules, ignore=(*rules.ignore, *list_untouched(paths, written)))
+        self.mentions: list[str] = []
+        """The entries that contain one of the texts that `read` looks for."""
+        self.current = ""
+        """The entry that `read` is reading."""
+
+    def read(self, texts: Collection[bytes]) -> Iterator[bytes]:
+        """Yield the content of all files and links, and fill in `mentions`."""
+        overlap = max(map(len, texts))
+        for entry in walk(self._root, paths=frozenset(self._rules.ignore)):
+            self.current, window, found = entry.path, b"", False
+            for data in _read_content(entry):
+                window = window[-overlap:] + data
+                found = found or any(text in window for text in texts)
+                yield data
+            if found:
+                self.mentions.append(entry.path)
+
+    def save(self, store: SnapshotStore) -> Tree:
+        """Upload all of the entries."""
+        with staging(self._root) as scratch, contextlib.closing(IndexWriter(scratch / "unused")) as index:
+            tree = save_tree(store, self._root, self._rules, previous=None, generation=1, index=index)
+        if tree.dropped:
+            raise TreeTooLarge(f"it is larger than {self._rules.setting} ({self._rules.limit})")
+        if tree.unreadable:
+            raise PermissionError(f"{tree.unreadable[0]} cannot be read")
+        return tree
+
+
+def _read_content(entry: Entry) -> Iterator[bytes]:
+    if entry.skipped:
+        return
+    if stat.S_ISLNK(entry.status.st_mode):
+        yield os.fsencode(os.readlink(entry.name, dir_fd=entry.parent))
+    elif stat.S_ISREG(entry.status.st_mode):
+        yield from read_chunks(entry)
+
+
+def unpack(store: SnapshotStore, tree: Tree, scratch: Path, user: AgentUser) -> Path:
+    """Restore a tree below a private directory, and return its root. Raises the errors of `TreeReader`."""
+    root = scratch / "tree"
+    root.mkdir()
+    with contextlib.closing(IndexWriter(root)) as index:
+        TreeReader(store, root, user, index).restore(tree)
+    return root
+
+
+def relocate(root: Path, paths: Collection[str], moves: Mapping[bytes, bytes], user: AgentUser) -> None:
+    """Replace texts with others of the same length in these files and links, which also works in compiled programs."""
+    pattern = re.compile(b"|".join(map(re.escape, sorted(moves, key=len, reverse=True))))
+    for path in (root / each for each in paths):
+        if path.parent.resolve() != path.parent or not path.parent.is_relative_to(root):
+            raise SnapshotDamaged(f"the path {path} leads out of the snapshot")
+        status = path.lstat()
+        if stat.S_ISLNK(status.st_mode):
+            target = pattern.sub(lambda found: moves[found[0]], os.readlink(bytes(path)))
+            path.unlink()
+            os.symlink(target, path)
+            user.give_link(str(path))
+            continue
+        path.chmod(0o600)
+        with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as content:
+            for start, end in [found.span() for found in pattern.finditer(content)]:
+                content[start:end] = moves[content[start:end]]
+        path.chmod(stat.S_IMODE(status.st_mode))
+        os.utime(path, ns=(status.st_mtime_ns, status.st_mtime_ns))
+
+
+def plan_moves(source: Path, target: Path, replaceable: Collection[str], prefix: str = "") -> list[tuple[Path, Path]]:
+    """Return the renames that merge two directories. Raises FileExistsError for a path that both have."""
+    moves = []
+    for name in os.listdir(source):
+        pair = (source / name, target / name)
+        if all(not each.is_symlink() and each.is_dir() for each in pair):
+            moves += plan_moves(*pair, replaceable, f"{prefix}{name}/")
+        elif prefix + name in replaceable or not os.path.lexists(pair[1]):
+            moves.append(pair)
+        else:
+            raise FileExistsError(f"the checkout already has {prefix}{name}")
+    return moves

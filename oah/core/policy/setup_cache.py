@@ -1,0 +1,60 @@
+"""Decide which files are the result of a setup, how its cache entry is named, and when entries expire.
+
+An entry is a directory of blobs, `setups/REPOSITORY/KEY/TIMESTAMP-NONCE`, beside the sessions' snapshots. Each save has
+its own entry, so workers need no lock.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+
+ROOT = "setups"
+_MAX_AGE_SECONDS = 7 * 24 * 3600
+_ENTRIES_PER_REPOSITORY = 10
+
+
+def name_key(workspace_id: str, url: str, conditions: object) -> str:
+    """Return the directory of the entries for these conditions, which are JSON data."""
+    parts = (json.dumps(each, sort_keys=True).encode() for each in ([workspace_id, url], conditions))
+    return "/".join((ROOT, *(hashlib.sha256(part).hexdigest()[:32] for part in parts)))
+
+
+def name_entry(key: str, *, now: float, nonce: str) -> str:
+    """Name a new entry."""
+    return f"{key}/{round(now * 1000)}-{nonce}"
+
+
+def choose_entry(entries: Iterable[str], *, now: float) -> str | None:
+    """Return the newest entry, unless it is too old."""
+    return max((each for each in entries if now - _saved_at(each) < _MAX_AGE_SECONDS), key=_saved_at, default=None)
+
+
+def find_expired_entries(entries: Iterable[str], *, now: float) -> set[str]:
+    """Return the entries that are too old, or not among their repository's newest."""
+    by_repository: dict[str, list[str]] = defaultdict(list)
+    expired = set()
+    for entry in sorted(set(entries), key=_saved_at, reverse=True):
+        newer = by_repository[entry.split("/")[1]]
+        if len(newer) >= _ENTRIES_PER_REPOSITORY or now - _saved_at(entry) >= _MAX_AGE_SECONDS:
+            expired.add(entry)
+        newer.append(entry)
+    return expired
+
+
+def list_untouched(paths: Iterable[str], written: Collection[str]) -> tuple[str, ...]:
+    """Return the fewest paths whose omission leaves only the written ones and the directories above them."""
+    kept = {""}
+    for path in written:
+        ancestor = path
+        while ancestor not in kept:
+            kept.add(ancestor)
+            ancestor = ancestor.rpartition("/")[0]
+    return tuple(path for path in paths if path not in kept and path.rpartition("/")[0] in kept)
+
+
+def _saved_at(entry: str) -> float:
+    timestamp = entry.rpartition("/")[2].partition("-")[0]
+    return int(timestamp) / 1000 if timestamp.isdecimal() else 0
