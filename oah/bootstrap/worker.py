@@ -44,7 +44,7 @@ from oah.bootstrap.resources import (
 from oah.bootstrap.sandbox import build_sandbox, prepare_isolation
 from oah.bootstrap.startup import build_startup_gate, list_store_failures
 from oah.bootstrap.webhooks import create_http_sender
-from oah.bootstrap.workdir import build_change_tracker, build_checkouts, build_host_directories
+from oah.bootstrap.workdir import build_change_tracker, build_checkouts, build_host_directories, build_setup_caches
 from oah.core.dialogue.config.home_and_limits import parse_home_rules
 from oah.core.dialogue.config.hooks import parse_hooks
 from oah.core.dialogue.config.profile import Kind, Profile, collect_provider_rules
@@ -162,7 +162,10 @@ def build_worker(
         homes=homes,
         directories=build_host_directories(settings),
         repositories=RepositoryAdapters(
-            checkouts=build_checkouts(settings), forge=HttpForge(sign=sign_rs256), commands=commands
+            checkouts=build_checkouts(settings),
+            setups=build_setup_caches(settings, blobs),
+            forge=HttpForge(sign=sign_rs256),
+            commands=commands,
         ),
         changes=build_change_tracker(settings, blobs),
         place=homes.mark(),
@@ -186,6 +189,7 @@ def build_worker(
         answers=compile_profile_rules(catalogue),
         workspace_answers=WorkspaceRuleCache(resources.store.access, resources.clock),
         takes_messages=_build_message_support(catalogue),
+        has_model=lambda name: name in catalogue and catalogue[name].has_model,
         takes_instructions=lambda name: name in catalogue and "instructions" in catalogue[name].supported_options,
         message_attempts=settings.mail.max_attempts,
         wait_timeout=build_wait_timeouts(settings, catalogue),

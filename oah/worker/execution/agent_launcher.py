@@ -27,7 +27,7 @@ from oah.worker.context import WorkerContext
 from oah.worker.execution.callers import Callers
 from oah.worker.execution.provider_access import ProviderAccess
 from oah.worker.execution.reporter import AttemptReporter
-from oah.worker.execution.repository_steps import RepositorySteps
+from oah.worker.execution.repository_steps import NO_ATTEMPT, RepositorySteps
 from oah.worker.execution.secrets import AgentSecrets
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.state.assignments import Assignment
@@ -60,7 +60,7 @@ class AgentLauncher:
         self._warm_agents = parked
         self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
         self._deny_patterns: WeakKeyDictionary[Agent, tuple[str, ...]] = WeakKeyDictionary()
-        self._settings: WeakKeyDictionary[Agent, tuple[SessionOptions, Caller | None]] = WeakKeyDictionary()
+        self._settings: WeakKeyDictionary[Agent, tuple[dict[str, object], Caller | None]] = WeakKeyDictionary()
         self._agent_numbers = itertools.count(int(context.ids.nonce()[:11], 16))
         """Starts at a random value, so that agent IDs differ between workers."""
 
@@ -83,7 +83,7 @@ class AgentLauncher:
         else:
             _close(agent)
             agent = self._launch(assignment, entry, env)
-            kind, self._settings[agent] = agent.resume_info.kind, (session.options, assignment.caller)
+            kind, self._settings[agent] = agent.resume_info.kind, (_launch_options(session), assignment.caller)
             if agent.resume_info.resumable:
                 self._deny_patterns[agent] = patterns
         self._secrets.record(assignment, agent, env)
@@ -110,7 +110,7 @@ class AgentLauncher:
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]
     ) -> bool:
         """Bind a warm agent to the run, unless it must restart to get new options, rules or secrets."""
-        settings = assignment.started.session.options, assignment.caller
+        settings = _launch_options(assignment.started.session), assignment.caller
         if self._settings.get(agent, settings) != settings:
             return False
         if self._deny_patterns.get(agent, patterns) != patterns or not self._secrets.refresh(assignment, agent, env):
@@ -184,7 +184,7 @@ class AgentLauncher:
                 workspace_id=session.workspace_id,
                 profile=session.lane.profile,
                 run_id=run.id,
-                attempt=run.attempt,
+                attempt=run.attempt if assignment.held_result is None else NO_ATTEMPT,
                 worker_id=self._context.worker_id,
                 cwd="/" if place is None else place.cwd,
                 own_cwd=place is not None and place.own_cwd,
@@ -238,6 +238,11 @@ class AgentLauncher:
             )
         except OahError as error:
             log.warning("session %s: cannot record its agent: %s", assignment.fence.session_id, error)
+
+
+def _launch_options(session: Session) -> dict[str, object]:
+    """Return the options whose change needs a new agent. A repository's definition is read for each run."""
+    return {name: value for name, value in session.options.items() if name != "repository"}
 
 
 def _close(agent: Agent | None) -> None:
