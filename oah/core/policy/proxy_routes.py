@@ -55,7 +55,9 @@ def explain_unmetered(agent: str, rules: ProviderRules | None, variables: Collec
     return None
 
 
-def plan_routes(rules: ProviderRules, env: Mapping[str, str], bound: Mapping[str, str], *, metered: bool) -> RoutePlan:
+def plan_routes(
+    rules: ProviderRules, env: Mapping[str, str], bound: Mapping[str, str], *, metered: bool, linked: bool = False
+) -> RoutePlan:
     """Plan a session's routes.
 
     Args:
@@ -63,6 +65,7 @@ def plan_routes(rules: ProviderRules, env: Mapping[str, str], bound: Mapping[str
         env: The variables of the profile and the session, without the bound ones.
         bound: The origin of each variable that refers to a bound secret.
         metered: Whether the model must be proxied even if its key is not bound.
+        linked: Whether the user's own settings are linked into the agent's home.
 
     Raises:
         AgentError: `origin_mismatch` or `limit_unenforceable`.
@@ -70,7 +73,7 @@ def plan_routes(rules: ProviderRules, env: Mapping[str, str], bound: Mapping[str
     origins = [bound[name] for name in rules.keys if name in bound]
     if not (origins or metered):
         return RoutePlan(bound)
-    target = _find_endpoint(rules, env, origins)
+    target = _find_endpoint(rules, env, origins, linked=linked)
     origin = _format_origin(target)
     for name in rules.keys:
         if bound.get(name, origin) != origin:
@@ -85,15 +88,15 @@ def plan_routes(rules: ProviderRules, env: Mapping[str, str], bound: Mapping[str
     return RoutePlan({**unbound, **bound}, target.path.rstrip("/"))
 
 
-def _find_endpoint(rules: ProviderRules, env: Mapping[str, str], origins: list[str]) -> egress.Target:
+def _find_endpoint(rules: ProviderRules, env: Mapping[str, str], origins: list[str], *, linked: bool) -> egress.Target:
     url = env.get(rules.endpoint)
     if not url and origins:
         url = origins[0] + egress.parse_target_url(rules.default_url).path
-    if not url and env.get(rules.settings_variable):
+    if not url and (linked or env.get(rules.settings_variable)):
         raise AgentError(
-            f"the settings in {rules.settings_variable} may send the key to another provider than {rules.default_url}",
+            f"the settings in {rules.settings_variable} may send the key to another provider than {rules.default_url}; "
+            f"start a session with {rules.endpoint} set to the address that the key is for",
             code="limit_unenforceable",
-            hint=f"set {rules.endpoint} to the address that the key is for",
         )
     try:
         return egress.parse_target_url(url or rules.default_url)

@@ -73,6 +73,7 @@ class AgentLauncher:
             if (caller := self._find_caller(session)) is not None:
                 session = replace(session, env=combine_environment(session, caller))
                 assignment.started = replace(assignment.started, session=session)
+                assignment.links_settings = any(caller.home_links.values())
             env = self._secrets.resolve(assignment, agent)
             reused = agent is not None and self._reuse(assignment, entry, agent, env, patterns)
         except Exception:

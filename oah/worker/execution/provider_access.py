@@ -76,7 +76,7 @@ class ProviderAccess:
         # Leaving the proxy would cost a warm agent a restart.
         stays = earlier is not None and earlier.requests.has_model and any(map(env.get, rules.keys))
         origins = {name: secret.origin for name, secret in bound.items() if secret.origin}
-        plan = plan_routes(rules, env, origins, metered=limited or stays)
+        plan = plan_routes(rules, env, origins, metered=limited or stays, linked=assignment.links_settings)
         if not plan.origins:
             self._replace(session.id, None)
             return {}

@@ -100,6 +100,8 @@ class Assignment:
     mask: SecretMask = RUN_KEY_MASK
     rotated_secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
     """Variables whose secrets have changed since the warm agent started."""
+    links_settings: bool = False
+    """Whether the agent's home links to the user's own files, which may name a provider."""
     requests: ProviderRequests | None = None
     """Set if the session uses the worker's proxy."""
     proxy_url: str | None = None

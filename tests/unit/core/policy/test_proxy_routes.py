@@ -58,6 +58,12 @@ def test_unsafe_route_is_refused(env, bound, code):
     assert refused.value.code == code
 
 
+def test_linked_settings_need_an_explicit_endpoint():
+    with pytest.raises(AgentError, match="another provider"):
+        plan_routes(RULES, {"KEY": "k"}, {}, metered=True, linked=True)
+    assert plan_routes(RULES, {"KEY": "k", "BASE": GATEWAY}, {}, metered=True, linked=True).origins == {"KEY": GATEWAY}
+
+
 def test_loopback_joins_the_sessions_exemptions():
     assert exempt_loopback({"NO_PROXY": "a"}) == {}
     assert set(exempt_loopback({"http_proxy": GATEWAY, "NO_PROXY": "a"}).values()) == {"a,127.0.0.1"}
