@@ -31,8 +31,8 @@ log = logging.getLogger(__name__)
 
 MAX_REQUESTS = 1024
 MAX_SESSION_REQUESTS = 64
-MAX_UNIDENTIFIED = 128
-"""Connections without an admitted request. One more closes the oldest."""
+SPARE_CONNECTIONS = 128
+"""Connections beyond the limit on requests. One more closes the oldest that has no admitted request."""
 _THREADS = 4
 _SAVE_RETRY_SECONDS = 2
 _STOP_SECONDS = 5
@@ -80,6 +80,7 @@ class ProxyServer:
     async def _serve(self) -> None:
         async with self._upstream.client:
             with closing(await asyncio.start_server(self._accept, sock=self._socket, limit=CHUNK_BYTES)):
+                self._socket.listen(MAX_REQUESTS)  # The server has shortened the queue to its own default.
                 saver = asyncio.create_task(self._save_usage())
                 await self._stopping.wait()
                 saver.cancel()
@@ -100,7 +101,7 @@ class ProxyServer:
 
     def _mark_unidentified(self, agent: AgentConnection) -> None:
         self._unidentified[agent] = None
-        if len(self._unidentified) > MAX_UNIDENTIFIED:
+        if len(self._unidentified) + self._requests.total() > self._max_requests + SPARE_CONNECTIONS:
             oldest = next(iter(self._unidentified))
             del self._unidentified[oldest]
             oldest.close()

@@ -197,10 +197,20 @@ def test_unreachable_provider_is_a_retryable_error(site):
     assert (response.status_code, response.headers["x-should-retry"]) == (502, "true")
 
 
+def test_burst_of_connections_is_served(site):
+    attempt = site.begin()
+    with ExitStack() as stack:
+        first, *_, last = [stack.enter_context(connect(attempt)) for _ in range(200)]
+        for connection in (last, first):
+            connection.sendall(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
+            assert connection.recv(12) == b"HTTP/1.1 401"
+
+
 def test_sizes_and_connections_are_bounded(site, monkeypatch):
     monkeypatch.setattr(exchange, "MAX_REQUEST_BYTES", 1_000)
     monkeypatch.setattr(server, "MAX_SESSION_REQUESTS", 1)
-    monkeypatch.setattr(server, "MAX_UNIDENTIFIED", 4)
+    monkeypatch.setattr(server, "MAX_REQUESTS", 3)
+    monkeypatch.setattr(server, "SPARE_CONNECTIONS", 2)
     attempt, gate = site.begin(), threading.Event()
     assert site.begin("s2").ask(content=b"x" * 1_001).status_code == 413
     assert send_raw(attempt, b"GET / HTTP/1.1\r\nx: " + b"x" * 70_000) == 431
