@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
+import zlib
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor
 from contextlib import aclosing
@@ -82,13 +83,13 @@ class Exchange:
         keys = KeyFilter(route.keys.values())
         try:
             async with aclosing(await self._upstream.client.send(self._build_request(route), stream=True)) as response:
-                chunks, start = response.aiter_bytes(), b""
+                chunks, start = _read_decoded(response), b""
                 if response.status_code == httpx.codes.TOO_MANY_REQUESTS:
                     start = await _read_start(chunks)
                     if await self._hold_key(response, start):
                         return timedelta(0)
                 await self._relay(response, start, chunks, keys)
-        except (httpx.HTTPError, httpx.InvalidURL) as error:
+        except (httpx.HTTPError, httpx.InvalidURL, zlib.error) as error:
             if self._agent.can_respond:
                 reason = keys.mask(f"{type(error).__name__}: {error}".encode()).decode()
                 await self._agent.refuse(Refuse(502, "api_error", f"cannot reach {route.origin}: {reason}"), retry=True)
@@ -151,6 +152,28 @@ class Exchange:
         if usage := reader.measure():
             self._ticket.report(usage, reader.model)
             self._upstream.save_soon(self._ticket)
+
+
+def _read_decoded(response: httpx.Response) -> AsyncIterator[bytes]:
+    """Return the body in bounded parts. A gateway may compress it although the request asks for no encoding."""
+    encoding = response.headers.get("content-encoding", "").lower()
+    if encoding in ("", "identity"):
+        return response.aiter_raw()
+    if encoding not in ("gzip", "deflate"):
+        raise httpx.DecodingError(f"unsupported content encoding {encoding[:40]!r}")
+    return _inflate(response.aiter_raw())
+
+
+async def _inflate(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    inflater = zlib.decompressobj(zlib.MAX_WBITS | 32)  # Detects the header of gzip or zlib.
+    async for chunk in chunks:
+        data = inflater.decompress(chunk, CHUNK_BYTES)
+        while data:
+            yield data
+            await asyncio.sleep(0)
+            data = inflater.decompress(inflater.unconsumed_tail, CHUNK_BYTES)
+        if inflater.unused_data:
+            raise httpx.DecodingError("data after the end of the compressed body")
 
 
 async def _read_start(chunks: AsyncIterator[bytes]) -> bytes:

@@ -1,5 +1,6 @@
 """Test the worker's proxy with a real store, between an HTTP client and a scripted provider."""
 
+import gzip
 import json
 import socket
 import threading
@@ -195,6 +196,16 @@ def test_unreachable_provider_is_a_retryable_error(site):
         site.secrets.put("default", "bound", KEY, by="test", origin=f"http://127.0.0.1:{unused.getsockname()[1]}")
         response = site.begin().ask()
     assert (response.status_code, response.headers["x-should-retry"]) == (502, "true")
+
+
+def test_compressed_response_is_metered_in_bounded_parts(site, monkeypatch):
+    sizes, feed, body = [], exchange.KeyFilter.feed, START + b":" * 2_000_000
+    monkeypatch.setattr(exchange.KeyFilter, "feed", lambda self, data: sizes.append(len(data)) or feed(self, data))
+    for encoding in ("gzip", "gzip, gzip"):
+        site.provider.replies.append(Reply(body=[gzip.compress(body)], headers={"content-encoding": encoding}))
+    attempt = site.begin()
+    assert (attempt.ask().content == body, attempt.ask().status_code) == (True, 502)
+    assert (max(sizes), attempt.assignment.requests.total.total_tokens) == (exchange.CHUNK_BYTES, 8)
 
 
 def test_burst_of_connections_is_served(site):
