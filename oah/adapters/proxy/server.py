@@ -155,6 +155,7 @@ def _create_client() -> httpx.AsyncClient:
 def _create_tls_context() -> ssl.SSLContext:
     """Trust the certificates that an agent program would trust with the worker's settings."""
     context = httpx.create_ssl_context()
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 refuses many company CAs that the programs accept.
     context.load_default_certs()
     if extra := os.environ.get("NODE_EXTRA_CA_CERTS"):
         with suppress(FileNotFoundError):

@@ -1,12 +1,14 @@
 """Test how the proxy reads usage and waits from the providers' responses."""
 
 import json
+import ssl
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 
 import pytest
 
+from oah.adapters.proxy import server
 from oah.adapters.proxy.headers import KeyFilter, parse_retry_after
 from oah.adapters.proxy.metering import MAX_DOCUMENT_BYTES, UsageReader
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
@@ -82,3 +84,11 @@ def test_key_is_masked_wherever_the_stream_is_split():
     for split in range(len(data)):
         keys = KeyFilter(["sk-secret-key"])
         assert keys.feed(data[:split]) + keys.feed(data[split:]) + keys.flush() == b"ss-key sk-*************, sk-s"
+
+
+def test_certificates_are_verified_without_the_strict_profile(monkeypatch):
+    strict = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    strict.verify_flags |= ssl.VERIFY_X509_STRICT
+    monkeypatch.setattr(server.httpx, "create_ssl_context", lambda: strict)
+    context = server._create_tls_context()
+    assert (context.verify_mode, context.verify_flags & ssl.VERIFY_X509_STRICT) == (ssl.CERT_REQUIRED, 0)
