@@ -156,6 +156,18 @@ def _converse(
             _print_changes(run, preview=not quiet)
         prompt = f"I refused your last tool call. Continue the task as follows: {follower.refusal}"
         spec = {name: value for name, value in spec.items() if name not in _FIRST_PROMPT_FIELDS}
+        spec |= _deduct_usage(spec, run)
+
+
+def _deduct_usage(spec: Spec, run: Document) -> Spec:
+    """Return what a run has left of the command's limits. Raises OahError `usage_limit` if that is nothing."""
+    usage = {name: value or 0 for name, value in run["usage"].items()}
+    used = {"max_tokens": usage["input_tokens"] + usage["output_tokens"], "max_cost_usd": usage["cost_usd"]}
+    left = {name: spec[name] - amount for name, amount in used.items() if name in spec}
+    if any(amount <= 0 for amount in left.values()):
+        message = f"run {run['id']} reached the limit, so the agent did not get your reason"
+        raise OahError(message, code="usage_limit", hint="continue with: oah exec -c 'PROMPT'")
+    return left
 
 
 @contextlib.contextmanager
