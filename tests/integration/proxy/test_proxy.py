@@ -20,9 +20,12 @@ from oah.adapters.system.ids import SystemIds
 from oah.adapters.system.secrets import WorkerSecrets
 from oah.core.model.budget import Budget, BudgetPeriod
 from oah.core.model.lane import Lane
+from oah.core.model.report import RunReport
+from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.usage import Usage
 from oah.errors import AgentError, Unavailable
 from oah.ports.agent import TurnResult, TurnStatus
+from oah.ports.store.protocol import Settlement
 from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.monitoring.wait_reasons import get_wait_reasons
 from tests.support import eventually
@@ -259,6 +262,31 @@ def test_cost_that_the_program_reports_late_counts_once(site):
     second = site.begin(warm=WarmAgent())
     second.ask()
     assert finish(second, replace(DONE, usage=Usage(cost_usd=2 * price))).usage.cost_usd == pytest.approx(price)
+
+
+def test_usage_counts_once_across_checkpoints_and_workers(site):
+    def checkpoint(attempt, responses):
+        logged = Usage(input_tokens=10 * responses, output_tokens=5 * responses)
+        assert site.store.conversations.record_checkpoint(attempt.assignment.fence, None, logged)
+
+    first = site.begin(max_tokens=75)
+    first.ask(), first.ask(), first.ask()
+    checkpoint(first, 2)  # The program's log lacks the request for a title.
+    eventually(lambda: site.usage(first).total_tokens == 45)
+    site.store.attempts.release([first.assignment.fence])
+    second = site.other.begin(site.driver.start("s1"), BOUND)
+    for responses in (1, 2):
+        assert second.ask().status_code == 200
+        checkpoint(second, responses)
+    assert second.ask().status_code == 429
+    report = RunReport(usage=finish(second, replace(DONE, usage=Usage(input_tokens=20, output_tokens=10))).usage)
+    site.store.attempts.settle([Settlement(second.assignment.fence, Outcome(RunStatus.FAILED, report=report))])
+    session, [workspace] = (
+        site.store.sessions.get_session("s1", None),
+        site.store.usage.usage_by_agent("default").values(),
+    )
+    for usage in (site.usage(first), session.usage, workspace):
+        assert (usage.total_tokens, usage.cost_usd) == (75, pytest.approx(5 * 0.0000625))
 
 
 def test_limited_run_warns_if_the_proxy_saw_no_usage(site):
