@@ -128,6 +128,11 @@ class AgentSpec:
     """Looks up whether an earlier run of the session was rolled back. May raise Unavailable."""
 
     @property
+    def conversation_title(self) -> str:
+        """The conversation's name. Without one, programs ask a model for it and leave that out of their usage."""
+        return f"OAH session {self.session_id}"
+
+    @property
     def start_directory(self) -> str:
         """The program's current directory. Its sandbox and its attachments still refer to `cwd`."""
         return self.cwd if self.subdirectory is None else f"{self.cwd}/{self.subdirectory}"

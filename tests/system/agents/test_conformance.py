@@ -57,6 +57,8 @@ def verify_exact_reply(stack: Stack, agent: str) -> None:
     assert run["result_source"] in ("transcript", "acp")
     assert session.client.output(run["id"]) == REPLY
     assert not session.questions
+    if agent in ("claude-code-acp", "codex-acp"):  # A request for a title would be missing from the usage.
+        assert len(stack.model.requests_containing("write a plan")) == 1
 
 
 def verify_usage(stack: Stack, agent: str) -> None:

@@ -22,7 +22,7 @@ def test_bound_key_is_rotated_and_a_limit_stops_a_loop(stack, agent):
     loop = model.plan(*[program.call_shell("env > seen", escalate=False)] * 20)
     stopped = client.wait(client.submit(session, loop, max_tokens=5 * TOKENS), timeout=SECONDS)
     assert stopped["error"]["code"] == "usage_limit"
-    assert len(model.requests) <= 4  # Three reach the limit, and the request for a title may run beside the last.
+    assert len(model.requests) == 3
     seen = client.download_file(session, "seen").decode()
     assert (f"{VARIABLES[agent]}=oah-" in seen, FIRST in seen) == (True, False)
 

@@ -98,6 +98,10 @@ class AcpClient:
         """Select the session's mode."""
         return self._call("session/set_mode", schema.SetSessionModeRequest(session_id=self.session_id, mode_id=mode))
 
+    def set_title(self, title: str) -> Call:
+        """Name the conversation."""
+        return self._call("session/set_title", schema.SetSessionTitleRequest(session_id=self.session_id, title=title))
+
     def prompt(self, text: str, files: Sequence[Json] = ()) -> Call:
         """Start a turn. The response arrives when it ends."""
         return self._call("session/prompt", self._build_prompt(text, files))

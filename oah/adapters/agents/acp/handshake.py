@@ -73,6 +73,8 @@ class Handshake:
         if not session_id:
             raise AgentError("the program started a session without an ID", code="agent_not_ready")
         self._client.session_id = session_id
+        if get_value(self.capabilities, "sessionCapabilities", "title") is not None:
+            self._wait(self._client.set_title(spec.conversation_title))  # After an error, the program picks one.
         if not resumable:
             return ResumeInfo(reason=spec.fresh_because)
         reason = spec.fresh_because or "first"

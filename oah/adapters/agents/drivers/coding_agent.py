@@ -30,6 +30,7 @@ class CodingAgent(PtyAgent):
         super().__init__(spec, profile, context)
         parse_background_wait(spec)
         self.launch = plan_launch(profile.options, spec.options, spec.env, mcp_file=str(self.scratch / _MCP_FILE))
+        self.launch.add(profile.options.title, spec.conversation_title)
         if spec.proxy_url is not None:
             self.launch.add(profile.proxy, spec.proxy_url)
         self._mount_points: list[Path] = []

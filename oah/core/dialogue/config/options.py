@@ -71,9 +71,12 @@ class OptionsTable(Schema):
     """Closes the ways around that hook, if there are deny rules."""
     user_rules: LaunchTable | None = None
     """Passes the `permissions` of the caller's `settings.json` as `{json}`, which stays a table in `config`."""
+    title: LaunchTable | None = None
+    """Names the conversation, so that the program does not ask a model for a title."""
 
     @property
     def supported(self) -> frozenset[str]:
         """The names of the mapped options, with each permission level as `permissions=LEVEL`."""
-        names = {name for name, value in self if value} - {"permissions", "tool_hook", "deny_rules", "user_rules"}
+        internal = {"permissions", "tool_hook", "deny_rules", "user_rules", "title"}
+        names = {name for name, value in self if value} - internal
         return frozenset(names | {f"permissions={level}" for level, value in self.permissions if value})
