@@ -57,6 +57,11 @@ def test_usage_at_the_end_of_a_long_event_is_found():
     assert usage == measure(json.dumps({"model": "gpt-5", "usage": RESPONSES}))
 
 
+@pytest.mark.parametrize("model", ["claude-opus-5-5", "claude-opus-5-6", "gpt-6.2-sol", "gpt-5.6-luna"])
+def test_default_models_of_the_supported_programs_have_a_price(model):
+    assert measure(json.dumps({"model": model, "usage": RESPONSES})).cost_usd > 0
+
+
 def test_unknown_model_has_no_cost_unless_a_known_one_was_requested():
     body = json.dumps({"model": "house-model", "usage": RESPONSES})
     assert measure(body) == measure(body, requested="house-alias") == USAGE
