@@ -348,6 +348,7 @@ class AttemptExecutor:
 
     def _call_agent(self, assignment: Assignment, entry: LeaseEntry, agent: Agent) -> TurnResult:
         request, control = self._build_request(assignment), self._build_control(entry, assignment)
+        control.stops_at_limit = True
         suspended, answer = assignment.waited, assignment.answer
         assignment.waited = assignment.answer = None
         if suspended is None:

@@ -33,6 +33,8 @@ class WorkerTurnControl:
     asked_at: float | None = None
     stops_when_withdrawn: bool = False
     """Set for a command beside the agent, which a drain or a lost lease does not close."""
+    stops_at_limit: bool = False
+    """Set for the agent's turn. A check or a push sends no model requests, so a reached limit does not end it."""
 
     def cancel_requested(self) -> bool:
         """Return whether the run was asked to stop for a reason other than a timeout or lease loss.
@@ -41,8 +43,8 @@ class WorkerTurnControl:
         """
         if self.stops_when_withdrawn and self.assignment.is_withdrawn():
             return True
-        if (requests := self.assignment.requests) is not None and requests.must_interrupt():
-            return not self.stops_when_withdrawn or self.entry.cancel_requested
+        if self.stops_at_limit and (requests := self.assignment.requests) is not None and requests.must_interrupt():
+            return True
         return self.entry.cancel_requested and self.overdue() is None and not self.assignment.is_lost()
 
     def kill_after(self) -> timedelta | None:

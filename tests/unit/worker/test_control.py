@@ -104,3 +104,11 @@ def test_stop_for_other_attempt_is_ignored() -> None:
     harness = ControlHarness()
     assert not harness.table.request_stop(StopRequest(fence(2), StopReason.CANCEL))
     assert harness.entry.phase is LeasePhase.RUNNING and not harness.entry.cancel_requested
+
+
+def test_reached_limit_interrupts_a_turn_but_not_a_repository_step() -> None:
+    control = ControlHarness().control
+    control.assignment.requests = Mock(must_interrupt=lambda: True)
+    assert not control.cancel_requested()
+    control.stops_at_limit = True
+    assert control.cancel_requested()
