@@ -21,7 +21,7 @@ from oah.worker.state.lease_table import LeaseTable
 from tests.support import worker_doubles
 from tests.support.store_driver import fence_of
 
-RULES = ProviderRules(keys=("KEY",), endpoint="BASE", default_url="https://provider.invalid/v1")
+RULES = ProviderRules(keys=("KEY",), endpoint="BASE", default_url="https://provider.invalid/v1", pins_provider=True)
 ANSWER = {"model": "gpt-5", "usage": {"input_tokens": 10, "output_tokens": 5}}
 
 
@@ -92,10 +92,10 @@ class ProxyWorker:
         self.proxies.append(start_proxy(office))
         return self.proxies[-1]
 
-    def begin(self, started, env, warm=None):
+    def begin(self, started, env, warm=None, **fields):
         """Return the attempt, the variables that its agent would get, and a function that sends a model request."""
         started = replace(started, session=replace(started.session, env=env))
-        assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE)
+        assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE, **fields)
         self.table.record_start(started, assignment.fence.token, begun_at=0)
         given = self.secrets.resolve(assignment, warm)
 

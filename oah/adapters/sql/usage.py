@@ -21,7 +21,7 @@ from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.schema.results import budgets, provider_holds, workspace_usage
 from oah.adapters.sql.schema.runs import run_attempts, runs, sessions
 from oah.core.model.budget import Budget, BudgetPeriod, BudgetStatus
-from oah.core.model.ids import RunId, WorkspaceId
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.report import report_from_dict, usage_from_dict
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.model.usage_limit import UsageLimit
@@ -80,6 +80,13 @@ class UsageRepository(Repository):
             if row := connection.execute(_select_budget(workspace_id).where(budgets.c.stop_active_runs)).first():
                 limits.append(UsageLimit(None, row.max_tokens, row.max_cost_usd, _read_status(connection, row).used))
         return limits
+
+    def has_limited_run(self, session_id: SessionId) -> bool:
+        """See ports.store.results.UsageStore."""
+        limit = func.coalesce(runs.c.options["max_tokens"].as_float(), runs.c.options["max_cost_usd"].as_float())
+        statement = select(runs.c.report["usage"]).where(runs.c.session_id == session_id, limit.is_not(None))
+        with self._database.read() as connection:
+            return any(map(usage_from_dict, connection.scalars(statement).all()))
 
     def hold_key(self, digest: str, wait: timedelta) -> None:
         """See ports.store.results.UsageStore."""

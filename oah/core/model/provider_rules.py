@@ -15,6 +15,7 @@ class ProviderRules:
         endpoint: The variable with the provider's address.
         default_url: The address that the program uses without that variable.
         settings_variable: A variable that makes the program load settings, which may name another address.
+        pins_provider: Whether the proxy is a provider in the program's settings, which a conversation cannot change.
         env: The profile's own variables.
     """
 
@@ -22,4 +23,5 @@ class ProviderRules:
     endpoint: str = ""
     default_url: str = ""
     settings_variable: str = ""
+    pins_provider: bool = False
     env: Mapping[str, str] = field(default_factory=dict)

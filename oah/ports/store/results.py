@@ -63,6 +63,10 @@ class UsageStore(Protocol):
         """Return the limits of a run and its ancestors, and the budget if it stops active runs."""
         ...
 
+    def has_limited_run(self, session_id: SessionId) -> bool:
+        """Return whether a run with a limit of its own has used a model in the session."""
+        ...
+
     def hold_key(self, digest: str, wait: timedelta) -> None:
         """Hold the requests with a provider's key. A longer hold remains."""
         ...

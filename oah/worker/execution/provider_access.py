@@ -73,8 +73,7 @@ class ProviderAccess:
         earlier = self._grants.get(session.id) if warm or assignment.requests is not None else None
         rules = rules or ProviderRules()
         env = {**rules.env, **env}
-        # Leaving the proxy would cost a warm agent a restart.
-        stays = earlier is not None and earlier.requests.has_model and any(map(env.get, rules.keys))
+        stays = any(map(env.get, rules.keys)) and self._must_stay(assignment, rules, env, earlier)
         origins = {name: secret.origin for name, secret in bound.items() if secret.origin}
         plan = plan_routes(rules, env, origins, metered=limited or stays, linked=assignment.links_settings)
         if not plan.origins:
@@ -91,6 +90,27 @@ class ProviderAccess:
         """Stop the proxy, if it was started."""
         if self._proxy is not None:
             self._proxy.stop()
+
+    def _must_stay(
+        self, assignment: Assignment, rules: ProviderRules, env: Mapping[str, str], earlier: _Grant | None
+    ) -> bool:
+        """Return whether the session has used the proxy for its model, and keeps doing so without a limit.
+
+        Leaving the proxy would restart a warm agent. With a pinned provider from the user's own settings, entering or
+        leaving it would discard the conversation. Raises AgentError `limit_unenforceable` for entering it.
+        """
+        if earlier is not None and earlier.requests.has_model:
+            return True
+        session = assignment.started.session
+        has_own_settings = assignment.links_settings or env.get(rules.settings_variable)
+        if not (rules.pins_provider and has_own_settings and session.session_ref):
+            return False
+        if self._context.store.usage.has_limited_run(session.id):
+            return True
+        if _has_own_limit(assignment) and session.usage:
+            message = f"the conversation uses the provider in {rules.settings_variable}, and cannot move to the proxy"
+            raise AgentError(message, code="limit_unenforceable", hint="set the limit from a new session's first run")
+        return False
 
     def _check_limits(self, assignment: Assignment, rules: ProviderRules | None, variables: Set[str]) -> bool:
         """Return whether a limit applies. An agent without a model spends nothing of an ancestor's or the budget."""

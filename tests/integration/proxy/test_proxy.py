@@ -127,6 +127,23 @@ def test_warm_agent_keeps_its_placeholder_and_each_run_its_usage(site):
     eventually(lambda: [site.usage(each).total_tokens for each in (first, second)] == [15, 30])
 
 
+def test_conversation_with_the_users_own_settings_neither_leaves_nor_enters_the_proxy(site):
+    def begin(session, on, **options):
+        site.driver.submit(session, options=options)
+        started = site.driver.start(session)
+        started = replace(started, session=replace(started.session, session_ref="conversation"))
+        return on.begin(started, {"KEY": KEY, "BASE": site.provider.url}, links_settings=True)
+
+    for session, options in (("limited", {"max_tokens": 100}), ("direct", {})):
+        first = begin(site.driver.session(session, lane=Lane("default", "noop")), site.worker, **options)
+        assert (first.env["KEY"] == KEY) == (session == "direct")
+        site.store.usage.record_usage(first.assignment.fence, Usage(input_tokens=1))
+        site.driver.settle(first.started)
+    assert begin("limited", site.other).env["KEY"] != KEY
+    with pytest.raises(AgentError, match="cannot move to the proxy"):
+        begin("direct", site.other, max_tokens=100)
+
+
 def test_placeholder_works_only_for_its_session_on_its_worker(site):
     attempt, neighbour, elsewhere = site.begin(), site.begin("s2"), site.begin("s3", on=site.other)
     for headers in ({"x-api-key": elsewhere.env["KEY"]}, {"x-api-key": KEY}, {"api-key": neighbour.env["KEY"]}):

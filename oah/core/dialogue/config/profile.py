@@ -286,6 +286,7 @@ def collect_provider_rules(profiles: Mapping[str, Profile]) -> dict[str, Provide
                 endpoint=proxy.endpoint,
                 default_url=proxy.default_url,
                 settings_variable=profile.user_settings.variable if profile.user_settings else "",
+                pins_provider=bool(proxy.config or proxy.argv),
                 env=profile.env,
             )
         elif profile.kind in (Kind.SCREEN, Kind.HEADLESS, Kind.ACP):

@@ -66,6 +66,7 @@ def test_limits_of_ancestors_count_their_whole_tree(store_driver):
         UsageLimit("c", 7, None, tokens(1)),
         UsageLimit("a", 10**15, 2.5, tokens(4)),
     }
+    assert [usage.has_limited_run(name) for name in "abc"] == [True, False, True]
     usage.set_budget("default", replace(HARD_BUDGET, stop_active_runs=False), by="test")
     assert usage.list_limits("e", "default") == []
     usage.set_budget("default", HARD_BUDGET, by="test")
