@@ -71,6 +71,13 @@ def _parse_dollars(text: str) -> float:
     return amount
 
 
+def to_host_list(values: Sequence[str]) -> list[str] | None:
+    """Convert the values of --allow-host, where `none` is the empty list and `any` is no list."""
+    if len(values) > 1 and {"none", "any"} & set(values):
+        raise click.BadParameter("none and any cannot be combined with other hosts", param_hint="--allow-host")
+    return None if values[0] == "any" else [each for each in values if each != "none"]
+
+
 _OBJECT = Parsed("json", _parse_object)
 _DOLLARS = Parsed("usd", _parse_dollars)
 _PR: Spec = {"pull_request": True}
@@ -96,6 +103,14 @@ SESSION_OPTIONS = (
         list,
         multiple=True,
         metavar="GLOB",
+    ),
+    SpecOption(
+        "--setup-host",
+        "repository.setup_hosts",
+        "Let the setup reach this host too. Repeatable.",
+        list,
+        multiple=True,
+        metavar="HOST",
     ),
     SpecOption("--check", "repository.check", "Run this in --repo after each change.", metavar="COMMAND"),
     SpecOption(
@@ -128,6 +143,14 @@ SESSION_OPTIONS = (
     ),
     SpecOption("--max-memory", "max_memory_bytes", "Memory limit, such as 4GiB.", type=Parsed("size", parse_size)),
     SpecOption("--max-processes", "max_processes", "Limit on the number of processes.", type=click.IntRange(1)),
+    SpecOption(
+        "--allow-host",
+        "allowed_hosts",
+        "Reach only this host, the provider and OAH's API. Repeatable.",
+        to_host_list,
+        multiple=True,
+        metavar="HOST|none|any",
+    ),
     SpecOption("--title", "title", "Title to show in listings."),
     SpecOption(
         "--label", "labels", "Label to filter sessions and runs by. Repeatable.", dict, type=PAIR, multiple=True

@@ -139,13 +139,14 @@ class SessionCalls(ClientBase):
 
         Args:
             session_id: ID of the session.
-            **changes: New values for `title`, `labels`, `metadata`, `wake`, `model`, `effort` or `permissions`.
+            **changes: New values for `title`, `labels`, `metadata`, `wake`, `model`, `effort`, `permissions` or
+                `allowed_hosts`.
 
         Returns:
             The updated session.
 
         Raises:
-            Conflict: `session_busy` if the model, effort or permissions would change while a run is active.
+            Conflict: `session_busy` if one of the last four would change while a run is active.
         """
         return self._fetch(documents.Session, "PATCH", f"/v1/sessions/{quote_id(session_id)}", body=changes)
 

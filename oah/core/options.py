@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 Permissions = Literal["read_only", "ask", "edit", "all"]
 """What an agent may do without asking, from least to most."""
-CHANGEABLE_OPTIONS = ("model", "effort", "permissions")
+CHANGEABLE_OPTIONS = ("model", "effort", "permissions", "allowed_hosts")
 """The session options that can change between runs."""
 
 
@@ -51,6 +51,7 @@ class RepositoryFields(TypedDict):
     signing_secret: NotRequired[Annotated[str, "Secret with the SSH key that signs commits."]]
     hooks: NotRequired[Annotated[bool, "Whether OAH runs the clone's git hooks."]]
     setup_inputs: NotRequired[Annotated[list[str], "Paths or globs whose change repeats the setup."]]
+    setup_hosts: NotRequired[Annotated[list[str], "Hosts that the setup may reach besides `allowed_hosts`."]]
 
 
 class RepositoryOptions(RepositoryFields):
@@ -83,6 +84,7 @@ class SessionOptions(TypedDict):
     mcp_servers: NotRequired[Annotated[dict[str, McpServer], "MCP servers by name."]]
     max_memory_bytes: NotRequired[Annotated[int, "Limit on the memory of all the session's processes."]]
     max_processes: NotRequired[Annotated[int, "Limit on the number of the session's processes."]]
+    allowed_hosts: NotRequired[Annotated[list[str], "The only hosts that the session may reach."]]
 
 
 class RunOptions(TypedDict):

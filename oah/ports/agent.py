@@ -23,6 +23,7 @@ from oah.core.model.timeout import TimeoutReason
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.core.options import RunOptions, SessionOptions
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
+from oah.ports.network import PrivateNetwork
 from oah.ports.store.commands import InputDelivery
 
 RESUME_REFUSED = "resume_refused"
@@ -87,6 +88,7 @@ class AgentSpec:
         deadline_boottime: CLOCK_BOOTTIME at which the deadman kills the agent, unless extended.
         env: Additions to the profile's clean environment, with secret references already resolved.
         proxy_url: The address that replaces the provider's, as the profile's `[proxy]` table describes.
+        network: The program's own network, if the session has a host list.
         session_ref: The program's own conversation ID, if the profile supports resuming.
         fresh_because: Reason not to resume the conversation, reported as `ResumeInfo.reason`.
         options: The session's options, which the profile maps to the program.
@@ -112,6 +114,7 @@ class AgentSpec:
     deadline_boottime: float
     env: Mapping[str, str] = field(default_factory=dict)
     proxy_url: str | None = None
+    network: PrivateNetwork | None = None
     session_ref: str | None = None
     fresh_because: str | None = None
     mask: SecretMask = RUN_KEY_MASK

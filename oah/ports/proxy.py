@@ -5,12 +5,13 @@ The proxy moves bytes. Every decision comes from a `Ticket`, whose methods may b
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Protocol
 
 from oah.core.model.usage import Usage
+from oah.ports.network import Gate
 
 PLACEHOLDER_PATTERN = r"oah-[0-9a-f]{32}-0{20}"
 """The end is constant, because some programs record the last 20 characters of a key that the user has approved."""
@@ -77,6 +78,9 @@ class Proxy(Protocol):
     @property
     def url(self) -> str:
         """The address on the loopback interface."""
+
+    def adopt(self, listeners: Sequence[int], gate: Gate) -> Callable[[], None]:
+        """Serve a private network. See `PrivateNetwork.serve`."""
 
     def stop(self) -> None:
         """Close the port and all connections."""

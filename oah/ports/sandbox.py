@@ -42,5 +42,10 @@ class Sandbox(Protocol):
     ) -> AbstractContextManager[Confinement]:
         """Put a session's resolved directories on one mount, if possible, until the program has ended."""
 
-    def wrap(self, argv: Sequence[str], cwd: Path, own: Sequence[Path]) -> Sequence[str] | None:
-        """Return a command that runs `argv` in such a sandbox as the agents' user, or None likewise."""
+    def wrap(
+        self, argv: Sequence[str], cwd: Path, own: Sequence[Path], *, offline: bool = False
+    ) -> Sequence[str] | None:
+        """Return a command that runs `argv` in such a sandbox as the agents' user, or None likewise.
+
+        With `offline`, the program has no network, if the mechanism can take it away.
+        """

@@ -16,6 +16,7 @@ from enum import StrEnum
 from typing import Protocol
 
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
+from oah.ports.network import PrivateNetwork
 from oah.ports.sandbox import Confinement
 
 UNKILLABLE_AFTER = timedelta(seconds=30)
@@ -32,6 +33,7 @@ class SpawnSpec:
         deadline_boottime: When the deadman kills the tree, unless extended. Must be in the future.
         limits: Resource limits, named as in `oah/core/dialogue/config/home_and_limits.py`.
         lossless: Block the program while its output buffer is full, instead of dropping output.
+        network: Replaces the host's network. It needs a confinement with namespaces.
     """
 
     agent_id: str
@@ -50,6 +52,7 @@ class SpawnSpec:
     limits: Mapping[str, int] = field(default_factory=dict)
     lossless: bool = False
     confinement: Confinement | None = None
+    network: PrivateNetwork | None = None
     mask: SecretMask = RUN_KEY_MASK
 
 

@@ -18,6 +18,8 @@ class WorktreeMetadata:
     made: bool
     base: str | None = None
     """The commit that the branch started at. Unknown for worktrees of releases up to 0.2.0."""
+    offline: bool = False
+    """Whether a session with a host list has used the worktree."""
 
 
 class Worktrees(Protocol):
@@ -41,6 +43,9 @@ class Worktrees(Protocol):
                 `worktree_occupied` (the path holds something else) or `worktree_failed` (creation failed).
         """
         ...
+
+    def take_offline(self, at: Path) -> None:
+        """Run all further git commands in the worktree without a network. Raises OSError."""
 
     def export(self, at: Path, *, with_history: bool) -> None:
         """Bring `state_directory` up to date. Raises AgentError `worktree_failed`, or OSError."""

@@ -165,6 +165,8 @@ class WorkerContext:
     provider_rules: Callable[[str], ProviderRules | None] = lambda profile: None
     """Returns how a profile's program reaches its model, or None if it has no model."""
     start_proxy: Callable[[TicketOffice], Proxy] | None = None
+    has_private_networks: bool = False
+    """Whether the sandbox can give a program a network of its own."""
     single_dispatch_loop: bool
     """Whether the claimer and settler share a thread. Used for SQLite, which allows one writer."""
     address: Callable[[], str | None] = lambda: None

@@ -258,7 +258,7 @@ class PublishedSession:
             _copy(self.work, self.root / "snapshot")
         self._may_die()
 
-    def run_command(self, command, timeout):
+    def run_command(self, command, timeout, *, setup=False):
         self._result.checks += command == self.repository.check
         done = self.shell(command)
         self._may_die()

@@ -36,6 +36,9 @@ SESSION_SAMPLES = {
     "mcp_servers": Sample({"notes": {"command": "notes"}}, """--mcp-servers '{"notes": {"command": "notes"}}'"""),
     "max_memory_bytes": Sample(2**30, "--max-memory 1GiB"),
     "max_processes": Sample(50, "--max-processes 50"),
+    "allowed_hosts": Sample(
+        ["pkg.test", "*.example.test:8443"], "--allow-host pkg.test --allow-host *.example.test:8443"
+    ),
     "labels": Sample({"team": "web"}, "--label team=web"),
     "metadata": Sample({"ticket": 7}, """--session-metadata '{"ticket": 7}'"""),
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 
@@ -62,7 +62,7 @@ class GitCheckouts:
             top=top,
             home=home,
             branch=repository.branch_of(session.id),
-            user=self.user,
+            user=replace(self.user, offline="allowed_hosts" in session.options),
             search_path=self.search_path,
             timeout=self.timeout,
             identity={name: value for name, value in (env or {}).items() if _IDENTITY.fullmatch(name)},

@@ -73,7 +73,8 @@ class GitChanges:
         configure_home(Path(place.home), user_config, self.user)
         sandbox = self.user.sandbox
         own = () if sandbox is None else (sandbox.authorize_cwd(place.cwd, session.workspace_id, session.id),)
-        baseline = GitBaseline(self, resolve_path(top), run, own, user_config)
+        config = replace(self, user=replace(self.user, offline="allowed_hosts" in session.options))
+        baseline = GitBaseline(config, resolve_path(top), run, own, user_config)
         baseline.record(continues=continues)
         return baseline
 

@@ -63,7 +63,8 @@ class GitWorktrees:
         """See ports.worktrees.Worktrees."""
         try:
             found = json.loads(_metadata_path(at).read_text(encoding="utf-8"))
-            return WorktreeMetadata(str(found["repo"]), str(found["branch"]), bool(found["made"]), found.get("base"))
+            made, offline = bool(found["made"]), bool(found.get("offline"))
+            return WorktreeMetadata(str(found["repo"]), str(found["branch"]), made, found.get("base"), offline)
         except (OSError, ValueError, KeyError, TypeError):
             return None
 
@@ -99,6 +100,11 @@ class GitWorktrees:
         except OSError as error:
             raise AgentError(f"cannot create the worktree: {error}", code="worktree_failed") from error
         return warnings
+
+    def take_offline(self, at: Path) -> None:
+        """See ports.worktrees.Worktrees."""
+        if (metadata := self.read_metadata(at)) is not None and not metadata.offline:
+            _write_metadata(at, replace(metadata, offline=True))
 
     def export(self, at: Path, *, with_history: bool) -> None:
         """See ports.worktrees.Worktrees."""
@@ -283,8 +289,9 @@ class GitWorktrees:
         env = self._environment(at)
         worktree = creates or at
         resolved = worktree.parent.resolve() / worktree.name
-        own = () if self.read_metadata(worktree) is None else (resolved, self.state_directory(resolved))
-        user = AgentUser(self.uid, self.gid, self.sandbox)
+        metadata = self.read_metadata(worktree)
+        own = () if metadata is None else (resolved, self.state_directory(resolved))
+        user = AgentUser(self.uid, self.gid, self.sandbox, offline=metadata is not None and metadata.offline)
         try:
             result = user.run(argv, cwd=at, env=env, timeout=self.timeout, own=own)
         except TimeoutError as error:

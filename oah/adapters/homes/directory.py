@@ -124,6 +124,8 @@ class DirectoryHomes:
         if trees.worktree is not None:
             notes = self._directories.worktrees.ensure(trees.paths[WORK], session.id, trees.worktree)
             recovered.warnings += [FileWarning(FileWarningCode.GIT, note) for note in notes]
+            if "allowed_hosts" in session.options:
+                self._directories.worktrees.take_offline(trees.paths[WORK])
         if WORK in trees.paths and WORK not in recovered.restored:
             remove_git_locks(trees.paths[WORK])
         return recovered

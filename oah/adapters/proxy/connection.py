@@ -28,11 +28,12 @@ class AgentConnection:
         self._writer = writer
         self._parser = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD_BYTES)
         self._has_body = True
+        self._is_raw = self._has_read_raw = False
 
     @property
     def can_respond(self) -> bool:
         """Whether no part of a response has been sent."""
-        return self._parser.our_state in (h11.IDLE, h11.SEND_RESPONSE)
+        return not self._is_raw and self._parser.our_state in (h11.IDLE, h11.SEND_RESPONSE)
 
     async def read_head(self) -> h11.Request:
         """Read the request line and the headers."""
@@ -55,9 +56,22 @@ class AgentConnection:
         while await self._reader.read(CHUNK_BYTES):
             pass
 
-    async def start_response(self, status: int, headers: Iterable[tuple[bytes, bytes]]) -> None:
+    async def read_raw(self, size: int) -> bytes:
+        """Return the next bytes after the request's head, or none at the end of the stream."""
+        buffered, self._has_read_raw = b"" if self._has_read_raw else self._parser.trailing_data[0], True
+        return buffered or await self._reader.read(size)
+
+    async def write_raw(self, data: bytes) -> None:
+        """Send bytes as they are, or end the stream if there are none."""
+        self._is_raw = True
+        if data:
+            await self._write(data)
+        else:
+            self._writer.write_eof()
+
+    async def start_response(self, status: int, headers: Iterable[tuple[bytes, bytes]], phrase: str = "") -> None:
         """Send the status and the headers."""
-        await self._send(h11.Response(status_code=status, headers=[*headers, (b"connection", b"close")]))
+        await self._send(h11.Response(status_code=status, headers=[*headers, (b"connection", b"close")], reason=phrase))
 
     async def write(self, data: bytes) -> None:
         """Send a part of the body, and wait while the agent does not read."""
@@ -68,11 +82,11 @@ class AgentConnection:
         """Mark the response as complete. Without this, the agent sees a broken stream."""
         await self._send(h11.EndOfMessage())
 
-    async def refuse(self, refusal: Refuse, *, retry: bool = False) -> None:
+    async def refuse(self, refusal: Refuse, *, retry: bool = False, phrase: str = "") -> None:
         """Send an error in a form that the providers' client libraries understand."""
         error = {"type": refusal.code, "code": refusal.code, "message": f"OAH: {refusal.message}"}
         headers = [(b"content-type", b"application/json"), (b"x-should-retry", b"true" if retry else b"false")]
-        await self.start_response(refusal.status, headers)
+        await self.start_response(refusal.status, headers, phrase)
         await self.write(json.dumps({"type": "error", "error": error}).encode())
         await self.end_response()
 
@@ -93,7 +107,10 @@ class AgentConnection:
         return event
 
     async def _send(self, event: h11.Event) -> None:
+        await self._write(self._parser.send(event) or b"")
+
+    async def _write(self, data: bytes) -> None:
         self._writer.transport.set_write_buffer_limits(0)  # Closing must not drop buffered output.
-        self._writer.write(self._parser.send(event) or b"")
+        self._writer.write(data)
         async with asyncio.timeout(_WRITE_SECONDS):
             await self._writer.drain()

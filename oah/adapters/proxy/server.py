@@ -2,6 +2,8 @@
 
 The loop never waits for the database: a ticket's blocking methods run in a small thread pool. The number of connections
 is limited in total and per session, so that agents cannot use up the file descriptors that the worker needs.
+
+The same loop serves the ports inside sessions' private networks. Only there does it act as a forward proxy.
 """
 
 from __future__ import annotations
@@ -14,9 +16,12 @@ import socket
 import ssl
 import threading
 from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from functools import partial
 from http.cookiejar import CookieJar, DefaultCookiePolicy
+from urllib.request import getproxies
 
 import h11
 import httpx
@@ -24,13 +29,18 @@ import httpx
 from oah.adapters.proxy.connection import CHUNK_BYTES, AgentConnection
 from oah.adapters.proxy.exchange import Exchange, Upstream
 from oah.adapters.proxy.headers import find_placeholders
+from oah.adapters.proxy.tunnel import Tunnels
 from oah.errors import AgentError
+from oah.ports.network import Gate
 from oah.ports.proxy import Refuse, Ticket, TicketOffice
 
 log = logging.getLogger(__name__)
 
 MAX_REQUESTS = 1024
 MAX_SESSION_REQUESTS = 64
+MAX_SESSION_TUNNELS = 128
+_TUNNEL_WAIT_SECONDS = 60
+_TUNNEL_POLL_SECONDS = 0.1
 SPARE_CONNECTIONS = 128
 """Connections beyond the limit on requests. One more closes the oldest that has no admitted request."""
 _THREADS = 4
@@ -45,7 +55,8 @@ class ProxyServer:
 
     def __init__(self, office: TicketOffice) -> None:
         try:
-            client = _create_client()
+            tls = _create_tls_context()
+            client = _create_client(tls)
             self._socket = socket.create_server(("127.0.0.1", 0), backlog=MAX_REQUESTS)
         except (OSError, ValueError, httpx.InvalidURL) as error:
             raise AgentError(
@@ -58,6 +69,7 @@ class ProxyServer:
         self._upstream = Upstream(client, ThreadPoolExecutor(_THREADS, "proxy-store"), self._save_soon)
         self._max_requests = min(MAX_REQUESTS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
         self._requests: Counter[str] = Counter()
+        self._tunnels, self._open_tunnels = Tunnels(getproxies(), tls), Counter[str]()
         self._unidentified: dict[AgentConnection, None] = {}
         self._unsaved: dict[Ticket, None] = {}
         self._has_unsaved, self._stopping = asyncio.Event(), asyncio.Event()
@@ -65,11 +77,20 @@ class ProxyServer:
         self._thread = threading.Thread(target=self._run, name="proxy", daemon=True)
         self._thread.start()
 
+    def adopt(self, listeners: Sequence[int], gate: Gate) -> Callable[[], None]:
+        """See ports.proxy.Proxy."""
+        sockets, closed = [socket.socket(fileno=each) for each in listeners], asyncio.Event()
+        self._call_soon(lambda: self._loop.create_task(self._serve_network(sockets, gate, closed)))
+        return partial(self._call_soon, closed.set)
+
     def stop(self) -> None:
         """See ports.proxy.Proxy."""
-        with suppress(RuntimeError):  # The loop has already ended.
-            self._loop.call_soon_threadsafe(self._stopping.set)
+        self._call_soon(self._stopping.set)
         self._thread.join(_STOP_SECONDS)
+
+    def _call_soon(self, function: Callable[[], object]) -> None:
+        with suppress(RuntimeError):  # The loop has already ended.
+            self._loop.call_soon_threadsafe(function)
 
     def _run(self) -> None:
         with self._upstream.threads as threads:
@@ -79,38 +100,81 @@ class ProxyServer:
 
     async def _serve(self) -> None:
         async with self._upstream.client:
-            with closing(await asyncio.start_server(self._accept, sock=self._socket, limit=CHUNK_BYTES)):
-                self._socket.listen(MAX_REQUESTS)  # The server has shortened the queue to its own default.
+            with closing(await _listen(self._socket, partial(self._accept, partial(self._answer, None), set()))):
                 saver = asyncio.create_task(self._save_usage())
                 await self._stopping.wait()
                 saver.cancel()
 
-    async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve_network(self, sockets: list[socket.socket], gate: Gate, closed: asyncio.Event) -> None:
+        tasks: set[asyncio.Task[object] | None] = set()
+        forwards = (partial(self._forward, gate, each.getsockname()[1]) for each in sockets[1:])
+        with ExitStack() as servers:
+            for listener, answer in zip(sockets, (partial(self._answer, gate), *forwards), strict=True):
+                servers.callback((await _listen(listener, partial(self._accept, answer, tasks))).close)
+            await closed.wait()
+        for task in filter(None, tasks):
+            task.cancel()
+
+    async def _accept(
+        self,
+        answer: Callable[[AgentConnection], Awaitable[None]],
+        tasks: set[asyncio.Task[object] | None],
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+    ) -> None:
         agent = AgentConnection(reader, writer)
+        tasks.add(asyncio.current_task())
         self._mark_unidentified(agent)
         try:
-            with suppress(OSError, h11.ProtocolError, asyncio.CancelledError):  # Only `stop` cancels this task.
-                await self._answer(agent)
+            with suppress(OSError, h11.ProtocolError, asyncio.CancelledError):  # Its port was closed.
+                await answer(agent)
                 self._mark_unidentified(agent)
                 await agent.linger()
         except Exception:
             log.exception("the proxy failed to serve a request")
         finally:
+            tasks.discard(asyncio.current_task())
             self._unidentified.pop(agent, None)
             agent.close()
 
     def _mark_unidentified(self, agent: AgentConnection) -> None:
         self._unidentified[agent] = None
-        if len(self._unidentified) + self._requests.total() > self._max_requests + SPARE_CONNECTIONS:
+        if len(self._unidentified) + self._count_admitted() > self._max_requests + SPARE_CONNECTIONS:
             oldest = next(iter(self._unidentified))
             del self._unidentified[oldest]
             oldest.close()
 
-    async def _answer(self, agent: AgentConnection) -> None:
+    def _count_admitted(self) -> int:
+        return self._requests.total() + self._open_tunnels.total()
+
+    @asynccontextmanager
+    async def _admit_tunnel(self, agent: AgentConnection, session_id: str) -> AsyncIterator[None]:
+        """Wait for room, because package managers open many connections at once. Half is kept for model requests."""
+        own_limit = min(MAX_SESSION_TUNNELS, self._max_requests // 4)
+        async with asyncio.timeout(_TUNNEL_WAIT_SECONDS):
+            while self._open_tunnels[session_id] >= own_limit or self._open_tunnels.total() >= self._max_requests // 2:
+                await asyncio.sleep(_TUNNEL_POLL_SECONDS)
+                if agent not in self._unidentified:
+                    raise ConnectionAbortedError
+        self._unidentified.pop(agent, None)
+        self._open_tunnels[session_id] += 1
+        try:
+            yield
+        finally:
+            self._open_tunnels -= Counter([session_id])
+
+    async def _forward(self, gate: Gate, port: int, agent: AgentConnection) -> None:
+        async with self._admit_tunnel(agent, gate.session_id):
+            await self._tunnels.forward(agent, port)
+
+    async def _answer(self, gate: Gate | None, agent: AgentConnection) -> None:
         try:
             head = await agent.read_head()
         except h11.RemoteProtocolError as error:
             return await agent.refuse(Refuse(error.error_status_hint, "invalid_request_error", "malformed request"))
+        if gate is not None and not head.target.startswith(b"/"):
+            async with self._admit_tunnel(agent, gate.session_id):
+                return await self._tunnels.serve(agent, head, gate)
         if not head.target.startswith(b"/"):
             return await agent.refuse(Refuse(400, "invalid_request_error", "use the proxy's address as a base URL"))
         if (ticket := self._office(find_placeholders(head.headers))) is None:
@@ -118,7 +182,7 @@ class ProxyServer:
         with closing(ticket):
             if (
                 self._requests[ticket.session_id] >= MAX_SESSION_REQUESTS
-                or self._requests.total() >= self._max_requests
+                or self._count_admitted() >= self._max_requests
             ):
                 return await agent.refuse(_BUSY, retry=True)
             self._unidentified.pop(agent, None)
@@ -143,10 +207,18 @@ class ProxyServer:
                     await asyncio.sleep(_SAVE_RETRY_SECONDS)
 
 
-def _create_client() -> httpx.AsyncClient:
+async def _listen(
+    listener: socket.socket, accept: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+) -> asyncio.Server:
+    server = await asyncio.start_server(accept, sock=listener, limit=CHUNK_BYTES)
+    listener.listen(MAX_REQUESTS)  # The server has shortened the queue to its own default.
+    return server
+
+
+def _create_client(tls: ssl.SSLContext) -> httpx.AsyncClient:
     """Create a client that follows the worker's proxy variables. It keeps no cookies, because sessions share it."""
     return httpx.AsyncClient(
-        verify=_create_tls_context(),
+        verify=tls,
         cookies=CookieJar(DefaultCookiePolicy(allowed_domains=())),
         limits=httpx.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=30),
     )

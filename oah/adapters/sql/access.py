@@ -35,6 +35,7 @@ WORKSPACE_CHANGES = frozenset(
         "runs_burst",
         "worktree",
         "defaults",
+        "allowed_hosts",
     }
 )
 

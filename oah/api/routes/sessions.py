@@ -125,9 +125,9 @@ def get_session(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> R
 
 @router.patch("/{session_id}", **returns(documents.Session), **needs_scope(Scope.RUN))
 def update_session(session_id: PathId, body: SessionChanges, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Update a session's title, labels, metadata, wake mode, model, effort or permissions.
+    """Update a session's title, labels, metadata, wake mode, model, effort, permissions or allowed hosts.
 
-    The last three apply from the next run, and null removes them. Changing them returns 409 while a run is active.
+    The last four apply from the next run, and null removes them. Changing them returns 409 while a run is active.
     """
     changes = body.model_dump(exclude_unset=True)
     context = api_state.context

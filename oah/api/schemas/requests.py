@@ -17,6 +17,7 @@ from oah.core.options import Permissions
 from oah.core.parsing.names import normalize_name
 from oah.core.policy.recovery import Strategy
 from oah.core.specs.base import Body, Number
+from oah.core.specs.hosts import HostList
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import MODEL_PATTERN, Effort, SessionDefaults, SessionSpec, WorktreeBody
 from oah.errors import InvalidRequest, NotFound
@@ -81,6 +82,7 @@ class SessionChanges(Body):
     model: str | None = Field(default=None, pattern=MODEL_PATTERN, description="Name of the model.")
     effort: Effort | None = Field(default=None, description="Reasoning effort.")
     permissions: Permissions | None = Field(default=None, description="What the agent may do without asking.")
+    allowed_hosts: HostList | None = Field(default=None, description="The only hosts that the session may reach.")
 
 
 class RunBody(RunSpec):
@@ -180,6 +182,7 @@ class WorkspaceChanges(Body):
     )
     worktree: WorktreeBody | None = Field(default=None, description="Git worktree to work in.")
     defaults: SessionDefaults | None = Field(default=None, description="Replaces the default fields of new sessions.")
+    allowed_hosts: HostList | None = Field(default=None, description="The most that any of its sessions may reach.")
 
 
 class ReservationBody(Body):

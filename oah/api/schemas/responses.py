@@ -390,6 +390,7 @@ def workspace_document(workspace: Workspace) -> documents.Workspace:
         "name": workspace.name,
         "weight": workspace.weight,
         "defaults": dict(workspace.defaults),
+        "allowed_hosts": None if workspace.allowed_hosts is None else list(workspace.allowed_hosts),
         "max_active_runs": workspace.max_active_runs,
         "max_queued_runs": workspace.max_queued_runs,
         "runs_per_minute": workspace.runs_per_minute,

@@ -114,6 +114,7 @@ class Workspace(TypedDict):
     answers: Annotated[list[dict[str, Any]], "Rules that answer agents' questions automatically."]
     worktree: Annotated[Worktree | None, "Default worktree for new sessions."]
     defaults: Annotated[dict[str, Any], "Default fields of new sessions."]
+    allowed_hosts: Annotated[list[str] | None, "The most that any of its sessions may reach; null for any host."]
     created_at: Annotated[Timestamp, "Creation time."]
 
 

@@ -41,6 +41,7 @@ class GitRepository:
     signing_secret: str | None = None
     hooks: bool = False
     setup_inputs: Sequence[str] = ()
+    setup_hosts: Sequence[str] = ()
 
     def branch_of(self, session_id: str) -> str:
         """Return the branch that OAH pushes for a session."""

@@ -51,6 +51,8 @@ class Workspace:
     """Default worktree for sessions created without a working directory."""
     defaults: Mapping[str, Any] = field(default_factory=dict)
     """Default fields of new sessions."""
+    allowed_hosts: tuple[str, ...] | None = None
+    """The most that any of its sessions may reach. None restricts nothing."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,6 +36,7 @@ OPT_IN_RETRY_CODES = frozenset(
         "limit_unenforceable",
         "origin_mismatch",
         "secret_bound",
+        "hosts_forbidden",
     }
 )
 """Codes retried only if listed in `on`, because another attempt would probably fail or take as long again."""

@@ -12,6 +12,7 @@ from oah.core.model.repository import DEFAULT_BRANCH, DEFAULT_COMMAND_SECONDS, D
 from oah.core.model.session import is_secret_name
 from oah.core.parsing.git_url import name_or_url, parse_git_url
 from oah.core.specs.base import Body, Number
+from oah.core.specs.hosts import HostList
 
 
 def _check_url(url: str) -> str:
@@ -112,6 +113,9 @@ class RepositorySpec(Body):
     hooks: bool | None = Field(default=None, description="Run the clone's git hooks when OAH commits and pushes.")
     setup_inputs: Annotated[list[_Path], Field(max_length=50)] | None = Field(
         default=None, description="Paths or globs, from the top of the repository, whose change repeats the setup."
+    )
+    setup_hosts: HostList | None = Field(
+        default=None, description="Hosts that the setup may reach besides the session's `allowed_hosts`."
     )
 
     @model_validator(mode="after")

@@ -12,6 +12,7 @@ from oah.core.model.session import EnvValue
 from oah.core.options import Permissions, SessionOptions
 from oah.core.specs.agent import McpServerBody, ServerName
 from oah.core.specs.base import Body, Restricted
+from oah.core.specs.hosts import HostList
 from oah.core.specs.repository import RepositoryChoice
 
 Effort = Literal["low", "medium", "high", "xhigh", "max"]
@@ -56,6 +57,9 @@ class SessionSpec(Body):
     )
     max_processes: int | None = Field(
         default=None, ge=1, le=2**22, description="Limit on the number of the session's processes."
+    )
+    allowed_hosts: HostList | None = Field(
+        default=None, description="The only hosts that the session may reach, besides its provider and OAH's API."
     )
     labels: dict[str, str] = Field(default_factory=dict, description="Labels to filter by.")
     metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")

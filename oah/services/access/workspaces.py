@@ -15,7 +15,9 @@ from oah.ports.clock import Ids
 from oah.ports.store.protocol import AccessStore
 from oah.services.runs.sessions import check_worktree
 
-SELF_MANAGED = frozenset({"answers", "defaults", "worktree", "recovery_strategy", "recovery_max_attempts"})
+SELF_MANAGED = frozenset(
+    {"answers", "defaults", "worktree", "allowed_hosts", "recovery_strategy", "recovery_max_attempts"}
+)
 """The fields that a workspace's own administrator may change. The others decide its share of the fleet."""
 
 _MAX_LIMIT = 1_000_000_000
@@ -73,7 +75,7 @@ def update(store: AccessStore, workspace: WorkspaceId, changes: Mapping[str, Any
         {
             name: value
             for name, value in changes.items()
-            if name not in ("recovery_strategy", "answers", "worktree", "defaults")
+            if name not in ("recovery_strategy", "answers", "worktree", "defaults", "allowed_hosts")
         }
     )
     worktree = worktree_from_dict(changes.get("worktree"))

@@ -22,7 +22,7 @@ class AttemptTools(Progress, Protocol):
     def step(self, name: str, subject: str) -> AbstractContextManager[dict[str, Any]]:
         """Record the block as a step with the yielded data. An exception or an `error` entry fails the step."""
 
-    def run_command(self, command: str, timeout: timedelta) -> tuple[bool, str]:
+    def run_command(self, command: str, timeout: timedelta, *, setup: bool = False) -> tuple[bool, str]:
         """Run a shell command in the session's sandbox. Return whether it succeeded, and its output."""
 
     def pause(self, seconds: float) -> None:

@@ -317,7 +317,8 @@ class RepositoryWorkflow:
     def _run_command(self, name: str, command: str, directory: str | None = None) -> tuple[bool, str]:
         script = command if directory is None else f"cd {shlex.quote(f'./{directory}')}\n{command}"
         with self._tools.step(name, command) as data, self._clone.ignoring_generated(setup=name == "setup"):
-            passed, output = self._tools.run_command(script, timedelta(seconds=self.repository.timeout_seconds))
+            timeout = timedelta(seconds=self.repository.timeout_seconds)
+            passed, output = self._tools.run_command(script, timeout, setup=name == "setup")
             data["output" if passed else "error"] = output[-_MAX_ERROR_CHARACTERS:]
         return passed, output[-_MAX_OUTPUT_CHARACTERS:].strip()
 

@@ -15,6 +15,7 @@ from oah.core.model.run import Run
 from oah.core.model.session import Session, secret_names
 from oah.core.policy import admission, children
 from oah.core.policy.agent_options import child_permissions
+from oah.core.policy.hosts import require_within
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import Forbidden, NotFound
@@ -97,6 +98,8 @@ class ParentScope:
         spec = spec.model_copy(update={"agent": spec.agent or lane.profile, "pool": spec.pool or lane.pool})
         if permissions := child_permissions(spec.permissions, self.own.options):
             spec = spec.model_copy(update={"permissions": permissions})
+        inherited = self.own.options.get("allowed_hosts")
+        require_within(spec.allowed_hosts, inherited, owner="the parent's session")
         session = sessions.prepare(
             self.store,
             clock,
@@ -114,6 +117,8 @@ class ParentScope:
         if session.worktree is not None and not children.has_repository(session.worktree, self.own):
             session = replace(session, worktree=None)  # drop the workspace's default worktree
         session = replace(session, parent_run_id=self.fence.run_id)
+        if inherited is not None and spec.allowed_hosts is None:
+            session = replace(session, options={**session.options, "allowed_hosts": inherited})
         if admission.validate_idempotency_key(key) is not None:
             session = replace(session, id=SessionId(f"ses_{_digest(self.fence.run_id, str(key))[:26]}"))
         return self.store.child_runs.open_child_session(session, self.parent)

@@ -17,6 +17,7 @@ from oah.core.model.session import HoldReason, Session, SessionState
 from oah.core.options import CHANGEABLE_OPTIONS
 from oah.core.policy import admission
 from oah.core.policy.agent_options import require_support
+from oah.core.policy.hosts import require_within
 from oah.core.policy.session_defaults import PROBE_LABEL, apply_defaults
 from oah.core.specs.session import SessionSpec
 from oah.errors import Forbidden, InvalidRequest, LeaseError, Unavailable
@@ -56,8 +57,8 @@ def prepare(
 ) -> Session:
     """Validate a specification and build an unsaved session. `agents` returns the known profiles; None allows any.
 
-    Raises `InvalidRequest` (`unknown_agent`), `PayloadTooLarge`, `Forbidden` (`pool_reserved`), or `NotFound` for an
-    unknown workspace.
+    Raises `InvalidRequest` (`unknown_agent`), `PayloadTooLarge`, `Forbidden` (`pool_reserved`, `hosts_forbidden`), or
+    `NotFound` for an unknown workspace.
     """
     workspace = store.access.get_workspace(workspace_id)
     is_probe = PROBE_LABEL in spec.labels
@@ -70,6 +71,9 @@ def prepare(
     options = spec.options
     admission.validate_options(options, rules)
     require_support(lane.profile, options, rules.agent_options.get(lane.profile))
+    setup_hosts = spec.repository.setup_hosts if spec.repository else None
+    for hosts in (spec.allowed_hosts, setup_hosts):
+        require_within(hosts, workspace.allowed_hosts, owner="the workspace")
     worktree = None
     if spec.worktree is not None:
         if spec.cwd is not None:
@@ -134,6 +138,8 @@ def update(
     if options:
         agent, chosen = session.lane.profile, {name: value for name, value in options.items() if value is not None}
         require_support(agent, chosen, rules.agent_options.get(agent))
+        if hosts := chosen.get("allowed_hosts"):
+            require_within(hosts, store.access.get_workspace(session.workspace_id).allowed_hosts, owner="the workspace")
         fields["options"] = options
     updated = store.sessions.update_session(session.id, session.workspace_id, fields)
     if updated.options != session.options:  # A worker of 0.3.0 or earlier does not compare the options itself.

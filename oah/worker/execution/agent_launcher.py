@@ -23,6 +23,7 @@ from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnRes
 from oah.ports.homes import PreparedHome
 from oah.ports.store.resume_state import OpenedAgent
 from oah.worker.context import WorkerContext
+from oah.worker.execution.network_access import NetworkAccess
 from oah.worker.execution.provider_access import ProviderAccess
 from oah.worker.execution.reporter import AttemptReporter
 from oah.worker.execution.repository_steps import RepositorySteps
@@ -30,6 +31,7 @@ from oah.worker.execution.secrets import AgentSecrets
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseEntry, LeaseTable
+from oah.worker.state.session_network import SessionNetwork
 from oah.worker.state.warm_agents import CLOSE_GRACE, WarmAgents
 
 log = logging.getLogger(__name__)
@@ -52,12 +54,14 @@ class AgentLauncher:
         self._files = files
         self._repositories = repositories
         self._secrets = AgentSecrets(context.secrets, context.reloads_env, providers)
+        self._network_access = NetworkAccess(context, providers.start_proxy)
         self._context = context
         self._table = table
         self._warm_agents = parked
         self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
         self._deny_patterns: WeakKeyDictionary[Agent, tuple[str, ...]] = WeakKeyDictionary()
         self._options: WeakKeyDictionary[Agent, SessionOptions] = WeakKeyDictionary()
+        self._networks: WeakKeyDictionary[Agent, SessionNetwork] = WeakKeyDictionary()
         self._agent_numbers = itertools.count(int(context.ids.nonce()[:11], 16))
         """Starts at a random value, so that agent IDs differ between workers."""
 
@@ -75,6 +79,8 @@ class AgentLauncher:
                 assignment.started = replace(assignment.started, session=session)
                 assignment.links_settings = any(caller.home_links.values())
             env = self._secrets.resolve(assignment, agent)
+            self._network_access.restrict(assignment, env, warm=agent is not None)
+            session = assignment.started.session
             reused = agent is not None and self._reuse(assignment, entry, agent, env, patterns)
         except Exception:
             _close(agent)
@@ -85,6 +91,8 @@ class AgentLauncher:
             _close(agent)
             agent = self._launch(assignment, entry, env)
             kind, self._options[agent] = agent.resume_info.kind, session.options
+            if assignment.network is not None:
+                self._networks[agent] = assignment.network
             if agent.resume_info.resumable:
                 self._deny_patterns[agent] = patterns
         self._secrets.record(assignment, agent, env)
@@ -108,11 +116,16 @@ class AgentLauncher:
     def _reuse(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, env: dict[str, str], patterns: tuple[str, ...]
     ) -> bool:
-        """Bind a warm agent to the run, unless it must restart to get new options, deny rules or secrets."""
+        """Bind a warm agent to the run, unless it must restart to get new options, hosts, deny rules or secrets."""
         if self._options.get(agent, options := assignment.started.session.options) != options:
             return False
         if self._deny_patterns.get(agent, patterns) != patterns or not self._secrets.refresh(assignment, agent, env):
             return False
+        if (network := self._networks.get(agent)) != assignment.network:
+            return False
+        if network is not None and assignment.setup_network is not None:
+            assignment.network = network
+            assignment.setup_network = replace(assignment.setup_network, refusals=network.refusals)
         if (place := self._homes.get(agent)) is not None:
             self._begin(assignment, entry, self._files.reuse(assignment, place), env)
         agent.bind(run_id=assignment.fence.run_id, attempt=assignment.fence.attempt)
@@ -192,6 +205,7 @@ class AgentLauncher:
                 deadline_boottime=deadline,
                 env=env,
                 proxy_url=assignment.proxy_url,
+                network=assignment.network,
                 mask=assignment.mask,
                 options=self._choose_options(assignment),
                 deny_patterns=self.answer_rules(session).deny_patterns,

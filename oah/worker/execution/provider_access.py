@@ -79,8 +79,9 @@ class ProviderAccess:
         if not plan.origins:
             self._replace(session.id, None)
             return {}
-        url = self._start_proxy().url
+        url = self.start_proxy().url
         assignment.proxy_url = None if plan.model_path is None else url + plan.model_path
+        assignment.has_bound_provider = any(name in origins for name in rules.keys)
         grant = self._build_grant(assignment, plan, env, bound, earlier, limited=limited)
         self._replace(session.id, grant)
         assignment.mask = assignment.mask.including(grant.routes)
@@ -166,7 +167,8 @@ class ProviderAccess:
     def _is_live(self, grant: _Grant) -> bool:
         return self._table.has_session(grant.requests.fence.session_id)
 
-    def _start_proxy(self) -> Proxy:
+    def start_proxy(self) -> Proxy:
+        """Return the proxy, and start it if necessary. Raises AgentError `proxy_failed`."""
         with self._starting:
             if self._proxy is None:
                 if self._context.start_proxy is None:

@@ -82,6 +82,9 @@ class AttemptReporter:
         """Add the attempt's usage, source, diff and branch to its outcome."""
         if assignment.requests is not None and (metered := assignment.requests.total):  # Also outside the turns.
             assignment.usage = assignment.usage.at_least(metered)
+        if assignment.network is not None:
+            refused = map(assignment.mask.text, assignment.network.take_warnings())
+            assignment.warnings = tuple(dict.fromkeys((*assignment.warnings, *refused)))
         outcome = self._complete(assignment, self._add_resources(assignment, settlement.outcome))
         if (error := outcome.error) is not None:
             outcome = replace(outcome, error=replace(error, message=assignment.mask.text(error.message)))

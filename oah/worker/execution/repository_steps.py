@@ -302,7 +302,7 @@ class _AttemptTools:
             outcome = StepOutcome.FAILED if "error" in data else StepOutcome.COMPLETED
             self._control.on_step(replace(start, outcome=outcome, data=data))
 
-    def run_command(self, command: str, timeout: timedelta) -> tuple[bool, str]:
+    def run_command(self, command: str, timeout: timedelta, *, setup: bool = False) -> tuple[bool, str]:
         """Run a command under the PTY host, so that it dies with the session's lease like an agent."""
         assignment, fence, left = self._assignment, self._assignment.fence, self._time_left()
         request = TurnRequest(
@@ -313,7 +313,8 @@ class _AttemptTools:
             deadline_in=time_until_deadline(self._context, assignment),
             env={"CI": "true"},
         )
-        process = self._adapters.commands.open(self._describe_process())
+        network = assignment.setup_network if setup else assignment.network
+        process = self._adapters.commands.open(replace(self._describe_process(), network=network))
         try:
             self._table.set_command(fence.session_id, fence.token, process.agent_id)
             result = process.run_turn(request, replace(self._control, stops_when_withdrawn=True))

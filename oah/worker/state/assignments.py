@@ -25,6 +25,7 @@ from oah.ports.store.protocol import RunFence, Settlement, StartedRun
 from oah.ports.workdir import Baseline
 from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.state.provider_requests import ProviderRequests
+from oah.worker.state.session_network import SessionNetwork
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +107,12 @@ class Assignment:
     """Set if the session uses the worker's proxy."""
     proxy_url: str | None = None
     """The address that replaces the provider's, if the program's model requests pass the proxy."""
+    has_bound_provider: bool = False
+    """Whether a bound secret decides where those requests go."""
+    network: SessionNetwork | None = None
+    """Set if the session has a host list."""
+    setup_network: SessionNetwork | None = None
+    """The network of the repository's setup, which may reach further hosts."""
     meter: AttemptMeter | None = None
     baseline: Baseline | None = None
     """The state of the git working tree before the run."""

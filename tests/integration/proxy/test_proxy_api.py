@@ -1,4 +1,4 @@
-"""Test how bound secrets, limits and hard budgets are set and refused."""
+"""Test how bound secrets, limits, hard budgets and host lists are set and refused."""
 
 from contextlib import closing
 
@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from oah.bootstrap.resources import load_admission_rules
 from oah.cli.main import oah
-from oah.errors import AgentError, InvalidRequest
+from oah.errors import AgentError, Forbidden, InvalidRequest
 from oah.settings import Settings
 from tests.support.api import deploy
 from tests.support.servers_redis import FakeServer
@@ -65,3 +65,20 @@ def test_budget_stops_active_runs_until_that_is_turned_off(api):
     assert "stops active runs" in command(api, "workspace budget default --stop-active-runs").stdout
     assert client.set_budget("default", max_tokens=9)["budget"]["stop_active_runs"]
     assert "stops active runs" not in command(api, "workspace budget default --no-stop-active-runs").stdout
+
+
+def test_session_cannot_ask_for_more_hosts_than_its_workspace(api):
+    client = api.client("manager")
+    assert client.update_workspace("default", allowed_hosts=["*.A.test"])["allowed_hosts"] == ["*.a.test"]
+    session = client.create_session("shell", allowed_hosts=["x.a.test"])
+    repository = {"url": "https://git.test/a.git", "setup_hosts": ["b.test"]}
+    for fields in ({"allowed_hosts": ["b.test"]}, {"repository": repository}):
+        with pytest.raises(Forbidden, match=r"do not include b\.test"):
+            client.create_session("shell", **fields)
+    for hosts, error in ((["b.test"], Forbidden), (["https://x.a.test"], InvalidRequest)):
+        with pytest.raises(error):
+            client.update_session(session, allowed_hosts=hosts)
+    assert client.update_session(session, allowed_hosts=[])["allowed_hosts"] == []
+    for value, stored in (("none", []), ("any", None)):
+        assert command(api, f"workspace update default --allow-host {value}").exit_code == 0
+        assert client.workspace("default")["allowed_hosts"] == stored

@@ -149,6 +149,7 @@ class PtyAgent:
             **spec.env,
             **(own or {}),
             **({profile.proxy.endpoint: spec.proxy_url} if profile.proxy and spec.proxy_url else {}),
+            **({} if spec.network is None else spec.network.env),
         }
         process = self.context.host.spawn(
             SpawnSpec(
@@ -169,6 +170,7 @@ class PtyAgent:
                 lossless=lossless,
                 mask=spec.mask,
                 confinement=self._confinement(),
+                network=spec.network,
             )
         )
         self.process = process

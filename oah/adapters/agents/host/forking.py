@@ -19,6 +19,7 @@ import termios
 
 from oah.adapters.agents.host.lean import signal, socket
 from oah.adapters.agents.host.libc import PR_SET_PDEATHSIG, prctl
+from oah.adapters.agents.host.sandbox import network
 from oah.adapters.agents.host.sandbox.confine import confine, execute
 from oah.adapters.agents.host.tree import RLIMIT_LOCKS
 
@@ -35,20 +36,23 @@ class ForkedChild:
     """A forked child that may not have called exec yet.
 
     The `errors` socket yields EOF if exec succeeded, or a marshalled (step, errno) tuple if setup failed. A
-    `namespaces.MAP_REQUEST` may come first.
+    `namespaces.MAP_REQUEST` and then `network.LISTENERS` may come first.
     """
 
-    __slots__ = ("errors", "master", "pid")
+    __slots__ = ("errors", "listeners", "master", "pid")
 
     def __init__(self, pid: int, master: int, errors: int) -> None:
         self.pid, self.master, self.errors = pid, master, errors
+        self.listeners: list[int] = []
 
     def receive(self) -> bytes:
         """Return the next message on `errors`. Raises BlockingIOError."""
         try:
-            return os.read(self.errors, 4096)
+            data, descriptors = network.receive(self.errors)
         except ConnectionResetError:  # killed before it read the reply to its map request
             return b""
+        self.listeners += descriptors
+        return data
 
 
 def fork_in_terminal(spec: dict[str, Any], tag: int) -> ForkedChild:
@@ -96,7 +100,8 @@ def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, reader: in
         _set_tag(tag)
         os.umask(0o022)
         step = "sandbox" if spec.get("sandbox") else "user"
-        confine(spec.get("sandbox"), spec.get("paths") or {}, spec["uid"], spec["gid"], writer, spec.get("root"))
+        rules, root, ports = spec.get("paths") or {}, spec.get("root"), spec.get("ports")
+        confine(spec.get("sandbox"), rules, spec["uid"], spec["gid"], writer, root, ports)
         step = "limits"
         _apply_limits(spec.get("limits") or {})
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)

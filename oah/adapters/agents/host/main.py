@@ -16,7 +16,7 @@ Worker to host:
 
 Host to worker:
     ready pid
-    spawned number pid start (with the terminal's file descriptor)
+    spawned number pid start (with the descriptors of the terminal and of a private network's listeners)
     refused number step errno
     ack number
     frozen timestamp seconds_late
@@ -32,7 +32,6 @@ from __future__ import annotations
 import marshal
 import os
 import select
-import struct
 import sys
 import time
 
@@ -40,7 +39,7 @@ from oah.adapters.agents.host import forking, libc, tree
 from oah.adapters.agents.host.deadman import Deadman
 from oah.adapters.agents.host.lean import signal, socket
 from oah.adapters.agents.host.pidfd import open_pidfd_if_supported
-from oah.adapters.agents.host.sandbox import namespaces, session_roots
+from oah.adapters.agents.host.sandbox import namespaces, network, session_roots
 
 TYPE_CHECKING = False  # not importing `typing` speeds up host startup
 if TYPE_CHECKING:
@@ -85,7 +84,7 @@ class Host:
         self.scanner = tree.Scanner(os.getsid(0))
         self.agents: dict[str, Agent] = {}
         self.by_error_fd: dict[int, Agent] = {}
-        self.outbox: list[tuple[tuple[Any, ...], int | None]] = []
+        self.outbox: list[tuple[tuple[Any, ...], tuple[int, ...]]] = []
         self.handlers: dict[str, Callable[..., None]] = {
             "spawn": self.spawn,
             "extend": self.extend,
@@ -236,13 +235,15 @@ class Host:
     def finish_spawn(self, agent: Agent) -> None:
         """Read the child's error socket and report the result of the spawn.
 
-        EOF means that exec succeeded or the child was killed first. Other than a request to map IDs, any data
-        describes a failure.
+        EOF means that exec succeeded or the child was killed first. Other than a request to map IDs and the listeners,
+        any data describes a failure.
         """
         errors = agent.forked.errors
         try:
             error = agent.forked.receive()
         except BlockingIOError:
+            return
+        if error == network.LISTENERS:
             return
         if error == namespaces.MAP_REQUEST:
             if agent.status is None:
@@ -254,10 +255,11 @@ class Host:
         del self.by_error_fd[errors]
         os.close(errors)
         agent.starting = False
+        descriptors = (agent.forked.master, *agent.forked.listeners)
         if not error:
-            self.send(("spawned", agent.number, agent.forked.pid, agent.tree.start), agent.forked.master)
+            self.send(("spawned", agent.number, agent.forked.pid, agent.tree.start), *descriptors)
             return
-        os.close(agent.forked.master)
+        _close_all(descriptors)
         agent.reported = True
         step, errno = marshal.loads(error)
         self.send(("refused", agent.number, step, errno))
@@ -340,33 +342,35 @@ class Host:
 
     # Messages to the worker
 
-    def send(self, message: tuple[Any, ...], fd: int | None = None) -> None:
+    def send(self, message: tuple[Any, ...], *descriptors: int) -> None:
         """Queue a message for the worker without blocking.
 
         Acknowledgements and logs are dropped if the queue is full.
         """
         if self.orphaned:
-            if fd is not None:
-                os.close(fd)
+            _close_all(descriptors)
             return
-        self.outbox.append((message, fd))
+        self.outbox.append((message, descriptors))
         if len(self.outbox) > _OUTBOX_LIMIT:
             self.outbox = [entry for entry in self.outbox if entry[0][0] not in ("ack", "log")]
         self.flush()
 
     def flush(self) -> None:
         while self.outbox:
-            message, fd = self.outbox[0]
-            ancillary = [] if fd is None else [(socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", fd))]
+            message, descriptors = self.outbox[0]
             try:
-                self.sock.sendmsg([marshal.dumps(message)], ancillary)
+                self.sock.sendmsg([marshal.dumps(message)], network.pack_descriptors(list(descriptors)))
             except BlockingIOError:
                 return
             except OSError:
                 self.handle_worker_exit()
             self.outbox.pop(0)
-            if fd is not None:
-                os.close(fd)
+            _close_all(descriptors)
+
+
+def _close_all(descriptors: tuple[int, ...]) -> None:
+    for descriptor in descriptors:
+        os.close(descriptor)
 
 
 def main(arguments: list[str]) -> None:

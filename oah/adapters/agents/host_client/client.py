@@ -62,6 +62,7 @@ class PtyHostClient:
         self._lock = threading.Lock()
         self._processes: dict[str, PtyProcess] = {}
         self._pending_spawns: set[str] = set()
+        self._network_closers: dict[str, Callable[[], None]] = {}
         self._spawned = 0
         self._deadlines: dict[str, float] = {}
         self._connection: Connection | None = None
@@ -185,6 +186,8 @@ class PtyHostClient:
             raise build_spawn_error(spec, str(answer[2]), int(answer[3]))
         terminal = PtyTerminal(fds[0], buffer_bytes=self._buffer_bytes, lossless=spec.lossless, mask=spec.mask)
         process = PtyProcess(spec.agent_id, Tree(answer[2], answer[3], tag), terminal)
+        if spec.network is not None and fds[1:]:  # A child that was killed early has sent none.
+            self._network_closers[spec.agent_id] = spec.network.serve(fds[1:])
         with self._lock:
             self._processes[spec.agent_id] = process
         self.resources.add(spec.session_id, spec.agent_id, process.tree)
@@ -313,6 +316,8 @@ class PtyHostClient:
         process = self._processes.get(agent_id)
         if process is None:
             return
+        if close_network := self._network_closers.pop(agent_id, None):
+            close_network()
         if notice is None or notice.tree_empty:
             with self._lock:
                 self._processes.pop(agent_id, None)

@@ -20,6 +20,7 @@ from typing import Any
 
 import oah
 from oah.adapters.agents.host.pidfd import open_pidfd_if_supported
+from oah.adapters.agents.host.sandbox.network import MAX_LISTENERS
 from oah.adapters.agents.terminal.io import TerminalReader
 from oah.errors import AgentError, Unavailable
 
@@ -208,7 +209,7 @@ class Connection:
         """Receive a message and its file descriptors. Return an empty message if none is ready, or None at EOF."""
         try:
             data, ancillary, _, _ = self._socket.recvmsg(
-                _MAX_REPLY_BYTES, socket.CMSG_SPACE(16), socket.MSG_CMSG_CLOEXEC
+                _MAX_REPLY_BYTES, socket.CMSG_SPACE(4 * (1 + MAX_LISTENERS)), socket.MSG_CMSG_CLOEXEC
             )
         except BlockingIOError:
             return (), []

@@ -57,6 +57,7 @@ def build_spawn_request(spec: SpawnSpec, tag: int) -> dict[str, object]:
         "sandbox": spec.confinement and spec.confinement.mechanism,
         "root": spec.confinement and spec.confinement.root,
         "paths": spec.confinement and dict(spec.confinement.rules),
+        "ports": None if spec.network is None else list(spec.network.ports),
     }
 
 
@@ -76,6 +77,12 @@ def _validate_string(text: str) -> None:
 def build_spawn_error(spec: SpawnSpec, step: str, errno: int) -> AgentError:
     """Build the error for a failed spawn from the failing step and its errno."""
     reason = os.strerror(errno) if errno else "unknown error"
+    if spec.network is not None and step in ("sandbox", "user"):
+        return AgentError(f"cannot create the network for allowed_hosts: {reason}", code="hosts_unenforceable")
+    return _describe_failed_step(spec, step, errno, reason)
+
+
+def _describe_failed_step(spec: SpawnSpec, step: str, errno: int, reason: str) -> AgentError:
     match step:
         case "deadline":
             return AgentError("the lease expired before the program was started", code="deadline_passed")

@@ -22,6 +22,8 @@ class AgentUser:
     uid: int | None = None
     gid: int | None = None
     sandbox: Sandbox | None = None
+    offline: bool = False
+    """Take the network away. Git runs the filters that an agent configures, which must not escape its host list."""
 
     def run(
         self,
@@ -38,7 +40,7 @@ class AgentUser:
 
         Raises OSError, or TimeoutError after killing its process group.
         """
-        wrapped = None if self.sandbox is None else self.sandbox.wrap(argv, cwd, own)
+        wrapped = None if self.sandbox is None else self.sandbox.wrap(argv, cwd, own, offline=self.offline)
         uid, gid = (None, None) if wrapped else (self.uid, self.gid)
         with subprocess.Popen(
             wrapped or argv,

@@ -51,7 +51,7 @@ SESSION_COLUMNS = (
 )  # fmt: skip
 WORKSPACE_COLUMNS = (
     "id", "name", "created_at", "weight", "max_active_runs", "max_queued_runs", "recovery_strategy",
-    "recovery_max_attempts", "answers", "worktree", "runs_per_minute", "runs_burst", "defaults",
+    "recovery_max_attempts", "answers", "worktree", "runs_per_minute", "runs_burst", "defaults", "allowed_hosts",
 )  # fmt: skip
 KEY_COLUMNS = ("id", "name", "workspace_id", "scopes", "created_at", "expires_at", "revoked_at")
 EVENT_COLUMNS = ("session_id", "number", "run_id", "attempt", "type", "data", "at")
@@ -250,6 +250,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         per_minute,
         burst,
         defaults,
+        allowed_hosts,
     ) = row
     known = RecoveryStrategy(strategy) if strategy in set(RecoveryStrategy) else None
     return Workspace(
@@ -260,6 +261,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         runs_per_minute=per_minute,
         runs_burst=burst,
         defaults=decode_object(defaults) or {},
+        allowed_hosts=None if (hosts := decode_json(allowed_hosts)) is None else tuple(hosts),
         max_active_runs=active,
         max_queued_runs=queued,
         recovery_strategy=known,

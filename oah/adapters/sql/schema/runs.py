@@ -68,6 +68,7 @@ workspaces = Table(
     Column("runs_per_minute", Integer),
     Column("runs_burst", Integer),
     Column("defaults", Json),
+    Column("allowed_hosts", Json),
 )
 
 # Sharded count of each workspace's queued runs; the total is the sum over `part`. Processes update different shards so
@@ -197,7 +198,7 @@ runs = Table(
     # Usage, diff summary and result source. See `oah/core/model/report.py`.
     Column("report", Json),
     Column("options", Json),
-    # The latest attempt whose worker enforces limits on tokens and cost. A trigger refuses other starts of such runs.
+    # The latest attempt whose worker enforces usage limits and host lists. A trigger refuses other starts of such runs.
     Column("limits_attempt", Integer),
 )
 Index("ux_runs_active", runs.c.session_id, unique=True, postgresql_where=text(ACTIVE), sqlite_where=text(ACTIVE))

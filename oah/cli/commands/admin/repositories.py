@@ -39,6 +39,7 @@ def repo() -> None:
 @click.option(
     "--setup-input", "setup_inputs", metavar="GLOB", multiple=True, help="Repeat the setup if this changes. Repeatable."
 )
+@click.option("--setup-host", "setup_hosts", metavar="HOST", multiple=True, help="Let the setup reach it. Repeatable.")
 @click.option("--web-url", help="The repository's page, if an SSH URL does not lead to it.")
 @workspace_option
 @json_option
@@ -48,7 +49,10 @@ def add(
 ) -> None:
     """Add or replace a repository. Its open sessions use it from their next run."""
     hosts = None if known_hosts is None else known_hosts.read(1 << 20)
-    fields |= {"hooks": fields["hooks"] or None, "setup_inputs": list(fields["setup_inputs"]) or None}
+    fields |= {
+        "hooks": fields["hooks"] or None,
+        **{name: list(fields[name]) or None for name in ("setup_inputs", "setup_hosts")},
+    }
     stored = connection.client.set_repository(name, url, **omit_unset(**fields, known_hosts=hosts))
     if as_json:
         emit_json(stored)

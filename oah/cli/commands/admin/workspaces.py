@@ -12,7 +12,7 @@ from oah.cli.commands.work.usage import budget
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import print_warning
 from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
-from oah.cli.spec_options import STRATEGIES, Spec, merge_specs, session_options
+from oah.cli.spec_options import STRATEGIES, Spec, merge_specs, session_options, to_host_list
 
 _COLUMNS = (
     ("WORKSPACE", field("id")),
@@ -154,16 +154,25 @@ CLEARED = object()
     type=_OrNone(WORKTREE),
     help="Give sessions without a working directory a git worktree of this repository.",
 )
+@click.option(
+    "--allow-host",
+    "allowed_hosts",
+    multiple=True,
+    metavar="HOST|none|any",
+    help="Replace the list of hosts that its sessions may reach at most. Repeatable. Pass any to remove the list.",
+)
 @json_option
 @pass_connection
 def update(connection: Connection, /, workspace: str, *, as_json: bool, **options: Any) -> None:
     """Update a workspace's weight, limits or policies."""
-    file = options.pop("answers")
+    file, hosts = options.pop("answers"), options.pop("allowed_hosts")
     if file not in (None, CLEARED):
         options["answers"] = _load_answer_rules(file)
     elif file is CLEARED:
         options["answers"] = CLEARED
     changes = {name: None if value is CLEARED else value for name, value in omit_unset(**options).items()}
+    if hosts:
+        changes["allowed_hosts"] = to_host_list(hosts)
     if not changes:
         raise click.UsageError("nothing to change: pass at least one option")
     changed = connection.client.update_workspace(workspace, **changes)

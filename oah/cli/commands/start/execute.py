@@ -37,10 +37,10 @@ _FIRST_PROMPT_FIELDS = ("attachments", "command", "delay_seconds", "run_at", "on
 _HELP_SECTIONS = {
     "Common options": "--agent --model --permissions --yes --continue --keep --session --attach --file",
     "Input and output": "--stdin --quiet --json --output-schema --command",
-    "Agent": "--effort --instructions --mcp-servers --env --secret --max-memory --max-processes",
+    "Agent": "--effort --instructions --mcp-servers --env --secret --allow-host --max-memory --max-processes",
     "Directory and repository": (
         "--cwd --no-cwd --worktree --repo --ref --repo-secret --setup --check --push --pr --auto-publish"
-        " --branch --base --continue-pr --subdirectory --setup-input --hooks --pr-title --pr-body --draft"
+        " --branch --base --continue-pr --subdirectory --setup-input --setup-host --hooks --pr-title --pr-body --draft"
     ),
     "Time limits": "--timeout --idle-timeout --step-timeout --model-timeout --start-timeout --deadline",
     "Spending limits": "--max-cost --max-tokens",
@@ -91,7 +91,8 @@ def execute(
       oah exec -c --permissions edit 'Fix what you found'
 
     Without a server, a private one is started. In a terminal it stays for a few minutes; `oah down` stops it. Without
-    --agent, the installed agent is used. --model, --effort and --permissions can change when a session continues.
+    --agent, the installed agent is used. --model, --effort, --permissions and --allow-host can change when a session
+    continues.
 
     The reply goes to standard output. Progress, questions, the diff and the token count go to standard error. Exits
     with 0 if the run completes and 1 otherwise. Ctrl-C cancels the run, and a second Ctrl-C kills the agent.

@@ -129,6 +129,7 @@ FLAGS = {
     "limit_unenforceable": (False, True),
     "origin_mismatch": (False, True),
     "secret_bound": (False, True),
+    "hosts_forbidden": (False, True),
     "prompt_blocked": (False, True),
     "agent_stopped": (False, True),
     "input_too_large": (False, True),

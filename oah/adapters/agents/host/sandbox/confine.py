@@ -11,7 +11,7 @@ import os
 import sys
 
 from oah.adapters.agents.host.libc import PR_SET_NO_NEW_PRIVS, call, prctl
-from oah.adapters.agents.host.sandbox import landlock, namespaces
+from oah.adapters.agents.host.sandbox import landlock, namespaces, network
 
 _SIGPIPE = 13  # importing `signal` would double the start time of `main`
 
@@ -23,17 +23,29 @@ def confine(
     gid: int | None,
     parent: int | None = None,
     root: str | None = None,
+    ports: list[int] | None = None,
 ) -> None:
-    """Apply a `ports.sandbox.Confinement` and change the user. Change directory afterwards. Raises OSError."""
+    """Apply a `ports.sandbox.Confinement` and change the user. Change directory afterwards. Raises OSError.
+
+    With `ports`, the process gets a network of its own, and `parent` a listening socket for each port.
+    """
+    if ports is not None and mechanism not in ("root namespaces", "user namespaces"):
+        raise OSError(errno.EPERM, "a private network needs namespaces")
     if mechanism == "root namespaces":
         namespaces.enter_as_root(rules, root, parent)
-        landlock.restrict_signals()
+        _finish_namespaces(ports, parent)
     elif mechanism == "Landlock":
         landlock.restrict_paths(rules)
     change_user(uid, gid)
     if mechanism == "user namespaces":
         namespaces.enter_as_user(rules, root)
-        landlock.restrict_signals()
+        _finish_namespaces(ports, parent)
+
+
+def _finish_namespaces(ports: list[int] | None, parent: int | None) -> None:
+    if ports is not None:
+        network.enter(ports, parent)
+    landlock.restrict_signals()
 
 
 def execute(argv: list[str], env: dict[str, str]) -> None:

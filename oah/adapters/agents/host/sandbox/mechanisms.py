@@ -47,6 +47,11 @@ class KernelSandbox:
     data: str = ""
     may_move: Callable[[], bool] = lambda: False
 
+    @property
+    def has_namespaces(self) -> bool:
+        """Whether programs can get a network of their own."""
+        return self.mechanism in ("root namespaces", "user namespaces")
+
     def authorize_cwd(self, cwd: str, workspace_id: str, session_id: str) -> Path:
         """See ports.sandbox.Sandbox."""
         path = Path(session_roots.resolve(cwd))
@@ -99,12 +104,15 @@ class KernelSandbox:
             if release is not None and (failure := release()):
                 _log.warning("cannot move the directories of session %s back: %s", session_id, failure)
 
-    def wrap(self, argv: Sequence[str], cwd: Path, own: Sequence[Path]) -> Sequence[str] | None:
+    def wrap(
+        self, argv: Sequence[str], cwd: Path, own: Sequence[Path], *, offline: bool = False
+    ) -> Sequence[str] | None:
         """See ports.sandbox.Sandbox."""
         confinement = self.confinement(own)
         if confinement is None:
             return None
-        return (*_launcher(confinement, self.uid, self.gid), session_roots.usual_path(str(cwd)), *argv)
+        launcher = _launcher(confinement, self.uid, self.gid, offline=offline and self.has_namespaces)
+        return (*launcher, session_roots.usual_path(str(cwd)), *argv)
 
 
 def find_mechanism(uid: int | None, gid: int | None) -> Mechanism | None:
@@ -142,7 +150,8 @@ def _warn_once(reason: str | None) -> None:
     _log.warning("a session's directories stay on separate mounts, so links between them fail: %s", reason)
 
 
-def _launcher(confinement: Confinement, uid: int | None, gid: int | None) -> tuple[str, ...]:
-    encoded = marshal.dumps((confinement.mechanism, dict(confinement.rules), uid, gid)).hex()
+def _launcher(confinement: Confinement, uid: int | None, gid: int | None, *, offline: bool = False) -> tuple[str, ...]:
+    ports: list[int] | None = [] if offline else None
+    encoded = marshal.dumps((confinement.mechanism, dict(confinement.rules), uid, gid, None, None, ports)).hex()
     package_root = str(Path(oah.__file__).resolve().parent.parent)
     return (os.path.realpath(sys.executable), "-I", "-S", "-c", _LAUNCHER, package_root, encoded)

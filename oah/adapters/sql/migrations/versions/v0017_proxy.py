@@ -1,7 +1,7 @@
-"""Add what the workers' proxy stores: bound secrets, metered usage, hard budgets and providers' rate limits.
+"""Add what the workers' proxy stores: bound secrets, metered usage, hard budgets, rate limits and host lists.
 
 Releases up to 0.3.0 have no proxy. They do not know the table of bound secrets, so they cannot give one to an agent.
-They also do not set `runs.limits_attempt`, so the trigger refuses their start of a run that has a limit.
+They do not set `runs.limits_attempt`, so the trigger refuses their start of a run that has a limit or a host list.
 """
 
 from __future__ import annotations
@@ -16,19 +16,25 @@ down_revision = "0016"
 branch_labels = None
 depends_on = None
 
-_REFUSAL = "'the run has a limit on tokens or cost, which needs a worker of OAH 0.4.0 or later'"
+_REFUSAL = "'the run has a usage limit or allowed hosts, which needs a worker of OAH 0.4.0 or later'"
 _IS_LIMITED = """
-    EXISTS (SELECT 1 FROM budgets WHERE workspace_id = NEW.workspace_id AND stop_active_runs) OR EXISTS (
+    EXISTS (SELECT 1 FROM budgets WHERE workspace_id = NEW.workspace_id AND stop_active_runs)
+    OR EXISTS (SELECT 1 FROM workspaces WHERE id = NEW.workspace_id AND CAST(allowed_hosts AS text) <> 'null')
+    OR EXISTS (
         WITH RECURSIVE line(id) AS (
             SELECT NEW.id UNION SELECT r.parent_run_id FROM runs r JOIN line ON r.id = line.id
         )
-        SELECT 1 FROM line JOIN runs r ON r.id = line.id WHERE {limit} IS NOT NULL
+        SELECT 1 FROM line JOIN runs r ON r.id = line.id JOIN sessions s ON s.id = r.session_id
+        WHERE {limit} IS NOT NULL
     )
 """
-_POSTGRESQL_LIMIT = "coalesce(r.options ->> 'max_tokens', r.options ->> 'max_cost_usd')"
+_POSTGRESQL_LIMIT = "coalesce(r.options ->> 'max_tokens', r.options ->> 'max_cost_usd', s.options ->> 'allowed_hosts')"
 _SQLITE_LIMIT = """
-    CASE WHEN json_valid(r.options)
-    THEN coalesce(json_extract(r.options, '$.max_tokens'), json_extract(r.options, '$.max_cost_usd')) END
+    coalesce(
+        CASE WHEN json_valid(r.options)
+        THEN coalesce(json_extract(r.options, '$.max_tokens'), json_extract(r.options, '$.max_cost_usd')) END,
+        CASE WHEN json_valid(s.options) THEN json_extract(s.options, '$.allowed_hosts') END
+    )
 """
 _POSTGRESQL = (
     f"""
@@ -76,6 +82,7 @@ def upgrade() -> None:
         sa.Column("held_until", Timestamp, nullable=False),
     )
     op.add_column("budgets", sa.Column("stop_active_runs", sa.Boolean, nullable=False, server_default=sa.text("false")))
+    op.add_column("workspaces", sa.Column("allowed_hosts", Json, nullable=True))
     op.add_column("runs", sa.Column("limits_attempt", sa.Integer, nullable=True))
     op.add_column("run_attempts", sa.Column("usage", Json, nullable=True))
     op.add_column("run_attempts", sa.Column("held_until", Timestamp, nullable=True))

@@ -1,0 +1,113 @@
+"""Give a session that has a host list a private network.
+
+The list is the intersection of the session's own, its ancestors' and its workspace's. It is computed for each attempt,
+so it also applies to sessions that an earlier release created, or that are older than the workspace's list.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.session import Session
+from oah.core.parsing.hosts import format_host
+from oah.core.policy import hosts
+from oah.core.policy.hosts import Endpoint, HostLimits, Hosts
+from oah.errors import AgentError, NotFound, Unavailable
+from oah.ports.proxy import Proxy
+from oah.services.repositories.definitions import read_repository
+from oah.worker.context import WorkerContext
+from oah.worker.state.assignments import Assignment
+from oah.worker.state.session_network import SessionNetwork
+
+_CACHE_SECONDS = 5
+"""Age up to which a warm agent's run uses the workspace's list without reading it again."""
+
+
+@dataclass(frozen=True, slots=True)
+class _KnownList:
+    hosts: Hosts
+    read_at: float
+
+
+class NetworkAccess:
+    """Called from slot threads."""
+
+    def __init__(self, context: WorkerContext, start_proxy: Callable[[], Proxy]) -> None:
+        self._context = context
+        self._start_proxy = start_proxy
+        self._workspaces: dict[WorkspaceId, _KnownList] = {}
+
+    def restrict(self, assignment: Assignment, env: Mapping[str, str], *, warm: bool) -> None:
+        """Set the attempt's networks, and put the resulting list in its session's options.
+
+        Raises:
+            AgentError: `hosts_unenforceable`, or `hosts_forbidden` if the session's provider is not allowed.
+            Unavailable: If a list cannot be read.
+        """
+        context, session = self._context, assignment.started.session
+        if context.home_rules(session.lane.profile) is None:  # The profile starts no program.
+            return
+        inherited = self._inherit(session, self._read_workspace_list(session.workspace_id, warm=warm))
+        if (own := session.options.get("allowed_hosts")) is None and inherited.agent is None:
+            return
+        if not context.has_private_networks:
+            raise AgentError(
+                "the session has allowed_hosts, but this worker cannot create a network namespace",
+                code="hosts_unenforceable",
+                hint="let the worker's sandbox use namespaces, or choose a pool whose workers can",
+            )
+        limits = inherited.narrowed(own, self._read_setup_hosts(session))
+        listed = hosts.expand(limits.agent or ())
+        services = {hosts.find_endpoint(url) for url in (context.api_url(), context.nats_url)}
+        services.add(self._find_provider(assignment, env, listed, is_chosen_freely=inherited.agent is None))
+        implied = frozenset(filter(None, services))
+        refusals = {} if assignment.network is None else assignment.network.refusals
+        assignment.network = SessionNetwork(session.id, self._start_proxy(), listed | implied, refusals)
+        assignment.setup_network = replace(assignment.network, endpoints=hosts.expand(limits.setup or ()) | implied)
+        session = replace(session, options={**session.options, "allowed_hosts": list(limits.agent or ())})
+        assignment.started = replace(assignment.started, session=session)
+
+    def _read_workspace_list(self, workspace_id: WorkspaceId, *, warm: bool) -> Hosts:
+        known, now = self._workspaces.get(workspace_id), self._context.clock.monotonic()
+        if known is None or not warm or now - known.read_at > _CACHE_SECONDS:
+            try:
+                found = self._context.store.access.get_workspace(workspace_id).allowed_hosts
+                known = self._workspaces[workspace_id] = _KnownList(found, now)
+            except Unavailable:
+                if known is None:
+                    raise
+        return known.hosts
+
+    def _inherit(self, session: Session, workspace_list: Hosts) -> HostLimits:
+        store, limits = self._context.store, HostLimits(workspace_list, workspace_list)
+        with suppress(NotFound):  # Retention has deleted an ancestor. The session's own list came from it.
+            while session.parent_run_id is not None:
+                session = store.sessions.get_session(store.runs.get_run(session.parent_run_id, None).session_id, None)
+                if (own := session.options.get("allowed_hosts")) is not None:
+                    limits = limits.narrowed(own, self._read_setup_hosts(session))
+        return limits
+
+    def _read_setup_hosts(self, session: Session) -> Sequence[str]:
+        repository = read_repository(self._context.store.repositories, session)
+        return () if repository is None else repository.setup_hosts
+
+    def _find_provider(
+        self, assignment: Assignment, env: Mapping[str, str], listed: frozenset[Endpoint], *, is_chosen_freely: bool
+    ) -> Endpoint | None:
+        """Return the provider that the program reaches itself. A base URL must not widen an inherited list."""
+        rules = self._context.provider_rules(assignment.started.session.lane.profile)
+        if rules is None or assignment.has_bound_provider:
+            return None
+        default = hosts.find_endpoint(rules.env.get(rules.endpoint) or rules.default_url)
+        provider = hosts.find_endpoint(env[rules.endpoint]) if env.get(rules.endpoint) else default
+        if not (is_chosen_freely or provider == default or (provider and hosts.allows(listed, *provider))):
+            raise AgentError(
+                f"{rules.endpoint} names {format_host(*provider) if provider else 'no valid host'}, "
+                "which is not in the allowed_hosts of the workspace or the parent session",
+                code="hosts_forbidden",
+                hint="add it there, or use a secret that is bound to it",
+            )
+        return provider if assignment.proxy_url is None else None

@@ -1,0 +1,73 @@
+"""Test which hosts a worker lets a session reach, with a real store."""
+
+from contextlib import closing
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from sqlalchemy import update
+
+from oah.adapters.sql.schema.runs import sessions
+from oah.adapters.sql.store import open_store
+from oah.core.model.run import ReadyClass
+from oah.errors import AgentError
+from oah.worker.execution.network_access import NetworkAccess
+from oah.worker.state.assignments import Assignment
+from tests.support import worker_doubles
+from tests.support.provider import RULES
+from tests.support.store_driver import StoreDriver, fence_of
+
+API, PROVIDER = "localhost:8787", "provider.invalid:443"
+
+
+@pytest.fixture
+def site(sqlite_url):
+    with closing(open_store(sqlite_url)) as store:
+        driver = StoreDriver(store, sqlite_url)
+        parts = {"home_rules": lambda _: True, "provider_rules": lambda _: RULES, "api_url": lambda: f"http://{API}"}
+        context = worker_doubles.context(store, None, has_private_networks=True, **parts)
+
+        def begin(session, env=None, *, parent=None, context=context, **options):
+            driver.session(session)
+            with store._database.write() as connection:
+                connection.execute(update(sessions).filter_by(id=session).values(options=options, parent_run_id=parent))
+            driver.submit(session, session)
+            started = driver.start(session)
+            assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE)
+            NetworkAccess(context, lambda: None).restrict(assignment, env or {}, warm=False)
+            return assignment
+
+        yield SimpleNamespace(**locals())
+
+
+def reach(network):
+    return {f"{host}:{port}" for host, port in network.endpoints}
+
+
+def test_only_a_list_gives_a_private_network(site):
+    assert site.begin("free").network is None
+    assert reach(site.begin("empty", allowed_hosts=[]).network) == {API, PROVIDER}
+    assert reach(site.begin("own", {"BASE": "http://gw.test"}, allowed_hosts=[]).network) == {API, "gw.test:80"}
+    with pytest.raises(AgentError) as refused:
+        site.begin("landlock", context=replace(site.context, has_private_networks=False), allowed_hosts=[])
+    assert refused.value.code == "hosts_unenforceable"
+
+
+def test_workspace_list_narrows_older_sessions_and_their_provider(site):
+    site.store.access.update_workspace("default", {"allowed_hosts": ["a.test:443", "b.test:443"]}, by="test")
+    assert reach(site.begin("none").network) == {API, PROVIDER, "a.test:443", "b.test:443"}
+    assert reach(site.begin("wide", allowed_hosts=["a.test", "c.test"]).network) == {API, PROVIDER, "a.test:443"}
+    assert PROVIDER not in reach(site.begin("listed", {"BASE": "https://a.test/v1"}).network)
+    with pytest.raises(AgentError) as refused:
+        site.begin("other", {"BASE": "https://c.test"})
+    assert refused.value.code == "hosts_forbidden"
+
+
+def test_descendants_and_their_setup_stay_within_the_parents_lists(site):
+    repository = {"url": "https://git.test/a.git", "setup_hosts": ["b.test:443"]}
+    parent = site.begin("a", allowed_hosts=["a.test:443"], repository=repository)
+    site.begin("b", parent="a")
+    child = site.begin("c", parent="b", repository={**repository, "setup_hosts": ["b.test", "c.test"]})
+    for each in (parent, child):
+        assert reach(each.network) == {API, PROVIDER, "a.test:443"}
+        assert reach(each.setup_network) - reach(each.network) == {"b.test:443"}
