@@ -12,7 +12,7 @@ AGENT_SESSION_OPTIONS = ("model", "effort", "instructions", "permissions", "mcp_
 """The session options that a profile must support. A default for one agent does not apply to another."""
 AGENT_RUN_OPTIONS = ("attachments", "output_schema")
 """The run options that a profile must support."""
-CHANGEABLE_OPTIONS = ("model", "effort", "permissions")
+CHANGEABLE_OPTIONS = ("model", "effort", "permissions", "allowed_hosts")
 """The session options that can change between runs."""
 
 
@@ -55,6 +55,7 @@ class RepositoryFields(TypedDict):
     signing_secret: NotRequired[Annotated[str, "Secret with the SSH key that signs commits."]]
     hooks: NotRequired[Annotated[bool, "Whether OAH runs the clone's git hooks."]]
     setup_inputs: NotRequired[Annotated[list[str], "Paths or globs on which the cached setup depends."]]
+    setup_hosts: NotRequired[Annotated[list[str], "Hosts that the setup may reach besides `allowed_hosts`."]]
 
 
 class RepositoryOptions(RepositoryFields):
@@ -87,6 +88,7 @@ class SessionOptions(TypedDict):
     mcp_servers: NotRequired[Annotated[dict[str, McpServer], "MCP servers by name."]]
     max_memory_bytes: NotRequired[Annotated[int, "Limit on the memory of all the session's processes."]]
     max_processes: NotRequired[Annotated[int, "Limit on the number of the session's processes."]]
+    allowed_hosts: NotRequired[Annotated[list[str], "The only hosts that the session may reach."]]
 
 
 class RunOptions(TypedDict):

@@ -322,7 +322,8 @@ class RepositoryWorkflow:
         self, name: str, command: str, directory: str | None = None, cache: SetupCache | None = None
     ) -> tuple[bool, str]:
         script = command if directory is None else f"cd {shlex.quote(f'./{directory}')}\n{command}"
-        run = functools.partial(self._tools.run_command, script, timedelta(seconds=self.repository.timeout_seconds))
+        timeout = timedelta(seconds=self.repository.timeout_seconds)
+        run = functools.partial(self._tools.run_command, script, timeout, setup=name == "setup")
         if cache is not None:  # Other commits, such as those of a pull request, may run code that nobody has reviewed.
             is_reviewed = self._clone.head() == self._remote.base_head()
             run = functools.partial(cache.run, run, base=self._remote.base_branch(), may_save=is_reviewed)

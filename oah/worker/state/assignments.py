@@ -26,6 +26,7 @@ from oah.ports.store.protocol import RunFence, Settlement, StartedRun
 from oah.ports.workdir import Baseline
 from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.state.provider_requests import ProviderRequests
+from oah.worker.state.session_network import SessionNetwork
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,12 +102,20 @@ class Assignment:
     mask: SecretMask = RUN_KEY_MASK
     rotated_secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
     """Variables whose secrets have changed since the warm agent started."""
+    links_settings: bool = False
+    """Whether the agent's home links to the user's own files, which may name a provider."""
     requests: ProviderRequests | None = None
     """Set if the session uses the worker's proxy."""
     proxy_url: str | None = None
     """The address that replaces the provider's, if the program's model requests pass the proxy."""
     caller: Caller | None = None
     """The environment of the user whose `oah exec` started the session."""
+    has_bound_provider: bool = False
+    """Whether a bound secret decides where those requests go."""
+    network: SessionNetwork | None = None
+    """Set if the session has a host list."""
+    setup_network: SessionNetwork | None = None
+    """The network of the repository's setup, which may reach further hosts."""
     meter: AttemptMeter | None = None
     baseline: Baseline | None = None
     """The state of the git working tree before the run."""

@@ -1,5 +1,6 @@
 """Test the worker's proxy with a real store, between an HTTP client and a scripted provider."""
 
+import gzip
 import json
 import socket
 import threading
@@ -19,9 +20,12 @@ from oah.adapters.system.ids import SystemIds
 from oah.adapters.system.secrets import WorkerSecrets
 from oah.core.model.budget import Budget, BudgetPeriod
 from oah.core.model.lane import Lane
+from oah.core.model.report import RunReport
+from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.usage import Usage
 from oah.errors import AgentError, Unavailable
 from oah.ports.agent import TurnResult, TurnStatus
+from oah.ports.store.protocol import Settlement
 from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.monitoring.wait_reasons import get_wait_reasons
 from tests.support import eventually
@@ -123,6 +127,23 @@ def test_warm_agent_keeps_its_placeholder_and_each_run_its_usage(site):
     eventually(lambda: [site.usage(each).total_tokens for each in (first, second)] == [15, 30])
 
 
+def test_conversation_with_the_users_own_settings_neither_leaves_nor_enters_the_proxy(site):
+    def begin(session, on, **options):
+        site.driver.submit(session, options=options)
+        started = site.driver.start(session)
+        started = replace(started, session=replace(started.session, session_ref="conversation"))
+        return on.begin(started, {"KEY": KEY, "BASE": site.provider.url}, links_settings=True)
+
+    for session, options in (("limited", {"max_tokens": 100}), ("direct", {})):
+        first = begin(site.driver.session(session, lane=Lane("default", "noop")), site.worker, **options)
+        assert (first.env["KEY"] == KEY) == (session == "direct")
+        site.store.usage.record_usage(first.assignment.fence, Usage(input_tokens=1))
+        site.driver.settle(first.started)
+    assert begin("limited", site.other).env["KEY"] != KEY
+    with pytest.raises(AgentError, match="cannot move to the proxy"):
+        begin("direct", site.other, max_tokens=100)
+
+
 def test_placeholder_works_only_for_its_session_on_its_worker(site):
     attempt, neighbour, elsewhere = site.begin(), site.begin("s2"), site.begin("s3", on=site.other)
     for headers in ({"x-api-key": elsewhere.env["KEY"]}, {"x-api-key": KEY}, {"api-key": neighbour.env["KEY"]}):
@@ -197,10 +218,30 @@ def test_unreachable_provider_is_a_retryable_error(site):
     assert (response.status_code, response.headers["x-should-retry"]) == (502, "true")
 
 
+def test_compressed_response_is_metered_in_bounded_parts(site, monkeypatch):
+    sizes, feed, body = [], exchange.KeyFilter.feed, START + b":" * 2_000_000
+    monkeypatch.setattr(exchange.KeyFilter, "feed", lambda self, data: sizes.append(len(data)) or feed(self, data))
+    for encoding in ("gzip", "gzip, gzip"):
+        site.provider.replies.append(Reply(body=[gzip.compress(body)], headers={"content-encoding": encoding}))
+    attempt = site.begin()
+    assert (attempt.ask().content == body, attempt.ask().status_code) == (True, 502)
+    assert (max(sizes), attempt.assignment.requests.total.total_tokens) == (exchange.CHUNK_BYTES, 8)
+
+
+def test_burst_of_connections_is_served(site):
+    attempt = site.begin()
+    with ExitStack() as stack:
+        first, *_, last = [stack.enter_context(connect(attempt)) for _ in range(200)]
+        for connection in (last, first):
+            connection.sendall(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
+            assert connection.recv(12) == b"HTTP/1.1 401"
+
+
 def test_sizes_and_connections_are_bounded(site, monkeypatch):
     monkeypatch.setattr(exchange, "MAX_REQUEST_BYTES", 1_000)
     monkeypatch.setattr(server, "MAX_SESSION_REQUESTS", 1)
-    monkeypatch.setattr(server, "MAX_UNIDENTIFIED", 4)
+    monkeypatch.setattr(server, "MAX_REQUESTS", 3)
+    monkeypatch.setattr(server, "SPARE_CONNECTIONS", 2)
     attempt, gate = site.begin(), threading.Event()
     assert site.begin("s2").ask(content=b"x" * 1_001).status_code == 413
     assert send_raw(attempt, b"GET / HTTP/1.1\r\nx: " + b"x" * 70_000) == 431
@@ -238,6 +279,31 @@ def test_cost_that_the_program_reports_late_counts_once(site):
     second = site.begin(warm=WarmAgent())
     second.ask()
     assert finish(second, replace(DONE, usage=Usage(cost_usd=2 * price))).usage.cost_usd == pytest.approx(price)
+
+
+def test_usage_counts_once_across_checkpoints_and_workers(site):
+    def checkpoint(attempt, responses):
+        logged = Usage(input_tokens=10 * responses, output_tokens=5 * responses)
+        assert site.store.conversations.record_checkpoint(attempt.assignment.fence, None, logged)
+
+    first = site.begin(max_tokens=75)
+    first.ask(), first.ask(), first.ask()
+    checkpoint(first, 2)  # The program's log lacks the request for a title.
+    eventually(lambda: site.usage(first).total_tokens == 45)
+    site.store.attempts.release([first.assignment.fence])
+    second = site.other.begin(site.driver.start("s1"), BOUND)
+    for responses in (1, 2):
+        assert second.ask().status_code == 200
+        checkpoint(second, responses)
+    assert second.ask().status_code == 429
+    report = RunReport(usage=finish(second, replace(DONE, usage=Usage(input_tokens=20, output_tokens=10))).usage)
+    site.store.attempts.settle([Settlement(second.assignment.fence, Outcome(RunStatus.FAILED, report=report))])
+    session, [workspace] = (
+        site.store.sessions.get_session("s1", None),
+        site.store.usage.usage_by_agent("default").values(),
+    )
+    for usage in (site.usage(first), session.usage, workspace):
+        assert (usage.total_tokens, usage.cost_usd) == (75, pytest.approx(5 * 0.0000625))
 
 
 def test_limited_run_warns_if_the_proxy_saw_no_usage(site):

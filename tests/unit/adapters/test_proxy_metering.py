@@ -1,12 +1,14 @@
 """Test how the proxy reads usage and waits from the providers' responses."""
 
 import json
+import ssl
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 
 import pytest
 
+from oah.adapters.proxy import server
 from oah.adapters.proxy.headers import KeyFilter, parse_retry_after
 from oah.adapters.proxy.metering import MAX_DOCUMENT_BYTES, UsageReader
 from oah.core.model.usage import UNKNOWN_USAGE, Usage
@@ -55,6 +57,11 @@ def test_usage_at_the_end_of_a_long_event_is_found():
     assert usage == measure(json.dumps({"model": "gpt-5", "usage": RESPONSES}))
 
 
+@pytest.mark.parametrize("model", ["claude-opus-5-5", "claude-opus-5-6", "gpt-6.2-sol", "gpt-5.6-luna"])
+def test_default_models_of_the_supported_programs_have_a_price(model):
+    assert measure(json.dumps({"model": model, "usage": RESPONSES})).cost_usd > 0
+
+
 def test_unknown_model_has_no_cost_unless_a_known_one_was_requested():
     body = json.dumps({"model": "house-model", "usage": RESPONSES})
     assert measure(body) == measure(body, requested="house-alias") == USAGE
@@ -82,3 +89,11 @@ def test_key_is_masked_wherever_the_stream_is_split():
     for split in range(len(data)):
         keys = KeyFilter(["sk-secret-key"])
         assert keys.feed(data[:split]) + keys.feed(data[split:]) + keys.flush() == b"ss-key sk-*************, sk-s"
+
+
+def test_certificates_are_verified_without_the_strict_profile(monkeypatch):
+    strict = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    strict.verify_flags |= ssl.VERIFY_X509_STRICT
+    monkeypatch.setattr(server.httpx, "create_ssl_context", lambda: strict)
+    context = server._create_tls_context()
+    assert (context.verify_mode, context.verify_flags & ssl.VERIFY_X509_STRICT) == (ssl.CERT_REQUIRED, 0)

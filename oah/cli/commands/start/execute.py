@@ -44,10 +44,10 @@ _FIRST_PROMPT_FIELDS = ("attachments", "command", "delay_seconds", "run_at", "on
 _HELP_SECTIONS = {
     "Common options": "--agent --model --permissions --yes --continue --keep --session --attach --file",
     "Input and output": "--stdin --quiet --json --output-schema --command",
-    "Agent": "--effort --instructions --mcp-servers --env --secret --max-memory --max-processes",
+    "Agent": "--effort --instructions --mcp-servers --env --secret --allow-host --max-memory --max-processes",
     "Directory and repository": (
         "--cwd --no-cwd --worktree --repo --ref --repo-secret --setup --check --push --pr --auto-publish"
-        " --branch --base --continue-pr --subdirectory --setup-input --hooks --pr-title --pr-body --draft"
+        " --branch --base --continue-pr --subdirectory --setup-input --setup-host --hooks --pr-title --pr-body --draft"
     ),
     "Time limits": "--timeout --idle-timeout --step-timeout --model-timeout --start-timeout --deadline",
     "Spending limits": "--max-cost --max-tokens",
@@ -98,7 +98,8 @@ def execute(
       oah exec -c --permissions edit 'Fix what you found'
 
     Without a server, a private one is started. In a terminal it stays for a few minutes; `oah down` stops it. Without
-    --agent, the installed agent is used. --model, --effort and --permissions can change when a session continues.
+    --agent, the installed agent is used. --model, --effort, --permissions and --allow-host can change when a session
+    continues.
 
     The reply goes to standard output. Progress, questions, the diff and the token count go to standard error. Exits
     with 0 if the run completes and 1 otherwise. Ctrl-C cancels the run, and a second Ctrl-C kills the agent.
@@ -163,6 +164,18 @@ def _converse(
             _print_changes(run, preview=not quiet)
         prompt = f"I refused your last tool call. Continue the task as follows: {follower.refusal}"
         spec = {name: value for name, value in spec.items() if name not in _FIRST_PROMPT_FIELDS}
+        spec |= _deduct_usage(spec, run)
+
+
+def _deduct_usage(spec: Spec, run: Document) -> Spec:
+    """Return what a run has left of the command's limits. Raises OahError `usage_limit` if that is nothing."""
+    usage = {name: value or 0 for name, value in run["usage"].items()}
+    used = {"max_tokens": usage["input_tokens"] + usage["output_tokens"], "max_cost_usd": usage["cost_usd"]}
+    left = {name: spec[name] - amount for name, amount in used.items() if name in spec}
+    if any(amount <= 0 for amount in left.values()):
+        message = f"run {run['id']} reached the limit, so the agent did not get your reason"
+        raise OahError(message, code="usage_limit", hint="continue with: oah exec -c 'PROMPT'")
+    return left
 
 
 @contextlib.contextmanager
