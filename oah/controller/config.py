@@ -30,6 +30,8 @@ class ControllerConfig:
     relay_every: timedelta = timedelta(seconds=1)
     relay_older_than: timedelta = timedelta(seconds=2)
     home_wait: timedelta = timedelta(minutes=1)
+    wakes_everyone: bool = False
+    """Whether sleeping is turned off, so that runs which still sleep must wake."""
     measure_every: timedelta = timedelta(seconds=5)
     jobs_every: timedelta = timedelta(seconds=2)
     mail_every: timedelta = timedelta(seconds=1)
@@ -113,6 +115,7 @@ def build_controller_config(settings: Settings, profiles: Mapping[str, Override]
         overdue=timedelta(seconds=settings.mail.overdue_seconds),
         wake=wake.Rules(timedelta(seconds=settings.mail.wake_pause_seconds), settings.mail.wake_failures),
         home_wait=timedelta(seconds=settings.home_wait_seconds),
+        wakes_everyone=not settings.worker.sleep_seconds,
         dead_letters=settings.limits.dead_letters,
         retention=build_retention_rules(settings),
         prune_every=timedelta(seconds=settings.retention.every_seconds),

@@ -51,6 +51,7 @@ from oah.services.recovery.stale_owners import StaleOwnerSweep
 from oah.services.recovery.worker_cleanup import WorkerCleanup
 from oah.services.runs.cancel import CancelChildren
 from oah.services.runs.expire import ExpireRuns
+from oah.services.runs.wake import WakeRuns
 from oah.services.scaling.autoscaler import Autoscaler
 from oah.services.schedules.scheduler import CronScheduler
 
@@ -119,6 +120,7 @@ class LeaderServices:
     relay: RelayRuns
     recover: RecoverOwners
     expire: ExpireRuns
+    wake: WakeRuns
     letters: DeadLetterEvictor
     poison: PoisonSweep
     messages: AgentMessageSweep
@@ -137,6 +139,7 @@ class LeaderServices:
             PeriodicTask("epoch", timedelta(0), self.keep_epoch, prerequisite=True),
             PeriodicTask("sweep", timedelta(0), lambda: self.sweep(epoch())),
             PeriodicTask("expire", timedelta(0), lambda: self.expire(epoch())),
+            PeriodicTask("wake", timedelta(0), lambda: self.wake(epoch())),
             PeriodicTask("look_again", rules.recheck_every, lambda: self.reconcile.recheck(epoch())),
             PeriodicTask("audit", rules.audit_every, lambda: self.audit(epoch(), self.should_continue)),
             PeriodicTask(
@@ -197,6 +200,7 @@ def create_services(
         relay=RelayRuns(store.queues, places, telemetry, rules.relay_older_than),
         recover=recover,
         expire=ExpireRuns(store.timeouts, store.queues, broker, places, telemetry, decisions),
+        wake=WakeRuns(store, broker, everyone=rules.wakes_everyone),
         letters=DeadLetterEvictor(store.dead_letters, broker, telemetry, rules.dead_letters),
         poison=PoisonSweep(store.dead_letters, broker),
         messages=AgentMessageSweep(store, broker, telemetry, decisions, rules.wake, rules.overdue),

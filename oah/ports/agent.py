@@ -13,7 +13,7 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Protocol
 
-from oah.core.model.checkpoint import OpenTurn, TurnProgress
+from oah.core.model.checkpoint import Approval, OpenTurn, TurnProgress
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import Question
 from oah.core.model.record import record
@@ -151,6 +151,7 @@ class TurnRequest:
         delivered: Called once in the slot thread after verified or unverified delivery. Must not block.
         turn: Identifies the run's own input in `ResumeInfo.open_turn`. Empty for other input.
         continues: `input` is a notice that continues `ResumeInfo.open_turn`.
+        approval: Answers the turn's first question for a person, if that is about exactly the approved call.
         progressed: Called in the slot thread by drivers that can continue a turn. Must not block.
     """
 
@@ -171,6 +172,7 @@ class TurnRequest:
     delivered: Callable[[InjectionOutcome], None] = lambda outcome: None
     turn: str = ""
     continues: bool = False
+    approval: Approval | None = None
     progressed: Callable[[TurnProgress], None] = lambda progress: None
 
 
@@ -318,6 +320,12 @@ class Agent(Protocol):
         """Return whether the terminal still shows the question of a `waiting` turn.
 
         A user may have answered at the terminal. Callable from any thread, and cheap while the screen is unchanged.
+        """
+
+    def identify_only_call(self) -> str | None:
+        """Return the digest of the call whose approval is all that a `waiting` turn still does, or else None.
+
+        The digest is empty if the call cannot be recognized later. Callable from any thread.
         """
 
     def is_question_untouched(self) -> bool:

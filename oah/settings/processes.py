@@ -69,6 +69,8 @@ class WorkerSettings(Section):
     """
     wait_timeout_seconds: float = Field(default=86_400, gt=0)
     """Maximum wait for the answer to an agent's question. Profiles can override it."""
+    sleep_seconds: float = Field(default=600, ge=0, le=10**9)
+    """Wait for an approval after which a run's processes stop until the answer. With 0, no run sleeps."""
     warm_idle_seconds: float = Field(default=600, gt=0)
     """How long an idle agent process is kept for its session's next run."""
     session_memory_bytes: int | None = Field(default=None, gt=0)

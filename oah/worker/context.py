@@ -11,7 +11,7 @@ from typing import Protocol
 from oah.core.model.drain import AtDeadline
 from oah.core.model.home import HomeMode, HomeRules
 from oah.core.model.hook import Hook
-from oah.core.model.ids import WorkerId, WorkspaceId
+from oah.core.model.ids import SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.provider_rules import ProviderRules
 from oah.core.policy import claim_order, pressure, retry
@@ -68,6 +68,8 @@ class WorkerRules:
     """Interval between cleanups of closed sessions' directories."""
     checkpoint: timedelta = timedelta(seconds=30)
     """Interval between the checkpoints of a turn, or zero for none."""
+    sleep: timedelta = timedelta(minutes=10)
+    """Wait for an approval after which a run falls asleep, or zero for never."""
     agent_uid: int | None = None
     agent_gid: int | None = None
     """Agents run with this user and group ID. None keeps the worker's own."""
@@ -190,6 +192,8 @@ class WorkerContext:
     """Delivery attempts after which a message becomes a dead letter."""
     wait_timeout: Callable[[str], timedelta] = lambda profile: timedelta(days=1)
     """Returns how long a question from the profile's agent may remain unanswered."""
+    is_watched: Callable[[SessionId], bool] = lambda session: False
+    """Returns whether a viewer is attached to a session's terminal."""
     preflight: Preflight | None = None
     """Checks that must pass before the worker registers."""
     on_ready: Callable[[], None] = lambda: None

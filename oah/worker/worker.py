@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.worker import WorkerState, describe_pressure
+from oah.core.policy.pressure import Resource
 from oah.errors import Unavailable
 from oah.ports.store.types import RunTransitionResult
 from oah.ports.terminal import HostLost
@@ -31,6 +32,7 @@ from oah.worker.control.cordons import CordonState
 from oah.worker.control.rollout_membership import RolloutMembership
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.control.shutdown import TICK_SECONDS, WorkerShutdown
+from oah.worker.control.sleep import SleepTimer
 from oah.worker.dispatch.balancer import Balancer
 from oah.worker.dispatch.claim_gate import ClaimGate
 from oah.worker.dispatch.claimer import Claimer
@@ -223,6 +225,13 @@ class Worker(ThreadComponent):
             self._hooks,
             crashed=lambda: self._crash is not None,
             grace=lambda: self.grace,
+        )
+        self._sleep_timer = SleepTimer(
+            context=self._context,
+            waiting=self._waiting,
+            drains=self._shutdown.drains,
+            draining=lambda: self._draining,
+            memory_pressure=lambda: Resource.MEMORY in self.slot_scaler.pressure.names,
         )
         self._cordons = CordonState(self._context, on_change=self._claim_gate.cordon)
         self._rollout: RolloutMembership = RolloutMembership(self._context, on_change=self._allow_released_runs)
@@ -433,6 +442,7 @@ class Worker(ThreadComponent):
         self._waiting.remove_child_wait(assignment)
 
     def _poll_waiting(self) -> None:
+        self._sleep_timer()
         self._shutdown.questions()
         self._child_waits()
 

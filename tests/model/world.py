@@ -560,6 +560,8 @@ class World:
                 services.promote(epoch)
             case "expire":
                 services.expire(epoch)
+            case "wake":
+                services.wake(epoch)
 
     def flush(self) -> None:
         """Flush Redis."""

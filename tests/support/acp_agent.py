@@ -71,6 +71,10 @@ class Session:
                 self.update({"sessionUpdate": "tool_call_update", "toolCallId": message["id"], "status": "completed"})
         self.say(",".join(answers[command] for command in commands))
 
+    def log(self, record: dict[str, Any]) -> None:
+        with self.file.open("a") as file:
+            file.write(json.dumps(record) + "\n")
+
     def edit(self, *changes: list[str | None]) -> None:
         """Ask for permission to replace old with new texts."""
         content = [{"type": "diff", "path": "notes.txt", "oldText": old, "newText": new} for old, new in changes]

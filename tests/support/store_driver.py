@@ -193,12 +193,14 @@ def audit(behind: RawDatabase) -> None:
     unended = {row[0] for row in behind.query("SELECT run_id FROM run_attempts WHERE ended_at IS NULL")}
     for run in runs:
         assert attempts[run[0]] == run[4], f"{run[0]}: attempt {run[4]}, recorded {attempts[run[0]]}"
-    assert unended == {run[0] for run in active}, "only active runs may have an open attempt"
+    assert unended == {run[0] for run in active if run[6]}, "only active runs that are awake may have an open attempt"
 
 
 def _audit_run(run: Sequence[Any], owners: dict[str, tuple[Any, ...]]) -> None:
     run_id, session, _, status, _, worker, token, not_started, not_ended = run[:9]
-    if status in ACTIVE:
+    if status == "waiting_tool" and token is None:
+        assert session not in owners and not_ended, f"{run_id} sleeps but has an owner"
+    elif status in ACTIVE:
         assert worker and token and not not_started and not_ended, f"active {run_id}: {run}"
         assert session in owners and owners[session][0] == token, f"I3: {run_id} runs without its owner row"
     else:

@@ -66,6 +66,10 @@ class NoopAgent:
         """See ports.agent.Agent."""
         return True
 
+    def identify_only_call(self) -> str | None:
+        """See ports.agent.Agent."""
+        return None
+
     def is_question_untouched(self) -> bool:
         """See ports.agent.Agent."""
         return True

@@ -87,6 +87,13 @@ class TurnLog:
         return bool(self._background) or any(call.nested for call in self.tools.open.values())
 
     @property
+    def does_several_things(self) -> bool:
+        """Whether a subagent, a background command or more than one call is in progress."""
+        return (
+            bool(self._subagents or self._background) or sum(not call.script for call in self.tools.open.values()) > 1
+        )
+
+    @property
     def usage(self) -> Usage:
         """The total of all model calls."""
         return sum(self._usage.values(), UNKNOWN_USAGE)

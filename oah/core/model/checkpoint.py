@@ -9,6 +9,8 @@ from oah.core.model.usage import UNKNOWN_USAGE, Usage
 
 CONTINUED_STEP = "run.continued"
 """Name of the system step that records a `Continuation`."""
+ASLEEP_KEY = "asleep"
+"""Key in a question step's data once its run has fallen asleep. The value is the call's digest, or empty if unknown."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,3 +61,11 @@ class Continuation:
     attempt: int
     checkpoint_at: datetime | None = None
     unknown_steps: tuple[int, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Approval:
+    """A person's permission for one call, given while its run slept. `call` is that call's digest."""
+
+    call: str
+    choice: str

@@ -2,6 +2,7 @@
 
 A question is an open `wait` step in `run_steps`, identified by run and step number. While it is open, the run is
 `waiting_tool` and its owner row is parked. The agent stays alive on its worker without using a slot.
+A run that sleeps has neither an agent nor an owner; see `oah.adapters.sql.runs.sleep`.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Protocol
 
-from oah.core.model.ids import WorkerId
+from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.run import Step
 from oah.ports.store.steps import RunCaller
 from oah.ports.store.types import RunFence, RunTransitionResult
@@ -81,6 +82,20 @@ class QuestionStore(Protocol):
         """Move answered runs back to `running`, unpark their owner rows and emit `run.resumed`.
 
         Returns None for a run that is unanswered or no longer owned by this worker. Idempotent.
+        """
+        ...
+
+    def record_sleep(self, fence: RunFence, number: int, call: str) -> RunTransitionResult:
+        """End the attempt of a run whose processes are gone, and leave its question open. `call` is a digest.
+
+        A run that has resumed meanwhile is released instead. A repeated call is not applied.
+        """
+        ...
+
+    def wake_runs(self, *, limit: int, everyone: bool = False) -> list[tuple[SessionId, int]]:
+        """Queue sleeping runs that have an answer, and end those that are stopped or past their deadline.
+
+        With `everyone`, the others are queued too. Returns the sessions with their latest event numbers.
         """
         ...
 

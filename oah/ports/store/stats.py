@@ -31,7 +31,9 @@ class LaneRunCounts:
     running: int = 0
     """Runs that hold a slot."""
     waiting: int = 0
-    """Parked runs waiting for an answer. Their agents are alive but hold no slot."""
+    """Runs waiting for an answer. They hold no slot."""
+    hostless: int = 0
+    """Those of them that sleep and can wake on any host, so that they need no worker."""
 
 
 class RunStatsStore(Protocol):

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
 
+from oah.core.model.checkpoint import ASLEEP_KEY
 from oah.core.model.epoch import EpochState
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
@@ -95,6 +96,8 @@ def _add_step_details(reason: WaitReason, step: Step) -> WaitReason:
         return WaitReason(WaitCode.WAITING_CHILDREN, "waiting for its child runs to finish", {"since": step.at})
     if "answer" in step.data:
         return replace(reason, message="answered; resumes when its worker has a free slot", data=data)
+    if ASLEEP_KEY in step.data:
+        return replace(reason, message="asleep until the agent's question is answered", data={**data, "asleep": True})
     return replace(reason, data=data)
 
 

@@ -67,7 +67,8 @@ class AttachServer(ThreadComponent):
         self._writers = WriteLeases()
         self._server: EndpointServer | None = None
         self._lock = threading.Lock()
-        self._viewers = 0
+        self._viewers: list[SessionId] = []
+        """The session of each viewer."""
 
     @property
     def address(self) -> tuple[str, int] | None:
@@ -128,7 +129,7 @@ class AttachServer(ThreadComponent):
         return None if resource == "files" else self._check_upgrade(session_id, resource, request)
 
     def _check_upgrade(self, session_id: SessionId, resource: str, request: EndpointRequest) -> EndpointResponse | None:
-        if self._viewers >= MAX_VIEWERS:
+        if len(self._viewers) >= MAX_VIEWERS:
             return _problem(503, "too_many_viewers", "this worker has too many viewers")
         if resource != "keyboard":
             return _no_terminal_response() if self._terminals.find(session_id) is None else None
@@ -145,7 +146,7 @@ class AttachServer(ThreadComponent):
         if resource == "files":
             self._serve_files(connection, session_id)
             return
-        self._adjust_viewers(1)
+        self._change_viewers(self._viewers.append, session_id)
         try:
             if resource == "keyboard":
                 self._stream_input(connection, session_id)
@@ -153,7 +154,7 @@ class AttachServer(ThreadComponent):
                 self._stream_output(connection, session_id, once=resource == "screen")
             connection.close()
         finally:
-            self._adjust_viewers(-1)
+            self._change_viewers(self._viewers.remove, session_id)
 
     def _stream_output(self, connection: EndpointConnection, session_id: SessionId, *, once: bool) -> None:
         live = self._terminals.find(session_id)
@@ -180,15 +181,20 @@ class AttachServer(ThreadComponent):
                 live.detach_writer()
             self._update_gauges()
 
-    def _adjust_viewers(self, change: int) -> None:
+    def is_watched(self, session_id: SessionId) -> bool:
+        """Return whether a viewer is attached to the session's terminal."""
         with self._lock:
-            self._viewers += change
+            return session_id in self._viewers
+
+    def _change_viewers(self, change: Callable[[SessionId], None], session_id: SessionId) -> None:
+        with self._lock:
+            change(session_id)
         self._update_gauges()
 
     def _update_gauges(self) -> None:
         writers = len(self._writers)
         self._telemetry.gauge("oah_viewers", writers, kind="write")
-        self._telemetry.gauge("oah_viewers", max(self._viewers - writers, 0), kind="read")
+        self._telemetry.gauge("oah_viewers", max(len(self._viewers) - writers, 0), kind="read")
 
 
 def _serialize_screen(live: LiveTerminal) -> dict[str, Any]:

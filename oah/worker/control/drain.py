@@ -65,6 +65,13 @@ class DrainController:
         return None if action is AtDeadline.WAIT else action
 
     @property
+    def named_action(self) -> AtDeadline | None:
+        """The action for unfinished runs that the drain or the worker's settings name, unless it is the default."""
+        request, default_action = self._request, self._context.rules.drain_then
+        action = None if request is None else request.then
+        return action or (None if default_action is AtDeadline.REQUEUE else default_action)
+
+    @property
     def requeues_on_signal(self) -> bool:
         """Whether a shutdown would requeue the runs that outlast its grace period."""
         return self._context.rules.drain_then is AtDeadline.REQUEUE and self.deadline_action is not AtDeadline.FAIL

@@ -70,6 +70,8 @@ class OpenQuestions:
         untouched = _is_untouched(assignment, turn)
         turn.agent.close(timedelta(0))
         assignment.agent = turn.agent
+        if assignment.sleeps_on is not None:  # The question stays open.
+            return
         assignment.unanswered = untouched and _is_untouched(assignment, turn)
         with contextlib.suppress(Unavailable):  # The release reports an answer that is stored nevertheless.
             self._context.store.questions.withdraw_question(assignment.fence, turn.number)

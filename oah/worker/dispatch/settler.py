@@ -35,6 +35,7 @@ from oah.worker.state.assignments import (
     FinishedAttempt,
     OrphanedAttempt,
     ReleasedAttempt,
+    SleepingAttempt,
     SuspendedAttempt,
     UnansweredAttempt,
 )
@@ -257,6 +258,7 @@ class Settler:
     def _commit(self, batch: Sequence[ExecutionResult]) -> None:
         finished = [item for item in batch if isinstance(item, FinishedAttempt)]
         returned = [item for item in batch if isinstance(item, ReleasedAttempt)]
+        sleeping = [item for item in batch if isinstance(item, SleepingAttempt)]
         unanswered = [item for item in batch if isinstance(item, UnansweredAttempt)]
         orphaned = [item for item in batch if isinstance(item, OrphanedAttempt)]
         unparked = [item for item in batch if isinstance(item, EvictedAgent)]
@@ -264,6 +266,7 @@ class Settler:
         groups: list[tuple[Sequence[ExecutionResult], Callable[[], None]]] = [
             (finished, lambda: self._finish(finished)),
             (returned, lambda: self._release(returned)),
+            (sleeping, lambda: self._record_sleep(sleeping)),
             (unanswered, lambda: self._route_unanswered(unanswered)),
             (orphaned, lambda: self._recover_orphans(orphaned)),
             (unparked, lambda: self._unpark(unparked)),
@@ -331,6 +334,11 @@ class Settler:
         replies = self._service.release([item.fence for item in items])
         for item, after in zip(items, replies, strict=True):
             self._queue_placement(item.fence.session_id, item.fence.token, self._route_released(after))
+
+    def _record_sleep(self, items: Sequence[SleepingAttempt]) -> None:
+        for item in items:  # After a repeated write, the leader frees the session when its lease has expired.
+            after = self._context.store.questions.record_sleep(item.fence, item.number, item.call)
+            self._queue_placement(item.fence.session_id, item.fence.token, after)
 
     def _route_released(self, after: RunTransitionResult) -> RunTransitionResult:
         """Reserve a run that a rollout interrupted for restarted workers. A suspect keeps its class."""

@@ -5,9 +5,11 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Sequence
+from dataclasses import replace
 
 from oah.core.model.run import Step
 from oah.core.policy import continuation as policy
+from oah.core.policy.sleep import find_answer
 from oah.errors import OahError
 from oah.ports.agent import Agent, AgentKind
 from oah.worker.context import WorkerContext
@@ -35,12 +37,18 @@ class TurnCheckpoints:
             return
         steps, restored = self._read_steps(assignment), assignment.restored
         continuation = policy.plan_continuation(found, restored, steps)
+        # An older checkpoint would lack the call that the answer is about.
+        answer = find_answer(steps, started.run.attempt) if policy.lacks_only_open_call(continuation, steps) else None
+        if answer is not None:
+            continuation = replace(continuation, unknown_steps=())
+            assignment.approval = None if place.cwd_is_older else answer.approval
         assignment.notice = policy.write_notice(
             continuation,
             steps,
             new_cwd=place.cwd if restored is not None and restored.cwd != place.cwd else None,
             omitted=[path for path in place.omitted if not path.startswith("~/")],
             cwd_is_older=place.cwd_is_older,
+            approved=None if answer is None else answer.approved,
         )
         try:
             self._context.store.conversations.record_continuation(assignment.fence, continuation)

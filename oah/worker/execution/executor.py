@@ -384,6 +384,7 @@ class AttemptExecutor:
             command=run.allows_command and is_own,
             turn=turn_key(run) if is_own else "",
             continues=is_own and assignment.notice is not None,
+            approval=assignment.approval if is_own else None,
             progressed=record_progress,
             timeout=None if run.timeout is None else max(run.timeout - assignment.spent, timedelta(0)),
             deadline_in=time_until_deadline(self._context, assignment),

@@ -21,6 +21,7 @@ from oah.worker.state.assignments import (
     FinishedAttempt,
     OrphanedAttempt,
     ReleasedAttempt,
+    SleepingAttempt,
     UnansweredAttempt,
 )
 from oah.worker.state.warm_agents import WarmAgents
@@ -95,11 +96,13 @@ class FailureHandler:
     def handle_drain(
         self, assignment: Assignment, started_at: float, kind: str, *, question_open: bool
     ) -> ExecutionResult:
-        """Build the result for a turn interrupted by a drain.
+        """Build the result for a turn interrupted by a drain, or for a run that falls asleep.
 
         Unless the drain specifies an action, the recovery policy decides about a waiting run whose agent may have
         received an answer. A run that has resumed with an answer counts as running.
         """
+        if assignment.sleeps_on is not None and assignment.waited is not None:
+            return SleepingAttempt(assignment.fence, assignment.waited.number, assignment.sleeps_on)
         self.count_kill("drain")
         if assignment.drained is AtDeadline.FAIL:
             error = RunError("worker_drained", "the run did not finish before its worker's drain deadline")

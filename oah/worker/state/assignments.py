@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from oah.core.model.checkpoint import TurnPosition, TurnProgress
+from oah.core.model.checkpoint import Approval, TurnPosition, TurnProgress
 from oah.core.model.drain import AtDeadline
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.message import AgentMessage
@@ -118,6 +118,10 @@ class Assignment:
     """The result of a turn that an earlier attempt completed, which stands in for the run's input."""
     notice: str | None = None
     """The text that replaces the run's input, because the agent continues an interrupted turn."""
+    approval: Approval | None = None
+    """The approval that woke the run, for the turn that the notice starts."""
+    sleeps_on: str | None = None
+    """The digest of the call that awaits approval, once the run is falling asleep. `requeue` is then set too."""
     restored: TurnPosition | None = None
     """The position of the run's checkpoint, if the conversation comes from it and not from a surviving disk."""
     progress: TurnProgress = field(default_factory=TurnProgress)
@@ -164,6 +168,15 @@ class ReleasedAttempt:
 
     fence: RunFence
     ready_class: ReadyClass
+
+
+@dataclass(frozen=True, slots=True)
+class SleepingAttempt:
+    """A run that falls asleep on question `number`, about the call with this digest. Its tree is verified empty."""
+
+    fence: RunFence
+    number: int
+    call: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,5 +232,11 @@ class AutoAnswer:
 
 
 ExecutionResult = (
-    FinishedAttempt | ReleasedAttempt | UnansweredAttempt | OrphanedAttempt | EvictedAgent | SuspendedAttempt
+    FinishedAttempt
+    | ReleasedAttempt
+    | SleepingAttempt
+    | UnansweredAttempt
+    | OrphanedAttempt
+    | EvictedAgent
+    | SuspendedAttempt
 )

@@ -196,12 +196,19 @@ class WaitingRuns:
         else:
             log.info("run %s: its question was answered at the terminal", fence.run_id)
 
-    def end(self, assignment: Assignment) -> None:
-        """End a waiting turn in a new thread, unless another thread has already taken it."""
+    def end(self, assignment: Assignment, *, sleeps_on: str | None = None) -> None:
+        """End a waiting turn in a new thread, unless another thread has already taken it.
+
+        With `sleeps_on`, the digest of its call, the run falls asleep. It does not if it is about to resume or end.
+        """
         session_id = assignment.fence.session_id
         with self._lock:
             if self._waiting.get(session_id) is not assignment:
                 return
+            if sleeps_on is not None:
+                if session_id in self._enqueued_at or assignment.is_withdrawn():
+                    return
+                assignment.sleeps_on, assignment.requeue = sleeps_on, True
             del self._waiting[session_id]
             self._enqueued_at.pop(session_id, None)
             self._off_screen.discard(session_id)

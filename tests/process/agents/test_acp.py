@@ -14,7 +14,7 @@ import pytest
 from oah.adapters.agents.acp import pipes
 from oah.adapters.agents.host_client.connection import boottime
 from oah.adapters.agents.logs.checkpoint import REPEAT_NOTE
-from oah.core.model.checkpoint import OpenTurn
+from oah.core.model.checkpoint import Approval, OpenTurn
 from oah.errors import AgentError, InvalidRequest, LeaseError
 from oah.ports.agent import TurnRequest
 from oah.ports.store.commands import InputDelivery
@@ -252,6 +252,40 @@ def test_turn_after_a_continued_one_is_not_marked_as_a_repeat(harness: Bench, tm
     agent = harness.open("continuing", home=str(tmp_path), session_ref=ref, run_id="run_1")
     agent.run_turn(replace(request, attempt=2, input="notice", continues=True, goes_on=True), HeldTurn())
     assert agent.run_turn(replace(request, attempt=2, input="fix it", turn=""), HeldTurn()).output == "fix it"
+
+
+def test_approval_answers_only_the_same_call_in_the_same_directory_once(harness: Bench) -> None:
+    def ask(agent, *commands, directory="/a", approval=None):
+        actions = [["log", {"id": command, "cwd": directory}] for command in commands]
+        text = script(*actions, *(["ask", command] for command in commands))
+        control, request = HeldTurn(), replace(REQUEST, input=text, approval=approval)
+        result = agent.run_turn(request, control)
+        call = agent.identify_only_call()
+        asked = 0
+        while result.status == "waiting":
+            asked, result = asked + 1, agent.resume(request, "no", control)
+        return call, asked
+
+    agent = harness.open("continuing")
+    approval = Approval(ask(agent, "make")[0], "1")
+    assert ask(agent, "make", approval=approval) == (None, 0)
+    assert ask(agent, "make", "make", approval=approval)[1] == 1
+    assert ask(agent, "ls", "make", approval=approval)[1] == 2
+    assert ask(agent, "make", directory="/b", approval=approval)[1] == 1
+
+
+@pytest.mark.parametrize(
+    ("profile", "actions"),
+    [
+        ("minimal", [["ask", "make"]]),
+        ("continuing", [["ask", "make", "ls"]]),
+        ("continuing", [["update", {"sessionUpdate": "tool_call", "toolCallId": "other"}], ["ask", "make"]]),
+    ],
+)
+def test_turn_that_cannot_continue_or_has_other_calls_stays_awake(harness: Bench, profile, actions) -> None:
+    agent = harness.open(profile)
+    assert harness.turn(agent, script(*actions)).status == "waiting"
+    eventually(lambda: agent.identify_only_call() is None)
 
 
 def test_close_lets_the_program_exit_and_leaks_no_descriptor(harness: Bench) -> None:

@@ -190,6 +190,13 @@ def test_load_never_says_zero_while_an_agent_waits() -> None:
     assert scene.signals.view("p").load == 0
 
 
+def test_sleeping_runs_keep_a_worker_only_if_they_are_tied_to_a_host() -> None:
+    scene = SignalsHarness()
+    for hostless, load in ((999, 1), (1000, 0)):
+        scene.runs = {Lane("p", "shell"): LaneRunCounts(0, 1000, hostless)}
+        assert scene.signals.view("p").load == load
+
+
 def test_wait_percentile_merges_pool_workers() -> None:
     scene = SignalsHarness()
     slow, quick = (

@@ -8,6 +8,7 @@ import time
 from dataclasses import replace
 from datetime import timedelta
 
+from oah.adapters.agents.acp.calls import CallDigests
 from oah.adapters.agents.acp.client import AcpClient, Call, UserRequest
 from oah.adapters.agents.acp.handshake import Handshake
 from oah.adapters.agents.acp.pipes import redirect_command
@@ -199,6 +200,8 @@ class AcpAgent(CodingAgent):
             steering=self.steering,
             signals=self.begin_logged_turn(request.input),
             hook=self.tool_hook,
+            identify=CallDigests(self.spec, self._rules, self.resume_info.session_ref),
+            approval=request.approval,
         )
         request.delivered(InjectionOutcome.CONFIRMED)
         return self._drive(self._turn, monitor, control)
@@ -227,6 +230,11 @@ class AcpAgent(CodingAgent):
         if answer is not None:
             self._turn.answer(answer)
         return self._drive(self._turn, self.create_monitor(self.started_process, request, control), control)
+
+    def identify_only_call(self) -> str | None:
+        """See ports.agent.Agent."""
+        turn = self._turn
+        return turn.identify_only_call() if turn and self._rules.continues and self.resume_info.resumable else None
 
     def _skip_turn(self, status: TurnStatus, code: str | None = None, message: str | None = None) -> TurnResult:
         recording = self.finish_recording()

@@ -24,6 +24,7 @@ from oah.core.dialogue.acp.permissions import PermissionOption
 from oah.core.dialogue.acp.turn import RpcError
 from oah.errors import AgentError
 
+_PEEK_SECONDS = 0.01
 PROTOCOL_VERSION = 1
 
 
@@ -164,6 +165,18 @@ class AcpClient:
             self._arrived.clear()
             received, self._received = self._received, []
             return received
+
+    def has_other_calls(self, call_id: str) -> bool:
+        """Return whether a request or news of another call awaits the next `poll`, or the connection is unusable."""
+        with self._lock:
+            if self._disconnected:
+                return True
+            self._loop.run_until_complete(asyncio.sleep(_PEEK_SECONDS))
+            return any(
+                isinstance(each, UserRequest)
+                or (get_text(each, "sessionUpdate") == "tool_call" and get_text(each, "toolCallId") != call_id)
+                for each in self._received
+            )
 
     async def _wait(self, seconds: float) -> None:
         with suppress(TimeoutError):

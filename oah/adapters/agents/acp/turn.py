@@ -19,7 +19,7 @@ from oah.core.dialogue.acp.forms import FormPrompt
 from oah.core.dialogue.acp.permissions import PermissionPrompt
 from oah.core.dialogue.acp.turn import TurnState
 from oah.core.dialogue.acp.usage import UsageMeter
-from oah.core.model.checkpoint import TurnProgress
+from oah.core.model.checkpoint import Approval, TurnProgress
 from oah.core.model.question import Question
 from oah.core.model.usage import UNKNOWN_USAGE
 from oah.errors import InvalidRequest
@@ -52,12 +52,16 @@ class AcpTurn:
         steering: SteeringQueue,
         signals: SignalReader | None,
         hook: ToolHook,
+        identify: Callable[[PermissionPrompt], str],
+        approval: Approval | None,
     ) -> None:
         self.prompt = prompt
         self.state = state
         self.collector = collector
         self.signals = signals
         self._hook = hook
+        self._identify, self._approval = identify, approval
+        self._only_prompt: PermissionPrompt | None = None
         self._active_at = time.monotonic()
         self._expected_prompts = 0
         self._responded = self._extended = False
@@ -73,6 +77,7 @@ class AcpTurn:
 
     def run(self, monitor: TurnMonitor, control: TurnControl) -> Question | None:
         """Return the next question for a user, or None once the turn or the process has ended. Raises AgentError."""
+        self._only_prompt = None
         self.collector.set_progress_callback(control.on_output)
         while not self._is_over(monitor) and not monitor.poll_finished():
             if monitor.cancelled:
@@ -84,12 +89,40 @@ class AcpTurn:
             self.report_steps(control)
             if question is not None:
                 self.collector.publish_progress()
+                self._only_prompt = self._find_only_prompt()
                 return question
         for _ in range(MAX_DRAIN_POLLS):  # the program may have responded just before it exited
             if self.prompt.response is not None or not self._receive(DRAIN_SECONDS, monitor):
                 break
         self._dismiss_requests()
         return None
+
+    def identify_only_call(self) -> str | None:
+        """See ports.agent.Agent."""
+        prompt = self._only_prompt
+        if prompt is None or self._client.has_other_calls(get_text(prompt.call, "toolCallId")):
+            return None
+        return self._identify(prompt)
+
+    def _find_only_prompt(self) -> PermissionPrompt | None:
+        prompt, signals = self._requests[0][1], self.signals
+        if not isinstance(prompt, PermissionPrompt) or len(self._requests) > 1 or self._responded or self._steered:
+            return None
+        if signals is not None:
+            signals.read(force=True)
+            self._report_progress()
+        is_busy = signals is not None and signals.log.does_several_things
+        return None if is_busy or self.state.steps.has_other_tools(get_text(prompt.call, "toolCallId")) else prompt
+
+    def _use_approval(self, prompt: PermissionPrompt | FormPrompt) -> str | None:
+        """Return the approved choice if this is the approved call. In either case, the approval is then spent."""
+        approval, self._approval = self._approval, None
+        if approval is None or not isinstance(prompt, PermissionPrompt):
+            return None
+        deadline = time.monotonic() + _LOG_LAG_SECONDS
+        while not (digest := self._identify(prompt)) and time.monotonic() < deadline:
+            time.sleep(SLICE_SECONDS)
+        return approval.choice if digest == approval.call else None
 
     def _is_over(self, monitor: TurnMonitor) -> bool:
         """Return whether the prompt has its response, and the work that continues after it has ended."""
@@ -187,7 +220,7 @@ class AcpTurn:
         if request.response.done() or request.options == ():
             self._client.answer(self._requests.popleft()[0], None)
             return None
-        answer = control.answer(prompt.question)
+        answer = control.answer(prompt.question) or self._use_approval(prompt)
         if answer is None:
             return prompt.question
         self.answer(answer)

@@ -383,6 +383,10 @@ class PtyAgent:
         """See ports.agent.Agent."""
         return True
 
+    def identify_only_call(self) -> str | None:
+        """See ports.agent.Agent."""
+        return None
+
     def is_question_untouched(self) -> bool:
         """See ports.agent.Agent."""
         return True

@@ -33,7 +33,7 @@ from oah.ports.store.stats import LaneRunCounts, RecoveryStats
 LOOKUP_BATCH_SIZE = 500
 _SESSIONS = sessions
 LANE_RUNS = (
-    select(sessions.c.pool, sessions.c.agent, runs.c.status, func.count())
+    select(sessions.c.pool, sessions.c.agent, runs.c.status, func.count(), func.count(runs.c.worker_id))
     .select_from(runs.join(sessions, sessions.c.id == runs.c.session_id))
     .where(text("runs.status IN ('running', 'waiting_tool')"))
     .group_by(sessions.c.pool, sessions.c.agent, runs.c.status)
@@ -99,10 +99,10 @@ class StatsRepository(Repository):
         found: dict[Lane, Counter[str]] = {}
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
-            for pool, agent, status, count in connection.execute(LANE_RUNS):
-                found.setdefault(Lane(pool, agent), Counter())[status] += int(count)
+            for pool, agent, status, count, with_worker in connection.execute(LANE_RUNS):
+                found.setdefault(Lane(pool, agent), Counter()).update({status: count, "hostless": count - with_worker})
         return {
-            lane: LaneRunCounts(counts[RunStatus.RUNNING], counts[RunStatus.WAITING_TOOL])
+            lane: LaneRunCounts(counts[RunStatus.RUNNING], counts[RunStatus.WAITING_TOOL], counts["hostless"])
             for lane, counts in found.items()
         }
 

@@ -199,7 +199,7 @@ class AttemptRepository(Repository):
             return []
         ids = sorted({fence.session_id for fence in fences})
         with self._transaction(ids) as transaction:
-            done = [_release(transaction, fence) for fence in fences]
+            done = [release_attempt(transaction, fence) for fence in fences]
             queue_states = transaction.hot.read_queue_states(ids)
         return _build_write_results([fence.session_id for fence in fences], done, queue_states)
 
@@ -320,7 +320,8 @@ def _build_start_reply(
     if row.run is not None:
         return _build_started_run(session, row)
     foreign = row.owner_token is not None and row.owner_token != claim.token
-    if row.active or foreign:
+    sleeps = row.owner_token is None and queue_state is not None  # Its hold keeps the session out of the ready sets.
+    if (row.active and not sleeps) or foreign:
         return AlreadyActive(
             claim.session_id,
             WorkerId(row.owner_worker or ""),
@@ -335,7 +336,8 @@ def _build_start_reply(
     return elsewhere or SessionSuspect(claim.session_id)
 
 
-def _release(transaction: Transaction, fence: RunFence) -> FencedRow:
+def release_attempt(transaction: Transaction, fence: RunFence) -> FencedRow:
+    """Queue the run of a locked session again, or cancel it if that was requested."""
     run = find_fenced_run(transaction, fence)
     if run is None:
         return FencedRow(None, 0)

@@ -15,8 +15,8 @@ from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.rows import STEP_COLUMNS, step_from_row
 from oah.adapters.sql.db.text import require_storable, sanitize_text
 from oah.adapters.sql.db.transaction import Transaction, build_write_result, pick_columns
-from oah.adapters.sql.runs import transitions
-from oah.adapters.sql.runs.attempts import MISSING_SESSION_STATE
+from oah.adapters.sql.runs import sleep, transitions
+from oah.adapters.sql.runs.attempts import MISSING_SESSION_STATE, release_attempt
 from oah.adapters.sql.runs.children import find_runs_with_live_children
 from oah.adapters.sql.runs.runs import find_fenced_run
 from oah.adapters.sql.runs.steps import (
@@ -29,14 +29,15 @@ from oah.adapters.sql.runs.steps import (
     update_step,
 )
 from oah.adapters.sql.schema.runs import run_steps
+from oah.core.model.checkpoint import ASLEEP_KEY
 from oah.core.model.event import EventType
-from oah.core.model.ids import WorkerId
+from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.run import Run, RunStatus, Step
 from oah.core.model.step import StepKind, StepOutcome
 from oah.errors import Conflict
 from oah.ports.store.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion, ResumedAnswer
 from oah.ports.store.steps import NewStep, RunCaller
-from oah.ports.store.types import RunFence
+from oah.ports.store.types import RunFence, RunTransitionResult
 
 
 class QuestionRepository(StepRepository):
@@ -134,6 +135,36 @@ class QuestionRepository(StepRepository):
         set_parked(transaction, fence, parked=False)
         data = {"by": answer_data["by"], "question": number, **_build_choice_data(step, answer_data["text"])}
         return ResumedAnswer(answer_data["text"], answer_data["by"], transitions.resume(transaction, run, data))
+
+    def record_sleep(self, fence: RunFence, number: int, call: str) -> RunTransitionResult:
+        """See ports.store.questions.QuestionStore."""
+        with self._transaction([fence.session_id]) as transaction:
+            run = find_fenced_run(transaction, fence)
+            step = None if run is None else _find_step(transaction, run, number)
+            if run is None or step is None:
+                return build_write_result(MISSING_SESSION_STATE, applied=False)
+            update_step(transaction, run.id, number, {"data": {**step.data, ASLEEP_KEY: call}})
+            status, event = run.status, 0
+            if status is RunStatus.WAITING_TOOL and "withdrawn" not in step.data:
+                sleep.fall_asleep(transaction, run)
+            else:
+                released = release_attempt(transaction, fence)
+                status, event = RunStatus(released.status or status), released.number
+            queue_state = transaction.read_queue_state(fence.session_id)
+        return build_write_result(queue_state, applied=True, status=status, number=event)
+
+    def wake_runs(self, *, limit: int, everyone: bool = False) -> list[tuple[SessionId, int]]:
+        """See ports.store.questions.QuestionStore."""
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            due = connection.execute(sleep.select_due(everyone=everyone).limit(limit)).all()
+        if not due:
+            return []
+        with self._transaction(SessionId(row.session_id) for row in due) as transaction:
+            woken = [
+                (SessionId(row.session_id), sleep.wake(transaction, RunId(row.id), everyone=everyone)) for row in due
+            ]
+        return [(session_id, number) for session_id, number in woken if number]
 
     def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
         """Append an answer event and return its number, or 0 if the fence no longer matches."""

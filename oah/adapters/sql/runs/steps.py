@@ -239,7 +239,8 @@ def _require_unparked(transaction: Transaction, run: Run) -> None:
     """Raise `Conflict` if the run is parked on a question, since only an answer can resume it."""
     c = session_owners.c
     statement = select(c.parked).where(c.session_id == run.session_id, c.claim_token == run.claim_token)
-    if run.status is RunStatus.WAITING_TOOL and transaction.connection.execute(statement).scalar():
+    is_asleep = run.claim_token is None
+    if run.status is RunStatus.WAITING_TOOL and (is_asleep or transaction.connection.execute(statement).scalar()):
         raise Conflict("the run is waiting for an answer to its agent's question", code="question_open")
 
 

@@ -6,6 +6,7 @@ Programs order and label their options differently. Choices are sorted by kind, 
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -36,6 +37,7 @@ class PermissionPrompt:
     """The question for a tool call, and the option behind each of its choices."""
 
     def __init__(self, call: Json, options: Sequence[PermissionOption]) -> None:
+        self.call = dict(call)
         self._options: dict[Choice, PermissionOption] = {}
         for kind, label in _LABELS.items():
             for index, option in enumerate(each for each in options if each.kind == kind):
@@ -52,6 +54,23 @@ class PermissionPrompt:
             edits=list_edits(call),
             commands=find_commands(call.get("rawInput")) if get_text(call, "kind") == "execute" else (),
         )
+
+    @property
+    def is_command(self) -> bool:
+        """Whether the call runs a command, whose meaning depends on its directory."""
+        return get_text(self.call, "kind") == "execute"
+
+    def digest(self, directory: str) -> str:
+        """Identify the tool, input, directory, patch and choices. Returns an empty text if that is not possible."""
+        call, given = self.call, self.call.get("rawInput")
+        patch = [each for each in get_list(call, "content") if get_text(each, "type") == "diff"]
+        if not (given or patch) or not self.question.whole:
+            return ""
+        if self.is_command and isinstance(given, dict):  # The question does not show the model's description.
+            given = {name: value for name, value in given.items() if name not in ("description", "cwd")}
+        tool = [get_text(call, "kind"), get_text(call, "name"), get_text(call, "_meta", "toolName")]
+        parts = [tool, given, directory, patch, self.question.to_dict()]
+        return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()
 
     def select(self, answer: str) -> PermissionOption:
         """Return the option for a choice's key or label. Raises InvalidRequest `answer_unfit`."""

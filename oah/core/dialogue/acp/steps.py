@@ -38,6 +38,10 @@ class StepLog:
         """Whether a tool call has started and not ended."""
         return bool(self._open_tools)
 
+    def has_other_tools(self, call_id: str) -> bool:
+        """Return whether a tool call besides this one is open."""
+        return bool(self._open_tools.keys() - {call_id})
+
     def update_tool(self, update: Json) -> Json:
         """Apply a partial update to a tool call and return all of its known fields."""
         call_id = get_text(update, "toolCallId")

@@ -1,0 +1,44 @@
+"""Identify the call that a permission request is about, so that another process can recognize it."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+
+from oah.adapters.agents.logs.files import FileTail, LogFiles
+from oah.core.dialogue.acp.fields import get_text
+from oah.core.dialogue.acp.permissions import PermissionPrompt
+from oah.core.dialogue.acp.rules import AcpRules
+from oah.ports.agent import AgentSpec
+
+_TAIL_BYTES = 1024 * 1024
+
+
+class CallDigests:
+    """The calls of one conversation."""
+
+    def __init__(self, spec: AgentSpec, rules: AcpRules, ref: str | None) -> None:
+        self._cwd, self._transcript, self._ref = spec.cwd, rules.transcript, ref
+        self._logs = LogFiles(spec, Path(spec.home), rules.transcript_root)
+
+    def __call__(self, prompt: PermissionPrompt) -> str:
+        """Return the call's digest, or an empty text if it is unknown so far."""
+        if not prompt.is_command:
+            return prompt.digest("")
+        directory = get_text(prompt.call, "rawInput", "cwd") or self._read_directory(
+            get_text(prompt.call, "toolCallId")
+        )
+        if not os.path.isabs(directory):
+            return ""
+        # The session's directory can have another path on the next host.
+        path, root = Path(os.path.realpath(directory)), os.path.realpath(self._cwd)
+        return prompt.digest(str(path.relative_to(root) if path.is_relative_to(root) else path))
+
+    def _read_directory(self, call_id: str) -> str:
+        """Return the `cwd` of the call's record, for programs whose shell keeps its directory between calls."""
+        for file, size in self._logs.find([self._transcript], self._ref).items():
+            for record in reversed(FileTail(file, max(size - _TAIL_BYTES, 0)).read()):
+                if call_id and get_text(record, "cwd") and json.dumps(call_id) in json.dumps(record):
+                    return get_text(record, "cwd")
+        return ""

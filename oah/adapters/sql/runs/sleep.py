@@ -1,0 +1,85 @@
+"""Put waiting runs to sleep, and wake them. The caller locks the session.
+
+A sleeping run is `waiting_tool` without a claim token or an owner row. Recovery starts from owner rows, so no release
+takes it for a lost run. It keeps its `worker_id` only if no other host can restore its session. The session has a
+`backoff` hold without an end, which keeps its queued runs out of the ready sets and which every release can read.
+
+Answers, cancels and timeouts are stored as for any waiting run. The leader finds them and takes the next step.
+"""
+
+from __future__ import annotations
+
+from sqlalchemy import Select, delete, exists, or_, select, text, update
+
+from oah.adapters.sql.columns import age_us, now
+from oah.adapters.sql.db.rows import session_from_row
+from oah.adapters.sql.db.transaction import Transaction
+from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.runs import load_runs
+from oah.adapters.sql.runs.steps import append_run_event, find_open_question, update_step
+from oah.adapters.sql.schema.runs import ACTIVE, run_attempts, run_steps, runs, session_owners
+from oah.core.model.event import EventType
+from oah.core.model.ids import RunId
+from oah.core.model.run import Run, RunStatus, StartReason, Step
+from oah.core.model.session import HoldReason
+from oah.core.model.step import StepKind, StepOutcome
+from oah.core.model.timeout import TimeoutReason
+
+_IS_LATE = age_us(runs.c.deadline_at) >= 0
+
+
+def fall_asleep(transaction: Transaction, run: Run) -> None:
+    """End the attempt and its ownership, and hold the session."""
+    execute, session = transaction.connection.execute, session_from_row(transaction.sessions[run.session_id])
+    portable = session.cwd is None and session.home is not None and session.home.pinned_location is None
+    execute(update(runs).filter_by(id=run.id).values(claim_token=None, worker_id=None if portable else run.worker_id))
+    attempt = update(run_attempts).filter_by(run_id=run.id, attempt=run.attempt)
+    execute(attempt.values(ended_at=now(), outcome="released"))
+    execute(delete(session_owners).filter_by(session_id=run.session_id, claim_token=run.claim_token))
+    holds = transaction.read_queue_state(run.session_id).holds
+    transaction.hot.set_holds(run.session_id, {**holds, HoldReason.BACKOFF.value: None})
+
+
+def select_due(*, everyone: bool) -> Select[tuple[str, str]]:
+    """Select the IDs and sessions of the runs to wake. An answer clears its question's deadline."""
+    step = run_steps.c
+    unanswered = exists().where(
+        step.run_id == runs.c.id,
+        step.attempt == runs.c.attempt,
+        step.kind == StepKind.WAIT.value,
+        step.ended_at.is_(None),
+        step.deadline_at.is_not(None),
+    )
+    asleep = select(runs.c.id, runs.c.session_id).where(text(ACTIVE), runs.c.claim_token.is_(None))
+    return asleep if everyone else asleep.where(or_(runs.c.cancel_requested_at.is_not(None), _IS_LATE, ~unanswered))
+
+
+def wake(transaction: Transaction, run_id: RunId, *, everyone: bool) -> int:
+    """Queue or end a sleeping run if it is still due, and return the event number or 0."""
+    connection = transaction.connection
+    if connection.execute(select_due(everyone=everyone).where(runs.c.id == run_id)).first() is None:
+        return 0
+    [run] = load_runs(connection, runs.c.id == run_id)
+    transitions.clear_backoff(transaction, run.session_id)
+    timeout = TimeoutReason.from_stop_reason(run.stop_reason)
+    if run.cancel_requested_at is not None and timeout is None:
+        request = {"by": run.cancel_requested_by, "reason": run.stop_reason}
+        return transitions.end(transaction, [transitions.Change(run, request)], RunStatus.CANCELLED)[0]
+    if timeout is not None or connection.execute(select(_IS_LATE).where(runs.c.id == run_id)).scalar():
+        error = (timeout or TimeoutReason.DEADLINE).error
+        change = transitions.Change(run, {"error": {"code": error.code, "message": error.message}})
+        columns = {"error_code": error.code, "error_message": error.message, "failed_attempts": run.failed_attempts + 1}
+        return transitions.end(transaction, [change], RunStatus.TIMED_OUT, **columns)[0]
+    if (step := find_open_question(transaction, run)) is not None:
+        _close_question(transaction, run, step)
+    change = transitions.Change(run, {"reason": "woken"})
+    return transitions.requeue(transaction, [change], StartReason.RELEASED, dispatched_epoch="", queued_at=now())[0]
+
+
+def _close_question(transaction: Transaction, run: Run, step: Step) -> None:
+    answer = step.data.get("answer")
+    outcome = StepOutcome.ABANDONED if answer is None else StepOutcome.COMPLETED
+    update_step(transaction, run.id, step.number, {"ended_at": now(), "outcome": outcome.value})
+    if answer is not None:
+        data = {"by": answer["by"], "question": step.number, "choice": answer["text"]}
+        append_run_event(transaction, run, EventType.RUN_RESUMED, data)

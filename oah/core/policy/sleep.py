@@ -1,0 +1,63 @@
+"""Decide when a run that waits for an approval falls asleep, and what its answer allows after it wakes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import timedelta
+
+from oah.core.model.checkpoint import ASLEEP_KEY, Approval
+from oah.core.model.drain import AtDeadline
+from oah.core.model.question import question_from_dict
+from oah.core.model.run import Step
+
+DRAIN_DELAY = timedelta(seconds=2)
+"""Lets the program log the call. A stopping worker withdraws the question two seconds later."""
+PRESSURE_DELAY = timedelta(seconds=10)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class View:
+    """A waiting run and its worker.
+
+    Attributes:
+        portable: Another host can restore the session.
+        drain_then: The action that the drain names for unfinished runs, if any.
+    """
+
+    waited: timedelta
+    portable: bool
+    memory_pressure: bool = False
+    draining: bool = False
+    drain_then: AtDeadline | None = None
+
+
+def is_due(view: View, after: timedelta) -> bool:
+    """Return whether the run has waited long enough. With `after` at zero, no run sleeps."""
+    if not after:
+        return False
+    if view.draining and view.drain_then is None:
+        return view.waited >= DRAIN_DELAY
+    if view.draining and not (view.drain_then is AtDeadline.WAIT and view.portable):
+        return False
+    return view.waited >= (min(after, PRESSURE_DELAY) if view.memory_pressure else after)
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """The answer that woke a run. `approval` is None if the agent must ask again before it makes the call."""
+
+    approved: bool
+    approval: Approval | None = None
+
+
+def find_answer(steps: Iterable[Step], attempt: int) -> Answer | None:
+    """Return the answer that woke this attempt. No later attempt gets it, so an approval is used at most once."""
+    for step in steps:
+        if step.attempt == attempt - 1 and ASLEEP_KEY in step.data and "answer" in step.data:
+            choice = question_from_dict(step.data["question"]).match_choice(step.data["answer"]["text"])
+            if choice is None:
+                return None
+            approved, call = choice.words.partition(":")[0] in ("Yes", "Always"), step.data[ASLEEP_KEY]
+            return Answer(approved, Approval(call, choice.key) if approved and call else None)
+    return None

@@ -1,0 +1,34 @@
+"""Wake sleeping runs, or end them. The leader runs this once a second."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from oah.core.model.ids import EpochId
+from oah.ports.broker.protocol import Broker
+from oah.ports.store.protocol import Store
+from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
+
+_BATCH_SIZE = 200
+
+
+@dataclass(frozen=True, slots=True)
+class WakeRuns:
+    """Handles one batch per call. With `everyone`, unanswered runs wake too and ask again."""
+
+    store: Store
+    broker: Broker
+    everyone: bool = False
+
+    def __call__(self, epoch: EpochId) -> int:
+        """Return the number of runs. Raises `Unavailable` or `EpochMismatch`; reconciliation then repairs Redis."""
+        woken = self.store.questions.wake_runs(limit=_BATCH_SIZE, everyone=self.everyone)
+        if woken:
+            self.broker.publish_event_hints(woken)
+            places, session_ids = SessionPlacement(self.store, self.broker), [session_id for session_id, _ in woken]
+            sessions = self.store.queues.get_queued_sessions(session_ids, epoch)
+            places.put(epoch, [force_ready_if_unheld(each) for each in sessions])
+            if empty := [each.session_id for each in sessions if each.ready_class is None]:  # They need no worker.
+                self.broker.cancel(epoch, empty)
+                places.put(epoch, self.store.queues.get_queued_sessions(empty, epoch))
+        return len(woken)
