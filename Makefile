@@ -28,7 +28,8 @@ KEEP    ?= /tmp/oah-chaos
 # Deferred variables: expanded only by the recipes that use them.
 PIP     = $(VENV)/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
 # $(call PYTEST,JOBS). A single file needs no worker processes, which would only add their startup time.
-PYTEST  = $(VENV)/bin/python -m pytest $(if $(ONE_FILE),,--numprocesses $(1) --dist loadfile)
+# Hypothesis's `ci` profile has fixed examples and no time limits, which a busy machine would exceed.
+PYTEST  = $(VENV)/bin/python -m pytest $(if $(ONE_FILE),,--numprocesses $(1) --dist loadfile --hypothesis-profile ci)
 PATHS   = $(filter tests/% ./tests/% /%,$(subst ::, ,$(subst --ignore ,--ignore=,$(subst --deselect ,--deselect=,$(ARGS)))))
 ONE_FILE = $(if $(word 2,$(PATHS)),,$(if $(findstring *,$(PATHS)),,$(filter %.py,$(PATHS))))
 # ARGS may select no test in one part of a suite. pytest then exits with 5.

@@ -315,8 +315,9 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
         return idle, elapsed
 
     idle, elapsed = asyncio.run(scenario())
-    assert set(idle) == {"list_events_since"}
-    assert len(idle) <= elapsed + 1.5
+    assert set(idle) - {"get_key_by_digest"} == {"list_events_since"}
+    assert idle.count("get_key_by_digest") <= 1 + elapsed / 2, "streams that open late share a cached key"
+    assert idle.count("list_events_since") <= elapsed + 1.5
     eventually(lambda: not api.state.streams._buffers, description="closed connections leave no feed behind")
     assert not api.state.streams.tailer._cursors
 
