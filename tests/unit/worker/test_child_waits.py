@@ -196,7 +196,7 @@ LIGHT, HEAVY = Lane("default", "light"), Lane("default", "heavy")
 class OverLimitHarness:
     """Claimer with three waiting runs and a limit of one, leaving two of four slots. A heavy agent needs four."""
 
-    answered = 0
+    answered, load = 0, 3
 
     def __init__(self, *, lent: int) -> None:
         self.child_wait_count = lent

@@ -167,10 +167,11 @@ def _converse(
         spec |= _deduct_usage(spec, run)
 
 
-def _deduct_usage(spec: Spec, run: Document) -> Spec:
+def _deduct_usage(spec: Spec, run: documents.Run) -> Spec:
     """Return what a run has left of the command's limits. Raises OahError `usage_limit` if that is nothing."""
-    usage = {name: value or 0 for name, value in run["usage"].items()}
-    used = {"max_tokens": usage["input_tokens"] + usage["output_tokens"], "max_cost_usd": usage["cost_usd"]}
+    usage = run["usage"]
+    tokens = (usage["input_tokens"] or 0) + (usage["output_tokens"] or 0)
+    used = {"max_tokens": tokens, "max_cost_usd": usage["cost_usd"] or 0}
     left = {name: spec[name] - amount for name, amount in used.items() if name in spec}
     if any(amount <= 0 for amount in left.values()):
         message = f"run {run['id']} reached the limit, so the agent did not get your reason"
