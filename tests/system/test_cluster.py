@@ -155,7 +155,7 @@ def follow_guide(oah, directory, model):
             "API_KEY=…": "API_KEY=sk-ant-dummy-key-for-the-mock-model",
             "-f oah-values.yaml": f"-f oah-values.yaml --set {SMALL}",
             "oah session create": f"oah session create --env ANTHROPIC_BASE_URL={model.url}",
-            '"Create hello.txt"': """'periwinkle [[use:Bash {"command": "echo hi > hello.txt"}]]'""",
+            '"Create hello.txt"': """'periwinkle [[use:Write {"file_path": "hello.txt", "content": "hi"}]]'""",
         },
     )
     for command in guide.commands("Install"):
@@ -169,7 +169,7 @@ def follow_guide(oah, directory, model):
 
 def test_guide_keeps_an_agents_conversation_files_and_recording_across_an_upgrade(namespace, tmp_path):
     oah, values = namespace("guide", level=None), yaml.safe_load(guide.VALUES)
-    oah.kubelet.agent_bins += [real_agents.install("claude-code"), real_agents.node().parent]
+    oah.kubelet.agent_bins += [real_agents.install("claude-code-acp"), real_agents.node().parent]
     with mock_model() as model:
         session, first = follow_guide(oah, tmp_path / "clone", model)
         oah.check_artifacts(oah.client.create_session("shell")["id"])
