@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 
+from oah.core.model.ids import SessionId
 from oah.core.model.run import Outcome, RunStatus
 from oah.core.model.timeout import TimeoutReason
 from oah.core.policy import sleep
+from oah.errors import Unavailable
 from oah.ports.store.types import Settlement
 from oah.worker.context import WorkerContext
 from oah.worker.control.drain import DrainController
@@ -29,12 +32,20 @@ class SleepTimer:
 
     def __call__(self) -> None:
         """Start to stop each run that is due, and whose agent does nothing but wait."""
+        due: dict[SessionId, tuple[Assignment, str]] = {}
         for assignment in self.waiting.all():
             turn = assignment.waited
             if turn is None or not self._is_due(assignment, turn) or not self._may_sleep(assignment):
                 continue
             if (call := turn.agent.identify_only_call()) is not None:
-                self.waiting.end(assignment, sleeps_on=call)
+                due[assignment.fence.session_id] = (assignment, call)
+        if not due:
+            return
+        with contextlib.suppress(Unavailable):  # The runs stay awake, and the thread's other duties go on.
+            for owner in self.context.store.owners.get_owners(list(due)):
+                if not self.context.recover.fails_lost_runs(owner):  # `fail` allows no second attempt.
+                    assignment, call = due[owner.session_id]
+                    self.waiting.end(assignment, sleeps_on=call)
 
     def _is_due(self, assignment: Assignment, turn: SuspendedTurn) -> bool:
         place = assignment.place

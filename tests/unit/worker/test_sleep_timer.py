@@ -6,13 +6,16 @@ from types import SimpleNamespace
 import pytest
 
 from oah.core.model.run import ReadyClass
+from oah.errors import Unavailable
 from oah.worker.control.sleep import SleepTimer
 from oah.worker.state.assignments import Assignment, SuspendedTurn
-from tests.support.worker_doubles import Scripted, context, fence, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 
-def ended_with(*, call="digest", watched=False, run=None, **state):
-    worker, start = context(None, None, is_watched=lambda _: watched), started("ses_1", "a")
+def ended_with(*, call="digest", watched=False, run=None, fails=False, outage=None, **state):
+    store = ScriptedStore(get_owners=[outage or [SimpleNamespace(session_id=fence().session_id)]])
+    worker = context(store, None, is_watched=lambda _: watched, recover=Scripted(fails_lost_runs=[fails]))
+    start = started("ses_1", "a")
     turn = SuspendedTurn(
         Scripted(identify_only_call=[call]), "fresh", None, "key", since=worker.clock.monotonic() - 600
     )
@@ -33,6 +36,8 @@ def test_run_that_only_waits_falls_asleep(call):
     [
         {"call": None},
         {"watched": True},
+        {"fails": True},
+        {"outage": Unavailable("the database is unavailable")},
         {"follow_up": "Fix the check."},
         {"current_message": object()},
         {"requeue": True},
