@@ -10,7 +10,7 @@ import pytest
 
 from oah.core.model.checkpoint import Approval
 from oah.core.model.home import HomeMode, SessionHome
-from oah.core.model.session import Placement
+from oah.core.model.session import HoldReason, Placement
 from oah.core.policy.sleep import find_answer
 from oah.errors import Conflict
 from oah.ports.store.questions import NewQuestion
@@ -145,6 +145,30 @@ def test_sleeping_run_holds_no_lease_is_no_demand_and_is_never_recovered(make_wo
         scene.world.store.steps.resume_run(RunCaller(scene.id))
     assert scene.questions.wake_runs(limit=9, everyone=True) and scene.run.status == "queued"
     assert find_answer(scene.world.store.runs.list_steps(scene.id), 2) is None
+
+
+def test_manual_requeue_of_another_run_keeps_the_sleepers_hold(make_world):
+    scene = Scene(make_world(sessions=1))
+    store, other = scene.world.store, scene.world.submit(scene.session).run.id
+    store.cancellations.cancel_runs([other], None, by="person")
+    scene.sleep()
+    store.requeues.requeue(other, None, by="person")
+    assert scene.world.held(scene.session)
+
+
+def test_sleepers_session_is_not_claimed_in_a_loop_after_it_has_lost_its_hold(make_world):
+    scene = Scene(make_world(sessions=1))
+    for step in (scene.sleep, scene.free, scene.submit):
+        step()
+    scene.world.store.sessions.unhold_session(scene.session, None, HoldReason.BACKOFF)
+    scene.flush()
+    scene.pass_a_lease()
+    assert scene.place is Placement.READY
+    scene.start()
+    assert scene.place is Placement.HELD
+    scene.answer()
+    scene.settle_everything()
+    assert scene.world.sql.rows("SELECT id FROM runs WHERE status <> 'completed'") == []
 
 
 @pytest.mark.parametrize("code", ["wait_timeout", "deadline_exceeded"])

@@ -28,7 +28,7 @@ from oah.adapters.sql.schema.runs import run_steps, runs, sessions
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import ReadyClass, RecoveryState, Run, RunStatus, StartReason
-from oah.core.model.session import SessionState
+from oah.core.model.session import HoldReason, SessionState
 from oah.errors import Conflict, NotFound
 from oah.ports.store.jobs import JobFence
 from oah.ports.store.protocol import AcceptedRun
@@ -94,8 +94,9 @@ def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], origin: 
         return []
     connection = transaction.connection
     for session_id in {run.session_id for run in found}:
-        if session_from_row(transaction.sessions[session_id]).holds:
-            transitions.clear_backoff(transaction, session_id)  # a manual requeue skips the retry backoff
+        # A manual requeue skips the retry backoff. A backoff hold without an end belongs to a sleeping run.
+        if session_from_row(transaction.sessions[session_id]).holds.get(HoldReason.BACKOFF) is not None:
+            transitions.clear_backoff(transaction, session_id)
     letters = mark_redriven(transaction, [run.id for run in found], by=origin.by)
     transaction.append_events(
         [_build_redriven_event(run, letters[run.id], origin) for run in found if run.id in letters]

@@ -37,6 +37,7 @@ from oah.adapters.sql.usage import record_reports
 from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.run import Run, RunStatus, StartReason, StopReason
+from oah.core.model.session import HoldReason
 from oah.errors import InvalidRequest, RequestError
 from oah.ports.store.pauses import SessionPaused
 from oah.ports.store.protocol import (
@@ -320,7 +321,7 @@ def _build_start_reply(
     if row.run is not None:
         return _build_started_run(session, row)
     foreign = row.owner_token is not None and row.owner_token != claim.token
-    sleeps = row.owner_token is None and queue_state is not None  # Its hold keeps the session out of the ready sets.
+    sleeps = row.active and row.owner_token is None  # Without an owner row, the token is the active run's own.
     if (row.active and not sleeps) or foreign:
         return AlreadyActive(
             claim.session_id,
@@ -331,6 +332,8 @@ def _build_start_reply(
         )
     if queue_state is not None:
         return SessionHeld(claim.session_id, queue_state.reasons, queue_state.until_in)
+    if sleeps:  # A manual requeue through 0.3.0 removes the hold. The session must not be claimed in a loop.
+        return SessionHeld(claim.session_id, (HoldReason.BACKOFF,), None)
     if row.first_run is None:
         return NothingEligible(claim.session_id)
     return elsewhere or SessionSuspect(claim.session_id)
