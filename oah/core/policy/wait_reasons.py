@@ -157,7 +157,8 @@ def _check_run(view: View) -> WaitReason | None:
             data = {"until": view.due_at, "failed_attempts": view.failed_attempts}
             return WaitReason(WaitCode.RETRY_BACKOFF, f"retry scheduled for {until}", data)
         return WaitReason(WaitCode.DELAYED, f"delayed until {until}", {"until": view.due_at})
-    if view.holds:
+    behind_sleeper = view.before is not None and view.holds == {HoldReason.BACKOFF: None}
+    if view.holds and not behind_sleeper:
         held = sorted(view.holds.items())
         text = ", ".join(f"{reason} until {end.isoformat()}" if end else str(reason) for reason, end in held)
         ends = [end for _, end in held]

@@ -73,6 +73,11 @@ BUSY = worker(busy=2, state=WorkerState.BUSY)
             WaitCode.BEHIND_RUN,
             {"run_id": "r", "status": RunStatus.RUNNING},
         ),
+        (
+            {"before": BlockingRun(RunId("r"), RunStatus.WAITING_TOOL), "holds": {HoldReason.BACKOFF: None}},
+            WaitCode.BEHIND_RUN,
+            {"run_id": "r", "status": RunStatus.WAITING_TOOL},
+        ),
         ({"broker_unavailable": True, "workers": ()}, WaitCode.BROKER_AWAY, {}),
         ({"rebuilding": True}, WaitCode.REBUILDING, {}),
         ({"workers": ()}, WaitCode.NO_WORKER, {"lane": "default/shell", "workers": 0, "withdrawn": {}}),
