@@ -11,13 +11,14 @@ PROMPT = "Write the numbered files."
 class NumberedCalls(MockModel):
     """Call N runs `command` with `{n}` replaced. `calls` lists the calls that were requested, including repeats.
 
-    The first request for each call in `stalls` gets no response.
+    The first request for each call in `stalls` gets no response. With `escalate`, Codex asks for permission.
     """
 
-    def __init__(self, agent, count, command, *, stalls=()):
+    def __init__(self, agent, count, command, *, stalls=(), escalate=False):
         super().__init__()
         self.agent, self.count, self.command = agent, count, command
         self.calls, self.stalls = [], stalls
+        self._extra = {"sandbox_permissions": "require_escalated", "justification": "may I?"} if escalate else {}
 
     def next_planned(self, request):
         if not request.tools or '"title"' in json.dumps(request.body.get("text")):
@@ -30,7 +31,7 @@ class NumberedCalls(MockModel):
             return Response("All written.")
         command = f"{self.command.replace('{n}', str(number))}; printf 'finished-%s' {number}"
         if "codex" in self.agent:
-            return Response(tool="exec_command", arguments={"cmd": command, "yield_time_ms": 30_000})
+            return Response(tool="exec_command", arguments={"cmd": command, "yield_time_ms": 30_000, **self._extra})
         return Response(tool="Bash", arguments={"command": command})
 
     @property

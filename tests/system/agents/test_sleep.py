@@ -1,5 +1,6 @@
 """A real agent's run sleeps without a worker, and its approval covers only the call that the person saw."""
 
+import os
 import signal
 from contextlib import closing
 
@@ -12,10 +13,14 @@ from tests.support.warm import warm
 
 pytestmark = pytest.mark.timeout(900)
 
-AGENT = "claude-code-acp"
+FULL_CASES = [(agent, ["seen", "changed"]) for agent in ("claude-code-acp", "codex-acp")]
+CASES = FULL_CASES if os.environ.get("OAH_TEST_FULL") else [("claude-code-acp", ["seen"])]
 
 
-def test_answer_wakes_a_run_on_a_new_worker_and_a_changed_call_is_asked_again(tmp_path):
+@pytest.mark.parametrize(("agent", "words"), CASES)
+def test_answer_wakes_a_run_on_a_new_worker_and_a_changed_call_is_asked_again(tmp_path, agent, words):
+    """Each further word changes the call after its approval, which costs one more start of the program."""
+
     def wait_for_sleep(attempt):
         def is_asleep():
             run = client.run(run_id)
@@ -24,23 +29,25 @@ def test_answer_wakes_a_run_on_a_new_worker_and_a_changed_call_is_asked_again(tm
 
         return eventually(is_asleep, within=300, every=0.5)["question"]["text"]
 
-    env = {"PATH": real_agents.path(AGENT), "OAH_WORKER__PROFILES": f'["{AGENT}"]', "OAH_WORKER__SLEEP_SECONDS": "2"}
+    env = {"PATH": real_agents.path(agent), "OAH_WORKER__PROFILES": f'["{agent}"]', "OAH_WORKER__SLEEP_SECONDS": "2"}
     with (
         Fleet(tmp_path / "data", workers=1, lease_seconds=30, env=env, starter=warm(), ready_within=180) as fleet,
-        closing(NumberedCalls(AGENT, 1, "echo seen >> file")) as model,
+        closing(NumberedCalls(agent, 1, "echo seen >> file", escalate=True)) as model,
     ):
         client = fleet.client
-        session = client.create_session(AGENT, env=real_agents.environment(AGENT, model.url, tmp_path))["id"]
+        session = client.create_session(agent, env=real_agents.environment(agent, model.url, tmp_path))["id"]
         run_id = client.submit(session, PROMPT)["id"]
         assert "echo seen" in wait_for_sleep(1)
 
-        model.command = "echo changed >> file"
-        client.send_input(run_id, "yes")
-        assert "echo changed" in wait_for_sleep(2)
+        for attempt, word in enumerate(words[1:], start=2):
+            model.command = f"echo {word} >> file"
+            client.send_input(run_id, "yes")
+            assert f"echo {word}" in wait_for_sleep(attempt)
 
         fleet.kill(0, signal.SIGTERM, reap=120)
         client.send_input(run_id, "yes")
         fleet.restart(0)
         run = client.wait(run_id, timeout=400)
-        assert (run["status"], run["attempt"], client.download_file(session, "file")) == ("completed", 3, b"changed\n")
-        assert (model.calls, model.user_texts.count(PROMPT)) == ([1, 1, 1, 2], 1)
+        assert (run["status"], run["attempt"]) == ("completed", len(words) + 1)
+        assert client.download_file(session, "file").decode() == f"{words[-1]}\n"
+        assert (model.calls, model.user_texts.count(PROMPT)) == ([1] * run["attempt"] + [2], 1)
