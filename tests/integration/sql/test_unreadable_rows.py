@@ -11,6 +11,7 @@ from oah.core.model.group import Group, GroupKind
 from oah.core.model.run import Outcome, RunStatus
 from oah.errors import Conflict, InvalidRequest
 from oah.ports.store.protocol import NothingEligible, OutputChunk, RunFilter, Settlement
+from oah.ports.store.questions import NewQuestion
 from oah.ports.telemetry import NullTelemetry
 from oah.services.dispatch.settle import SettleRuns
 from tests.support.store_driver import StoreDriver, accepted, fence_of, started
@@ -51,6 +52,18 @@ def test_unreadable_run_stays_queued_until_it_is_repaired(store_driver):
     assert isinstance(bad, NothingEligible) and started(good).run.id == "good"
     store_driver.behind.query("UPDATE runs SET recovery_state = NULL")
     assert store_driver.start().run.attempt == 1
+
+
+def test_unreadable_sleeping_run_does_not_keep_others_asleep(store_driver):
+    questions = store_driver.store.questions
+    store_driver.session("s2")
+    for session, run in (("s1", "bad"), ("s2", "good")):
+        store_driver.submit(session, run)
+        fence = fence_of(started(store_driver.try_start(store_driver.claim(session))[0]))
+        [asked] = questions.record_questions([NewQuestion(fence, "key", "?", {}, timedelta(days=1))])
+        questions.record_sleep(fence, asked.number, "")
+    store_driver.behind.query("UPDATE runs SET recovery_state = 'unknown' WHERE id = 'bad'")
+    assert [session for session, _ in questions.wake_runs(limit=9, everyone=True)] == ["s2"]
 
 
 def test_timestamp_beyond_the_year_9999_is_read_as_the_latest_one(store_driver):

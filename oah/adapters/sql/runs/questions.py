@@ -12,6 +12,7 @@ from typing import Any
 from sqlalchemy import select, update
 
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.decoding import skip_unreadable
 from oah.adapters.sql.db.rows import STEP_COLUMNS, step_from_row
 from oah.adapters.sql.db.text import require_storable, sanitize_text
 from oah.adapters.sql.db.transaction import Transaction, build_write_result, pick_columns
@@ -160,11 +161,13 @@ class QuestionRepository(StepRepository):
             due = connection.execute(sleep.select_due(everyone=everyone).limit(limit)).all()
         if not due:
             return []
+        woken = []
         with self._transaction(SessionId(row.session_id) for row in due) as transaction:
-            woken = [
-                (SessionId(row.session_id), sleep.wake(transaction, RunId(row.id), everyone=everyone)) for row in due
-            ]
-        return [(session_id, number) for session_id, number in woken if number]
+            for row in due:
+                with skip_unreadable():  # The run and its session's holds are decoded before the first write.
+                    if number := sleep.wake(transaction, RunId(row.id), everyone=everyone):
+                        woken.append((SessionId(row.session_id), number))
+        return woken
 
     def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
         """Append an answer event and return its number, or 0 if the fence no longer matches."""
