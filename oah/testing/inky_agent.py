@@ -21,6 +21,7 @@ Input lines of the form `[[name arguments]]` are directives. Other text gets a g
     say TEXT, lines N, len N  Reply with TEXT, N lines or about N characters.
     sleep S, dead S           Show a moving spinner for S seconds.
     silent S                  Wait S seconds without output.
+    until PATH                Show a moving spinner until the file PATH exists.
     permission, trust, question, login
                               Show that dialog.
     unknown                   Show a dialog that the profile does not recognise.
@@ -307,6 +308,12 @@ class Inky:
 
     def do_silent(self, seconds: str) -> str | list[str] | None:
         return None if self.pass_time(float(seconds), moves=False) else "Interrupted"
+
+    def do_until(self, path: str) -> str | list[str] | None:
+        while not os.path.exists(path):
+            if not self.pass_time(0.1):
+                return "Interrupted"
+        return None
 
     def do_permission(self, _: str) -> str | list[str] | None:
         return f"answered {self.ask('permission')}"

@@ -9,6 +9,7 @@ Directives have the form `[[name arguments]]`, one per line:
     flood N              Write N bytes as fast as possible.
     bytes HEX            Write raw bytes, which may be invalid UTF-8.
     sleep S              Sleep for S seconds.
+    until PATH           Wait until the file PATH exists.
     hang, unread         Sleep forever without reading input.
     spinner S            Redraw one line for S seconds.
     dialog TEXT          Prompt and wait for a line.
@@ -73,6 +74,10 @@ class Turn:
 
     def do_sleep(self, arguments: str) -> None:
         time.sleep(float(arguments))
+
+    def do_until(self, arguments: str) -> None:
+        while not os.path.exists(arguments):
+            time.sleep(0.05)
 
     def do_hang(self, arguments: str) -> None:
         while True:
