@@ -29,6 +29,8 @@ TESTING_AGENTS = Path(__file__).parents[2] / "oah" / "testing" / "agents.d"
 SHORT = timedelta(seconds=0.3)
 QUICK_LADDER = KillEscalation(key=SHORT, interrupt=SHORT, terminate=SHORT)
 LONG = timedelta(seconds=20)
+MARGIN_SECONDS = 600.0
+"""A host that stalls for half its margin freezes its agents until a worker confirms them, and no worker runs here."""
 
 _numbers = itertools.count(1)
 
@@ -93,7 +95,7 @@ def spec(*argv: str, life: float = 60.0, agent_id: str | None = None, **more: ob
 
 
 @contextlib.contextmanager
-def pty_host(directory: Path, *, margin: float = 5.0, **more: object) -> Iterator[PtyHostClient]:
+def pty_host(directory: Path, *, margin: float = MARGIN_SECONDS, **more: object) -> Iterator[PtyHostClient]:
     """Run a PTY host and assert that no process survives it."""
     host = PtyHostClient(
         state_dir=directory / "incarnations", worker_id="w.1", margin=timedelta(seconds=margin), **more
@@ -177,12 +179,13 @@ class Bench:
         *,
         control: HeldTurn | None = None,
         timeout: float | None = 30.0,
+        ladder: KillEscalation = QUICK_LADDER,
         **more: Any,
     ) -> TurnResult:
         run_id = f"run_{next(self.runs)}"
         agent.bind(run_id=run_id, attempt=1)
         limit = None if timeout is None else timedelta(seconds=timeout)
-        request = TurnRequest(run_id=run_id, attempt=1, input=text, timeout=limit, ladder=QUICK_LADDER, **more)
+        request = TurnRequest(run_id=run_id, attempt=1, input=text, timeout=limit, ladder=ladder, **more)
         return agent.run_turn(request, control or HeldTurn())
 
     def once(self, text: str, **more: object) -> TurnResult:
@@ -191,7 +194,7 @@ class Bench:
 
 
 @contextlib.contextmanager
-def bench(directory: Path, *, margin: float = 5.0, profiles: Path = TESTING_AGENTS) -> Iterator[Bench]:
+def bench(directory: Path, *, margin: float = MARGIN_SECONDS, profiles: Path = TESTING_AGENTS) -> Iterator[Bench]:
     """Host, agents and recordings below one directory."""
     blobs, writer = DirectoryBlobs(directory / "blobs"), RecordingWriter(seconds=0.5)
     writer.start()

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
@@ -9,11 +10,12 @@ import pytest
 
 from oah.adapters.agents.host_client.connection import boottime
 from oah.errors import AgentError, LeaseError, NotFound
-from oah.ports.agent import TurnResult, TurnStatus
+from oah.ports.agent import KillEscalation, TurnResult, TurnStatus
 from oah.testing import processes
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import Bench, bench, sleep_argument, sleeping_pids
+from tests.support.terminals import LONG, Bench, bench, sleep_argument, sleeping_pids
+from tests.support.waiting import until_exists
 
 DONE, FAILED, CANCELLED, TIMED_OUT = TurnStatus.COMPLETED, TurnStatus.FAILED, TurnStatus.CANCELLED, TurnStatus.TIMED_OUT
 
@@ -97,7 +99,7 @@ def test_completion_cannot_be_forged_by_what_the_input_contains(harness: Bench) 
 
 def test_output_of_a_background_job_belongs_to_no_later_run(harness: Bench) -> None:
     agent = harness.open("shell")
-    harness.turn(agent, "mkfifo go; (read < go; echo LATE; echo > gone) & :")
+    harness.turn(agent, "mkfifo go gone; (read < go; echo LATE; echo > gone) & :")
     assert harness.turn(agent, "echo > go; read < gone; sleep 0.1; :").status is DONE
     assert harness.turn(agent, "echo mine").output == "mine\n"
 
@@ -117,7 +119,10 @@ def test_an_input_that_cannot_be_given_fails_with_a_reason(harness: Bench, profi
 def test_cancel_by_key_leaves_the_shell_warm(harness: Bench) -> None:
     agent = harness.open("shell")
     result = harness.turn(
-        agent, f"echo go; sleep {sleep_argument(7301)}; echo not reached", control=HeldTurn(cancel_when="go")
+        agent,
+        f"echo go; sleep {sleep_argument(7301)}; echo not reached",
+        control=HeldTurn(cancel_when="go"),
+        ladder=KillEscalation(),
     )
     assert result.status is CANCELLED
     assert "not reached" not in result.output
@@ -147,13 +152,14 @@ def test_a_timeout_kills_at_once(harness: Bench) -> None:
     assert sleeping_pids(7303) == []
 
 
-def test_progress_is_shown_while_it_works(harness: Bench) -> None:
-    control = HeldTurn()
-    harness.turn(
-        harness.open("shell"),
-        "echo one; sleep 0.6; printf '\\033[1mtwo\\033[0m\\n'; sleep 0.3; echo three",
-        control=control,
-    )
+def test_progress_is_shown_while_it_works(harness: Bench, tmp_path: Path) -> None:
+    control, gate = HeldTurn(), tmp_path / "gate"
+    script = f"echo one; {until_exists(gate)}; printf '\\033[1mtwo\\033[0m\\n'; sleep 0.3; echo three"
+    with ThreadPoolExecutor(1) as pool:
+        turn = pool.submit(harness.turn, harness.open("shell"), script, control=control)
+        eventually(lambda: "one" in control.text, description="the first line is shown")
+        gate.touch()
+        turn.result()
     assert control.text == "one\ntwo\nthree\n"
     assert len(control.shown) >= 2
 
@@ -176,7 +182,7 @@ def test_long_output_is_truncated_and_stored_in_blob(harness: Bench) -> None:
 def test_close_is_graceful_and_leaves_no_processes(harness: Bench) -> None:
     agent = harness.open("shell")
     harness.turn(agent, f"trap 'echo bye > left' EXIT; (setsid sleep {sleep_argument(7304)} &)")
-    assert agent.close(timedelta(seconds=5))
+    assert agent.close(LONG)
     assert (harness.directory / "left").read_text() == "bye\n"
     assert sleeping_pids(7304) == []
     assert not agent.scratch.exists()
@@ -215,7 +221,7 @@ def test_an_exception_fails_the_run_and_not_the_interpreter(harness: Bench) -> N
 def test_python_exit_and_interrupt(harness: Bench) -> None:
     agent = harness.open("python")
     control = HeldTurn(cancel_when="go")
-    result = harness.turn(agent, "import time\nprint('go')\ntime.sleep(60)", control=control)
+    result = harness.turn(agent, "import time\nprint('go')\ntime.sleep(60)", control=control, ladder=KillEscalation())
     assert (result.status, result.keep_warm) == (CANCELLED, True)
     assert "KeyboardInterrupt" in result.output
     result = harness.turn(agent, "raise SystemExit(4)")
@@ -283,13 +289,13 @@ def test_open_failure_raises_typed_error_without_leaks(harness: Bench) -> None:
 
 def test_readiness_timeout_includes_output(tmp_path: Path) -> None:
     (tmp_path / "agents.d").mkdir()
-    text = 'kind = "marker"\ninject = "{turn}"\nready_seconds = 0.5\n'
+    text = 'kind = "marker"\ninject = "{turn}"\n'
     (tmp_path / "agents.d" / "a.toml").write_text(
-        f'name = "silent"\nargv = ["sh", "-c", "echo no config; sleep 60"]\n{text}'
+        f'name = "silent"\nargv = ["sh", "-c", "echo no config; sleep 60"]\n{text}ready_seconds = 2\n'
     )
     (tmp_path / "agents.d" / "b.toml").write_text(f'name = "gone"\nargv = ["sh", "-c", "echo no key; exit 3"]\n{text}')
     with bench(tmp_path, profiles=tmp_path / "agents.d") as harness:
-        for profile, words in (("silent", "not ready after 0.5 s: no config"), ("gone", r"exit status 3\): no key")):
+        for profile, words in (("silent", "not ready after 2 s: no config"), ("gone", r"exit status 3\): no key")):
             with pytest.raises(AgentError, match=words) as caught:
                 harness.open(profile)
             assert caught.value.code == "agent_not_ready"
@@ -307,17 +313,14 @@ def test_cancel_before_start_sends_no_input(harness: Bench) -> None:
 
 def test_an_agent_killed_by_the_deadman_writes_nothing(harness: Bench) -> None:
     """Another worker may already own the session."""
-    agent = harness.open("shell", deadline_boottime=_soon(1.0))
-    with pytest.raises(LeaseError) as caught:
-        harness.turn(agent, "sleep 60")
-    assert caught.value.code == "fenced"
-    agent = harness.open("exec", deadline_boottime=_soon(1.0))
-    with pytest.raises(LeaseError):
-        harness.turn(agent, "sleep 60")
-
-
-def _soon(seconds: float) -> float:
-    return boottime() + seconds
+    deadline = boottime() + 4
+    agents = [harness.open(profile, deadline_boottime=deadline) for profile in ("shell", "exec")]
+    with ThreadPoolExecutor(2) as pool:
+        turns = [pool.submit(harness.turn, agent, "sleep 60") for agent in agents]
+    for turn in turns:
+        with pytest.raises(LeaseError) as caught:
+            turn.result()
+        assert caught.value.code == "fenced"
 
 
 def test_host_loss_is_reported_as_host_lost(harness: Bench) -> None:

@@ -17,6 +17,7 @@ from oah.adapters.agents.drivers.resume import Conversation
 from oah.errors import AgentError
 from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec
 from tests.support.terminals import bench
+from tests.support.waiting import eventually
 
 PROGRAM = Path(oah.testing.__file__).parent / "diary_agent.py"
 TABLES = tomllib.loads((PROGRAM.parent / "agents.d" / "diary.toml").read_text())
@@ -76,7 +77,10 @@ def test_conversation_resumes_after_random_kills(tmp_path: Path) -> None:
         assert int(first_line.split()[0].removeprefix("turns=")) > turns, first_line
         turns = int(first_line.split()[0].removeprefix("turns="))
         ref = conversation.update_ref()
+        [transcript] = home.glob(f".diary/*/{ref}.jsonl")
+        size = transcript.stat().st_size
         say(process, "[[tools 100000 0]]")
+        eventually(lambda path=transcript, size=size: b'"call"' in path.read_bytes()[size:], every=0.001)
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(chance.uniform(0.0005, 0.02))  # Choose a random kill point.
         process.kill()

@@ -12,6 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from oah.cli.supervisor.stack import free_port
 from oah.testing.fleet import Fleet
+from tests.support.waiting import eventually
 from tests.support.warm import warm
 
 UID, GID = (65534, 65534) if os.getuid() == 0 else (os.getuid(), os.getgid())
@@ -71,13 +72,18 @@ def test_usage_metrics_add_up_the_runs(fleet: Fleet, worker_port: int) -> None:
     session = fleet.client.create_session("metered")["id"]
     for text in ("one", "two"):
         complete(fleet, session, text)
-    families = text_string_to_metric_families(httpx.get(f"http://127.0.0.1:{worker_port}/metrics", timeout=60).text)
-    assert {
-        sample.labels.get("kind", "cost"): sample.value
-        for family in families
-        for sample in family.samples
-        if sample.name in ("oah_tokens_total", "oah_cost_usd_total") and sample.labels["agent"] == "metered"
-    } == {"input": 140, "output": 10, "cached": 60, "cost": 4}
+
+    def added_up():
+        families = text_string_to_metric_families(httpx.get(f"http://127.0.0.1:{worker_port}/metrics", timeout=60).text)
+        assert {
+            sample.labels.get("kind", "cost"): sample.value
+            for family in families
+            for sample in family.samples
+            if sample.name in ("oah_tokens_total", "oah_cost_usd_total") and sample.labels["agent"] == "metered"
+        } == {"input": 140, "output": 10, "cached": 60, "cost": 4}
+        return True
+
+    eventually(added_up, every=0.1)
 
 
 @pytest.mark.parametrize("agent", ["shell", "exec"])

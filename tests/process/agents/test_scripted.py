@@ -2,7 +2,9 @@
 
 import itertools
 import resource
+from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
@@ -12,7 +14,7 @@ from oah.ports.agent import TurnRequest, TurnStatus
 from oah.testing.ledger import LedgerRun, judge, read_ledger
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import Bench, bench, sleep_argument, sleeping_pids
+from tests.support.terminals import QUICK_LADDER, Bench, bench, sleep_argument, sleeping_pids
 
 DONE, FAILED, CANCELLED, TIMED_OUT = TurnStatus.COMPLETED, TurnStatus.FAILED, TurnStatus.CANCELLED, TurnStatus.TIMED_OUT
 
@@ -104,11 +106,20 @@ def _resident_kib() -> int:
 def test_ledger_agent_records_process_lifetimes(harness: Bench, tmp_path: Path) -> None:
     ledger = tmp_path / "ledger"
     env = {"OAH_LEDGER": str(ledger)}
+
+    def both_have_written(run):
+        counts = Counter(line.pid for line in read_ledger(ledger) if line.run == run)
+        return len(counts) == 2 and min(counts.values()) >= 15
+
     for name in ("run_a", "run_b"):
         agent = harness.open("ledger", env=env, run_id=name)
         agent.bind(run_id=name, attempt=2)
-        result = agent.run_turn(TurnRequest(run_id=name, attempt=2, input="0.3 grandchild"), HeldTurn())
-        assert (result.status, result.tree_empty) == (DONE, True)
+        control, request = HeldTurn(), TurnRequest(run_id=name, attempt=2, input="60 grandchild", ladder=QUICK_LADDER)
+        with ThreadPoolExecutor(1) as pool:
+            turn = pool.submit(agent.run_turn, request, control)
+            eventually(lambda name=name: both_have_written(name), description="the agent and its grandchild write")
+            control.cancel()
+        assert (turn.result().status, turn.result().tree_empty) == (CANCELLED, True)
     lines = read_ledger(ledger)
     assert len({line.pid for line in lines}) == 4, "two agents and their grandchildren"
     assert {(line.session, line.run, line.attempt) for line in lines} == {("ses_1", "run_a", 2), ("ses_1", "run_b", 2)}
@@ -118,7 +129,6 @@ def test_ledger_agent_records_process_lifetimes(harness: Bench, tmp_path: Path) 
     assert judge(lines, runs) == []
     own = [line.at for line in lines if line.pid == lines[0].pid]
     gaps = [after - before for before, after in itertools.pairwise(own)]
-    assert len(own) >= 5
     assert sorted(gaps)[len(gaps) // 2] < 100_000_000
 
 
@@ -127,11 +137,10 @@ def test_checker_detects_overlapping_attempts(harness: Bench, tmp_path: Path) ->
     ledger = tmp_path / "ledger"
     agent = Path(__file__).parents[3] / "oah" / "testing" / "ledger_agent.py"
     text = f"""
-import os, subprocess, sys, time
+import os, subprocess, sys
 for attempt in ("1", "2"):
     env = dict(os.environ, OAH_LEDGER={str(ledger)!r}, OAH_SESSION_ID="s", OAH_RUN_ID="r", OAH_ATTEMPT=attempt)
-    subprocess.Popen([sys.executable, {str(agent)!r}, "0.5"], env=env)
-    time.sleep(0.1)
+    subprocess.Popen([sys.executable, {str(agent)!r}, "60"], env=env)
 """
     harness.turn(harness.open("python"), text)
     eventually(lambda: len({line.attempt for line in read_ledger(ledger)}) == 2, description="both attempts wrote")

@@ -14,7 +14,7 @@ from oah.adapters.agents.drivers import blocked_input
 from oah.adapters.agents.drivers.base import PtyAgent
 from oah.adapters.agents.terminal.io import BUFFER_BYTES, PtyTerminal
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
-from oah.ports.agent import TurnStatus
+from oah.ports.agent import KillEscalation, TurnStatus
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
 from tests.support.terminals import LONG, Bench, bench
@@ -129,7 +129,9 @@ def test_late_end_of_file_does_not_end_the_shell(harness) -> None:
 @pytest.mark.parametrize("ending", ["true", "exec >log.txt; sh -c 'echo $((6 * 7)) >&2; exec sleep 60'"])
 def test_tracing_does_not_reveal_the_run_key(harness: Bench, ending: str) -> None:
     agent, env = harness.open("shell"), {"OAH_RUN_KEY": "dummy-run-key"}
-    first = harness.turn(agent, f"set -x; {ending}", env=env, control=HeldTurn(cancel_when="42"))
+    first = harness.turn(
+        agent, f"set -x; {ending}", env=env, control=HeldTurn(cancel_when="42"), ladder=KillEscalation()
+    )
     second = harness.turn(agent, "echo ${#OAH_RUN_KEY}", env=env)
     assert second.output == "13\n"
     for result in (first, second):

@@ -15,9 +15,10 @@ from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.commands import InputDelivery
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import Bench, bench
+from tests.support.terminals import Bench, bench, pass_time
+from tests.support.waiting import until_exists
 
-PATIENCE = timedelta(seconds=10)
+PATIENCE = timedelta(seconds=30)
 BRIEF = timedelta(seconds=0.4)
 
 
@@ -45,6 +46,15 @@ def start_turn(harness: Bench, pool: ThreadPoolExecutor, agent: PtyAgent, text: 
     turn = pool.submit(harness.turn, agent, text, control=control)
     eventually(lambda: "go" in control.text or turn.done(), description="the turn prints go")
     return turn
+
+
+def start_steering(pool: ThreadPoolExecutor, agent: PtyAgent, text: str) -> Future[InputDelivery]:
+    """Steer the running turn and wait until the text has been typed."""
+    terminal = agent.started_process.terminal
+    before = terminal.bytes_written
+    delivery = pool.submit(agent.steer, text, PATIENCE)
+    eventually(lambda: terminal.bytes_written > before, description="the text is typed")
+    return delivery
 
 
 @pytest.mark.parametrize(
@@ -79,7 +89,7 @@ def test_a_program_in_raw_mode_gets_the_return_key(harness: Bench, pool: ThreadP
     agent = harness.open("shell")
     reads = "import os, tty; tty.setraw(0); print('go', flush=True); print(ascii(os.read(0, 99)), end='')"
     turn = start_turn(harness, pool, agent, f'python3 -c "{reads}"; stty sane')
-    agent.steer("key", BRIEF)
+    agent.steer("key", PATIENCE)
     assert r"b'key\r'" in turn.result(20).output
 
 
@@ -88,15 +98,18 @@ def test_unread_input_does_not_reach_next_run(
     harness: Bench, pool: ThreadPoolExecutor, profile: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(steering_queue, "UNREAD_INPUT_SECONDS", 0.3)
-    trap = tmp_path / "trap"
+    trap, gate = tmp_path / "trap", tmp_path / "gate"
     text = {
-        "shell": "echo go; sleep 1.2; echo over",
-        "python": "import time; print('go'); time.sleep(1.2); print('over')",
-        "scripted": "[[say go]]\n[[sleep 1.2]]\n[[say over]]",
+        "shell": f"echo go; {until_exists(gate)}; echo over",
+        "python": f"import os, time\nprint('go')\nwhile not os.path.exists('{gate}'): time.sleep(0.05)\nprint('over')",
+        "scripted": f"[[say go]]\n[[until {gate}]]\n[[say over]]",
     }[profile]
     agent = harness.open(profile)
     turn = start_turn(harness, pool, agent, text)
-    assert agent.steer(f"echo leaked > {trap}", BRIEF) is InputDelivery.UNVERIFIED
+    delivery = start_steering(pool, agent, f"echo leaked > {trap}")
+    pass_time(steering_queue.UNREAD_INPUT_SECONDS)
+    gate.touch()
+    assert delivery.result() is InputDelivery.UNVERIFIED
     result = turn.result(20)
     assert (result.status, result.keep_warm) == (TurnStatus.COMPLETED, True)
     again = harness.turn(agent, "echo next" if profile == "shell" else "")
@@ -104,10 +117,25 @@ def test_unread_input_does_not_reach_next_run(
     assert not trap.exists()
 
 
-def test_agent_is_discarded_after_unverified_final_steer(harness: Bench, pool: ThreadPoolExecutor) -> None:
-    agent = harness.open("shell")
-    turn = start_turn(harness, pool, agent, "echo go; sleep 1")
-    assert agent.steer("unheard", PATIENCE) is InputDelivery.UNVERIFIED
+def test_typed_text_is_unverified_when_the_wait_for_its_echo_ends(monkeypatch):
+    queue = steering_queue.SteeringQueue()
+
+    def type_and_time_out(predicate, timeout):
+        queue.pop()
+        return predicate()
+
+    queue.begin()
+    monkeypatch.setattr(queue._changed, "wait_for", type_and_time_out)
+    assert queue.send("unheard", BRIEF) is InputDelivery.UNVERIFIED
+
+
+def test_agent_is_discarded_after_unverified_final_steer(harness, pool, tmp_path, monkeypatch):
+    monkeypatch.setattr(steering_queue, "UNREAD_INPUT_SECONDS", 600)
+    agent, gate = harness.open("shell"), tmp_path / "gate"
+    turn = start_turn(harness, pool, agent, f"echo go; {until_exists(gate)}")
+    delivery = start_steering(pool, agent, "unheard")
+    gate.touch()
+    assert delivery.result() is InputDelivery.UNVERIFIED
     assert not turn.result(20).keep_warm
 
 

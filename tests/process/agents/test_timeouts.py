@@ -1,6 +1,7 @@
 """Test each turn timeout and its reported outcome."""
 
 import sys
+import time
 from collections.abc import Iterator
 from datetime import timedelta
 
@@ -64,8 +65,8 @@ def test_periodic_output_resets_idle_timeout(harness: Bench) -> None:
 
 
 def test_cpu_progress_resets_idle_timeout(harness: Bench) -> None:
-    work = "timeout 5 sh -c 'while :; do :; done'; echo done"
-    result = harness.turn(harness.open("busy"), work)
+    work = "timeout 6 sh -c 'while :; do :; done'; echo done"
+    result = harness.turn(harness.open("busy"), work, idle=after(4))
     assert (result.status, result.output) == (TurnStatus.COMPLETED, "done\n")
     ended(harness.turn(harness.open("exec"), work, idle=after(1.5)), TimeoutReason.IDLE)
 
@@ -97,12 +98,14 @@ def test_external_timeout_ends_turn_immediately(harness: Bench, reason: TimeoutR
 
 def test_idle_timeout_waits_for_external_progress_check(harness: Bench) -> None:
     timeouts: list[timedelta] = []
+    asked_at: list[float] = []
 
     class ActiveTurn(HeldTurn):
         def idle_for(self, seen: timedelta) -> timedelta | None:
             timeouts.append(seen)
+            asked_at.append(time.monotonic())
             return None if len(timeouts) <= 2 else timedelta(0) if len(timeouts) == 3 else seen
 
     ended(harness.turn(harness.open("exec"), "sleep 60", idle=after(0.4), control=ActiveTurn()), TimeoutReason.IDLE)
     assert len(timeouts) == 4
-    assert timeouts[3] < timeouts[2] + after(0.4)
+    assert after(0.4) <= timeouts[3] <= after(asked_at[3] - asked_at[1]), "the third answer restarts the idle timer"

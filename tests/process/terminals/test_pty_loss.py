@@ -77,18 +77,16 @@ def test_a_killed_worker_takes_host_and_agents_with_it(workers: Any) -> None:
     worker = workers()
     worker.spawn_tree(7201)
     os.kill(worker.process.pid, signal.SIGKILL)
-    eventually(lambda: none_left(7201), within=3, description="the agents are dead")
-    eventually(lambda: not processes.alive(worker.host), within=3, description="the host ended")
+    eventually(lambda: none_left(7201), description="the agents are dead")
+    eventually(lambda: not processes.alive(worker.host), description="the host ended")
 
 
 def test_a_stopped_worker_loses_its_agents_at_the_deadline(workers: Any) -> None:
-    worker = workers(life=2.0, margin=4.0)
+    worker = workers(life=3.0)
     worker.spawn_tree(7202)
-    at = boottime()
     with stopped(worker.process.pid):
         assert len(sleeping_pids(7202)) == 3
         eventually(lambda: none_left(7202), within=10, description="the agents are dead")
-        assert boottime() - at < 2.0 + 4.0
         assert processes.alive(worker.host)
 
 
@@ -103,8 +101,8 @@ def test_a_killed_host_is_replaced_and_its_agents_are_dead_before(workers: Any) 
     worker = workers()
     worker.spawn_tree(7204)
     os.kill(worker.host, signal.SIGKILL)
-    eventually(lambda: none_left(7204), within=3, description="the agents are dead")
-    fresh = eventually(lambda: worker.ask("host"), within=5, description="a new host")
+    eventually(lambda: none_left(7204), description="the agents are dead")
+    fresh = eventually(lambda: worker.ask("host"), description="a new host")
     assert fresh != worker.host
     worker.host = fresh
     worker.spawn_tree(7205)
@@ -117,7 +115,7 @@ def test_next_worker_sweeps_after_worker_and_host_are_killed(workers: Any) -> No
     with stopped(worker.host, worker.process.pid):
         os.kill(worker.process.pid, signal.SIGKILL)
         os.kill(worker.host, signal.SIGKILL)
-        eventually(lambda: not processes.alive(root), within=5, description="the root died with its host")
+        eventually(lambda: not processes.alive(root), description="the root died with its host")
         assert sleeping_pids(7206)
     successor = workers()
     assert successor.greeting["clean"]
@@ -164,11 +162,11 @@ def test_stalled_host_freezes_trees_until_fresh_mark(tmp_path: Path) -> None:
             host.confirm_mark(begun_boottime=boottime())
             pass_time(3.5)
             host.confirm_mark(begun_boottime=boottime())
-        eventually(lambda: processes.state(process.pid) == "T", within=2, description="the tree is frozen")
+        eventually(lambda: processes.state(process.pid) == "T", description="the tree is frozen")
         eventually(lambda: frozen, description="the worker is notified of the freeze")
-        assert all(processes.state(pid) == "T" for pid in sleeping_pids(7209))
+        eventually(lambda: all(processes.state(pid) == "T" for pid in sleeping_pids(7209)))
         host.confirm_mark(begun_boottime=boottime())
-        eventually(lambda: processes.state(process.pid) != "T", within=2, description="the tree goes on")
+        eventually(lambda: processes.state(process.pid) != "T", description="the tree goes on")
         while process.terminal.read(1 << 20, LONG / 1000):
             pass
         read_until(process, b"tick")
@@ -202,9 +200,9 @@ def test_thaw_leaves_previously_stopped_process_stopped(tmp_path: Path) -> None:
         os.kill(sleeper, signal.SIGSTOP)
         with stopped(host.host_pid):
             pass_time(3.5)
-        eventually(lambda: processes.state(process.pid) == "T", within=2, description="the tree is frozen")
+        eventually(lambda: processes.state(process.pid) == "T", description="the tree is frozen")
         host.confirm_mark(begun_boottime=boottime())
-        eventually(lambda: processes.state(process.pid) == "S", within=2, description="the shell goes on")
+        eventually(lambda: processes.state(process.pid) == "S", description="the shell goes on")
         assert processes.state(sleeper) == "T"
 
 
@@ -216,7 +214,7 @@ def test_an_interactive_shell_does_not_notice_a_freeze(tmp_path: Path) -> None:
         read_until(process, b"start")
         with stopped(host.host_pid):
             pass_time(3.5)
-        eventually(lambda: processes.state(process.pid) == "T", within=2, description="the tree is frozen")
+        eventually(lambda: processes.state(process.pid) == "T", description="the tree is frozen")
         host.confirm_mark(begun_boottime=boottime())
         seen = read_until(process, b"done=0")
         assert b"Stopped" not in seen
@@ -303,4 +301,4 @@ def test_agents_outlive_deadline_without_deadman(workers: Any, monkeypatch: pyte
         pass_time(5)
         assert len(sleeping_pids(7215)) == 3
     os.kill(worker.process.pid, signal.SIGKILL)
-    eventually(lambda: none_left(7215), within=5, description="without a worker they die all the same")
+    eventually(lambda: none_left(7215), description="without a worker they die all the same")

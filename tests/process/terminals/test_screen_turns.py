@@ -14,6 +14,7 @@ from typing import Any, cast
 
 import pytest
 
+from oah.adapters.agents.drivers.output_collector import PROGRESS_SECONDS
 from oah.adapters.agents.drivers.pending_question import MAX_UNPROMPTED_CHANGES
 from oah.adapters.agents.drivers.screen import ScreenAgent
 from oah.adapters.agents.drivers.screen_turn import summarize_screen
@@ -35,7 +36,7 @@ _STARTS = {
     "inky-ends": "echo goodbye; exit 3",
     "inky-dumb": "echo starting; sleep 60",
 }
-PATIENCE = timedelta(seconds=8)
+PATIENCE = timedelta(seconds=30)
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +46,9 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
     profiles.mkdir()
     text = (TESTING_AGENTS / "inky.toml").read_text()
     for name, shell in _STARTS.items():
-        own = text.replace('name = "inky"', f'name = "{name}"', 1).replace("ready_seconds = 20", "ready_seconds = 1")
+        own = text.replace('name = "inky"', f'name = "{name}"', 1)
+        if name == "inky-dumb":
+            own = own.replace("ready_seconds = 20", "ready_seconds = 1")
         argv = f'argv = ["sh", "-c", "{shell}"]'
         own = "\n".join(argv if line.startswith("argv") else line for line in own.splitlines())
         (profiles / f"{name}.toml").write_text(own)
@@ -157,10 +160,12 @@ def test_unsubmitted_input_fails_delivery(harness: Bench, path: Path) -> None:
 
 def test_user_draft_is_not_merged_with_input(harness: Bench, path: Path, monkeypatch: Any) -> None:
     inky = Inky(harness, path, draft="half a li")
+    rules = inky.agent.screen.rules
     _shorten(inky, draft_timeout=timedelta(seconds=0.5))
     result = inky.turn("hello")
     assert (result.error_code, result.keep_warm, inky.texts) == ("composer_not_empty", True, [])
     assert "half a li" in inky.agent.snapshot().text
+    inky.agent.screen.rules = rules
     inky.agent.screen.press(b"\x15")
     assert inky.turn("hello").status is DONE
     assert inky.texts == ["hello"]
@@ -254,11 +259,12 @@ def test_an_answer_that_comes_too_late_is_not_typed(harness: Bench, path: Path) 
 def test_a_long_reply_is_whole_and_is_shown_as_it_grows(harness: Bench, path: Path) -> None:
     control = HeldTurn()
     inky = Inky(harness, path)
+    begun = time.monotonic()
     result = inky.turn("[[lines 100]]", control=control)
     lines = [line.strip() for line in result.output.splitlines()]
     assert lines == [f"line {n} of a long answer" for n in range(100)]
     assert control.text == result.output
-    assert 3 < len(control.shown) < 20
+    assert 3 < len(control.shown) < (time.monotonic() - begun) / PROGRESS_SECONDS + 5
 
 
 def test_alternate_screen_keeps_tail_of_long_reply(harness: Bench, path: Path) -> None:
@@ -410,7 +416,7 @@ def test_a_dialog_that_counts_down_is_one_question(harness: Bench, path: Path) -
 
 def test_a_dialog_that_answers_itself_is_left_and_no_answer_is_typed(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path)
-    assert inky.turn(f"[[countdown 10 0.1 {COUNTS}]]\n[[say done]]").status is WAITING
+    assert inky.turn(f"[[countdown 25 0.1 {COUNTS}]]\n[[say done]]").status is WAITING
     eventually(lambda: not inky.agent.has_pending_question(), within=10, description="it has answered itself")
     result = inky.resume("1")
     assert (result.status, result.output.splitlines()) == (DONE, ["answered by itself", "done"])
@@ -502,18 +508,23 @@ def start_turn(inky: Inky, pool: ThreadPoolExecutor, text: str) -> Future[TurnRe
 
 def test_steer_is_delivered_to_live_turn(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(harness, path)
-    turn = start_turn(inky, pool, "[[sleep 3]]\n[[say over]]")
+    gate = path.with_name("gate")
+    prompt = f"[[until {gate}]]\n[[say over]]"
+    turn = start_turn(inky, pool, prompt)
     assert inky.agent.steer("and this\nas well", PATIENCE) is InputDelivery.DELIVERED
+    gate.touch()
     assert turn.result().status is DONE
-    assert inky.texts == ["[[sleep 3]]\n[[say over]]", "and this\nas well"]
+    assert inky.texts == [prompt, "and this\nas well"]
 
 
 def test_steer_is_not_typed_into_dialog_or_draft(harness: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(harness, path)
-    turn = start_turn(inky, pool, "[[draft half a li]]\n[[sleep 3]]")
+    gate = path.with_name("gate")
+    turn = start_turn(inky, pool, f"[[draft half a li]]\n[[until {gate}]]")
     eventually(lambda: draft(inky) == "half a li", description="the draft has replaced the submitted prompt")
     assert inky.agent.steer("hello", timedelta(seconds=0.7)) is InputDelivery.MISSED
     inky.agent.started_process.terminal.write(b"\x15", timedelta(seconds=1))
+    gate.touch()
     assert turn.result().status is DONE
     turn = pool.submit(inky.turn, "[[permission]]")
     assert turn.result().status is WAITING
@@ -540,8 +551,8 @@ def test_warm_agent_terminal_is_serviced(harness: Bench, path: Path) -> None:
     terminal.write(b"\x1b[200~[[ask]]\n[[flood 8000000]]\n[[say through]]\x1b[201~", timedelta(seconds=2))
     eventually(lambda: "[[ask]]" in inky.agent.snapshot().text, description="the paste")
     terminal.write(b"\r", timedelta(seconds=1))
-    eventually(lambda: "cursor True" in inky.agent.snapshot().text, description="it went through")
-    assert "through" in inky.agent.snapshot().text
+    eventually(lambda: "cursor True" in inky.agent.snapshot().text, within=60, description="it went through")
+    eventually(lambda: "  through" in inky.agent.snapshot().text, description="the last line of the reply")
     assert inky.turn("again").status is DONE
 
 

@@ -149,7 +149,7 @@ for asked in asks.split():
     for byte in asked:
         os.write(1, bytes([byte]))
         time.sleep(0.002)
-    if not select.select([0], [], [], 2.0)[0]:
+    if not select.select([0], [], [], 60)[0]:
         os._exit(9)
     os.read(0, 1024)
 os.write(1, b"> ready\r\n")
@@ -175,9 +175,9 @@ def test_fragmented_terminal_queries_are_answered(harness: Bench) -> None:
 def test_blank_startup_fails_and_unknown_dialog_waits(harness: Bench) -> None:
     directory = harness.directory / "starts.d"
     directory.mkdir()
-    for name, shell in (("blank", "sleep 60"), ("strange", "echo are you sure; sleep 60")):
+    for name, shell, seconds in (("blank", "sleep 60", 1.5), ("strange", "echo are you sure; sleep 60", 30)):
         (directory / f"{name}.toml").write_text(
-            f'name = "{name}"\nkind = "screen"\nready_seconds = 1.5\nargv = ["sh", "-c", "{shell}"]\n'
+            f'name = "{name}"\nkind = "screen"\nready_seconds = {seconds}\nargv = ["sh", "-c", "{shell}"]\n'
             "[screen]\nsettle_seconds = 0.1\nready_without = 0.5\nunknown_seconds = 0.3\n"
             "[screen.composer]\nstart = '^> ()$'\n"
         )
