@@ -25,7 +25,7 @@ class Up:
         self.data_dir = data_dir
         self.port = free_port()
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("OAH_")}
-        self.env |= {"OAH_CONTROLLER__PORT": "0", "OAH_WORKER__PORT": "0", "OAH_LEASE_SECONDS": "6"}
+        self.env |= {"OAH_CONTROLLER__PORT": "0", "OAH_WORKER__PORT": "0"}
         self.env |= {"OAH_GATEWAY_PORT": str(free_port()), "OAH_GATEWAY__PROBE_PORT": "0", **(env or {})}
         self.lines: list[str] = []
         self.process = subprocess.Popen(

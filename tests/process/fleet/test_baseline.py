@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.arena import FleetHarness, open_fleet_harness
 from tests.support.servers_sql import PostgresServer
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, until_exists
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
@@ -76,6 +76,7 @@ def work(arena: FleetHarness, sessions: int, runs: int) -> None:
 def test_redis_returns_to_its_baseline(arena: FleetHarness) -> None:
     work(arena, 3, 6)
     eventually(lambda: not arena.owners(), within=30, every=0.2, description="no agent is kept")
+    eventually(lambda: all(map(BOUNDED.match, keys(arena))), within=30, every=0.2, description="no session key is left")
     before = lasting(arena)
     work(arena, SESSIONS, RUNS)
     eventually(lambda: not arena.owners(), within=30, every=0.2, description="no agent is kept")
@@ -106,7 +107,8 @@ def test_expired_history_is_pruned_under_load(arena: FleetHarness) -> None:
     client = arena.fleet.client
     session = arena.session("shell")
     arena.wait_done(arena.submit(session, "echo old"), within=30)
-    long = arena.submit(session, "sleep 8; echo new")
+    gate = arena.ledger.with_name("gate")
+    long = arena.submit(session, f"{until_exists(gate)}; echo new")
     arena.wait(lambda: arena.run(long)["status"] == "running", long, within=30, description="it runs")
 
     def only_its_own() -> bool:
@@ -114,14 +116,15 @@ def test_expired_history_is_pruned_under_load(arena: FleetHarness) -> None:
         assert {run for run, _ in left} == {long}
         assert left >= {(long, "run.queued"), (long, "run.started")}
         assert not arena.sql("SELECT 1 FROM run_attempts WHERE recording_blob IS NOT NULL")
+        stored = [path for path in (arena.fleet.data_dir / "blobs").rglob("*") if path.is_file()]
+        assert not [path for path in stored if long not in str(path)]
         return True
 
     eventually(only_its_own, within=30, every=0.2)
-    stored = [path for path in (arena.fleet.data_dir / "blobs").rglob("*") if path.is_file()]
-    assert not [path for path in stored if long not in str(path)]
     [oldest] = arena.sql("SELECT min(number) AS number FROM run_events WHERE session_id = %s", session)
     first = next(iter(client.stream(session, after=1, timeout=20)))
     assert (first.type, first.number) == ("reset", oldest["number"] - 1)
+    gate.touch()
     arena.wait_done(long, within=30)
     assert "new" in client.result(long)["output"]
 

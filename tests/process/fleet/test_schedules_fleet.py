@@ -33,7 +33,7 @@ def test_each_fire_time_once_with_three_controllers(start_fleet: Callable[..., F
         return lambda: len([1 for each in client.schedule_firings("often") if each["run_id"]]) >= count
 
     eventually(fired(2), within=30, description="two fire times")
-    leader = client.controller()["leader"]
+    leader = eventually(lambda: client.controller()["leader"], description="a controller leads")
     [killed] = [name for name, pid in fleet.pids.items() if name.startswith(CONTROLLER) and f"{pid}" in leader]
     fleet.kill(killed)
     before = len([1 for each in client.schedule_firings("often") if each["run_id"]])

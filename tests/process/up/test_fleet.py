@@ -17,7 +17,7 @@ def test_a_worker_that_is_killed_and_comes_back_recovers_its_own_run(start_fleet
     fleet = start_fleet(workers=1, slots=2)
     client = fleet.client
     assert set(fleet.pids) == {"api", "controller", "worker-1"}
-    run = client.submit(client.create_session("shell")["id"], "sleep 3; echo done")["id"]
+    run = client.submit(client.create_session("shell")["id"], "[ $OAH_ATTEMPT -gt 1 ] || sleep 600; echo done")["id"]
     eventually(lambda: client.run(run)["status"] == "running", within=30, description="the run runs")
     first = client.run(run)["worker_id"]
     assert fleet.worker_of(first) == "worker-1"

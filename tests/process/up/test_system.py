@@ -55,8 +55,8 @@ ASK = """
 import asyncio, json, nats, os
 
 async def main():
-    nc = await nats.connect(os.environ["OAH_NATS_URL"], token=os.environ["OAH_RUN_KEY"])
-    made = json.loads((await nc.request("$mq9.AI.MAILBOX.CREATE", b"{}")).data)
+    nc = await nats.connect(os.environ["OAH_NATS_URL"], token=os.environ["OAH_RUN_KEY"], connect_timeout=30)
+    made = json.loads((await nc.request("$mq9.AI.MAILBOX.CREATE", b"{}", timeout=30)).data)
     await nc.publish("$mq9.AI.MAILBOX.MSG." + made["mail_id"], b"from inside")
     mails = await nc.subscribe("$mq9.AI.MAILBOX.MSG." + made["mail_id"])
     print((await mails.next_msg(timeout=30)).data.decode())
@@ -89,11 +89,12 @@ def test_up_serves_runs_and_cleans_up_on_ctrl_c(start: Start, short_tmp: Path) -
     eventually(
         lambda: not _mentioning(up.data_dir), within=15, description="the private server and its keeper are gone"
     )
-    assert up.has_printed("stopped")
+    up.wait_for("stopped")
     assert not up.has_printed("killed after the grace period")
 
 
 SCALES = {
+    "OAH_LEASE_SECONDS": "6",
     "OAH_SCALE__EVERY_SECONDS": "0.5",
     "OAH_SCALE__DOWN_COOLDOWN_SECONDS": "0",
     "OAH_SCALE__MEMORY_SECONDS": "0",
@@ -136,7 +137,7 @@ def test_up_restarts_crashed_worker_and_autoscales(start: Start, short_tmp: Path
 def test_one_server_serves_every_port_restarts_and_starts_jobs_on_demand(start: Start) -> None:
     ports = {"controller": free_port(), "gateway": free_port()}
     env = {"OAH_CONTROLLER__PORT": str(ports["controller"]), "OAH_GATEWAY__PROBE_PORT": str(ports["gateway"])}
-    up = start("--workers", "0", env=env)
+    up = start("--workers", "0", env={**env, "OAH_LEASE_SECONDS": "6"})
     up.wait_for("ready: http")
     assert "already running" in up.oah("up").stderr
     assert not [each for each in psutil.Process(up.process.pid).memory_maps() if "pydantic" in each.path]
@@ -153,7 +154,7 @@ def test_one_server_serves_every_port_restarts_and_starts_jobs_on_demand(start: 
         client.requeue_many(filter={"recovery_state": "quarantined"})
         [job] = client.jobs()
         assert client.wait_job(job, timeout=90)["state"] == "completed"
-    assert up.has_printed("child=jobs-1")
+    up.wait_for("child=jobs-1")
     up.ctrl_c()
     assert up.process.wait(60) == 0
 
@@ -214,9 +215,8 @@ def test_gateway_port_conflict_fails_immediately(short_tmp: Path) -> None:
 def test_invalid_settings_fail_without_restart(start: Start, short_tmp: Path) -> None:
     up = start("--workers", "0", env={"OAH_DATABASE_URL": "mysql://nonsense"})
     assert up.process.wait(60) == 2
-    assert up.has_printed("cannot run with these settings") and up.has_printed(
-        "unsupported database URL 'mysql://nonsense'"
-    )
+    up.wait_for("cannot run with these settings")
+    up.wait_for("unsupported database URL 'mysql://nonsense'")
     assert not up.has_printed("restarting in")
 
 
