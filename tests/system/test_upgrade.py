@@ -140,6 +140,7 @@ def test_released_worker_never_starts_a_session_without_its_snapshot(release, po
         if release.name == "0.1.0"
         else None,
         redis_url=redis7_server.url,
+        lease_seconds=30,
         env={**storage, "OAH_WORKER__HEARTBEAT_SECONDS": "1"},
         own={"worker-2": {"OAH_DATA_DIR": str(tmp_path / "d2")}},
         starter=releases,
@@ -154,19 +155,19 @@ def test_released_worker_never_starts_a_session_without_its_snapshot(release, po
             releases.old = old
             fleet.restart(name)
 
-        fleet.kill("worker-1", signal.SIGTERM)
+        fleet.kill("worker-1", signal.SIGTERM, reap=90)
         run_cli(tmp_path, "db", "upgrade", **fleet.plan.env)
         session = fleet.client.create_session("exec", cwd="/")["id"]
         assert turn() == "x"
-        fleet.kill("worker-2", signal.SIGTERM)
+        fleet.kill("worker-2", signal.SIGTERM, reap=90)
         start("worker-1", old=False)
         assert turn() == "xx", "the release's archive was not restored"
         start("worker-2", old=True)
         fleet.wait_workers(within=90)
         assert [turn() for _ in range(4)][-1] == "x" * 6
-        fleet.kill("worker-1", signal.SIGTERM)
+        fleet.kill("worker-1", signal.SIGTERM, reap=90)
         assert turn() == "home_unavailable"
-        fleet.kill("worker-2", signal.SIGTERM)
+        fleet.kill("worker-2", signal.SIGTERM, reap=90)
         start("worker-2", old=False)
         assert turn() == "x" * 7
 
