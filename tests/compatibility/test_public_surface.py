@@ -25,7 +25,7 @@ def assert_compatible(section: str, current) -> None:
 
 @pytest.fixture(scope="module")
 def http_surface() -> dict[str, set[str]]:
-    return surface.http(starter=warm())
+    return surface.http(starter=warm(), lease_seconds=30)
 
 
 @pytest.mark.parametrize("section", surface.SECTIONS)

@@ -1,6 +1,6 @@
 """Run OAH on Sentinel, on a cluster and on a Redis database that another deployment uses."""
 
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import httpx
 import pytest
@@ -23,6 +23,12 @@ def create_fleet(directory, url, **options):
 def complete_maintenance_job(fleet):
     job = fleet.client.requeue_many(filter={"status": ["failed"]})["job"]
     eventually(lambda: fleet.client.job(job["id"])["state"] == "completed", within=40, every=0.2)
+
+
+def probe_readiness(fleet):
+    """Return the API's response, or None if it is not listening yet."""
+    with suppress(httpx.ConnectError):
+        return httpx.get(f"{fleet.url}/readyz", timeout=30)
 
 
 def test_sentinel_failover_under_load(tmp_path):
@@ -65,7 +71,7 @@ def test_second_deployment_is_refused_until_it_has_its_own_prefix(redis7_server,
         epoch = redis7_server.client().hget("oah:{0}:epoch", "id")
         with create_fleet(tmp_path / "b", url, wait=False, **alone) as second:
             eventually(lambda: "OAH_REDIS__KEY_PREFIX" in second.report(), within=30, every=0.1)
-            ready = httpx.get(f"{second.url}/readyz", timeout=30)
+            ready = eventually(lambda: probe_readiness(second), within=30, every=0.1)
             assert ready.status_code == 503 and "another SQL database" in ready.text
             assert run_doctor(second)["redis_in_use"]["level"] == "error"
         prefix = {"OAH_REDIS__KEY_PREFIX": "staging"}
