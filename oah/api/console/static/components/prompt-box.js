@@ -74,12 +74,16 @@ export function PromptBox(/** @type {Props} */ { session }) {
     event.preventDefault();
     add(given);
   }
+  function allowFiles(event) {
+    if (event.dataTransfer.types.includes("Files")) event.preventDefault();
+  }
   function onPick({ target }) {
     add(target.files);
     target.value = "";
   }
   const hint = command ? `Runs ${command} as a command` : "Ctrl+Enter to send";
-  return html`<form id="prompt" class="card padded stack" onSubmit=${onSubmit} onDrop=${onFiles} onPaste=${onFiles}>
+  return html`<form id="prompt" class="card padded stack" onSubmit=${onSubmit} onPaste=${onFiles}
+    onDragOver=${allowFiles} onDrop=${onFiles}>
     ${comments.length + files.length > 0 && html`<div class="extras">${comments.map(pending)}${files.map(attached)}</div>`}
     <textarea aria-label="Prompt" placeholder="Send a prompt…" rows="2" required=${!comments.length} readonly=${send.busy}
       value=${text} onInput=${(event) => setText(event.target.value)} onKeyDown=${submitOnControlEnter} />

@@ -38,6 +38,8 @@ function Summary(/** @type {Props} */ { run }) {
     Recovery: run.recovery?.state && html`<${Badge} state=${run.recovery.state} />`,
     Created: Time({ at: run.created_at }),
     Ended: Time({ at: run.ended_at }),
+    "Cost limit": run.max_cost_usd && dollars(run.max_cost_usd),
+    "Token limit": run.max_tokens && number(run.max_tokens),
     Note: run.note,
     Metadata: Labels({ values: run.metadata }),
   };

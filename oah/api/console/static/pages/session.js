@@ -96,12 +96,14 @@ function Details(/** @type {Props} */ { session }) {
   return html`<${Card} padded><${Facts} items=${facts} /><//>`;
 }
 
-/** Show the session's cost, and the workspace's budget if it limits cost or tokens. */
-function Spending(/** @type {Props} */ { session: { usage, workspace_id } }) {
+/** Show the session's cost, the limit of its last run, and the workspace's budget. */
+function Spending(/** @type {Props} */ { session: { usage, workspace_id }, latest: [run] }) {
   const budget = useApi(`workspaces/${workspace_id}/usage`, {}, 30_000).data?.budget;
   const parts = [
     usage.cost_usd != null && dollars(usage.cost_usd),
     usage.output_tokens != null && `${tokens(usage)} tokens`,
+    run?.max_cost_usd != null && `run limit: ${dollars(run.max_cost_usd)}`,
+    run?.max_tokens != null && `run limit: ${compact(run.max_tokens)} tokens`,
     budget?.max_cost_usd != null &&
       `workspace budget: ${dollars(budget.used.cost_usd ?? 0)} of ${dollars(budget.max_cost_usd)}`,
     budget?.max_tokens != null && `workspace budget: ${tokens(budget.used)} of ${compact(budget.max_tokens)} tokens`,
@@ -120,7 +122,7 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
   const wide = useView("wide") && inGit && session.activity !== "waiting" && (tab ?? "changes") === "changes";
   const tabs = { ...(inGit && { changes: Changes }), details: Details, ...(can("run") && { files: SessionFiles }) };
   return html`<${PageHeader} title=${sessionTitle(session) || `Session ${shortId(id)}`} state=${sessionState(session)}
-      description=${html`<span class="id">${id}</span><${Spending} session=${session} />`}>
+      description=${html`<span class="id">${id}</span><${Spending} session=${session} latest=${latest} />`}>
       <a class="button" href=${href("runs", { session: id })}>List runs</a>
       ${
         isWritable(session) &&
