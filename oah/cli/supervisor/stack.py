@@ -6,8 +6,10 @@ coordinate only through the data directory and the broker, as separate machines 
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
+import random
 import signal
 import socket
 import time
@@ -165,8 +167,15 @@ def is_port_in_use(host: str, port: int) -> bool:
 
 
 def free_port(host: str = "127.0.0.1") -> int:
-    """Return a currently free port. Another process may still take it before the child binds it."""
+    """Return a currently free port. Another process may still take it before the child binds it.
+
+    That is less likely below the range from which the kernel assigns ports, so some of those are tried first.
+    """
     with socket.socket() as probe:
+        for candidate in random.SystemRandom().sample(range(20_000, 30_000), 10):
+            with contextlib.suppress(OSError):
+                probe.bind((host, candidate))
+                return candidate
         probe.bind((host, 0))
         port: int = probe.getsockname()[1]
         return port

@@ -126,7 +126,7 @@ def test_idle_timeout_kills_a_silent_program(harness: Bench) -> None:
 
 def test_lease_expiry_kills_the_program(harness: Bench) -> None:
     with pytest.raises(LeaseError):
-        harness.turn(harness.open("minimal", deadline_boottime=boottime() + 3), script(["wait"]))
+        harness.turn(harness.open("minimal", deadline_boottime=boottime() + 10), script(["wait"]))
     eventually(lambda: not harness.host.live_agent_ids())
 
 
