@@ -21,7 +21,7 @@ _INTERNAL_NETWORKS = egress.parse_networks(
 )
 _METADATA_ADDRESSES = ("100.100.100.200", "fd00:ec2::254", "fd20:ce::254")
 """Those that lie in internal networks. The usual one is link-local."""
-_URL = re.compile(r"(\w+)://(?:[^/@]*@)?([^/?#]+)")
+_URL = re.compile(r"(\w+)://(?:[^/?#@]*@)?([^/?#]+)")
 
 
 @dataclass(frozen=True, slots=True)

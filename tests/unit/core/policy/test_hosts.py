@@ -33,6 +33,8 @@ def test_malformed_entry_is_refused(entry):
         ("https://b.test:8443", False),
         ("https://notb.test:8443", False),
         ("https://a.test@other.test", False),
+        ("https://other.test?@a.test", False),
+        ("https://other.test#@a.test", False),
     ],
 )
 def test_list_covers_only_its_hosts_and_ports(url, expected):
