@@ -259,9 +259,18 @@ class SetupCaches(Protocol):
     """Opens the setup cache for a worker's sessions."""
 
     def open(
-        self, session: Session, place: PreparedHome, repository: GitRepository, clone: Clone, tools: SetupTools
+        self,
+        session: Session,
+        place: PreparedHome,
+        repository: GitRepository,
+        clone: Clone,
+        tools: SetupTools,
+        hosts: Sequence[str] | None,
     ) -> SetupCache | None:
-        """Return the cache for a session in whose directories no agent has run, if its setup may be cached."""
+        """Return the cache for a session in whose directories no agent has run, if its setup may be cached.
+
+        `hosts` is the list that the setup runs under, or None for any host.
+        """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -144,7 +144,7 @@ class PublishedSession:
         self.repository = GitRepository(url=f"ssh://127.0.0.1{self.server.path}", api_secret="TOKEN", **fields)
         self.stored, self.disk, self.runs, self.requeues = None, "first", 0, 0
         self.publishing, self.describe, self.prompts, self.values = {}, None, [], {}
-        self.blobs, self.limit = None, 2**30
+        self.blobs, self.limit, self.hosts = None, 2**30, None
         self.paused, self.unsaved, self._omitted = [], (), ()
         self._steps_left, self._result = None, Result()
 
@@ -216,7 +216,8 @@ class PublishedSession:
         )
         omitted, self._omitted = self._omitted, ()
         caches = BlobSetupCaches(blobs=self.blobs, limit=self.limit, user=AgentUser(), search_path=str(self.tools))
-        cache = caches.open(session, place, self.repository, clone, self) if self.blobs and not checkout else None
+        is_cached = self.blobs and not checkout
+        cache = caches.open(session, place, self.repository, clone, self, self.hosts) if is_cached else None
         if workflow.prepare(omitted=omitted, requeues=self.requeues, cache=cache) is None and script is not None:
             result.turns += 1
             done = self.shell(script)

@@ -65,12 +65,20 @@ class BlobSetupCaches:
     search_path: str
 
     def open(
-        self, session: Session, place: PreparedHome, repository: GitRepository, clone: Clone, tools: SetupTools
+        self,
+        session: Session,
+        place: PreparedHome,
+        repository: GitRepository,
+        clone: Clone,
+        tools: SetupTools,
+        hosts: Sequence[str] | None,
     ) -> BlobSetupCache | None:
         """Return the cache if the repository names the setup's inputs."""
         if not (self.limit and repository.setup_inputs):
             return None
-        return BlobSetupCache(host=self, session=session, place=place, repository=repository, clone=clone, tools=tools)
+        return BlobSetupCache(
+            host=self, session=session, place=place, repository=repository, clone=clone, tools=tools, hosts=hosts
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,6 +91,7 @@ class BlobSetupCache:
     repository: GitRepository
     clone: Clone
     tools: SetupTools
+    hosts: Sequence[str] | None
 
     def run(self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool) -> tuple[bool, str]:
         """Restore a setup's result, or else run the setup and save its result. A fault of the cache is a warning."""
@@ -124,6 +133,7 @@ class BlobSetupCache:
             "setup": [repository.setup, repository.directory, base],
             "inputs": self.clone.digest_files(repository.setup_inputs),
             "variables": dict(self.session.env),  # It has the names of secrets, not their values.
+            "hosts": None if self.hosts is None else sorted(self.hosts),  # A setup may skip what it cannot download.
             "tools": _digest_tools(path if isinstance(path, str) else self.host.search_path),
             "path_lengths": [len(os.fsencode(each)) for each in self._paths],
         }

@@ -66,7 +66,8 @@ class NetworkAccess:
         implied = frozenset(filter(None, services))
         refusals = {} if assignment.network is None else assignment.network.refusals
         assignment.network = SessionNetwork(session.id, self._start_proxy(), listed | implied, refusals)
-        assignment.setup_network = replace(assignment.network, endpoints=hosts.expand(limits.setup or ()) | implied)
+        setup_hosts = assignment.setup_hosts = tuple(limits.setup or ())
+        assignment.setup_network = replace(assignment.network, endpoints=hosts.expand(setup_hosts) | implied)
         session = replace(session, options={**session.options, "allowed_hosts": list(limits.agent or ())})
         assignment.started = replace(assignment.started, session=session)
 

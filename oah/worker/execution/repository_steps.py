@@ -74,7 +74,8 @@ class RepositorySteps:
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
         session = replace(session, checkout=checkout)
         clone, remote = adapters.checkouts.open(session, place, repository, tools.credential, tools, env)
-        cache = adapters.setups.open(session, place, repository, clone, tools) if is_new else None
+        hosts = assignment.setup_hosts
+        cache = adapters.setups.open(session, place, repository, clone, tools, hosts) if is_new else None
         assignment.workflow = RepositoryWorkflow(
             session, assignment.fence.run_id, repository, clone=clone, remote=remote, forge=adapters.forge, tools=tools
         )

@@ -116,6 +116,8 @@ class Assignment:
     """Set if the session has a host list."""
     setup_network: SessionNetwork | None = None
     """The network of the repository's setup, which may reach further hosts."""
+    setup_hosts: tuple[str, ...] | None = None
+    """The list of that network, without the provider and OAH's own addresses."""
     meter: AttemptMeter | None = None
     baseline: Baseline | None = None
     """The state of the git working tree before the run."""

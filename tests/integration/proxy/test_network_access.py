@@ -71,3 +71,4 @@ def test_descendants_and_their_setup_stay_within_the_parents_lists(site):
     for each in (parent, child):
         assert reach(each.network) == {API, PROVIDER, "a.test:443"}
         assert reach(each.setup_network) - reach(each.network) == {"b.test:443"}
+        assert each.setup_hosts == ("a.test:443", "b.test:443")

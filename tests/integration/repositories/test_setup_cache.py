@@ -56,6 +56,7 @@ def test_setup_runs_again_if_anything_that_it_depends_on_has_changed(tmp_path):
     workspace = Workspace(tmp_path, "echo > installed")
     assert workspace.start()[1]
     assert workspace.start(attributes={"env": {"NODE_ENV": "production"}})[1]
+    assert workspace.start(attributes={"hosts": []})[1]
     assert workspace.start(setup=f"{workspace.template.repository.setup}; true")[1]
     workspace.template.server.on("main", "echo 2 > lock")
     assert workspace.start()[1]
