@@ -49,10 +49,11 @@ _FAILURES = (AgentError, Unavailable, OSError, SnapshotDamaged, TreeTooLarge)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _State:
-    """A session's directories at one time."""
+    """A session's directories and the worker's programs at one time."""
 
     signatures: Mapping[str, Mapping[str, str]]
     git: CloneState
+    tools: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,22 +127,27 @@ class BlobSetupCache:
         """The forms in which a file can name the session's directories."""
         return [str(each) for each in (*self._roots.values(), self.place.cwd, self.place.home)]
 
+    @property
+    def _search_path(self) -> str:
+        path = self.session.env.get("PATH")
+        return path if isinstance(path, str) else self.host.search_path
+
     def _build_key(self, base: str) -> str:
-        repository, path = self.repository, self.session.env.get("PATH")
+        repository = self.repository
         conditions = {
             "format": _FORMAT,
             "setup": [repository.setup, repository.directory, base],
             "inputs": self.clone.digest_files(repository.setup_inputs),
             "variables": dict(self.session.env),  # It has the names of secrets, not their values.
             "hosts": None if self.hosts is None else sorted(self.hosts),  # A setup may skip what it cannot download.
-            "tools": _digest_tools(path if isinstance(path, str) else self.host.search_path),
+            "tools": _digest_tools(self._search_path),
             "path_lengths": [len(os.fsencode(each)) for each in self._paths],
         }
         return policy.name_key(self.session.workspace_id, repository.url, conditions)
 
     def _read_state(self) -> _State:
         signatures = {name: overlay.list_signatures(root, _SKIPPED[name]) for name, root in self._roots.items()}
-        return _State(signatures=signatures, git=self.clone.read_state())
+        return _State(signatures=signatures, git=self.clone.read_state(), tools=_digest_tools(self._search_path))
 
     # Restoring
 
@@ -241,6 +247,8 @@ def _compare(before: _State, after: _State, inputs: frozenset[str]) -> tuple[dic
     """Return the paths that the setup replaced, and all that it wrote. Raises if they would not suit another commit."""
     if after.git.history != before.git.history:
         raise PermissionError("it changed git's commits, branches, index or submodules")
+    if after.tools != before.tools:
+        raise PermissionError("it changed the programs on the worker's PATH, which are not part of the result")
     edited = after.git.edited - before.git.edited
     if removed := sorted(edited - after.signatures[WORK].keys()):
         raise PermissionError(f"it deleted {removed[0]}")

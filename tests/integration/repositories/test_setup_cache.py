@@ -70,6 +70,7 @@ def test_setup_runs_again_if_anything_that_it_depends_on_has_changed(tmp_path):
         ("echo dummy-token > ~/.npmrc", {"secrets": {"NPM": "dummy-token"}}, "~/.npmrc contains the secret NPM"),
         ("git config a.b dummy-token", {"secrets": {"NPM": "dummy-token"}}, ".git/config contains the secret NPM"),
         ("echo 2 > app", {}, "it changed app, which is not a setup input"),
+        ("touch ../../bin/installed", {}, "it changed the programs on the worker's PATH"),
         ("git tag built", {}, "it changed git's commits"),
         ("mkdir node_modules; seq 9999 > node_modules/a", {"limit": 20_000}, "larger than OAH_LIMITS__WORK_BYTES"),
     ],
