@@ -98,7 +98,7 @@ if [ -n "$2" ] || [ -n "$(g --literal-pathspecs ls-tree -d {BASE_REF} -- "$1")" 
 [ ! -d "./$1" ] || echo yes
 """
 _DIGEST_FILES = """
-g ls-files -coz --exclude-per-directory=.gitignore -- "$@" | sort -uz |
+{ g ls-files -oz --exclude-per-directory=.gitignore -- "$@"; g ls-files -z --recurse-submodules -- "$@"; } | sort -uz |
   xargs -0r sh -c 'for path; do [ ! -f "$path" ] || sha256sum "./$path"; done' sh
 """
 _READ_HISTORY = "g for-each-ref; g rev-parse HEAD --symbolic-full-name HEAD; g ls-files -sv; ls .git/modules 2>&1 || :"
@@ -237,10 +237,9 @@ class GitClone:
         return hashlib.sha256(os.fsencode(listing)).hexdigest()
 
     def list_tracked(self, patterns: Sequence[str]) -> frozenset[str]:
-        """Return the tracked files that match these globs."""
-        return frozenset(self.shell('g ls-files -z -- "$@"', *(f":(glob){each}" for each in patterns)).split("\0")) - {
-            ""
-        }
+        """Return the tracked files that match these globs, including those of submodules."""
+        listing = self.shell('g ls-files -z --recurse-submodules -- "$@"', *(f":(glob){each}" for each in patterns))
+        return frozenset(listing.split("\0")) - {""}
 
     def read_state(self) -> CloneState:
         """Return what a setup can change in git."""

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from tests.support.git_repos import create_repository, git
 from tests.support.published_session import PublishedSession
 
 FILES = {"lock": b"1\n", "app": b"1\n", "lib/code": b"1\n"}
@@ -62,6 +63,19 @@ def test_setup_runs_again_if_anything_that_it_depends_on_has_changed(tmp_path):
     assert workspace.start()[1]
     (workspace.template.tools / "node").touch()
     assert workspace.start()[1]
+
+
+def test_input_in_a_submodule_counts(tmp_path):
+    workspace = Workspace(tmp_path, "echo > installed")
+    library, server = create_repository(tmp_path / "library", {"lock": b"1\n"}), workspace.template.server
+    entry = f'[submodule "sub"]\npath = sub\nurl = ssh://127.0.0.1{library}'
+    for _ in range(2):
+        link = f"160000,{git(library, 'rev-parse', 'HEAD').strip()},sub"
+        server.on("main", f"echo '{entry}' > .gitmodules; mkdir -p sub; git update-index --add --cacheinfo {link}")
+        result, ran = workspace.start("test -s sub/lock", setup_inputs=["**/lock"])
+        assert (result.warnings, ran) == ([], True)
+        (library / "lock").write_text("2\n")
+        git(library, "commit", "-qam", "Upgrade", "--allow-empty")
 
 
 @pytest.mark.parametrize(
