@@ -22,6 +22,7 @@ from oah.errors import Forbidden, NotFound
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import RunFence, RunStore, Store
+from oah.services.repositories.definitions import read_repository
 from oah.services.runs import sessions
 
 
@@ -100,6 +101,10 @@ class ParentScope:
             spec = spec.model_copy(update={"permissions": permissions})
         inherited = self.own.options.get("allowed_hosts")
         require_within(spec.allowed_hosts, inherited, owner="the parent's session")
+        if inherited is not None and spec.repository is not None and spec.repository.setup_hosts:
+            repository = read_repository(self.store.repositories, self.own)
+            limit = [*inherited, *(() if repository is None else repository.setup_hosts)]
+            require_within(spec.repository.setup_hosts, limit, owner="the parent's session")
         session = sessions.prepare(
             self.store,
             clock,

@@ -10,7 +10,10 @@ from sqlalchemy import update
 from oah.adapters.sql.schema.runs import sessions
 from oah.adapters.sql.store import open_store
 from oah.core.model.run import ReadyClass
-from oah.errors import AgentError
+from oah.core.policy.admission import Rules
+from oah.core.specs.session import SessionSpec
+from oah.errors import AgentError, Forbidden
+from oah.services.runs.children import ChildRunRules, load_parent_scope
 from oah.worker.execution.network_access import NetworkAccess
 from oah.worker.state.assignments import Assignment
 from tests.support import worker_doubles
@@ -72,3 +75,19 @@ def test_descendants_and_their_setup_stay_within_the_parents_lists(site):
         assert reach(each.network) == {API, PROVIDER, "a.test:443"}
         assert reach(each.setup_network) - reach(each.network) == {"b.test:443"}
         assert each.setup_hosts == ("a.test:443", "b.test:443")
+
+
+def test_agent_can_only_narrow_the_lists_of_a_child_session(site):
+    repository = {"url": "https://git.test/a.git", "setup_hosts": ["b.test"]}
+    parent = site.begin("a", allowed_hosts=["a.test"], repository=repository)
+    scope = load_parent_scope(site.store, parent.fence, ChildRunRules())
+    parts = {"clock": site.context.clock, "ids": site.context.ids, "agents": None, "rules": Rules()}
+
+    def create(**fields):
+        return scope.create_session(SessionSpec.parse(fields), None, **parts)[0]
+
+    assert create(repository=repository, allowed_hosts=None).options["allowed_hosts"] == ["a.test"]
+    for fields in ({"allowed_hosts": ["b.test"]}, {"repository": {**repository, "setup_hosts": ["c.test"]}}):
+        with pytest.raises(Forbidden) as refused:
+            create(**fields)
+        assert refused.value.code == "hosts_forbidden"
