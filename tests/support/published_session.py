@@ -201,7 +201,7 @@ class PublishedSession:
         result.attempts, result.warnings = result.attempts + 1, []
         checkout = self.stored and from_stored(Checkout, json.loads(self.stored))
         env = self.env | {name: {"secret": name} for name in self.secrets}
-        session = SimpleNamespace(id="ses_1", workspace_id="default", checkout=checkout, env=env)
+        session = SimpleNamespace(id="ses_1", workspace_id="default", checkout=checkout, env=env, options={})
         checkouts = GitCheckouts(
             caches=self.work.with_name("caches"),
             allowed=("ssh://",),
