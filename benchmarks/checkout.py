@@ -51,7 +51,7 @@ def main() -> None:
         )
 
         def check_out(session_id: str) -> None:
-            session = SimpleNamespace(id=session_id, workspace_id="default")
+            session = SimpleNamespace(id=session_id, workspace_id="default", options={})
             place = SimpleNamespace(cwd=root / "work" / session_id, home=root / "homes" / session_id)
             progress = SimpleNamespace(show=lambda _: None, raise_if_stopped=lambda: None)
             _, remote = checkouts.open(session, place, GitRepository(url=hosted.url), lambda: server.token, progress)
