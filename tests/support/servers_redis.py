@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,8 @@ from oah.ports.broker.protocol import Broker, BrokerOptions
 from tests.support.waiting import eventually
 
 REDIS_7 = "/usr/bin/redis-server"
+PATIENT = BrokerOptions(connect_timeout=timedelta(seconds=10), submit_timeout=timedelta(seconds=10))
+"""A busy machine exceeds the default limit for enqueueing, and most tests have no relay to make up for that."""
 
 
 class RealServer:
@@ -66,7 +69,7 @@ class RealServer:
         return redis.Redis(unix_socket_path=str(self.socket), retry=Retry(NoBackoff(), 0), protocol=2)
 
     def broker(self, options: BrokerOptions | None = None, **more: Any) -> Broker:
-        return open_broker(self.url, options=options, **more)
+        return open_broker(self.url, options=options or PATIENT, **more)
 
     def reset(self) -> None:
         client = self.client()

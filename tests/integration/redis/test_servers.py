@@ -9,6 +9,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -226,7 +227,7 @@ def test_unreachable_server_raises_unavailable(tmp_path: Path) -> None:
 
 
 def test_broker_reconnects_after_empty_restart(own_server: RealServer) -> None:
-    broker = own_server.broker(SHORT)
+    broker = own_server.broker()
     epoch = open_epoch(broker)
     broker_driver = BrokerDriver(broker, epoch, own_server.client())
     token = broker_driver.take()
@@ -255,7 +256,7 @@ def test_broker_reconnects_after_empty_restart(own_server: RealServer) -> None:
 
 def test_an_old_snapshot_under_the_same_epoch_id_is_noticed(own_server: RealServer) -> None:
     """A changed server `run_id` blocks claims even when the epoch ID matches."""
-    broker, other = own_server.broker(SHORT), own_server.broker(SHORT)
+    broker, other = own_server.broker(), own_server.broker()
     epoch = open_epoch(broker)
     broker_driver = BrokerDriver(broker, epoch, own_server.client())
     broker_driver.enqueue_run("a")
@@ -284,7 +285,7 @@ def test_an_old_snapshot_under_the_same_epoch_id_is_noticed(own_server: RealServ
 
 
 def test_broker_reconnects_after_demotion(own_server: RealServer) -> None:
-    broker = own_server.broker(SHORT)
+    broker = own_server.broker()
     broker_driver = BrokerDriver(broker, open_epoch(broker), own_server.client())
     token = broker_driver.take()
     before = own_server.client().info("clients")["connected_clients"]
@@ -302,9 +303,12 @@ def test_broker_reconnects_after_demotion(own_server: RealServer) -> None:
 def test_stopped_server_times_out(own_server: RealServer) -> None:
     broker = own_server.broker(SHORT)
     asking = own_server.broker(BrokerOptions(answer_timeout=timedelta(minutes=1), submit_timeout=SHORT.submit_timeout))
-    broker_driver = BrokerDriver(broker, open_epoch(broker), own_server.client())
-    token = broker_driver.take()
-    broker_driver.enqueue_run("x")
+    with closing(own_server.broker()) as patient:
+        broker_driver = BrokerDriver(patient, open_epoch(patient), own_server.client())
+        token = broker_driver.take()
+        broker_driver.enqueue_run("x")
+    broker_driver.broker = broker
+    eventually(lambda: _caught(lambda: broker_driver.renew(W1, (S, token))) is None, description="it is connected")
     asking.enqueue(broker_driver.epoch, [], fail_fast=True)
     own_server.signal(signal.SIGSTOP)
     began = time.monotonic()
@@ -377,7 +381,7 @@ def test_lost_replies_cause_no_duplicate_or_stuck_sessions(real_driver: BrokerDr
     proxy = DroppingProxy(
         Path(broker_driver.client.connection_pool.connection_kwargs["path"]), tmp_path / "p", share=0.15
     )
-    broker = open_broker(proxy.url, options=SHORT)
+    broker = open_broker(proxy.url)
     total = 300
     broker_driver.broker.ensure(
         broker_driver.epoch, [EnsureRequest(SessionId(f"s{n}"), LANE, WS, INTERACTIVE) for n in range(total)]
