@@ -17,6 +17,7 @@ from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
+from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.home import HomeRules, Worktree, is_valid_git_ref
 from oah.core.model.ids import SessionId
 from oah.errors import AgentError
@@ -96,7 +97,7 @@ def test_repository_subdirectory_is_rejected(trees: GitWorktrees, repo: Path, tm
     assert code(trees, tmp_path / "ses_1", Worktree(repo=str(repo / "below"))) == "not_a_repository"
 
 
-def test_git_timeout_leaves_no_partial_worktree(repo: Path, tmp_path: Path) -> None:
+def test_git_timeout_leaves_no_partial_worktree(repo: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fake = tmp_path / "bin"
     fake.mkdir()
     script = fake / "git"
@@ -104,9 +105,19 @@ def test_git_timeout_leaves_no_partial_worktree(repo: Path, tmp_path: Path) -> N
     script.write_text(f'#!/bin/sh\ncase "$*" in *"worktree add"*) sleep 30;; esac\nexec {real} "$@"\n')
     script.chmod(0o755)
     path = f"{fake}:{os.environ['PATH']}"
-    trees = GitWorktrees(allowed=(repo.parent,), path=path, timeout=timedelta(seconds=0.5))
+    run, shortened = AgentUser.run, []
+
+    def run_with_short_add(user, argv, *, timeout, **options):
+        if "worktree add" in " ".join(argv):
+            shortened.append(timeout)
+            timeout = timedelta(seconds=0.3)
+        return run(user, argv, timeout=timeout, **options)
+
+    monkeypatch.setattr(AgentUser, "run", run_with_short_add)
+    trees = GitWorktrees(allowed=(repo.parent,), path=path, timeout=timedelta(seconds=45))
     assert code(trees, tmp_path / "ses_1", Worktree(repo=str(repo))) == "worktree_failed"
     assert git(repo, "branch", "--list", "oah/*") == ""
+    assert set(shortened) == {trees.timeout}
 
 
 def test_incomplete_worktree_is_recreated(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:

@@ -44,6 +44,18 @@ class Part(ThreadComponent):
         self.journal.append(f"-{self.name}")
 
 
+class PromptPart(Part):
+    """Component whose `start` and `stop` wait for their effect, so that a short time limit cannot apply to it."""
+
+    def start(self) -> None:
+        super().start()
+        eventually(lambda: f"+{self.name}" in self.journal and (self.fails or self.started.is_set()))
+
+    def stop(self, grace: timedelta) -> None:
+        super().stop(grace)
+        assert self.join(6 * TEN)
+
+
 def _group(*parts: Part, start_timeout: timedelta = TEN) -> ComponentGroup:
     return ComponentGroup(parts, clock=SystemClock(), start_timeout=start_timeout)
 
@@ -72,9 +84,8 @@ def test_failed_start_stops_running_components() -> None:
 
 def test_start_timeout_fails_group() -> None:
     journal: list[str] = []
-    group = _group(
-        Part("a", journal), Part("b", journal, fails="never serves"), start_timeout=timedelta(milliseconds=20)
-    )
+    parts = PromptPart("a", journal), PromptPart("b", journal, fails="never serves")
+    group = _group(*parts, start_timeout=timedelta(milliseconds=20))
     with pytest.raises(Unavailable) as caught:
         group.start()
     assert caught.value.code == "start_timeout"
@@ -108,7 +119,7 @@ def test_unexpected_component_exit_fails_group() -> None:
 def test_stop_reports_unresponsive_components() -> None:
     journal: list[str] = []
     deaf = Part("deaf", journal, deaf=True)
-    group = _group(Part("a", journal), deaf)
+    group = _group(PromptPart("a", journal), deaf)
     group.start()
     assert group.stop(timedelta(0), settle=timedelta(milliseconds=20)) == ["deaf"]
     assert "-a" in journal

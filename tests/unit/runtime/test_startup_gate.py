@@ -19,8 +19,8 @@ class Part(ThreadComponent):
         self.journal, self.fails = journal, fails
 
     def run(self) -> None:
-        self.mark_started()
         self.journal.append("+")
+        self.mark_started()
         if self.fails:
             raise Broken("bug")
         self.stopping.wait(60)

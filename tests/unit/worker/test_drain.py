@@ -20,6 +20,7 @@ from oah.ports.broker.protocol import ClaimedSession, ClaimReply, FreeResult
 from oah.ports.store.protocol import CommandKind, RunTransitionResult
 from oah.services.fleet.commands import DEFAULT_DRAIN
 from oah.worker.worker import Worker
+from tests.support import eventually
 from tests.support.clock import ManualClock
 from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, fence, finished, settled, started
 
@@ -86,7 +87,7 @@ def test_main_loop_heartbeats_while_warm_agents_close() -> None:
         session_id = SessionId(f"ses_{number}")
         own(of, session_id, T)
         of.table.set_parked(session_id, T)
-        of._warm_agents.put(session_id, T, WarmAgent(lambda: notifications.append(beaten.wait(2))))
+        of._warm_agents.put(session_id, T, WarmAgent(lambda: notifications.append(beaten.wait(30))))
     beat = of._health.report_progress
     of._health.report_progress = lambda: (beat(), beaten.set())  # type: ignore[method-assign,assignment]
     of._dispatch_loops[0].start()
@@ -102,7 +103,7 @@ def test_start_in_flight_at_drain_is_released() -> None:
     of, _ = worker(store, claim=[reply])
     begun = threading.Event()
     answer = late(of, 1, [started(S, T)])
-    store.answers["start"] = [lambda *args: (begun.set(), answer())[1]]
+    store.answers["start"] = [lambda *args: (begun.set(), eventually(lambda: of._claimer.draining), answer())[-1]]
     of._slots.start()
     for engine in of._dispatch_loops:
         engine.start()

@@ -93,7 +93,8 @@ def test_a_slot_that_is_in_use_closes_when_it_is_free(harness: SlotsHarness) -> 
     eventually(lambda: harness.threads == 1, within=5)
     assert harness.slots.idle == 0
     harness.end(works[1])
-    assert (harness.slots.idle, harness.freed) == (1, 2)
+    assert harness.slots.idle == 1
+    eventually(lambda: harness.freed == 2, description="both slots are reported as free")
 
 
 def test_assignment_runs_even_if_slot_closed_after_claim(harness: SlotsHarness) -> None:
