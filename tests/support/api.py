@@ -85,6 +85,7 @@ class Deployment:
     context: ApiContext
     server: Server
     secrets: dict[str, str]
+    store_url: str
     ids: SystemIds = field(default_factory=SystemIds)
     clients: list[Client] = field(default_factory=list)
 
@@ -224,7 +225,7 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
     server.start()
     assert server.started.wait(20)
     assert server.failure is None, server.failure
-    made = Deployment(store, switched, context, server, secrets)
+    made = Deployment(store, switched, context, server, secrets, store_url)
     try:
         yield made
     finally:

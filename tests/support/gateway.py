@@ -244,6 +244,7 @@ class MakeGateway:
     """
 
     def __init__(self, url: str, server: FakeServer | RealServer, stack: ExitStack) -> None:
+        self.store_url = url
         self._store = stack.enter_context(closing(open_store(url)))
         self._server = server
         self._stack = stack

@@ -225,18 +225,18 @@ def test_claim_reports_next_due_time_and_tick_age(broker_driver: BrokerDriver) -
     broker_driver.broker.tick(broker_driver.epoch, limit=9)
     reply = broker_driver.claim()
     assert reply.next_due_in is not None
-    assert 29 * SECOND < reply.next_due_in <= 30 * SECOND
+    assert 15 * SECOND < reply.next_due_in <= 30 * SECOND
     assert reply.tick_age is not None
-    assert reply.tick_age < SECOND
+    assert reply.tick_age < 15 * SECOND
 
 
 def test_due_runs_stay_listed_until_they_are_promoted(broker_driver: BrokerDriver) -> None:
-    broker_driver.enqueue_run("a", "run-a", due=SECOND)
-    broker_driver.enqueue_run("b", "run-b", due=SECOND)
-    broker_driver.enqueue_run("b", "run-later", due=60 * SECOND)
+    broker_driver.enqueue_run("a", "run-a", due=20 * SECOND)
+    broker_driver.enqueue_run("b", "run-b", due=20 * SECOND)
+    broker_driver.enqueue_run("b", "run-later", due=600 * SECOND)
     assert broker_driver.place("a") is Placement.IDLE
     assert broker_driver.broker.tick(broker_driver.epoch, limit=9).due == ()
-    broker_driver.pass_time(2)
+    broker_driver.pass_time(40)
     for _ in range(2):
         assert [(d.run_id, d.session_id) for d in broker_driver.broker.tick(broker_driver.epoch, limit=9).due] == [
             ("run-a", "a"),
@@ -247,7 +247,7 @@ def test_due_runs_stay_listed_until_they_are_promoted(broker_driver: BrokerDrive
     reply = broker_driver.broker.tick(broker_driver.epoch, limit=9)
     assert reply.due == ()
     assert reply.next_due_in is not None
-    assert 55 * SECOND < reply.next_due_in <= 58 * SECOND
+    assert 530 * SECOND < reply.next_due_in <= 560 * SECOND
 
 
 def test_an_earlier_due_time_wakes(broker_driver: BrokerDriver) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from datetime import timedelta
 
 import pytest
@@ -188,12 +189,13 @@ def test_claim_takes_only_what_is_ready(broker_driver: BrokerDriver, place: Plac
 def test_claim_ready(broker_driver: BrokerDriver) -> None:
     put(broker_driver, Placement.READY)
     request = broker_driver.request()
+    began = time.monotonic()
     claimed = broker_driver.claim(W1, request=request).sessions[0]
     assert (claimed.session_id, claimed.token, claimed.parked, claimed.ready_class) == (S, request, False, INTERACTIVE)
     view = broker_driver.view()
     assert (view.place, view.worker_id, view.token) == (Placement.LEASED, W1, request)
     assert view.life is not None
-    assert 5 * SECOND < view.life <= 6 * SECOND
+    assert (5 - (time.monotonic() - began)) * SECOND < view.life <= 6 * SECOND
 
 
 def test_claim_skips_expired_parked_lease(broker_driver: BrokerDriver) -> None:
@@ -289,13 +291,13 @@ def test_restore_recreates_lease(broker_driver: BrokerDriver, place: Placement, 
 def test_restore_with_the_same_token_extends(broker_driver: BrokerDriver, place: Placement) -> None:
     token = put(broker_driver, place)
     broker_driver.pass_time(7)
-    assert broker_driver.restore(S, W1, token, life=3 * SECOND)
+    assert broker_driver.restore(S, W1, token, life=60 * SECOND)
     view = broker_driver.view()
     assert view.place is place
     assert view.life is not None
-    assert 2 * SECOND < view.life <= 3 * SECOND
-    assert broker_driver.restore(S, W1, token, life=SECOND)
-    assert broker_driver.view().life > SECOND  # type: ignore[operator]  # never shorter
+    assert 40 * SECOND < view.life <= 60 * SECOND
+    assert broker_driver.restore(S, W1, token, life=20 * SECOND)
+    assert broker_driver.view().life > 20 * SECOND  # type: ignore[operator]  # never shorter
 
 
 @pytest.mark.parametrize("place", [Placement.LEASED, Placement.PARKED])

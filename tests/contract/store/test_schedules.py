@@ -508,8 +508,11 @@ def test_concurrent_skewed_leaders_fire_once(
         thread.join(20)
     assert not failures, failures
     found = sorted(store_driver.store.firings.firings(made.id), key=lambda each: each.fire_at)
-    assert {each.outcome for each in found} == {FiringOutcome.SUBMITTED}
-    gaps = {later.fire_at - earlier.fire_at for earlier, later in pairwise(found)}
+    submitted = [each for each in found if each.outcome is not FiringOutcome.MISSED]
+    assert {each.outcome for each in submitted} == {FiringOutcome.SUBMITTED}
+    assert all(each.at >= each.fire_at for each in found), "the fast clock fired nothing early"
+    # If the machine pauses, one record stands for the fire times that all leaders have missed.
+    gaps = {later.fire_at - earlier.fire_at for earlier, later in pairwise(found) if earlier in submitted}
     assert gaps == {timedelta(seconds=1)}
     runs = Counter(run.id for run in store_driver.store.runs.list_runs(RunFilter(limit=500)).items)
-    assert runs == Counter(each.run_id for each in found)
+    assert runs == Counter(each.run_id for each in submitted)

@@ -20,8 +20,8 @@ from tests.support.api import EPOCH, WORKER, Deployment
 
 
 @contextmanager
-def answering(api: Deployment, how: Callable[[], InputDelivery | None]) -> Iterator[list[str]]:
-    """Simulate a worker that answers commands with `how()`, unless that is None. Yield the received texts."""
+def answering(api: Deployment, how: Callable[[], InputDelivery]) -> Iterator[list[str]]:
+    """Simulate a worker that answers commands with `how()`. Yield the received texts."""
     notifications: list[str] = []
     stop = threading.Event()
 
@@ -29,10 +29,8 @@ def answering(api: Deployment, how: Callable[[], InputDelivery | None]) -> Itera
         while not stop.wait(0.02):
             for command in api.store.commands.take_commands(WORKER):
                 notifications.append(command.data["text"])
-                delivery = how()
-                if delivery is not None:
-                    number = api.store.commands.complete_command(command.id, delivery)
-                    api.broker.publish_event_hints([(api.store.runs.get_run(command.run_id, None).session_id, number)])
+                number = api.store.commands.complete_command(command.id, how())
+                api.broker.publish_event_hints([(api.store.runs.get_run(command.run_id, None).session_id, number)])
 
     thread = threading.Thread(target=serve)
     thread.start()
@@ -183,7 +181,8 @@ def test_steer_times_out_on_unresponsive_worker(apis: Deployment, monkeypatch: p
     client, of = apis.client(), session(apis)
     client.submit(of, "x")
     apis.start(of)
-    with answering(apis, lambda: None):
+    with monkeypatch.context() as patch:  # The worker takes the command when it is notified, and never answers.
+        patch.setattr(apis.broker._inner, "notify_workers", lambda *_, **__: apis.store.commands.take_commands(WORKER))
         assert client.steer(of, "taken")["delivery"] == "unverified"
     with apis.http() as http:
         body = {"input": "never taken", "on_busy": "steer"}

@@ -190,7 +190,7 @@ def test_errors_are_typed(api):
         (NotFound, "not_found", lambda: client.run("..")),
         (NotFound, "not_found", lambda: client.run("../sessions")),
         (NotFound, "not_found", lambda: list(client.stream("run_nothing"))),
-        (NotFound, "not_found", lambda: client.wait("run_nothing", timeout=1)),
+        (NotFound, "not_found", lambda: client.wait("run_nothing", timeout=60)),
     ):
         with pytest.raises(kind) as caught:
             call()

@@ -5,6 +5,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from itertools import islice
 
 import httpx
 import pytest
@@ -43,7 +44,7 @@ def test_stream_ends_when_key_is_revoked(api):
             lines = response.iter_lines()
             assert "event: run.queued" in [next(lines) for _ in range(5)]
             client.revoke_key(made["id"])
-            assert list(lines).count(": keep-alive") < 5
+            assert len(list(islice(lines, 60))) < 60, "the keep-alives have ended"
         assert http.get(path, headers=headers).status_code == 401
 
 
@@ -298,8 +299,9 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
         opened = [await open_one(session if index % 2 else others[index // 2 % 20]) for index in range(count)]
         watching = [opened[index] for index in range(count) if index % 2]
         await asyncio.wait_for(asyncio.gather(*(until(reader, b"run.started") for reader, _ in watching)), 30)
-        wanted = {session, *others}
-        await asyncio.to_thread(eventually, lambda: api.state.streams.tailer._cursors.keys() == wanted)
+        readers = api.state.streams.tailer._readers
+        await asyncio.to_thread(eventually, lambda: readers.total() == count, description="all streams have caught up")
+        assert readers.keys() == {session, *others}
         await asyncio.to_thread(
             eventually, lambda: "mark_enqueued" in api.store.calls, description="the run is marked as enqueued"
         )
@@ -309,7 +311,7 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
         idle, elapsed = api.store.calls[seen:], time.monotonic() - begun
         assert api.state.streams.tailer._cursors[session] == api.store.sessions.get_session(session, None).event_seq
         await asyncio.to_thread(api.output, started, "hello")
-        await asyncio.wait_for(asyncio.gather(*(until(reader, b"hello") for reader, _ in watching)), 10)
+        await asyncio.wait_for(asyncio.gather(*(until(reader, b"hello") for reader, _ in watching)), 30)
         for _, writer in opened:
             writer.close()
         return idle, elapsed

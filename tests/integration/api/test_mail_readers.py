@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import secrets
+import socket
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from datetime import timedelta
+from itertools import islice
 from typing import Any
 
 import httpx
@@ -23,6 +24,7 @@ from oah.services.access.run_keys import run_key
 from oah.services.messaging.mailboxes import MailRules
 from tests.support import eventually
 from tests.support.api import Deployment
+from tests.support.mail_driver import MINUTE, MailDriver
 
 
 @pytest.fixture
@@ -179,10 +181,11 @@ def test_subscriber_receives_messages_from_other_processes(apis: Deployment) -> 
 
 
 def test_idle_stream_sends_keepalives_until_mailbox_expires(shared_api: Deployment, client: Client) -> None:
-    box = client.create_mailbox(ttl=2)["address"]
+    box = client.create_mailbox(ttl=MINUTE)["address"]
     with stream(shared_api, box, params={"keep_alive": 1}) as lines:
+        assert ": keep-alive" in lines
+        MailDriver(shared_api.store, shared_api.store_url).pass_time(MINUTE)
         seen = list(lines)
-    assert ": keep-alive" in seen
     at = seen.index("event: gone")
     assert json.loads(seen[at + 1].removeprefix("data: "))["address"] == box
     assert seen[-2:] == [seen[at + 1], ""]
@@ -284,26 +287,24 @@ def test_deleting_leased_message_ends_lease(client: Client, box: str) -> None:
 
 
 def test_lease_expires_unless_extended(apis: Deployment) -> None:
-    apis.context.mailboxes.rules = MailRules(lease=timedelta(seconds=3), max_attempts=3)
-    client = apis.client("runner")
+    apis.context.mailboxes.rules = MailRules(lease=3 * MINUTE, max_attempts=3)
+    client, mail = apis.client("runner"), MailDriver(apis.store, apis.store_url)
     box = client.create_mailbox()["address"]
     client.send_message(box, "kept")
-    begun = time.monotonic()
     [leased] = client.receive_messages(box, holder="me")
-    apis.context.mailboxes.rules = MailRules(lease=timedelta(seconds=60), max_attempts=3)
-    assert client.extend_leases("me") == 1
-    assert client.extend_leases("nobody") == 0
-    apis.context.mailboxes.rules = MailRules(lease=timedelta(seconds=0.3), max_attempts=3)
     client.send_message(box, "lost")
     [lost] = client.receive_messages(box)
     assert lost["payload"] == b"lost"
+
+    mail.pass_time(2 * MINUTE)
+    assert client.extend_leases("me") == 1
+    assert client.extend_leases("nobody") == 0
+    mail.pass_time(2 * MINUTE)
     apis.store.message_expiry.sweep_mailboxes()
-    again = eventually(lambda: apis.store.message_expiry.sweep_mailboxes() and client.receive_messages(box), within=10)
-    assert (again[0]["payload"], again[0]["attempt"]) == (b"lost", 2)
+    [again] = client.receive_messages(box, limit=2)
+    assert (again["payload"], again["attempt"]) == (b"lost", 2)
     with pytest.raises((Conflict, NotFound)):
         client.ack_message(lost["lease_id"])
-    eventually(lambda: time.monotonic() - begun > 3.5, description="the first lease would have ended")
-    apis.store.message_expiry.sweep_mailboxes()
     client.ack_message(leased["lease_id"])
 
 
@@ -346,15 +347,13 @@ def test_waiting_receive_fails_when_mailbox_is_deleted(shared_api: Deployment, c
 
 
 def test_disconnected_receiver_gets_no_lease(shared_api: Deployment, client: Client, box: str) -> None:
-    headers = {"authorization": f"Bearer {shared_api.secrets['runner']}"}
-    with pytest.raises(httpx.ReadTimeout):
-        httpx.post(
-            f"{shared_api.url}/v1/mailboxes/{box}/receive",
-            json={"wait_seconds": 30},
-            headers=headers,
-            timeout=httpx.Timeout(10, read=0.5),
-        )
-    eventually(lambda: readers(shared_api) == 0, description="the hung-up receive ends")
+    body = json.dumps({"wait_seconds": 30})
+    head = f"POST /v1/mailboxes/{box}/receive HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n"
+    head += f"authorization: Bearer {shared_api.secrets['runner']}\r\ncontent-length: {len(body)}\r\n"
+    with socket.create_connection(("127.0.0.1", shared_api.server.port)) as connection:
+        connection.sendall(f"{head}\r\n{body}".encode())
+        eventually(lambda: readers(shared_api) == 1, description="the receive waits")
+    eventually(lambda: readers(shared_api) == 0, within=7, description="the hung-up receive ends before its wait does")
     client.send_message(box, "x")
     [leased] = client.receive_messages(box)
     assert leased["attempt"] == 1
@@ -432,7 +431,7 @@ def test_stream_ends_when_key_is_revoked(shared_api: Deployment, monkeypatch: py
         lines = response.iter_lines()
         assert "event: message" in [next(lines) for _ in range(6)]
         client.revoke_key(made["id"])
-        assert list(lines).count(": keep-alive") < 3
+        assert len(list(islice(lines, 60))) < 60, "the keep-alives have ended"
 
 
 def test_a_stream_of_an_agent_ends_with_its_attempt(shared_api: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:

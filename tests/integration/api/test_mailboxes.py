@@ -19,8 +19,8 @@ from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound, Payload
 from oah.services.access.run_keys import run_key
 from oah.services.messaging.mailboxes import MailboxService, MailRules
 from oah.settings import AuthMode
-from tests.support import eventually
 from tests.support.api import Deployment
+from tests.support.mail_driver import MINUTE, MailDriver
 
 EVERY_BYTE = bytes(range(256)) * 3
 
@@ -203,7 +203,7 @@ def test_deleted_is_true_only_if_something_was_deleted(client: Client, box: str)
 
 
 def test_delayed_message_is_hidden_before_due(client: Client, box: str) -> None:
-    sent = client.send_message(box, "later", delay=0.3)
+    sent = client.send_message(box, "later", delay=600)
     assert sent["seq"] is None
     assert client.messages(box) == []
 
@@ -330,18 +330,10 @@ def test_exceeded_limits_raise_typed_errors(apis: Deployment) -> None:
 
 def test_an_expired_mailbox_is_gone_and_its_name_is_free(shared_api: Deployment, client: Client) -> None:
     name = unique_name("short")
-    first = client.create_mailbox(name, ttl=0.4)
+    first = client.create_mailbox(name, ttl=MINUTE)
     client.send_message(name, "old")
-
-    def expired() -> str | None:
-        try:
-            client.mailbox(name)
-        except NotFound as error:
-            return error.code
-        return None
-
-    assert eventually(expired, within=5) in ("mailbox_expired", "mailbox_not_found")
-    for call in (client.messages, lambda a: client.send_message(a, "x"), client.receive_messages):
+    MailDriver(shared_api.store, shared_api.store_url).pass_time(MINUTE)
+    for call in (client.mailbox, client.messages, lambda a: client.send_message(a, "x"), client.receive_messages):
         with pytest.raises(NotFound) as caught:
             call(name)
         assert caught.value.code in ("mailbox_expired", "mailbox_not_found")

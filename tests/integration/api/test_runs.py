@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from oah.api.submit import enqueuer
 from oah.core.model.session import Placement
 from oah.errors import Unavailable
 from oah.services.dispatch.placement import SessionPlacement
@@ -108,6 +109,9 @@ def test_cancel_of_a_queued_an_active_and_an_ended_run(apis):
         session = new_session(http)
         first = submit(http, session["id"]).json()["id"]
         second = submit(http, session["id"]).json()["id"]
+        later = new_session(http)["id"]
+        submit(http, later)
+        eventually(lambda: place(apis, later) is Placement.READY, description="the earlier runs are enqueued too")
         answer = http.post(f"/v1/runs/{second}/cancel")
         assert answer.status_code == 202
         assert answer.json()["result"] == "removed"
@@ -342,12 +346,21 @@ def test_submit_succeeds_during_broker_outage(apis):
         assert http.get("/readyz").status_code == 200
 
 
-def test_enqueued_runs_are_marked_in_batches(apis):
+def test_enqueued_runs_are_marked_in_batches(apis, monkeypatch):
+    monkeypatch.setattr(enqueuer, "FLUSH_AFTER", timedelta(hours=1))
     with apis.http() as http:
-        for _ in range(3):
-            submit(http, new_session(http)["id"])
-        eventually(lambda: not apis.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=10), within=10)
-        assert apis.store.calls.count("mark_enqueued") <= 2
+        sessions = [new_session(http)["id"] for _ in range(3)]
+        for session in sessions:
+            submit(http, session)
+            eventually(lambda session=session: place(apis, session) is Placement.READY)
+    monkeypatch.undo()
+
+    def all_are_marked():
+        apis.state.enqueuer.interrupt()  # It reads the interval again.
+        return not apis.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=10)
+
+    eventually(all_are_marked)
+    assert apis.store.calls.count("mark_enqueued") == 1
 
 
 def test_a_new_epoch_is_learned_from_sql(api):

@@ -2,6 +2,7 @@
 
 from oah.core.model.ids import SessionId
 from oah.core.model.session import HoldReason
+from tests.support import eventually
 from tests.support.run_requests import new_session, problem, submit
 
 
@@ -32,6 +33,7 @@ def test_run_list_fetches_wait_reasons_in_one_batch(api):
         assert reasons[second]["code"] == "behind_run"
         assert reasons[second]["run_id"] == first
         assert {reason["code"] for name, reason in reasons.items() if name != second} == {"no_worker"}
+        eventually(lambda: sum(lane.sessions for lane in api.broker.queue_stats().ready) == 6)
         api.broker.calls.clear()
         http.get("/v1/runs")
         calls = [name for name in api.broker.calls if not name.endswith("_hints")]  # Background threads poll for hints.

@@ -51,6 +51,7 @@ def test_doctor_and_repair(fleet: Fleet) -> None:
     }
     sessions = [fleet.client.create_session("shell")["id"] for _ in range(3)]
     runs = [fleet.client.submit(session, "echo hi")["id"] for session in sessions]
+    eventually(lambda: all(fleet.client.queue_session(each)["broker"]["place"] == "ready" for each in sessions))
     assert call("queue", "repair", "--direct", "--dry-run").exit_code == 0
     place = json.loads(call("queue", "inspect", sessions[0], "--direct", "--json").stdout)
     assert (place["broker"]["place"], place["owner"]) == ("ready", None)

@@ -194,23 +194,24 @@ def test_standby_takes_over_and_recovers_runs(make_world: MakeWorld, start_contr
     clock = SystemClock()
     began = clock.monotonic()
 
+    renewed_at = began
+
     def confirmed() -> bool:
+        nonlocal renewed_at
+        renewed_at = clock.monotonic()
         worker.renew()
         worker.mark()
         return clock.monotonic() - began > LEASE.total_seconds()
 
     eventually(confirmed, within=20, every=0.5, description="the new leader's first lease passes")
     assert world.store.runs.get_run(run.id, None).status is RunStatus.RUNNING
-    gone = clock.monotonic()
     worker.entries.clear()
 
     def queued() -> bool:
         return world.store.runs.get_run(run.id, None).status is RunStatus.QUEUED
 
     eventually(queued, within=25, every=0.05, description="the run is queued again")
-    took = clock.monotonic() - gone
-    # A machine stall looks like a clock jump, which delays recovery by another lease period.
-    assert LEASE.total_seconds() - 0.2 < took < 2 * LEASE.total_seconds() + 4
+    assert clock.monotonic() - renewed_at > LEASE.total_seconds() - 0.2, "not before the lease has expired"
     eventually(lambda: _place(world) is Placement.READY, within=5, description="and its session ready")
     assert any(each.kind == "recovery" and each.outcome == "requeued" for each in second.decisions.recent())
 

@@ -6,6 +6,7 @@ import pytest
 
 from oah.services.messaging.mailboxes import MailRules
 from tests.support.gateway import Gateway, MakeGateway, Message, RawNatsClient, subject
+from tests.support.mail_driver import MINUTE, SECOND, MailDriver
 from tests.support.waiting import eventually
 
 LIST = "$mq9.AI.MAILBOX.LIST."
@@ -129,17 +130,25 @@ def test_groups_are_independent_and_a_plain_reader_gets_all(gateways: MakeGatewa
 
 
 def test_responsive_member_keeps_lease(gateways: MakeGateway) -> None:
-    gateway = gateways(lease=timedelta(seconds=3))
-    box = gateway.box()
+    """The gateway pings and extends as it would for a lease of one second, but the stored lease lasts a minute."""
+    gateway = gateways(lease=SECOND, mail=MailRules(lease=MINUTE))
+    box, mail = gateway.box(), MailDriver(gateway.store, gateways.store_url)
     fill(gateway, box, 1)
     holder = gateway.line(headers=True)
     join(holder, box)
     assert holder.message().number == 1
-    other = member(gateway, box)
-    for _ in range(4):  # Each PONG extends the lease. PINGs arrive every third of a lease period.
-        assert holder.line() == b"PING"
+    other, received = member(gateway, box), set()
+
+    def answer_ping() -> list[tuple[object, ...]]:
+        received.add(holder.line())
         holder.say(b"PONG\r\n")
-    assert _non_ping_lines(other) == []
+        return mail.behind.query("SELECT until FROM group_leases")
+
+    for _ in range(3):
+        mail.pass_time(MINUTE / 2)
+        before = answer_ping()
+        eventually(lambda before=before: answer_ping() > before, description="the lease is extended")
+    assert (received, _non_ping_lines(other)) == ({b"PING"}, [])
 
 
 def _non_ping_lines(line: RawNatsClient) -> list[bytes]:

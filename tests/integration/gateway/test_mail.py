@@ -12,6 +12,7 @@ from oah.core.model.message import Message, Priority
 from oah.ports.store.mailboxes import OutgoingMessage
 from oah.services.messaging.mailboxes import MailRules
 from tests.support.gateway import Gateway, MakeGateway, RawNatsClient, subject
+from tests.support.mail_driver import MINUTE, MailDriver
 from tests.support.waiting import eventually
 
 LIST = "$mq9.AI.MAILBOX.LIST."
@@ -197,13 +198,14 @@ def test_message_expiry_is_consistent(gateways: MakeGateway) -> None:
 def test_mailbox_expiry_notifies_readers(gateways: MakeGateway) -> None:
     gateway = gateways()
     line, reader, member = gateway.line(), gateway.line(headers=True), gateway.line()
-    assert line.ask(CREATE, {"ttl": 3, "name": "short.lived"})["is_new"]
+    assert line.ask(CREATE, {"ttl": 600, "name": "short.lived"})["is_new"]
     name = subject("short.lived")
     line.publish(name, b"of the first")
     line.settle()
     read(reader, name)
     read(member, name, queue="w")
     assert reader.message().payload == member.message().payload == b"of the first"
+    MailDriver(gateway.store, gateways.store_url).pass_time(10 * MINUTE)
     assert reader.line() == b"-ERR 'Permissions Violation for Subscription to \"%b\"'" % name.encode()
     assert member.line() == b'-ERR \'Permissions Violation for Subscription to "%b" using queue "w"\'' % name.encode()
     assert line.ask(name, b"too late")["code"] in (404, 410)

@@ -305,9 +305,13 @@ def test_socket_closes_even_if_final_error_is_unread(make_gateway: MakeGateway) 
 
 
 def test_unanswered_pings_disconnect_client(make_gateway: MakeGateway) -> None:
-    gateway = make_gateway(ping_every=timedelta(seconds=0.2))
+    # The short lease makes the gateway scan its connections often.
+    gateway = make_gateway(ping_every=timedelta(seconds=30), lease=timedelta(seconds=1))
     silent = gateway.line()
+    [connection] = gateway.hub.connections
+    connection.last_received_at -= 30
     assert silent.line() == b"PING"
+    connection.last_received_at -= 60
     while (answer := silent.line()) == b"PING":
         pass
     assert answer == b"-ERR 'Stale Connection'"

@@ -144,7 +144,7 @@ def test_mark_bypasses_writer_pool(store_driver: StoreDriver) -> None:
     with ThreadPoolExecutor(1) as pool:
         occupying = pool.submit(occupy)
         assert entered.wait(60)
-        assert store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=1)).confirmed == {"s1"}
+        assert store_driver.store.attempts.mark(W1, table, timeout=timedelta(seconds=20)).confirmed == {"s1"}
         leave.set()
         occupying.result(60)
 

@@ -106,8 +106,7 @@ def test_recording_is_uploaded_during_attempt(blobs: DirectoryBlobs) -> None:
     recording = made(blobs)
     writer.add(recording)
     recording.feed(b"early")
-    eventually(lambda: blobs.size(recording.key), description="an upload")
-    assert output(lines(blobs)) == "early"
+    eventually(lambda: blobs.size(recording.key) and output(lines(blobs)) == "early", description="an upload")
     recording.record_resize(rows=10, cols=20)
     recording.record_input("x")
     assert writer.finish(recording) == recording.key

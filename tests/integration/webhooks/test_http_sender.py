@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+import threading
 import time
 from datetime import timedelta
 from typing import Any
@@ -155,8 +156,12 @@ def test_tls_sends_sni_and_verifies_certificate(
 
 
 def test_send_all_runs_concurrently(receiver: Receiver) -> None:
-    receiver.answers = [receiver.silence, status(204)]
-    calls = [HttpRequest(receiver.url, b"%d" % n, timeout=timedelta(seconds=1)) for n in range(16)]
+    """No request is answered until all have arrived."""
+    everybody = threading.Barrier(16, timeout=30)
+    receiver.answers = [
+        lambda handler, answer=answer: (everybody.wait(), answer(handler)) for answer in (receiver.hang_up, status(204))
+    ]
+    calls = [HttpRequest(receiver.url, b"%d" % n, timeout=timedelta(seconds=60)) for n in range(16)]
     answers = OPEN.send_all(calls)
     assert sorted(type(each).__name__ for each in answers) == ["HttpFailure"] + ["HttpResponse"] * 15
     assert {got.body for got in receiver.got} == {call.body for call in calls}

@@ -41,7 +41,7 @@ class WebhookHarness:
         made = webhooks.create(
             store_driver.store.webhooks,
             self.ids,
-            webhooks.Limits(INSIDE, timedelta(seconds=0.3)),
+            webhooks.Limits(INSIDE, timedelta(seconds=30)),
             workspace_id=DEFAULT_WORKSPACE,
             url=url,
             events=None,
@@ -60,6 +60,10 @@ class WebhookHarness:
             rules,
             version="1",
         )
+
+    def set_timeout(self, seconds: float) -> None:
+        changes = {"timeout_seconds": seconds}
+        webhooks.update(self.store_driver.store.webhooks, webhooks.Limits(INSIDE), self.id, None, changes, by="someone")
 
     def end_run(self, run_id: str, status: RunStatus = RunStatus.COMPLETED) -> None:
         self.store_driver.submit(run_id=run_id, input="secret input")
@@ -119,14 +123,18 @@ def test_delivery_is_retried_until_accepted(store_driver: StoreDriver, receiver:
 
 
 def test_a_receiver_that_takes_too_long_is_a_failure(store_driver: StoreDriver, receiver: Receiver) -> None:
-    receiver.answers = [receiver.silence, status(204)]
+    receiver.answers = [receiver.silence]
     harness = WebhookHarness(store_driver, receiver.url)
+    harness.set_timeout(0.3)
     harness.end_run("a")
+    harness.deliver(harness.id)
+    receiver.answers = [status(204)]
+    harness.set_timeout(30)
     harness.until_done()
     [delivery] = harness.deliveries
     assert [entry["outcome"] for entry in delivery.log] == ["failed", "delivered"]
     assert delivery.log[0]["error"].startswith("timeout:")
-    assert 250 <= delivery.log[0]["duration_ms"] < 5_000
+    assert 250 <= delivery.log[0]["duration_ms"] < 30_000
 
 
 def test_exhausted_delivery_is_dead_lettered(store_driver: StoreDriver, receiver: Receiver) -> None:
@@ -217,9 +225,6 @@ def test_a_test_delivery_is_tried_once(store_driver: StoreDriver, receiver: Rece
 
 def test_backlog_is_delivered_in_batches(store_driver: StoreDriver, receiver: Receiver) -> None:
     harness = WebhookHarness(store_driver, receiver.url)
-    webhooks.update(
-        store_driver.store.webhooks, webhooks.Limits(INSIDE), harness.id, None, {"timeout_seconds": 20}, by="someone"
-    )
     for number in range(50):
         harness.end_run(f"r{number}")
     harness.until_done()

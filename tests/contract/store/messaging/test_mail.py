@@ -145,12 +145,12 @@ def test_mailbox_count_is_limited_per_workspace(mail: MailDriver) -> None:
 
 
 def test_mailbox_is_usable_just_before_expiry(mail: MailDriver) -> None:
-    """The expiry is reset to one second ahead before each call."""
+    """The expiry is reset to ten seconds ahead before each call."""
     box = mail.box("a.b", ttl=MINUTE)
     seq = mail.send("x", to="a.b").seq or 0
 
     def still(ask: Callable[[], T]) -> T:
-        mail.ends_in("mailboxes", SECOND)
+        mail.ends_in("mailboxes", 10 * SECOND)
         return ask()
 
     assert not still(lambda: mail.store.mailboxes.get_changed_heads({box: None}))[box].gone
@@ -211,12 +211,12 @@ def test_all_operations_agree_on_message_expiry(mail: MailDriver) -> None:
             ask(lambda: 1 - mail.store.message_expiry.sweep_mailboxes().messages),
         ]
 
-    assert seen(SECOND, "early") == [1] * 5
+    assert seen(10 * SECOND, "early") == [1] * 5
     assert seen(-SECOND, "late") == [0] * 5
     second = mail.send("y", ttl=MINUTE).seq or 0
     mail.ends_in("messages", -SECOND)
     assert not mail.store.messages.delete_message(box, second)
-    mail.ends_in("messages", SECOND)
+    mail.ends_in("messages", 10 * SECOND)
     assert mail.store.messages.delete_message(box, second)
 
 
