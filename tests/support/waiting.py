@@ -10,14 +10,17 @@ PATIENCE = 3
 """Timeout multiplier for loaded machines. It does not slow passing tests. Speed is measured in `benchmarks/`."""
 
 
-def eventually(probe: Callable[[], T], *, within: float = 10.0, every: float = 0.01, description: str = "") -> T:
+def eventually(probe: Callable[[], T], *, within: float = 10.0, every: float | None = None, description: str = "") -> T:
     """Poll `probe` and return its first truthy result.
 
     Raise AssertionError after `PATIENCE * within` seconds. An AssertionError from the probe is retried and reported on
     timeout. Set `within` to at least three times the expected duration.
+
+    Without `every`, polling slows from 10 to 100 ms, so that a long wait leaves the processor to the code under test.
     """
     patient = within * PATIENCE
-    deadline = time.monotonic() + patient
+    begun = time.monotonic()
+    deadline = begun + patient
     while True:
         failure: AssertionError | None = None
         try:
@@ -29,7 +32,7 @@ def eventually(probe: Callable[[], T], *, within: float = 10.0, every: float = 0
         if time.monotonic() >= deadline:
             name = description or getattr(probe, "__name__", repr(probe))
             raise AssertionError(f"not within {patient:g} s: {name} (last answer: {answer!r})") from failure
-        time.sleep(every)
+        time.sleep(min(max((time.monotonic() - begun) / 10, 0.01), 0.1) if every is None else every)
 
 
 def until_exists(gate: Path) -> str:
