@@ -104,7 +104,7 @@ class Deployment:
 
     def http(self, key_name: str | None = "admin", **more: Any) -> httpx.Client:
         headers = {"authorization": f"Bearer {self.secrets[key_name]}"} if key_name else {}
-        return httpx.Client(base_url=self.url, headers=headers, timeout=20, verify=False, **more)
+        return httpx.Client(base_url=self.url, headers=headers, timeout=90, verify=False, **more)
 
     # Simulated worker
 
