@@ -116,6 +116,16 @@ def decode_objects(value: Any) -> list[dict[str, Any]]:
     return decode_or(lambda items: [{**each} for each in decode_json(items)], value, [])
 
 
+def _decode_hosts(value: Any) -> tuple[str, ...] | None:
+    """Decode a host list. A damaged one raises TypeError, so that it is never taken for the absence of a list."""
+    hosts = decode_json(value)
+    if hosts is None:
+        return None
+    if not isinstance(hosts, list) or not all(isinstance(host, str) for host in hosts):
+        raise TypeError("allowed_hosts is not a list of strings")
+    return tuple(hosts)
+
+
 def _decode_recovery(value: Any) -> dict[str, Any] | None:
     """Decode a run's recovery record, and check the parts that later recoveries build on."""
     record: dict[str, Any] | None = decode_object(value)
@@ -261,7 +271,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         runs_per_minute=per_minute,
         runs_burst=burst,
         defaults=decode_object(defaults) or {},
-        allowed_hosts=None if (hosts := decode_json(allowed_hosts)) is None else tuple(hosts),
+        allowed_hosts=_decode_hosts(allowed_hosts),
         max_active_runs=active,
         max_queued_runs=queued,
         recovery_strategy=known,
