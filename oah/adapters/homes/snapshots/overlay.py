@@ -54,7 +54,7 @@ class OverlayWriter:
                 self.mentions.append(entry.path)
 
     def save(self, store: SnapshotStore) -> Tree:
-        """Upload all of the entries."""
+        """Upload the added files as a snapshot tree. Raises TreeTooLarge or PermissionError rather than omit one."""
         with staging(self._root) as scratch, contextlib.closing(IndexWriter(scratch / "unused")) as index:
             tree = save_tree(store, self._root, self._rules, previous=None, generation=1, index=index)
         if tree.dropped:

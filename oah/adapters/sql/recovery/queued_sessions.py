@@ -258,7 +258,7 @@ def _pending_run_from_row(row: Any, queue_state: SessionQueueState) -> AcceptedR
 
 
 def _promote(transaction: Transaction, ids: Sequence[RunId], epoch: EpochId) -> None:
-    """Clear `deferred` and assign new queue positions in due order.
+    """Move delayed runs that are now due to the end of their sessions' queues, earliest due time first.
 
     Strict-order retries are never deferred; they hold their session instead.
     """

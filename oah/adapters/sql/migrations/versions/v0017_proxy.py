@@ -64,7 +64,7 @@ _SQLITE = (
 
 
 def upgrade() -> None:
-    """Add the tables, the columns and the trigger."""
+    """Add the proxy's tables and columns, and the trigger that keeps older workers from starting restricted runs."""
     op.create_table(
         "bound_secrets",
         sa.Column("workspace_id", sa.Text, sa.ForeignKey("workspaces.id"), primary_key=True),
