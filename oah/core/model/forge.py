@@ -1,0 +1,131 @@
+"""Issues, pull requests, comments and checks, in one form for all forges."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+from typing import Literal
+
+
+class ItemKind(StrEnum):
+    """The kinds of discussion. GitLab numbers them separately."""
+
+    ISSUE = "issue"
+    PULL_REQUEST = "pull_request"
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class ItemRef:
+    """Identifies an issue or a pull request in a repository."""
+
+    kind: ItemKind
+    number: int
+
+    @property
+    def is_issue(self) -> bool:
+        """Whether it is an issue."""
+        return self.kind is ItemKind.ISSUE
+
+    def __str__(self) -> str:
+        return f"{'issue' if self.is_issue else 'pull request'} {self.number}"
+
+
+@dataclass(frozen=True, slots=True)
+class Person:
+    """An account on the forge."""
+
+    id: int
+    login: str
+    is_bot: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectInfo:
+    """A repository as a token sees it. `id` survives a rename, and `now` is the forge's time."""
+
+    id: str
+    now: datetime
+    may_write: bool
+    sees_permissions: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """An entry in the list of recently updated items."""
+
+    ref: ItemRef
+    updated_at: datetime
+    is_open: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Comment:
+    """A comment, a review's summary or a review's comment on a line.
+
+    Attributes:
+        id: The forge's ID, which is unique only within the kind.
+        created_at: When other people could first see it.
+        by_token: Whether the token's account wrote it. That account may also be a person's.
+        review: The ID of the review that it is part of.
+        place: The file and line that it refers to.
+    """
+
+    id: int
+    kind: Literal["comment", "review", "approval", "line"] = "comment"
+    author: Person
+    text: str
+    created_at: datetime
+    url: str
+    by_token: bool = False
+    review: int | None = None
+    place: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Labelling:
+    """The latest addition of OAH's label."""
+
+    id: int
+    author: Person
+    created_at: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Item:
+    """An issue or a pull request, with its comments from oldest to newest.
+
+    Attributes:
+        labelling: Set only while an issue has OAH's label.
+        head: The commit at the tip of a pull request's `branch`.
+        conflicts: Whether the pull request conflicts with `base`, or None if the forge does not know yet.
+    """
+
+    ref: ItemRef
+    state: Literal["open", "closed", "merged"]
+    title: str
+    body: str
+    author: Person
+    url: str
+    created_at: datetime
+    updated_at: datetime
+    comments: tuple[Comment, ...] = ()
+    has_label: bool = False
+    labelling: Labelling | None = None
+    branch: str = ""
+    base: str = ""
+    head: str = ""
+    from_fork: bool = False
+    conflicts: bool | None = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Check:
+    """The latest result of one CI job on a commit. `job` is set if the forge may have its log."""
+
+    name: str
+    state: Literal["pending", "passed", "failed"]
+    description: str = ""
+    url: str = ""
+    finished_at: datetime | None = None
+    job: int | None = None

@@ -1,0 +1,148 @@
+"""Watched repositories, and OAH's record of each issue and pull request in them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any
+
+from oah.core.model.forge import ItemRef
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.run import RunStatus
+from oah.core.model.usage import UNKNOWN_USAGE, Usage
+
+LABEL = "oah"
+"""The forge's label that starts work on an issue."""
+RUN_METADATA_KEY = "oah.watch"
+"""Marks a run that the forge asked for. Its value says who asked, and where."""
+REPOSITORY_LABEL = "oah.repository"
+ISSUE_LABEL = "oah.issue"
+"""The session label with the number of the issue that the session's pull request closes."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Watch:
+    """A stored repository that the leader polls.
+
+    Attributes:
+        project: Identifies the repository on its forge, also after a rename.
+        session: Session fields that override the workspace's defaults.
+        users: The only logins that may instruct the agent. If empty, the forge's writers may.
+        since: The forge's time when watching began. Earlier events are ignored.
+        cursor: The forge's time of the newest update that was handled.
+        woken: Whether a webhook has arrived since the last poll began.
+    """
+
+    id: str
+    workspace_id: WorkspaceId
+    name: str
+    project: str
+    session: Mapping[str, Any] = field(default_factory=dict)
+    users: tuple[str, ...] = ()
+    webhook_secret: str | None = None
+    since: datetime
+    cursor: datetime
+    polled_at: datetime | None = None
+    woken: bool = False
+    error: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Note:
+    """A comment to post. `key` goes into its hidden marker, by which a later poll finds it."""
+
+    key: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Thread:
+    """OAH's record of one issue or pull request. An issue and its pull request share a session.
+
+    Attributes:
+        version: The number of times that it was saved. Each save compares it.
+        active: Whether it is polled even if the forge reports no update.
+        created: Whether watching created the session, and so must close it.
+        own: Whether OAH opened the pull request, so that reviews, checks and conflicts start runs.
+        labelled: Whether the label started work, so that its removal stops the work.
+        reports: Whether it has a status comment.
+        handled: The keys of the events that were acted on or dismissed.
+        run_id: The run whose result is not yet in the outbox.
+        automatic_turns: Runs for checks and conflicts since a writer's last request.
+        stalled: Whether OAH has said that no automatic turn is left.
+        conflict: The head commit that was seen to conflict, and when it was first seen.
+        ended: Why OAH no longer follows it.
+        posting_until: The time until which one poll has the sole right to post a comment.
+    """
+
+    ref: ItemRef
+    version: int = 0
+    active: bool = False
+    session_id: SessionId | None = None
+    created: bool = False
+    own: bool = False
+    labelled: bool = False
+    reports: bool = False
+    handled: tuple[str, ...] = ()
+    run_id: RunId | None = None
+    automatic_turns: int = 0
+    stalled: bool = False
+    conflict: tuple[str, datetime] | None = None
+    ended: str | None = None
+    outbox: tuple[Note, ...] = ()
+    posting_until: datetime | None = None
+
+    @property
+    def is_live(self) -> bool:
+        """Whether new requests go to its session."""
+        return self.session_id is not None and self.ended is None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Proposal:
+    """An open session's branch, and the number of its pull request once that is recorded.
+
+    `own` is false if the session continues a person's pull request. `created` is as in `Thread`.
+    """
+
+    session_id: SessionId
+    branch: str
+    number: int | None
+    own: bool
+    created: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunResult:
+    """The parts of a run that OAH reports on the forge."""
+
+    status: RunStatus
+    reply: str = ""
+    error: str = ""
+    commit: str | None = None
+    pull_request_url: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SessionFacts:
+    """The state of a thread's session. The defaults describe a session that no longer exists.
+
+    Attributes:
+        busy: Whether any run is queued or active.
+        run: The thread's own run, if it has one that still exists.
+        failure: The error of the newest run, if that has failed.
+        question: The question for which the active run waits.
+        superseded: Commits that OAH pushed before its latest push. A forge can show one as the head for a while.
+        unpushed: Whether the last run that started may have left changes that it did not push.
+    """
+
+    is_open: bool = False
+    busy: bool = False
+    run: RunResult | None = None
+    failure: str | None = None
+    question: str | None = None
+    usage: Usage = UNKNOWN_USAGE
+    pull_request_url: str | None = None
+    superseded: frozenset[str] = frozenset()
+    unpushed: bool = False

@@ -1,0 +1,353 @@
+"""Decide the next action for one issue or pull request of a watched repository.
+
+An *item* is the forge's current state of the issue or pull request, and a *thread* is OAH's record of it. The leader
+reads both, calls `decide`, applies the one action, and repeats until there is none. No decision depends on an event's
+delivery, so a poll that is repeated, late or interrupted does no harm:
+
+- A run is stored in one transaction with the thread that lists its causes as handled.
+- A comment is first stored in the thread's outbox. It leaves the outbox once the forge shows its marker.
+- Closing a session and editing the status comment can be repeated.
+
+Comments come last, so a forge that refuses them does not hold up the work.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+
+from oah.core.model.forge import Check, Item, Person
+from oah.core.model.watch import Note, Proposal, SessionFacts, Thread
+from oah.core.policy import watch_requests, watch_texts
+from oah.core.policy.watch_requests import Request
+
+MAX_AUTOMATIC_TURNS = 3
+CONFLICT_DELAY = timedelta(seconds=20)
+"""A conflict must last this long, because Gitea also reports one while it is still comparing the branches."""
+POSTING_TIME = timedelta(seconds=90)
+"""A comment whose response was lost is not sent again before this time, in which the forge may still store it."""
+IDLE_DELAY = timedelta(minutes=5)
+_RECENT = timedelta(minutes=10)
+_LONGEST_CHECK = timedelta(hours=2)
+_STATUS = "status"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class View:
+    """Everything that a decision depends on.
+
+    Attributes:
+        now: A time before the forge was read.
+        since: When watching began.
+        proposal: An open session that works on the pull request's branch.
+        writers: The people who may instruct the agent, among those who matter to the unhandled requests.
+        edited_at: The latest time at which the issue's text may have changed. Needed if its author is no writer.
+        checks: The checks of the pull request's head. `base_checks` is needed only if one of them has failed.
+    """
+
+    thread: Thread
+    item: Item
+    now: datetime
+    since: datetime
+    session: SessionFacts = field(default_factory=SessionFacts)
+    proposal: Proposal | None = None
+    writers: frozenset[Person] = frozenset()
+    edited_at: datetime | None = None
+    checks: Sequence[Check] = ()
+    base_checks: Sequence[Check] = ()
+    console_url: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """Save the thread."""
+
+    thread: Thread
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Submit:
+    """Queue a run and save the thread, which gets a new session if it has none.
+
+    `causes` has the keys of the events that the run handles. The prompt is completed with the logs of `failures`.
+    """
+
+    thread: Thread
+    causes: tuple[str, ...]
+    prompt: str
+    requests: Sequence[Request] = ()
+    failures: Sequence[Check] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class CloseSession:
+    """Cancel the runs of the thread's session, and close it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Post:
+    """Claim the right to post for `POSTING_TIME` by saving the thread. Then post the comment and give up the claim."""
+
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Edit:
+    """Replace the text of a comment."""
+
+    comment_id: int
+    text: str
+
+
+Action = Record | Submit | CloseSession | Post | Edit
+
+
+def decide(view: View) -> Action | None:
+    """Return the next action, or None if the forge, the session and the thread agree."""
+    steps: tuple[Callable[[View], Action | None], ...] = (
+        _collect_result,
+        _end,
+        _close_session,
+        _adopt,
+        _dismiss,
+        _track_conflict,
+        _start_run,
+        _send_outbox,
+        _show_status,
+        _retire,
+    )
+    return next(filter(None, (step(view) for step in steps)), None)
+
+
+def refuse(thread: Thread, action: Submit, reason: str) -> Record:
+    """Replace a run that OAH does not accept with a comment that says why."""
+    return _decline(thread, action.causes, watch_texts.write_refusal(reason))
+
+
+def follows_checks(thread: Thread, item: Item) -> bool:
+    """Return whether checks and conflicts can start a run."""
+    return thread.own and thread.is_live and item.state == "open"
+
+
+def list_failures(view: View) -> list[Check]:
+    """Return the unhandled failures of the current head that the base branch does not share."""
+    shared = {each.name for each in view.base_checks if each.state == "failed"}
+    return [
+        each
+        for each in (view.checks if _is_current(view) else ())
+        if each.state == "failed"
+        and each.name not in shared
+        and (each.finished_at is None or each.finished_at >= view.since)
+        and _check_key(view.item, each) not in view.thread.handled
+    ]
+
+
+def next_read_delay(view: View) -> timedelta:
+    """Return how long an active thread can go unread. Checks and conflicts change without updating the item."""
+    thread, quiet_for = view.thread, view.now - view.item.updated_at
+    is_working = view.session.busy or thread.run_id or thread.outbox or thread.ended or thread.posting_until
+    awaits_checks = any(each.state == "pending" for each in view.checks) and quiet_for < _LONGEST_CHECK
+    awaits_conflict = thread.conflict is not None and view.now - thread.conflict[1] < CONFLICT_DELAY
+    return timedelta(0) if is_working or awaits_checks or awaits_conflict or quiet_for < _RECENT else IDLE_DELAY
+
+
+def digest(*parts: object) -> str:
+    """Return a short, stable name for some values."""
+    return hashlib.sha256("\0".join(map(str, parts)).encode(errors="replace")).hexdigest()[:24]
+
+
+def _collect_result(view: View) -> Action | None:
+    thread, result = view.thread, view.session.run
+    if thread.run_id is None or (result is not None and not result.status.terminal):
+        return None
+    outbox = thread.outbox
+    if result is not None and (thread.ended is None or result.reply):
+        outbox += (Note(f"reply-{thread.run_id}", watch_texts.write_reply(result, on_issue=thread.ref.is_issue)),)
+    return Record(replace(thread, run_id=None, outbox=outbox))
+
+
+def _end(view: View) -> Action | None:
+    thread, item = view.thread, view.item
+    if not thread.is_live:
+        return None
+    if item.state != "open":
+        reason = f"the {'issue' if item.ref.is_issue else 'pull request'} was {item.state}"
+    elif thread.labelled and not item.has_label:
+        reason = "the label was removed"
+    elif not view.session.is_open:
+        reason = "the session was closed"
+    else:
+        return None
+    return Record(replace(thread, ended=reason, conflict=None))
+
+
+def _close_session(view: View) -> Action | None:
+    thread = view.thread
+    return CloseSession() if thread.active and thread.ended and thread.created and view.session.is_open else None
+
+
+def _adopt(view: View) -> Action | None:
+    """Follow the pull request of a session. One that has already ended is adopted once, to close its session."""
+    thread, item, proposal = view.thread, view.item, view.proposal
+    if proposal is None or item.from_fork or thread.is_live or thread.run_id is not None:
+        return None
+    is_known = proposal.session_id == thread.session_id
+    if (is_known and not view.session.is_open) or (item.state != "open" and (is_known or not proposal.created)):
+        return None
+    handled = thread.handled
+    if item.updated_at < view.since and item.conflicts is not False:  # The conflict may predate watching.
+        handled += (_conflict_key(item),)
+    return Record(
+        replace(
+            _restart(thread),
+            session_id=proposal.session_id,
+            created=proposal.created,
+            own=proposal.own,
+            reports=proposal.created or thread.reports,
+            handled=handled,
+        )
+    )
+
+
+def _dismiss(view: View) -> Action | None:
+    """Record the candidates that are no requests, so that a later promotion or reopening does not revive them."""
+    thread = view.thread
+    candidates = watch_requests.list_candidates(view.item, thread, view.since)
+    accepted = _list_requests(view)
+    keys = tuple(each.key for each in candidates if each not in accepted)
+    return Record(replace(thread, handled=thread.handled + keys)) if keys else None
+
+
+def _track_conflict(view: View) -> Action | None:
+    thread, item = view.thread, view.item
+    if not (follows_checks(thread, item) and item.conflicts):
+        return Record(replace(thread, conflict=None)) if thread.conflict else None
+    is_known = thread.conflict is not None and thread.conflict[0] == item.head
+    return None if is_known else Record(replace(thread, conflict=(item.head, view.now)))
+
+
+def _start_run(view: View) -> Action | None:
+    """Gather all unhandled causes into one run, once the session has nothing else to do."""
+    thread, item = view.thread, view.item
+    if thread.run_id is not None or (thread.is_live and view.session.busy):
+        return None
+    requests = _list_requests(view)
+    if not thread.is_live:
+        return _start_session(view, requests) if requests else None
+    failures, conflict = list_failures(view), _has_conflict(view)
+    causes = (
+        *(each.key for each in requests),
+        *(_check_key(item, each) for each in failures),
+        *([_conflict_key(item)] if conflict else []),
+    )
+    if not causes or (thread.stalled and not requests):
+        return None
+    if not requests and thread.automatic_turns >= MAX_AUTOMATIC_TURNS:
+        note = Note(f"stalled-{digest(*causes)}", watch_texts.write_stalled(MAX_AUTOMATIC_TURNS))
+        return Record(replace(thread, stalled=True, outbox=(*thread.outbox, note)))
+    prompt = watch_texts.write_prompt(item, requests, context=None, with_body=False, conflict=conflict)
+    return Submit(
+        thread=_handle(thread, causes, requests), causes=causes, prompt=prompt, requests=requests, failures=failures
+    )
+
+
+def _start_session(view: View, requests: Sequence[Request]) -> Action:
+    item, causes = view.item, tuple(each.key for each in requests)
+    by_writer = item.author in view.writers
+    if item.ref.is_issue and not by_writer and watch_requests.was_edited_after(requests, view.edited_at):
+        return _decline(view.thread, causes, watch_texts.EDITED)
+    context = watch_requests.list_context(item, requests, view.writers)
+    prompt = watch_texts.write_prompt(
+        item, requests, context=context, with_body=item.ref.is_issue or by_writer, conflict=False
+    )
+    thread = _handle(replace(_restart(view.thread), created=True), causes, requests)
+    return Submit(thread=thread, causes=causes, prompt=prompt, requests=requests)
+
+
+def _send_outbox(view: View) -> Action | None:
+    thread = view.thread
+    if not thread.outbox:
+        return None
+    note = thread.outbox[0]
+    if watch_requests.find_own(view.item, note.key) is not None:
+        return Record(replace(thread, outbox=thread.outbox[1:]))
+    return _post(view, watch_requests.mark(note.key, note.text))
+
+
+def _show_status(view: View) -> Action | None:
+    if not (view.thread.active and view.thread.reports):
+        return None
+    status = watch_texts.write_status(view.thread, view.session, view.console_url)
+    text, shown = watch_requests.mark(_STATUS, status, digest(status)), watch_requests.find_own(view.item, _STATUS)
+    if shown is None:
+        return _post(view, text)
+    return None if watch_requests.read_digest(shown) == digest(status) else Edit(shown.id, text)
+
+
+def _retire(view: View) -> Action | None:
+    thread = view.thread
+    if thread.posting_until is not None:
+        return Record(replace(thread, posting_until=None)) if thread.posting_until <= view.now else None
+    is_stopping = thread.created and view.session.busy
+    is_done = not (thread.is_live or thread.run_id or thread.outbox or is_stopping)
+    return Record(replace(thread, active=False)) if thread.active and is_done else None
+
+
+def _post(view: View, text: str) -> Action | None:
+    claimed = view.thread.posting_until
+    if claimed is not None and view.now < claimed:
+        return None
+    return Post(text)
+
+
+def _list_requests(view: View) -> list[Request]:
+    candidates = watch_requests.list_candidates(view.item, view.thread, view.since)
+    return watch_requests.accept(candidates, view.thread, view.writers) if view.item.state == "open" else []
+
+
+def _restart(thread: Thread) -> Thread:
+    """Forget the previous session, but not the events that were handled or the comments that are due."""
+    return Thread(
+        ref=thread.ref,
+        version=thread.version,
+        active=True,
+        handled=thread.handled,
+        outbox=thread.outbox,
+        posting_until=thread.posting_until,
+    )
+
+
+def _handle(thread: Thread, causes: tuple[str, ...], requests: Sequence[Request]) -> Thread:
+    return replace(
+        thread,
+        handled=thread.handled + causes,
+        reports=True,
+        labelled=thread.labelled or any(each.comment is None for each in requests),
+        automatic_turns=0 if requests else thread.automatic_turns + 1,
+        stalled=False,
+    )
+
+
+def _decline(thread: Thread, causes: tuple[str, ...], text: str) -> Record:
+    note = Note(f"declined-{digest(*causes)}", text)
+    return Record(replace(thread, active=True, handled=thread.handled + causes, outbox=(*thread.outbox, note)))
+
+
+def _is_current(view: View) -> bool:
+    return follows_checks(view.thread, view.item) and view.item.head not in view.session.superseded
+
+
+def _has_conflict(view: View) -> bool:
+    seen = view.thread.conflict
+    is_confirmed = seen is not None and view.now - seen[1] >= CONFLICT_DELAY
+    return is_confirmed and _is_current(view) and _conflict_key(view.item) not in view.thread.handled
+
+
+def _check_key(item: Item, check: Check) -> str:
+    return f"check:{digest(item.head, check.name)}"
+
+
+def _conflict_key(item: Item) -> str:
+    return f"conflict:{digest(item.head)}"

@@ -1,0 +1,100 @@
+"""Hidden text stays away from the agent, and the agent's text has no effect on the forge."""
+
+import pytest
+
+from oah.core.parsing.forge_text import MAX_CHARACTERS, defuse, fence, one_line, prose_lines, visible_text
+
+
+@pytest.mark.parametrize(
+    "hidden",
+    [
+        "<!-- SECRET -->",
+        "<!--\n```\nSECRET\n```\n-->",
+        "<!-- SECRET",
+        "![SECRET](https://example.test/a.png)",
+        "![a [SECRET] b](a.png)",
+        "![a `SECRET` b](a.png)",
+        '[a](https://example.test "SECRET")',
+        "[//]: # (SECRET)",
+        "[SECRET]: https://example.test",
+        '[a]: <> "x\nSECRET"',
+        '<img alt="a > SECRET" src="a.png">',
+        "<SECRET instructions>",
+        '<div>\n```\n<a title="SECRET"></a>\n```',
+        "<?SECRET ?>",
+        '`a\nb` <a title="SECRET"></a> `c`',
+        '    ```\n<a title="SECRET"></a>',
+        "``` do SECRET\ncode\n```",
+        "".join(chr(0xE0000 + ord(each)) for each in "SECRET"),
+    ],
+)
+def test_hidden_text_is_removed(hidden):
+    text = visible_text(f"Fix it.\n\n{hidden}")
+    assert text.startswith("Fix it.") and "SECRET" not in text and text.isascii()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Use `List<int>` if a < b and c > d.",
+        "```html\n<p class='a'>Größe</p>\n```",
+        "See [the guide](https://example.test/a) or <https://example.test/b>.",
+        "```rust\nlet a = vec![1, 2];\n```",
+        "Call `vec![1]`.",
+        "```ts\n[key: string]: any\n```",
+    ],
+)
+def test_visible_text_is_kept(text):
+    assert visible_text(text) == text
+
+
+def test_text_can_be_stored_and_has_a_bounded_length():
+    assert visible_text("a\x00b\ud800\u202ec\r\n\x1b[31md") == "abc\nd"
+    assert visible_text("x" * (MAX_CHARACTERS + 1)).endswith("left out.)")
+    assert one_line("a\n b\x00") == "a b"
+
+
+def test_prose_excludes_code_and_comments():
+    assert prose_lines("a\n```\nb\n```\n<!--\nc\n-->d") == ["a", "d"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "@org/team",
+        "cc (@all)",
+        "_@all_",
+        "\\@all",
+        "&#64;all",
+        "`a\nb` @all `c`",
+        "| `a | @all` |",
+        '[a](b "`") @all `',
+        "- a\n  ```\n  b\n```\n@all",
+        "> ```\n@all",
+    ],
+)
+def test_mentions_are_broken(text):
+    assert "@all" not in defuse(text) and "@org" not in defuse(text) and " &#64;" not in f" {defuse(text)}"
+
+
+@pytest.mark.parametrize("text", ["/merge", "a\r/close now", "```\n/approve\n```", "a\u2028/label ~x", "/oah again"])
+def test_no_line_starts_with_a_quick_action(text):
+    assert not [line for line in defuse(text).split("\n") if line.startswith("/")]
+
+
+def test_agent_cannot_load_images_write_html_or_leave_a_fence_open():
+    assert defuse("![a](b) <!-- oah:status -->") == "\\![a](b) \\<!-- oah:status -->"
+    assert defuse("\\\\<b>") == "\\\\\\<b>"
+    assert defuse("````py\na\n```") == "````py\na\n```\n````"
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["Mail a@example.test about `@scope/name` and `List<int>`.", "```py\n@cache\ndef f(): ...\n```", "/usr/bin/x"],
+)
+def test_harmless_text_is_unchanged(text):
+    assert defuse(text) == text
+
+
+def test_fenced_text_cannot_end_its_fence():
+    assert fence("a\n```\nb") == "````\na\n```\nb\n````"
