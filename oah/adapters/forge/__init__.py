@@ -1,1 +1,1 @@
-"""Open and update pull requests through the HTTP APIs of git servers."""
+"""Manage pull requests and follow issues through the HTTP APIs of git servers."""

@@ -81,7 +81,7 @@ class HttpForge:
 
     def look_up(self, repository: GitUrl, token: str, number: str) -> ExistingPullRequest:
         """Return the pull request with this number."""
-        api = self._detect(repository, token)
+        api = self.detect(repository, token)
         found = self._client.call(token, "GET", f"{api.url}/{api.collection}/{quote(number, safe='')}")
         try:
             if api.kind == "gitlab":
@@ -99,7 +99,7 @@ class HttpForge:
 
     def read(self, repository: GitUrl, token: str, url: str) -> PullRequestState:
         """Return the state of the pull request at `url`."""
-        api, number = self._detect(repository, token), quote(url.rstrip("/").rpartition("/")[2], safe="")
+        api, number = self.detect(repository, token), quote(url.rstrip("/").rpartition("/")[2], safe="")
         found = self._client.call(token, "GET", f"{api.url}/{api.collection}/{number}")
         try:
             if found["state"] not in ("closed", "merged"):
@@ -118,7 +118,7 @@ class HttpForge:
 
     def list_comments(self, repository: GitUrl, token: str, url: str) -> list[ReviewComment]:
         """Return the reviews and comments of the pull request at `url` that come from trusted people, oldest first."""
-        api, number = self._detect(repository, token), quote(url.rstrip("/").rpartition("/")[2], safe="")
+        api, number = self.detect(repository, token), quote(url.rstrip("/").rpartition("/")[2], safe="")
         read = {"github": comments.read_github, "gitea": comments.read_gitea, "gitlab": comments.read_gitlab}[api.kind]
         try:
             about = self._client.call(token, "GET", api.url)  # The repository may have become public.
@@ -132,7 +132,7 @@ class HttpForge:
 
     def update(self, request: PullRequest) -> str | None:
         """Update the branch's open pull request and return its URL, or return None if there is none."""
-        api = self._detect(request.repository, request.token)
+        api = self.detect(request.repository, request.token)
         found = _find(api, request.branch, functools.partial(self._client.call, request.token, "GET"))
         if found is None:
             return None
@@ -154,7 +154,7 @@ class HttpForge:
 
     def create(self, request: PullRequest) -> str:
         """Open a pull request and return its URL."""
-        api = self._detect(request.repository, request.token)
+        api = self.detect(request.repository, request.token)
         fields: dict[str, Any] = {
             "title": request.title,
             api.head: request.branch,
@@ -185,7 +185,8 @@ class HttpForge:
         ):
             raise AgentError(f"GitHub did not change the draft status: {str(errors)[:300]}", code="pull_request_failed")
 
-    def _detect(self, repository: GitUrl, token: str) -> ForgeApi:
+    def detect(self, repository: GitUrl, token: str) -> ForgeApi:
+        """Return the API that serves a repository."""
         if repository in self._apis:
             return self._apis[repository]
         failures = []

@@ -1,0 +1,117 @@
+"""Send the requests of one repository, and read the fields that all forges share."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
+from typing import Any, ParamSpec, TypeVar
+from urllib.parse import urlencode
+
+from oah.adapters.forge.client import ForgeClient, ForgeRefusal, parse_json
+from oah.errors import AgentError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+_PAGE_SIZE = 100
+_MAX_PAGES = 200
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectApi:
+    """A repository's API. Paths are relative to `url`, or to `root` if they start with a slash.
+
+    `accounts` caches each token's account across polls. `size_parameter` names the size of a page.
+    """
+
+    client: ForgeClient
+    url: str
+    root: str
+    token: str = field(repr=False)
+    accounts: dict[tuple[str, str], Any] = field(repr=False)
+    size_parameter: str = "per_page"
+
+    def get(self, path: str, **query: object) -> Any:
+        """Return a document."""
+        return self.client.poll(self.token, self._locate(path) + (f"?{urlencode(query)}" if query else ""))
+
+    def find(self, path: str) -> Any:
+        """Return a document, or None if it does not exist."""
+        try:
+            return self.get(path)
+        except ForgeRefusal as error:
+            if error.status not in (404, 410):
+                raise
+        return None
+
+    def pages(self, path: str, *, within: str | None = None, **query: object) -> Iterator[Any]:
+        """Yield the entries of a list, which may be the field `within` of each page."""
+        # Gitea has its own maximum, and filters a page after cutting it. Only an empty page ends its lists.
+        smallest = 1 if self.size_parameter == "limit" else _PAGE_SIZE
+        for page in range(1, _MAX_PAGES + 1):
+            found = self.get(path, **query, page=page, **{self.size_parameter: _PAGE_SIZE})
+            entries = (found[within] if within and found else found) or []
+            yield from entries
+            if len(entries) < smallest:
+                return
+        raise AgentError(f"{self._locate(path)} has more than {_MAX_PAGES} pages", code="pull_request_failed")
+
+    def send(self, method: str, path: str, **body: Any) -> Any:
+        """Send a document and return the response's."""
+        return self.client.call(self.token, method, self._locate(path), body)
+
+    def read_repository(self) -> tuple[Any, datetime]:
+        """Return the repository's document and the server's time."""
+        response = self.client.send(self.token, "GET", self.url)
+        date = response.headers.get("Date")
+        now = parsedate_to_datetime(date).replace(tzinfo=UTC) if date else datetime.now(UTC).replace(microsecond=0)
+        return parse_json(self.url, response.body), now
+
+    def read_log(self, path: str) -> str:
+        """Return the end of a log. A log that has expired or that the token may not read is empty."""
+        with contextlib.suppress(AgentError, ValueError):
+            return self.client.read_tail(self.token, self._locate(path))
+        return ""
+
+    @property
+    def account(self) -> Any:
+        """The document of the token's account."""
+        key = (self.root, self.token)
+        if key not in self.accounts:
+            self.accounts[key] = self.get("/user")
+        return self.accounts[key]
+
+    def _locate(self, path: str) -> str:
+        return f"{self.root}{path}" if path.startswith("/") else f"{self.url}/{path}"
+
+
+def checked(method: Callable[P, T]) -> Callable[P, T]:
+    """Turn a response of an unexpected shape into an `AgentError`."""
+
+    @functools.wraps(method)
+    def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            return method(*args, **kwargs)
+        except (LookupError, TypeError, AttributeError, ValueError, OverflowError) as error:
+            message = f"the forge gave an unexpected response to {method.__name__}: {error!r:.200}"
+            raise AgentError(message, code="pull_request_failed") from None
+
+    return call
+
+
+def parse_time(text: str) -> datetime:
+    """Parse a forge's timestamp."""
+    return datetime.fromisoformat(text).astimezone(UTC)
+
+
+def format_time(timestamp: datetime) -> str:
+    """Write a timestamp for a query, rounded down to a second."""
+    return timestamp.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def name_place(path: str | None, line: int | None) -> str | None:
+    """Name the file and line of a comment."""
+    return f"{path}:{line}" if path and line else path

@@ -1,0 +1,94 @@
+"""Follow a repository on GitHub."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from datetime import datetime
+from typing import Any
+from urllib.parse import quote
+
+from oah.adapters.forge.projects.api import ProjectApi, checked, name_place, parse_time
+from oah.adapters.forge.projects.hub import HubProject, read_labelling
+from oah.core.model.forge import Check, Comment, Item, Labelling, ProjectInfo
+from oah.errors import AgentError
+
+_FAILURES = ("failure", "timed_out")
+_LAST_EDIT = "query($id: ID!) { node(id: $id) { ... on Issue { lastEditedAt } } }"
+
+
+class GitHubProject(HubProject):
+    """Implements `Project`. `app_id` is set if the token belongs to a GitHub App, which has no account."""
+
+    status_field = "state"
+
+    def __init__(self, api: ProjectApi, app_id: str | None) -> None:
+        super().__init__(api)
+        self._app_id = app_id
+
+    @checked
+    def describe(self) -> ProjectInfo:
+        """Describe the repository. Its document does not show the rights of an App."""
+        found, now = self._api.read_repository()
+        may_write = self._app_id is not None or bool(found.get("permissions", {}).get("push"))
+        return ProjectInfo(id=str(found["id"]), now=now, may_write=may_write, sees_permissions=may_write)
+
+    @checked
+    def read_edit_time(self, item: Item) -> datetime | None:
+        """Return the time of the last edit. Only the GraphQL API has it for the description."""
+        node, url = self._api.get(f"issues/{item.ref.number}")["node_id"], self._api.root.removesuffix("/v3")
+        found = self._api.client.call(
+            self._api.token, "POST", f"{url}/graphql", {"query": _LAST_EDIT, "variables": {"id": node}}
+        )
+        if errors := found.get("errors"):
+            raise AgentError(
+                f"GitHub did not list the edits of {item.url}: {errors!s:.300}", code="pull_request_failed"
+            )
+        events = self._api.pages(f"issues/{item.ref.number}/events")
+        times = [found["data"]["node"]["lastEditedAt"], *(e["created_at"] for e in events if e["event"] == "renamed")]
+        return max(map(parse_time, filter(None, times)), default=None)
+
+    @checked
+    def list_checks(self, revision: str) -> list[Check]:
+        """Return the check runs and the commit statuses."""
+        runs = self._api.pages(f"commits/{quote(revision, safe='')}/check-runs", within="check_runs")
+        return [*map(_read_check_run, runs), *self._list_statuses(revision)]
+
+    def read_log(self, check: Check) -> str:
+        """Return the end of the log of a job of GitHub Actions."""
+        return "" if check.job is None else self._api.read_log(f"actions/jobs/{check.job}/logs")
+
+    def _is_by_token(self, comment: Any) -> bool:
+        if self._app_id is None:
+            return super()._is_by_token(comment)
+        app = comment.get("performed_via_github_app") or {}
+        return self._app_id in (str(app.get("id")), app.get("client_id"))
+
+    def _list_comments(self, number: int) -> Iterable[Any]:
+        return self._api.pages(f"issues/{number}/comments")
+
+    def _list_reviews(self, number: int) -> Iterator[Comment]:
+        reviews = {each["id"]: each for each in self._api.pages(f"pulls/{number}/reviews") if each.get("submitted_at")}
+        yield from (self._read_comment(each, each) for each in reviews.values() if each["state"] != "DISMISSED")
+        for each in self._api.pages(f"pulls/{number}/comments") if reviews else ():
+            if (review := reviews.get(each["pull_request_review_id"])) and review["state"] != "DISMISSED":
+                place = name_place(each["path"], each.get("line") or each.get("original_line"))
+                yield self._read_comment(each, review, place)
+
+    def _find_labelling(self, number: int) -> Labelling | None:
+        events = self._api.pages(f"issues/{number}/events")
+        return read_labelling((each for each in events if each["event"] == "labeled"), "actor")
+
+    def _read_conflict(self, pull_request: Any) -> bool | None:
+        return None if pull_request["mergeable"] is None else not pull_request["mergeable"]
+
+
+def _read_check_run(run: Any) -> Check:
+    output, is_done = run.get("output") or {}, run["status"] == "completed"
+    return Check(
+        name=str(run["name"]),
+        state="pending" if not is_done else "failed" if run["conclusion"] in _FAILURES else "passed",
+        description="\n".join(str(output[name]) for name in ("title", "summary", "text") if output.get(name)),
+        url=str(run["html_url"] or ""),
+        finished_at=parse_time(run["completed_at"]) if run["completed_at"] else None,
+        job=int(run["id"]) if (run.get("app") or {}).get("slug") == "github-actions" else None,
+    )

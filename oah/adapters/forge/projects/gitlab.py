@@ -1,0 +1,168 @@
+"""Follow a project on GitLab."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from datetime import datetime
+from typing import Any
+from urllib.parse import quote
+
+from oah.adapters.forge.projects.api import ProjectApi, checked, format_time, name_place, parse_time
+from oah.core.model.forge import Change, Check, Comment, Item, ItemKind, ItemRef, Labelling, Person, ProjectInfo
+from oah.core.model.watch import LABEL
+
+_COLLECTIONS = {ItemKind.ISSUE: "issues", ItemKind.PULL_REQUEST: "merge_requests"}
+_DEVELOPER = 30
+_BOT_NAME = re.compile(r"(?:project|group)_\d+_bot|service_account_")
+_EDIT_NOTE = re.compile(r"(?:<p>)?changed (?:the description|title)")
+_PENDING = ("created", "waiting_for_resource", "preparing", "pending", "running")
+
+
+class GitLabProject:
+    """Implements `Project`."""
+
+    def __init__(self, api: ProjectApi) -> None:
+        self._api = api
+
+    @checked
+    def describe(self) -> ProjectInfo:
+        """Describe the project. Its own document omits rights that come from a parent group."""
+        found, now = self._api.read_repository()
+        may_write = self._is_developer(int(self._api.account["id"]))
+        return ProjectInfo(id=str(found["id"]), now=now, may_write=may_write, sees_permissions=may_write)
+
+    @checked
+    def list_changes(self, since: datetime) -> list[Change]:
+        """List the issues and the merge requests. A project can have its issues turned off."""
+        has_issues = self._api.client.poll(self._api.token, self._api.url).get("issues_enabled", True)
+        return [
+            Change(ItemRef(kind, int(each["iid"])), parse_time(each["updated_at"]), is_open=each["state"] == "opened")
+            for kind, collection in _COLLECTIONS.items()
+            if has_issues or kind is not ItemKind.ISSUE
+            for each in self._api.pages(collection, scope="all", updated_after=format_time(since))
+        ]
+
+    @checked
+    def read_item(self, ref: ItemRef) -> Item | None:
+        """Read an item. Internal notes are left out, because OAH's reply would be public."""
+        if (found := self._api.find(_locate(ref))) is None:
+            return None
+        url, state = str(found["web_url"]), found["state"]
+        notes = [each for each in self._list_notes(ref) if not any(map(each.get, ("system", "resolved", "internal")))]
+        has_label = ref.is_issue and LABEL in map(str.casefold, found["labels"])
+        item = Item(
+            ref=ref,
+            state=state if state in ("closed", "merged") else "open",
+            title=str(found["title"]),
+            body=str(found["description"] or ""),
+            author=_read_person(found["author"]),
+            url=url,
+            created_at=parse_time(found["created_at"]),
+            updated_at=parse_time(found["updated_at"]),
+            comments=tuple(self._read_note(each, url) for each in notes),
+            has_label=has_label,
+            labelling=self._find_labelling(ref) if has_label else None,
+        )
+        if ref.is_issue:
+            return item
+        is_known = found.get("merge_status") in ("can_be_merged", "cannot_be_merged")
+        return replace(
+            item,
+            branch=str(found["source_branch"]),
+            base=str(found["target_branch"]),
+            head=str(found["sha"] or ""),
+            from_fork=found["source_project_id"] != found["target_project_id"],
+            conflicts=bool(found["has_conflicts"]) if is_known else None,
+        )
+
+    @checked
+    def read_edit_time(self, item: Item) -> datetime | None:
+        """Return the time of the last system note about an edit, or of an update that no note explains yet."""
+        updated_at = parse_time(self._api.get(_locate(item.ref))["updated_at"])
+        notes = self._list_notes(item.ref)
+        edits = [parse_time(each["created_at"]) for each in notes if each["system"] and _EDIT_NOTE.match(each["body"])]
+        is_explained = any(parse_time(each["created_at"]) >= updated_at.replace(microsecond=0) for each in notes)
+        return max(edits, default=None) if is_explained else max([*edits, updated_at])
+
+    @checked
+    def is_writer(self, person: Person) -> bool:
+        """Return whether a person is at least a developer. Only an account's own document marks it as a bot."""
+        return (
+            not person.is_bot and self._is_developer(person.id) and not self._api.get(f"/users/{person.id}").get("bot")
+        )
+
+    @checked
+    def list_checks(self, revision: str) -> list[Check]:
+        """Return the latest jobs and external statuses. A job that may fail counts as passed."""
+        if (commit := self._api.find(f"repository/commits/{quote(revision, safe='')}")) is None:
+            return []
+        statuses = self._api.pages(f"repository/commits/{quote(commit['id'], safe='')}/statuses")
+        latest = {each["name"]: each for each in sorted(statuses, key=lambda each: int(each["id"]))}
+        return [_read_status(each) for each in latest.values()]
+
+    def read_log(self, check: Check) -> str:
+        """Return the end of a job's log. An external status has none."""
+        return self._api.read_log(f"jobs/{check.job}/trace")
+
+    @checked
+    def post_comment(self, ref: ItemRef, text: str) -> int:
+        """Add a note."""
+        return int(self._api.send("POST", f"{_locate(ref)}/notes", body=text)["id"])
+
+    def edit_comment(self, ref: ItemRef, comment_id: int, text: str) -> None:
+        """Replace a note's text."""
+        self._api.send("PUT", f"{_locate(ref)}/notes/{comment_id}", body=text)
+
+    def _is_developer(self, user_id: int) -> bool:
+        member = self._api.find(f"members/all/{user_id}")
+        return member is not None and member["access_level"] >= _DEVELOPER and member["state"] == "active"
+
+    def _list_notes(self, ref: ItemRef) -> list[Any]:
+        return list(self._api.pages(f"{_locate(ref)}/notes", order_by="created_at", sort="asc"))
+
+    def _read_note(self, note: Any, url: str) -> Comment:
+        """GitLab has no object for a review, so the notes on the diff are the review."""
+        position, author = note.get("position") or {}, _read_person(note["author"])
+        return Comment(
+            id=int(note["id"]),
+            kind="line" if position else "comment",
+            author=author,
+            text=str(note["body"] or ""),
+            created_at=parse_time(note["created_at"]),
+            url=f"{url}#note_{int(note['id'])}",
+            by_token=author.id == self._api.account["id"],
+            place=name_place(position.get("new_path"), position.get("new_line") or position.get("old_line")),
+        )
+
+    def _find_labelling(self, ref: ItemRef) -> Labelling | None:
+        events = self._api.pages(f"{_locate(ref)}/resource_label_events")
+        added = [e for e in events if e["action"] == "add" and (e["label"] or {}).get("name", "").casefold() == LABEL]
+        if not added:
+            return None
+        last = max(added, key=lambda each: int(each["id"]))
+        return Labelling(
+            id=int(last["id"]), author=_read_person(last["user"]), created_at=parse_time(last["created_at"])
+        )
+
+
+def _locate(ref: ItemRef) -> str:
+    return f"{_COLLECTIONS[ref.kind]}/{ref.number}"
+
+
+def _read_person(user: Any) -> Person:
+    if not user:
+        return Person(0, "ghost", is_bot=True)
+    return Person(int(user["id"]), str(user["username"]), is_bot=bool(_BOT_NAME.match(user["username"])))
+
+
+def _read_status(status: Any) -> Check:
+    has_failed = status["status"] == "failed" and not status.get("allow_failure")
+    return Check(
+        name=str(status["name"]),
+        state="failed" if has_failed else "pending" if status["status"] in _PENDING else "passed",
+        description=str(status["description"] or ""),
+        url=str(status["target_url"] or ""),
+        finished_at=parse_time(status["finished_at"]) if status["finished_at"] else None,
+        job=int(status["id"]),
+    )

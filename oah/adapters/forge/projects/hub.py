@@ -1,0 +1,141 @@
+"""The parts of the API that Gitea and Forgejo have copied from GitHub."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from datetime import datetime
+from typing import Any, ClassVar, Literal
+from urllib.parse import quote
+
+from oah.adapters.forge.projects.api import ProjectApi, checked, format_time, parse_time
+from oah.core.model.forge import Change, Check, Comment, Item, ItemKind, ItemRef, Labelling, Person
+from oah.core.model.watch import LABEL
+
+_STATES: Mapping[str, Literal["pending", "failed"]] = {"pending": "pending", "failure": "failed", "error": "failed"}
+
+
+class HubProject(ABC):
+    """Base class of the projects on these forges. See `Project` for the public methods."""
+
+    status_field: ClassVar[str]
+    """The field with the state of a commit status."""
+
+    def __init__(self, api: ProjectApi) -> None:
+        self._api = api
+
+    @checked
+    def list_changes(self, since: datetime) -> list[Change]:
+        """List the issues, which include the pull requests. Their order of creation keeps the pages stable."""
+        return [
+            Change(
+                ItemRef(ItemKind.PULL_REQUEST if each.get("pull_request") else ItemKind.ISSUE, int(each["number"])),
+                parse_time(each["updated_at"]),
+                is_open=each["state"] == "open",
+            )
+            for each in self._api.pages("issues", state="all", since=format_time(since))
+        ]
+
+    @checked
+    def read_item(self, ref: ItemRef) -> Item | None:
+        """Read an item with its comments, and a pull request's reviews."""
+        path = f"{'issues' if ref.is_issue else 'pulls'}/{ref.number}"
+        if (found := self._api.find(path)) is None:
+            return None
+        comments = [self._read_comment(each) for each in self._list_comments(ref.number)]
+        has_label = ref.is_issue and any(each["name"].casefold() == LABEL for each in found["labels"] or ())
+        item = Item(
+            ref=ref,
+            state="merged" if found.get("merged") else "open" if found["state"] == "open" else "closed",
+            title=str(found["title"]),
+            body=str(found["body"] or ""),
+            author=read_person(found["user"]),
+            url=str(found["html_url"]),
+            created_at=parse_time(found["created_at"]),
+            updated_at=parse_time(found["updated_at"]),
+            has_label=has_label,
+            labelling=self._find_labelling(ref.number) if has_label else None,
+        )
+        if not ref.is_issue:
+            comments += self._list_reviews(ref.number)
+            item = replace(
+                item,
+                branch=str(found["head"]["ref"]),
+                base=str(found["base"]["ref"]),
+                head=str(found["head"]["sha"]),
+                from_fork=(found["head"]["repo"] or {}).get("id") != found["base"]["repo"]["id"],
+                conflicts=self._read_conflict(found),
+            )
+        return replace(item, comments=tuple(sorted(comments, key=lambda each: each.created_at)))
+
+    @checked
+    def is_writer(self, person: Person) -> bool:
+        """Ask for the person's permission, which includes that of their teams."""
+        found = None if person.is_bot else self._api.find(f"collaborators/{quote(person.login, safe='')}/permission")
+        return found is not None and found["permission"] in ("write", "admin", "owner")
+
+    @checked
+    def post_comment(self, ref: ItemRef, text: str) -> int:
+        """Add a comment."""
+        return int(self._api.send("POST", f"issues/{ref.number}/comments", body=text)["id"])
+
+    def edit_comment(self, ref: ItemRef, comment_id: int, text: str) -> None:
+        """Replace a comment's text."""
+        self._api.send("PATCH", f"issues/comments/{comment_id}", body=text)
+
+    def _list_statuses(self, revision: str) -> Iterator[Check]:
+        for each in self._api.pages(f"commits/{quote(revision, safe='')}/status", within="statuses"):
+            yield Check(
+                name=str(each["context"]),
+                state=_STATES.get(each[self.status_field], "passed"),
+                description=str(each["description"] or ""),
+                url=str(each["target_url"] or ""),
+                finished_at=parse_time(each["updated_at"]),
+            )
+
+    def _read_comment(self, document: Any, review: Any = None, place: str | None = None) -> Comment:
+        """Read a comment or a part of a review. A review's comments are drafts until it is submitted."""
+        kind: Literal["comment", "review", "approval", "line"] = "comment" if review is None else "line"
+        if document is review:
+            kind = "approval" if review["state"] == "APPROVED" else "review"
+        times = (document.get("created_at"), review and review["submitted_at"])
+        return Comment(
+            id=int(document["id"]),
+            kind=kind,
+            author=read_person(document["user"]),
+            text=str(document["body"] or ""),
+            created_at=max(parse_time(each) for each in times if each),
+            url=str(document["html_url"]),
+            by_token=review is None and self._is_by_token(document),
+            review=None if review is None else int(review["id"]),
+            place=place,
+        )
+
+    def _is_by_token(self, comment: Any) -> bool:
+        return bool(read_person(comment["user"]).id == self._api.account["id"])
+
+    @abstractmethod
+    def _list_comments(self, number: int) -> Iterable[Any]: ...
+    @abstractmethod
+    def _list_reviews(self, number: int) -> Iterable[Comment]: ...
+    @abstractmethod
+    def _find_labelling(self, number: int) -> Labelling | None: ...
+    @abstractmethod
+    def _read_conflict(self, pull_request: Any) -> bool | None: ...
+
+
+def read_person(user: Any) -> Person:
+    """Read an account. Gitea's own accounts have negative IDs, and a deleted account counts as a bot."""
+    if not user:
+        return Person(0, "ghost", is_bot=True)
+    return Person(int(user["id"]), str(user["login"]), is_bot=user.get("type") == "Bot" or user["id"] <= 0)
+
+
+def read_labelling(additions: Iterable[Any], actor: str) -> Labelling | None:
+    """Return the last of the events that added OAH's label."""
+    found = [each for each in additions if (each["label"] or {}).get("name", "").casefold() == LABEL]
+    if not found:
+        return None
+    last = max(found, key=lambda each: int(each["id"]))
+    return Labelling(id=int(last["id"]), author=read_person(last[actor]), created_at=parse_time(last["created_at"]))

@@ -1,0 +1,47 @@
+"""Interface to the issues, reviews and checks of a repository on a forge."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Protocol
+
+from oah.core.model.forge import Change, Check, Item, ItemRef, Person, ProjectInfo
+from oah.core.parsing.git_url import GitUrl
+
+
+class Project(Protocol):
+    """One repository's API under one token. Methods raise `AgentError`."""
+
+    def describe(self) -> ProjectInfo:
+        """Return the repository's identity and the token's rights."""
+
+    def list_changes(self, since: datetime) -> list[Change]:
+        """Return the issues and pull requests that were updated at or after a time, whether open or not."""
+
+    def read_item(self, ref: ItemRef) -> Item | None:
+        """Return an issue or a pull request with its comments, or None if it does not exist."""
+
+    def read_edit_time(self, item: Item) -> datetime | None:
+        """Return the latest time at which an issue's title or description may have changed, if they may have."""
+
+    def is_writer(self, person: Person) -> bool:
+        """Return whether a person, and not a bot, may push to the repository."""
+
+    def list_checks(self, revision: str) -> list[Check]:
+        """Return the checks of a commit, or of a branch's tip."""
+
+    def read_log(self, check: Check) -> str:
+        """Return the end of a check's log, or an empty string if the forge does not give it."""
+
+    def post_comment(self, ref: ItemRef, text: str) -> int:
+        """Add a comment and return its ID."""
+
+    def edit_comment(self, ref: ItemRef, comment_id: int, text: str) -> None:
+        """Replace the text of a comment."""
+
+
+class Projects(Protocol):
+    """Opens repositories on GitHub, Gitea, Forgejo and GitLab."""
+
+    def connect(self, repository: GitUrl, credential: str, app_id: str | None) -> Project:
+        """Find the repository's API. With `app_id`, the credential is a GitHub App's key. Raises `AgentError`."""

@@ -1,0 +1,448 @@
+"""A forge in memory that speaks the API of GitHub, Gitea or GitLab.
+
+The documents have only the fields that OAH reads. `serve` puts it on loopback, and `in_process` needs no socket.
+"""
+
+import contextlib
+import hashlib
+import io
+import itertools
+import json
+import re
+import threading
+from datetime import UTC, datetime
+from email.message import Message
+from email.utils import format_datetime
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
+from urllib.error import HTTPError
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+from tests.support.clock import ManualClock
+
+KINDS = ("github", "gitea", "gitlab")
+TOKEN = "dummy-forge-token"
+USERS = {"oah": 1, "ann": 2, "eve": 3, "robot": 4}
+"""`oah` owns the token, `ann` is a writer, `eve` is a stranger and `robot` is a bot with write access."""
+ROOTS = {"github": "/api/v3", "gitea": "/api/v1", "gitlab": "/api/v4"}
+
+
+class MockRepository:
+    """The state of one repository, and the actions of its people."""
+
+    def __init__(self, forge, name):
+        self.forge, self.name, self.id = forge, name, next(forge.ids)
+        self.items, self.checks, self.logs = {}, {}, {}
+        self.rights, self.writers = "admin", {"oah", "ann", "robot"}
+
+    @property
+    def url(self):
+        return f"{self.forge.origin}/team/{self.name}.git"
+
+    def open(self, title="Fix it", body="It is broken", by="ann", branch=None, fork=False):
+        """Open an issue, or a pull request if it has a branch."""
+        number, now = len(self.items) + 1, self.forge.clock.now()
+        self.items[number] = item = SimpleNamespace(
+            number=number,
+            title=title,
+            body=body,
+            by=by,
+            branch=branch,
+            fork=fork,
+            state="open",
+            created=now,
+            updated=now,
+            head=f"{next(self.forge.ids):040x}",
+            conflicts=False,
+            labelled=False,
+            comments=[],
+            reviews=[],
+            events=[],
+            url=f"{self.forge.origin}/team/{self.name}/{'pulls' if branch else 'issues'}/{number}",
+        )
+        return item
+
+    def update(self, item, **fields):
+        vars(item).update(fields, updated=self.forge.clock.now())
+
+    def _add(self, item, entries, **fields):
+        entries.append(SimpleNamespace(id=next(self.forge.ids), at=self.forge.clock.now(), **fields))
+        self.update(item)
+        return entries[-1]
+
+    def comment(self, item, text, by="ann"):
+        return self._add(item, item.comments, text=text, by=by)
+
+    def review(self, item, text="", lines=(), by="ann", state="changes"):
+        """Submit a review. Each line is a path, a line number and a text."""
+        review = self._add(item, item.reviews, text=text, by=by, state=state, lines=[])
+        for path, line, remark in lines:
+            self._add(item, review.lines, text=remark, by=by, path=path, line=line)
+        return review
+
+    def label(self, item, by="ann", add=True):
+        item.labelled = add
+        return self._add(item, item.events, kind="add" if add else "remove", by=by)
+
+    def edit(self, item, body):
+        item.body = body
+        self._add(item, item.events, kind="edit", by=item.by)
+
+    def push(self, item):
+        self.update(item, head=f"{next(self.forge.ids):040x}")
+
+    def check(self, revision, name, state, description="", log=None):
+        """Report a check. One with a log is a job of the forge's own CI."""
+        check = SimpleNamespace(
+            id=next(self.forge.ids), name=name, state=state, text=description, at=self.forge.clock.now(), log=log
+        )
+        self.checks.setdefault(revision, {})[name] = self.logs[check.id] = check
+
+
+class MockForge:
+    """`requests` has the method, path, query, body and status of each request. `hook` runs around each one."""
+
+    def __init__(self, kind, clock=None):
+        self.kind, self.clock, self.origin = kind, clock or ManualClock(), "http://127.0.0.1:9"
+        self.ids, self.repositories, self.requests = itertools.count(100), {}, []
+        self.hook = lambda phase, method, path: None
+
+    def create(self, name="shop"):
+        return self.repositories.setdefault(name, MockRepository(self, name))
+
+    def answer(self, method, url, headers, body):
+        """Return a status, headers and a body."""
+        parts = urlsplit(url)
+        query, sent = dict(parse_qsl(parts.query)), {"Date": format_datetime(self.clock.now(), usegmt=True)}
+        self.hook("before", method, parts.path)
+        status, document = self._route(method, parts.path, query, headers, body)
+        self.hook("after", method, parts.path)
+        content = document.encode() if isinstance(document, str) else json.dumps(document, default=_format).encode()
+        if status == 302:
+            sent["Location"] = document
+        elif status == 200 and method == "GET" and self.kind != "gitea":
+            sent["ETag"] = f'W/"{hashlib.md5(content).hexdigest()}"'
+            status, content = (304, b"") if headers.get("If-None-Match") == sent["ETag"] else (status, content)
+        self.requests.append((method, parts.path, query, body, status))
+        return status, {"Content-Type": "application/json", **sent}, content
+
+    def _route(self, method, path, query, headers, body):
+        if found := re.fullmatch(r"/storage/(\w+)/(\d+)", path):
+            return 200, self.repositories[found[1]].logs[int(found[2])].log + headers.get("Authorization", "")
+        if headers.get("Authorization") != f"Bearer {TOKEN}":
+            return 401, {}
+        if path == "/api/graphql":
+            name, number = body["variables"]["id"].split(":")
+            edits = [each.at for each in self.repositories[name].items[int(number)].events if each.kind == "edit"]
+            return 200, {"data": {"node": {"lastEditedAt": max(edits, default=None)}}}
+        root = ROOTS[self.kind]
+        if found := re.fullmatch(rf"{root}/users?(?:/(\d+))?", path):
+            return 200, {"id": int(found[1] or 1), "bot": found[1] == str(USERS["robot"])}
+        found = re.fullmatch(rf"{root}/(?:repos/team/|projects/team%2F)(\w+)/?(.*)", path)
+        if not found or found[1] not in self.repositories:
+            return 404, {}
+        api = {"github": GitHub, "gitea": Gitea, "gitlab": GitLab}[self.kind](self.repositories[found[1]], query, body)
+        for pattern, handler in api.routes().items():
+            if arguments := re.fullmatch(pattern, f"{method} {found[2]}"):
+                with contextlib.suppress(KeyError):
+                    result = handler(
+                        *(int(a) if a.isdecimal() and len(a) < 40 else unquote(a) for a in arguments.groups())
+                    )
+                    return result if isinstance(result, tuple) else (200, result)
+        return 404, {}
+
+
+def _format(timestamp):
+    return timestamp.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+class Api:
+    def __init__(self, repository, query, body):
+        self.repo, self.query, self.body = repository, query, body
+
+    def page(self, entries):
+        size = min(int(self.query.get("per_page") or self.query["limit"]), 50 if isinstance(self, Gitea) else 100)
+        start = (int(self.query["page"]) - 1) * size
+        return list(entries)[start : start + size]
+
+    def changed(self, parameter):
+        since = datetime.fromisoformat(self.query[parameter])
+        return [each for each in self.repo.items.values() if each.updated >= since]
+
+    def checks(self, revision):
+        return self.repo.checks.get(revision, {}).values()
+
+    def post(self, number):
+        return 201, {"id": self.repo.comment(self.repo.items[number], self.body["body"], by="oah").id}
+
+    def patch(self, comment_id):
+        {c.id: c for item in self.repo.items.values() for c in item.comments}[comment_id].text = self.body["body"]
+        return {}
+
+
+class GitHub(Api):
+    REJECTED = "CHANGES_REQUESTED"
+    STATUS = "state"
+
+    def routes(self):
+        items, rights = self.repo.items, self.repo.rights
+        permissions = {"push": rights != "read", "admin": rights == "admin"}
+        return {
+            "GET ": lambda: {"id": self.repo.id, "default_branch": "main", "permissions": permissions},
+            "GET issues": lambda: self.page(map(self.item, self.changed("since"))),
+            r"GET (?:issues|pulls)/(\d+)": lambda n: self.item(items[n]),
+            r"GET issues/(\d+)/comments": lambda n: self.page(map(self.comment, items[n].comments)),
+            r"POST issues/(\d+)/comments": self.post,
+            r"PATCH issues/comments/(\d+)": self.patch,
+            r"GET issues/(\d+)/events": lambda n: self.page(self.event(e) for e in items[n].events if e.kind != "edit"),
+            r"GET pulls/(\d+)/reviews": lambda n: self.page(map(self.review, items[n].reviews)),
+            r"GET pulls/(\d+)/comments": lambda n: self.page(
+                self.comment(c) | {"path": c.path, "line": c.line, "pull_request_review_id": r.id}
+                for r in items[n].reviews
+                for c in r.lines
+            ),
+            r"GET collaborators/(.+)/permission": self.permission,
+            r"GET commits/(.+)/status": lambda r: {"statuses": self.page(self.statuses(r))},
+            r"GET commits/(.+)/check-runs": lambda r: {
+                "check_runs": self.page(self.check_run(each) for each in self.checks(r) if each.log)
+            },
+            r"GET actions/jobs/(\d+)/logs": lambda n: (302, f"{self.storage()}/storage/{self.repo.name}/{n}"),
+        }
+
+    def storage(self):
+        """Another origin that leads to the same server."""
+        return self.repo.forge.origin.replace("127.0.0.1", "localhost")
+
+    def user(self, login):
+        return {"id": USERS[login], "login": login, "type": "Bot" if login == "robot" else "User"}
+
+    def permission(self, login):
+        return {"permission": "write" if login in self.repo.writers else "read"}
+
+    def item(self, item):
+        document = {
+            "number": item.number,
+            "title": item.title,
+            "body": item.body,
+            "user": self.user(item.by),
+            "state": "open" if item.state == "open" else "closed",
+            "html_url": item.url,
+            "created_at": item.created,
+            "updated_at": item.updated,
+            "comments": len(item.comments),
+            "labels": [{"name": "oah"}] if item.labelled else [],
+            "node_id": f"{self.repo.name}:{item.number}",
+        }
+        if item.branch:
+            document |= {"pull_request": {"url": item.url}, "merged": item.state == "merged"}
+            document["mergeable"] = None if item.conflicts is None else not item.conflicts
+            document["head"] = {"ref": item.branch, "sha": item.head, "repo": {"id": self.repo.id + item.fork}}
+            document["base"] = {"ref": "main", "repo": {"id": self.repo.id}}
+        return document
+
+    def comment(self, each):
+        link = f"{self.repo.forge.origin}/comments/{each.id}"
+        return {"id": each.id, "user": self.user(each.by), "body": each.text, "created_at": each.at, "html_url": link}
+
+    def event(self, each):
+        name = "labeled" if each.kind == "add" else "unlabeled"
+        return {
+            "id": each.id,
+            "event": name,
+            "actor": self.user(each.by),
+            "created_at": each.at,
+            "label": {"name": "oah"},
+        }
+
+    def review(self, each):
+        document = {name: value for name, value in self.comment(each).items() if name != "created_at"}
+        return document | {
+            "state": self.REJECTED if each.state == "changes" else each.state.upper(),
+            "submitted_at": None if each.state == "pending" else each.at,
+        }
+
+    def statuses(self, revision):
+        states = {"failed": "failure", "passed": "success", "pending": "pending"}
+        return [
+            {
+                "context": c.name,
+                self.STATUS: states[c.state],
+                "description": c.text,
+                "target_url": None,
+                "updated_at": c.at,
+            }
+            for c in self.checks(revision)
+            if not c.log or isinstance(self, Gitea)
+        ]
+
+    def check_run(self, each):
+        is_done = each.state != "pending"
+        return {
+            "id": each.id,
+            "name": each.name,
+            "html_url": None,
+            "app": {"slug": "github-actions"},
+            "status": "completed" if is_done else "queued",
+            "completed_at": each.at if is_done else None,
+            "conclusion": {"failed": "failure", "passed": "success"}.get(each.state),
+            "output": {"title": each.text},
+        }
+
+
+class Gitea(GitHub):
+    REJECTED = "REQUEST_CHANGES"
+    STATUS = "status"
+
+    def routes(self):
+        items = self.repo.items
+        shared = {
+            path: handler for path, handler in super().routes().items() if not re.search("events|check-|logs", path)
+        }
+        return shared | {
+            r"GET issues/(\d+)/comments": lambda n: [self.comment(each) for each in items[n].comments],
+            r"GET issues/(\d+)/timeline": lambda n: (
+                self.page(self.event(each) for each in items[n].events if each.kind != "edit") or None
+            ),
+            r"GET pulls/(\d+)/reviews/(\d+)/comments": lambda n, review: [
+                self.comment(c) | {"path": c.path, "position": c.line, "original_position": 0, "resolver": None}
+                for r in items[n].reviews
+                for c in r.lines
+                if r.id == review
+            ],
+        }
+
+    def user(self, login):
+        return {"id": -2 if login == "robot" else USERS[login], "login": login}
+
+    def permission(self, login):
+        return super().permission(login) if self.repo.rights == "admin" else (403, {"message": "only admins"})
+
+    def event(self, each):
+        return self.comment(SimpleNamespace(**vars(each), text="1" if each.kind == "add" else "")) | {
+            "type": "label",
+            "label": {"name": "oah"},
+        }
+
+    def review(self, each):
+        return super().review(each) | {"submitted_at": each.at, "comments_count": len(each.lines)}
+
+
+class GitLab(Api):
+    def routes(self):
+        items, item = self.repo.items, r"(?:issues|merge_requests)/(\d+)"
+        return {
+            "GET ": lambda: {"id": self.repo.id, "default_branch": "main", "issues_enabled": True},
+            "GET (issues|merge_requests)": lambda name: self.page(
+                self.item(each) for each in self.changed("updated_after") if bool(each.branch) == (name != "issues")
+            ),
+            f"GET {item}": lambda n: self.item(items[n]),
+            f"GET {item}/notes": lambda n: self.page(sorted(self.notes(items[n]), key=lambda each: each["id"])),
+            f"POST {item}/notes": self.post,
+            rf"PUT {item}/notes/(\d+)": lambda _, note: self.patch(note),
+            f"GET {item}/resource_label_events": lambda n: self.page(
+                {"id": e.id, "action": e.kind, "user": self.user(e.by), "created_at": e.at, "label": {"name": "oah"}}
+                for e in items[n].events
+                if e.kind != "edit"
+            ),
+            r"GET members/all/(\d+)": self.member,
+            r"GET repository/commits/([^/]+)": lambda revision: {"id": revision},
+            r"GET repository/commits/([^/]+)/statuses": lambda r: self.page(map(self.status, self.checks(r))),
+            r"GET jobs/(\d+)/trace": lambda n: self.repo.logs[n].log or (404, {}),
+        }
+
+    def user(self, login):
+        return {"id": USERS[login], "username": login}
+
+    def member(self, user_id):
+        level = 20 if user_id == USERS["oah"] and self.repo.rights == "read" else 30
+        return {USERS[each]: {"access_level": level, "state": "active"} for each in self.repo.writers}[user_id]
+
+    def item(self, item):
+        return {
+            "iid": item.number,
+            "title": item.title,
+            "description": item.body,
+            "author": self.user(item.by),
+            "state": "opened" if item.state == "open" else item.state,
+            "web_url": item.url,
+            "sha": item.head,
+            "created_at": item.created,
+            "updated_at": item.updated,
+            "labels": ["oah"] if item.labelled else [],
+            "source_branch": item.branch,
+            "target_branch": "main",
+            "has_conflicts": bool(item.conflicts),
+            "source_project_id": self.repo.id + item.fork,
+            "target_project_id": self.repo.id,
+            "merge_status": {None: "checking", True: "cannot_be_merged", False: "can_be_merged"}[item.conflicts],
+        }
+
+    def notes(self, item):
+        def note(each, text, **more):
+            return {
+                "id": each.id,
+                "author": self.user(each.by),
+                "body": text,
+                "created_at": each.at,
+                "system": False,
+            } | more
+
+        reviews = [each for each in item.reviews if each.state != "pending"]
+        yield from (note(each, each.text) for each in (*item.comments, *reviews) if each.text)
+        yield from (note(e, "changed the description", system=True) for e in item.events if e.kind == "edit")
+        for each in (line for review in reviews for line in review.lines):
+            yield note(each, each.text, position={"new_path": each.path, "new_line": each.line})
+
+    def status(self, each):
+        state = "success" if each.state == "passed" else each.state
+        fields = {"description": each.text, "target_url": None, "finished_at": each.at}
+        return {"id": each.id, "name": each.name, "status": state, **fields}
+
+
+@contextlib.contextmanager
+def serve(forge):
+    """Serve the forge on loopback."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def answer(self):
+            body = json.loads(self.rfile.read(int(self.headers["Content-Length"] or 0)) or "null")
+            status, headers, content = forge.answer(self.command, self.path, self.headers, body)
+            self.send_response_only(status)
+            for name, value in headers.items():
+                self.send_header(name, value)
+            self.end_headers()
+            self.wfile.write(content)
+
+        do_GET = do_POST = do_PATCH = do_PUT = answer
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        forge.origin = f"http://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield forge
+        finally:
+            server.shutdown()
+
+
+def in_process(forge, monkeypatch):
+    """Replace the client's sockets with calls, for tests with thousands of requests."""
+
+    def open_(request, timeout):
+        headers = {name.title(): value for name, value in request.header_items()}
+        status, sent, content = forge.answer(
+            request.method, request.full_url, headers, json.loads(request.data or "null")
+        )
+        response = Response(content)
+        response.status, response.headers = status, Message()
+        for name, value in sent.items():
+            response.headers[name] = value
+        if status >= 300:
+            raise HTTPError(request.full_url, status, "", response.headers, response)
+        return response
+
+    class Response(io.BytesIO):
+        pass
+
+    monkeypatch.setattr("oah.adapters.forge.client.build_opener", lambda *_: SimpleNamespace(open=open_))
+    monkeypatch.setattr("oah.adapters.forge.client.HTTPSHandler", lambda context: None)
+    return forge
