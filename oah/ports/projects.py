@@ -15,6 +15,9 @@ class Project(Protocol):
     def describe(self) -> ProjectInfo:
         """Return the repository's identity and the token's rights."""
 
+    def verify(self) -> None:
+        """Raise if the token cannot read something that only a later poll would need."""
+
     def list_changes(self, since: datetime) -> list[Change]:
         """Return the issues and pull requests that were updated at or after a time, whether open or not."""
 

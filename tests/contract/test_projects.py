@@ -33,6 +33,7 @@ def ref(item):
 
 
 def test_description_has_the_identity_the_time_and_the_rights(forge, repo, project):
+    project.verify()
     info = project.describe()
     assert (info.id, info.now, info.may_write, info.sees_permissions) == (str(repo.id), forge.clock.now(), True, True)
     repo.rights = "write"
@@ -85,7 +86,7 @@ def test_pull_request_has_its_branches_and_submitted_reviews(repo, project):
     assert kinds["Rename"] == "line" and kinds["Fine"] in ("approval", "comment")
     repo.update(pull, conflicts=True, fork=True, state="merged")
     item = project.read_item(ref(pull))
-    assert (item.conflicts, item.from_fork, item.state) == (True, True, "merged")
+    assert (item.conflicts, item.from_fork, item.state, item.branch) == (True, True, "merged", "oah/s")
 
 
 def test_conflict_that_the_forge_cannot_tell_is_unknown(repo, project):

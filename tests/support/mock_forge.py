@@ -137,7 +137,7 @@ class MockForge:
             return 200, {"data": {"node": {"lastEditedAt": max(edits, default=None)}}}
         root = ROOTS[self.kind]
         if found := re.fullmatch(rf"{root}/users?(?:/(\d+))?", path):
-            return 200, {"id": int(found[1] or 1), "bot": found[1] == str(USERS["robot"])}
+            return 200, {"id": int(found[1] or 1), **({"bot": found[1] == str(USERS["robot"])} if found[1] else {})}
         found = re.fullmatch(rf"{root}/(?:repos/team/|projects/team%2F)(\w+)/?(.*)", path)
         if not found or found[1] not in self.repositories:
             return 404, {}
@@ -189,8 +189,9 @@ class GitHub(Api):
         permissions = {"push": rights != "read", "admin": rights == "admin"}
         return {
             "GET ": lambda: {"id": self.repo.id, "default_branch": "main", "permissions": permissions},
-            "GET issues": lambda: self.page(map(self.item, self.changed("since"))),
-            r"GET (?:issues|pulls)/(\d+)": lambda n: self.item(items[n]),
+            "GET issues": lambda: self.page(map(self.issue, self.changed("since"))),
+            r"GET issues/(\d+)": lambda n: self.issue(items[n]),
+            r"GET pulls/(\d+)": lambda n: self.pull_request(items[n]),
             r"GET issues/(\d+)/comments": lambda n: self.page(map(self.comment, items[n].comments)),
             r"POST issues/(\d+)/comments": self.post,
             r"PATCH issues/comments/(\d+)": self.patch,
@@ -220,7 +221,7 @@ class GitHub(Api):
         return {"permission": "write" if login in self.repo.writers else "read"}
 
     def item(self, item):
-        document = {
+        return {
             "number": item.number,
             "title": item.title,
             "body": item.body,
@@ -233,12 +234,20 @@ class GitHub(Api):
             "labels": [{"name": "oah"}] if item.labelled else [],
             "node_id": f"{self.repo.name}:{item.number}",
         }
-        if item.branch:
-            document |= {"pull_request": {"url": item.url}, "merged": item.state == "merged"}
-            document["mergeable"] = None if item.conflicts is None else not item.conflicts
-            document["head"] = {"ref": item.branch, "sha": item.head, "repo": {"id": self.repo.id + item.fork}}
-            document["base"] = {"ref": "main", "repo": {"id": self.repo.id}}
-        return document
+
+    def issue(self, item):
+        return self.item(item) | ({"pull_request": {"url": item.url}} if item.branch else {})
+
+    def pull_request(self, item):
+        return self.item(item) | {
+            "merged": item.state == "merged",
+            "mergeable": None if item.conflicts is None else not item.conflicts,
+            "head": {**self.branch(item), "sha": item.head, "repo": {"id": self.repo.id + item.fork}},
+            "base": {"ref": "main", "repo": {"id": self.repo.id}},
+        }
+
+    def branch(self, item):
+        return {"ref": item.branch, "label": f"team:{item.branch}"}
 
     def comment(self, each):
         link = f"{self.repo.forge.origin}/comments/{each.id}"
@@ -310,6 +319,10 @@ class Gitea(GitHub):
                 if r.id == review
             ],
         }
+
+    def branch(self, item):
+        """A merge deletes the branch."""
+        return {"ref": f"refs/pull/{item.number}/head" if item.state == "merged" else item.branch, "label": item.branch}
 
     def user(self, login):
         return {"id": -2 if login == "robot" else USERS[login], "login": login}

@@ -5,7 +5,6 @@ import re
 import threading
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 import jsonschema_rs
@@ -16,9 +15,8 @@ from oah.adapters.system.cipher import sign_rs256
 from oah.core.parsing.git_url import parse_git_url
 from oah.core.policy.change_texts import Text
 from oah.ports.repositories import PullRequest
-from tests.support.real_agents import npm
+from tests.support.github_description import load_description
 
-DESCRIPTION = "@octokit/openapi@24.0.0"
 LINK = "https://forge.example.test/pull/7"
 
 
@@ -67,11 +65,7 @@ def exercise(root, body_field):
 
 @pytest.mark.timeout(900)
 def test_github_requests_match_the_published_description():
-    cache = Path.home() / ".cache/oah-github" / DESCRIPTION.rpartition("@")[2]
-    path = cache / "node_modules/@octokit/openapi/generated/api.github.com.json"
-    if not path.exists():
-        npm("install", "--no-audit", "--no-fund", "--prefix", str(cache), DESCRIPTION)
-    description = json.loads(path.read_text())
+    description = load_description()
     [public] = list_candidate_apis(parse_git_url("https://github.com/team/shop.git"))
     assert public.url == description["servers"][0]["url"] + "/repos/team/shop"
     requests = exercise("/api/v3/repos/team/shop", "body")

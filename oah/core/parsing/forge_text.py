@@ -35,6 +35,8 @@ _TERMINAL_CODE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 _MENTION = re.compile(r"(?<![A-Za-z0-9])@(?!\u200b)(?=\S)")
 _QUICK_ACTION = re.compile(r"^(?=/[A-Za-z_]+(?:\s|$))")
+_LINK_TARGET = re.compile(r"\]\([^()\s\\]*+(?:\)|.*)")
+_SPAN_START = re.compile(r"\s[(*_\[\"']{0,7}\Z")
 _PLAIN_SPAN = re.compile(r"`[\w@/.:=-]+`")
 _MARKUP = re.compile(r"\\.|[<`]|!(?=\[)|&(?=#|commat)")
 
@@ -125,12 +127,18 @@ def _drop_span(span: re.Match[str]) -> str:
 
 
 def _defuse_line(line: str) -> str:
+    """Keep the code spans, except where a table's cell, an address or a link's target could end inside one."""
     parts, start = [], 0
+    targets = [each.span() for each in _LINK_TARGET.finditer(line)]
     for span in _SPAN.finditer(line):
-        before = line[start : span.start()]
-        if "|" in span[0] or not re.fullmatch(r"(?:.*\s)?[(*_\[\"']*", before) or re.search(r"\]\([^)]*$", before):
-            continue  # A table cell or a link could end inside this span.
-        parts += [_escape(before), span[0] if _PLAIN_SPAN.fullmatch(span[0]) else defuse_title(span[0])]
+        while targets and targets[0][1] <= span.start():
+            del targets[0]
+        before = line[max(span.start() - 8, 0) : span.start()]
+        starts_word = _SPAN_START.search(f" {before}") or (start and line[start : span.start()] == "/")
+        if "|" in span[0] or not starts_word or (targets and targets[0][0] < span.start()):
+            continue
+        parts.append(_escape(line[start : span.start()]))
+        parts.append(span[0] if _PLAIN_SPAN.fullmatch(span[0]) else defuse_title(span[0]))
         start = span.end()
     return _QUICK_ACTION.sub(r"\\", "".join([*parts, _escape(line[start:])]))
 

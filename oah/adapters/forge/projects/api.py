@@ -76,9 +76,8 @@ class ProjectApi:
             return self.client.read_tail(self.token, self._locate(path))
         return ""
 
-    @property
-    def account(self) -> Any:
-        """The document of the token's account."""
+    def read_account(self) -> Any:
+        """Return the document of the token's account."""
         key = (self.root, self.token)
         if key not in self.accounts:
             self.accounts[key] = self.get("/user")

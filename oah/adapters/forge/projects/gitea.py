@@ -18,6 +18,7 @@ class GiteaProject(HubProject):
     """Implements `Project`."""
 
     status_field = "status"
+    branch_field = "label"
 
     @checked
     def describe(self) -> ProjectInfo:
@@ -27,6 +28,10 @@ class GiteaProject(HubProject):
         return ProjectInfo(
             id=str(found["id"]), now=now, may_write=bool(rights["push"]), sees_permissions=bool(rights["admin"])
         )
+
+    def verify(self) -> None:
+        """Read the token's account, which needs a scope of its own."""
+        self._api.read_account()
 
     @checked
     def read_edit_time(self, item: Item) -> datetime | None:

@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any
 from urllib.parse import quote
 
+from oah.adapters.forge.client import ForgeRefusal
 from oah.adapters.forge.projects.api import ProjectApi, checked, name_place, parse_time
 from oah.adapters.forge.projects.hub import HubProject, read_labelling
 from oah.core.model.forge import Check, Comment, Item, Labelling, ProjectInfo
@@ -20,6 +21,7 @@ class GitHubProject(HubProject):
     """Implements `Project`. `app_id` is set if the token belongs to a GitHub App, which has no account."""
 
     status_field = "state"
+    branch_field = "ref"
 
     def __init__(self, api: ProjectApi, app_id: str | None) -> None:
         super().__init__(api)
@@ -31,6 +33,17 @@ class GitHubProject(HubProject):
         found, now = self._api.read_repository()
         may_write = self._app_id is not None or bool(found.get("permissions", {}).get("push"))
         return ProjectInfo(id=str(found["id"]), now=now, may_write=may_write, sees_permissions=may_write)
+
+    @checked
+    def verify(self) -> None:
+        """Read the default branch's checks, which need permissions of their own. An empty repository has none."""
+        if self._app_id is None:
+            self._api.read_account()
+        try:
+            self.list_checks(self._api.read_repository()[0]["default_branch"])
+        except ForgeRefusal as error:
+            if error.status not in (404, 409, 422):
+                raise AgentError(error.message, hint="the token must be able to read checks and statuses") from None
 
     @checked
     def read_edit_time(self, item: Item) -> datetime | None:

@@ -29,8 +29,12 @@ class GitLabProject:
     def describe(self) -> ProjectInfo:
         """Describe the project. Its own document omits rights that come from a parent group."""
         found, now = self._api.read_repository()
-        may_write = self._is_developer(int(self._api.account["id"]))
+        may_write = self._is_developer(int(self._api.read_account()["id"]))
         return ProjectInfo(id=str(found["id"]), now=now, may_write=may_write, sees_permissions=may_write)
+
+    def verify(self) -> None:
+        """Read the commits, which the project can restrict."""
+        self._api.find("repository/commits")
 
     @checked
     def list_changes(self, since: datetime) -> list[Change]:
@@ -131,7 +135,7 @@ class GitLabProject:
             text=str(note["body"] or ""),
             created_at=parse_time(note["created_at"]),
             url=f"{url}#note_{int(note['id'])}",
-            by_token=author.id == self._api.account["id"],
+            by_token=author.id == self._api.read_account()["id"],
             place=name_place(position.get("new_path"), position.get("new_line") or position.get("old_line")),
         )
 

@@ -21,6 +21,8 @@ class HubProject(ABC):
 
     status_field: ClassVar[str]
     """The field with the state of a commit status."""
+    branch_field: ClassVar[str]
+    """The field of a pull request's head that names its branch, even after that was deleted."""
 
     def __init__(self, api: ProjectApi) -> None:
         self._api = api
@@ -61,7 +63,7 @@ class HubProject(ABC):
             comments += self._list_reviews(ref.number)
             item = replace(
                 item,
-                branch=str(found["head"]["ref"]),
+                branch=str(found["head"][self.branch_field]),
                 base=str(found["base"]["ref"]),
                 head=str(found["head"]["sha"]),
                 from_fork=(found["head"]["repo"] or {}).get("id") != found["base"]["repo"]["id"],
@@ -113,7 +115,7 @@ class HubProject(ABC):
         )
 
     def _is_by_token(self, comment: Any) -> bool:
-        return bool(read_person(comment["user"]).id == self._api.account["id"])
+        return bool(read_person(comment["user"]).id == self._api.read_account()["id"])
 
     @abstractmethod
     def _list_comments(self, number: int) -> Iterable[Any]: ...

@@ -90,7 +90,12 @@ def test_agent_cannot_load_images_write_html_or_leave_a_fence_open():
 
 @pytest.mark.parametrize(
     "text",
-    ["Mail a@example.test about `@scope/name` and `List<int>`.", "```py\n@cache\ndef f(): ...\n```", "/usr/bin/x"],
+    [
+        "Mail a@example.test about `@scope/name` and `List<int>`.",
+        "```py\n@cache\ndef f(): ...\n```",
+        "/usr/bin/x",
+        "See [a](b), (`c`) and `d`/`e`.",
+    ],
 )
 def test_harmless_text_is_unchanged(text):
     assert defuse(text) == text

@@ -1,0 +1,84 @@
+"""GitHub's published description has every request of a watch, and every field of the mock's responses."""
+
+import json
+import re
+from urllib.parse import urlsplit
+
+import jsonschema_rs
+import pytest
+
+from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.projects.factory import HttpProjects
+from oah.core.parsing.git_url import parse_git_url
+from tests.support.github_description import load_description
+from tests.support.mock_forge import TOKEN, MockForge, in_process
+
+
+def exercise(forge):
+    repo = forge.create()
+    issue, pull = repo.open(), repo.open(branch="oah/s")
+    repo.label(issue)
+    repo.review(pull, "Almost", [("a.py", 3, "Rename")])
+    repo.check("main", "tests", "failed", log="The end")
+    repo.check("main", "lint", "passed")
+    project = HttpProjects(ForgeClient(), sign=None).connect(parse_git_url(repo.url), TOKEN, None)
+    project.verify()
+    for change in project.list_changes(project.describe().now):
+        project.edit_comment(change.ref, project.post_comment(change.ref, "Working"), "Done")
+        project.is_writer(project.read_item(change.ref).author)
+    project.read_log(project.list_checks("main")[0])
+
+
+def resolve(description, node):
+    if "$ref" not in node:
+        return node
+    _, _, kind, name = node["$ref"].split("/")
+    return description["components"][kind][name]
+
+
+def find_unknown(description, schema, value, path=""):
+    """Return the paths of the fields that the schema lacks."""
+    schema = resolve(description, schema)
+    if choices := schema.get("anyOf") or schema.get("oneOf") or schema.get("allOf"):
+        return set.intersection(*(find_unknown(description, each, value, path) for each in choices))
+    if isinstance(value, list):
+        return set().union(*(find_unknown(description, schema["items"], each, path) for each in value))
+    known, unknown = schema.get("properties", {}), set()
+    for name, each in value.items() if isinstance(value, dict) else ():
+        unknown |= (
+            find_unknown(description, known[name], each, f"{path}.{name}") if name in known else {f"{path}.{name}"}
+        )
+    return unknown
+
+
+@pytest.mark.timeout(900)
+def test_requests_and_mock_responses_match_the_published_description(monkeypatch):
+    forge, description, exchanges = in_process(MockForge("github"), monkeypatch), load_description(), []
+    answer = forge.answer
+
+    def record(method, url, headers, body):
+        status, sent, content = answer(method, url, {**headers, "If-None-Match": None}, body)
+        if (path := urlsplit(url).path).startswith("/api/v3/"):
+            exchanges.append((method, path.removeprefix("/api/v3"), forge.requests[-1][2], body, status, content))
+        return status, sent, content
+
+    forge.answer = record
+    exercise(forge)
+    templates = sorted(description["paths"], key=lambda each: each.count("{"))
+    used = set()
+    for method, path, query, body, status, content in exchanges:
+        template = next(each for each in templates if re.fullmatch(re.sub(r"\{[\w-]+\}", "[^/]+", each), path))
+        operation = description["paths"][template][method.lower()]
+        used.add(operation["operationId"])
+        parameters = [resolve(description, each) for each in operation.get("parameters", ())]
+        schemas = {each["name"]: each["schema"] for each in parameters if each["in"] == "query"}
+        typed = {name: int(value) if value.isdecimal() else value for name, value in query.items()}
+        jsonschema_rs.validate({"properties": schemas, "additionalProperties": False}, typed)
+        if body:
+            schema = operation["requestBody"]["content"]["application/json"]["schema"]
+            jsonschema_rs.validate({**schema, "additionalProperties": False}, body)
+        response = resolve(description, operation["responses"][str(status)])
+        if "content" in response:
+            schema = response["content"]["application/json"]["schema"]
+            assert find_unknown(description, schema, json.loads(content)) == set(), template
+    assert len(used) == 15, sorted(used)
