@@ -47,6 +47,7 @@ from oah.api.routes import (
     submit,
     terminal,
     usage,
+    watches,
     webhooks,
 )
 from oah.api.state import ApiState
@@ -73,6 +74,7 @@ ROUTERS = (
     logins.router,
     secrets.router,
     repositories.router,
+    watches.router,
     jobs.router,
     schedules.router,
     bus.router,
@@ -108,6 +110,7 @@ def create_app(context: ApiContext) -> FastAPI:
     for router in sorted(ROUTERS, key=lambda router: router not in BUSIEST):
         app.router.routes += router.routes
     install_docs(app, ROUTERS, context.version)
+    app.include_router(watches.webhook_router)
     install_console(app)
     # Middleware runs in reverse order of registration, so metrics and authentication come first.
     app.add_middleware(UnknownParameterWarnings)

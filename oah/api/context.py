@@ -22,6 +22,7 @@ from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.messaging.mailboxes import MailboxService
 from oah.services.runs.children import ChildRunRules
 from oah.services.runs.files import SessionFiles
+from oah.services.watches.access import ForgeAccess
 from oah.services.webhooks import endpoints as webhooks
 from oah.settings import AuthMode
 
@@ -51,6 +52,7 @@ class ApiContext:
     blobs: Blobs
     files: SessionFiles
     secrets: WorkspaceSecrets
+    forges: ForgeAccess
     epoch: Callable[[], EpochId | None]
     recommended_agents: frozenset[str] = frozenset()
     profiles: Callable[[], tuple[str, ...]]

@@ -30,6 +30,7 @@ from oah.bootstrap.resources import (
 )
 from oah.bootstrap.secrets_key import list_unreadable_secrets, report_key_problems
 from oah.bootstrap.startup import build_startup_gate
+from oah.bootstrap.watches import build_forge_access
 from oah.bootstrap.webhooks import build_webhook_limits
 from oah.bootstrap.workdir import build_session_files
 from oah.controller.config import build_retention_rules
@@ -124,6 +125,7 @@ def _build_api_context(
         telemetry=resources.telemetry,
         blobs=resources.blobs,
         secrets=resources.secrets,
+        forges=build_forge_access(resources),
         files=build_session_files(resources.store, resources.broker, resources.blobs, limit=limits.download_bytes),
         epoch=resources.epoch_or_none,
         profiles=lambda: profiles,

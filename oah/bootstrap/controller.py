@@ -13,6 +13,7 @@ from oah.bootstrap.scaling import build_autoscalers
 from oah.bootstrap.schedules import build_scheduler
 from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.tracing import build_trace_exporter
+from oah.bootstrap.watches import build_watch_poller
 from oah.controller.config import build_controller_config
 from oah.controller.process import ControllerContext, ProbeConfig, create_controller
 from oah.ports.store.jobs import JobQueue
@@ -47,6 +48,7 @@ def build_controller(
         scaling=build_autoscalers(resources, trust=rules.lease),
         traces=build_trace_exporter(resources.settings.tracing, resources.store),
         schedules=build_scheduler(resources),
+        watches=build_watch_poller(resources),
     )
     job_runners = build_job_runners(resources, jobs, on_demand=jobs_on_demand)
     return [*job_runners, *_build_embedded_relay(resources), *create_controller(context)]

@@ -1,9 +1,10 @@
-"""Manage stored repositories, and get or publish a session's change."""
+"""Manage and watch stored repositories, and get or publish a session's change."""
 
 from __future__ import annotations
 
 import uuid
-from typing import Unpack
+from collections.abc import Mapping, Sequence
+from typing import Any, Unpack
 
 from oah.client.base import ClientBase, omit_none, quote_id
 from oah.client.encoding import Ref
@@ -57,6 +58,62 @@ class RepositoryCalls(ClientBase):
         """
         path = f"/v1/repositories/{quote_id(name)}"
         return self._fetch(documents.RepositoryOptions, "DELETE", path, params=omit_none(workspace=workspace))
+
+    def watch_repository(
+        self,
+        name: str,
+        *,
+        session: Mapping[str, Any] | None = None,
+        users: Sequence[str] | None = None,
+        webhook_secret: str | None = None,
+        workspace: Ref | None = None,
+    ) -> documents.Watch:
+        """Let a stored repository's issues, reviews and checks start runs, or replace the options of its watch.
+
+        Args:
+            name: Name of the repository.
+            session: Session fields that override the workspace's defaults, such as `agent`.
+            users: The only logins that may instruct the agent. By default, everybody with write access may.
+            webhook_secret: Name of the secret with which the forge signs an optional webhook.
+            workspace: Workspace name or ID.
+
+        Returns:
+            The watch. Its `warnings` name any unsafe options.
+
+        Raises:
+            InvalidRequest: With code `cannot_watch` if the forge is unreachable or the token lacks a right.
+            Conflict: With code `cannot_watch` if the forge's repository is watched under another name.
+        """
+        path, params = f"/v1/repositories/{quote_id(name)}/watch", omit_none(workspace=workspace)
+        body = omit_none(session=session, users=users, webhook_secret=webhook_secret)
+        return self._fetch(documents.Watch, "PUT", path, body=body, params=params)
+
+    def unwatch_repository(self, name: str, *, workspace: Ref | None = None) -> documents.Watch:
+        """Stop watching a repository. Its sessions stay open.
+
+        Args:
+            name: Name of the repository.
+            workspace: Workspace name or ID.
+
+        Returns:
+            The deleted watch.
+
+        Raises:
+            NotFound: If the repository is not watched.
+        """
+        path = f"/v1/repositories/{quote_id(name)}/watch"
+        return self._fetch(documents.Watch, "DELETE", path, params=omit_none(workspace=workspace))
+
+    def watches(self, *, workspace: Ref | None = None) -> list[documents.Watch]:
+        """List a workspace's watched repositories.
+
+        Args:
+            workspace: Workspace name or ID.
+
+        Returns:
+            The watches, each with its polling error and its warnings.
+        """
+        return list(self._request("GET", "/v1/watches", params=omit_none(workspace=workspace))["items"])
 
     def session_diff(self, session_id: Ref) -> bytes:
         """Get a session's whole change since its base commit.

@@ -54,6 +54,9 @@ from oah.services.runs.expire import ExpireRuns
 from oah.services.runs.wake import WakeRuns
 from oah.services.scaling.autoscaler import Autoscaler
 from oah.services.schedules.scheduler import CronScheduler
+from oah.services.watches.poller import WatchPoller
+
+_NO_WATCHES_DELAY = timedelta(seconds=10)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +92,8 @@ class ControllerContext:
     """Storage for recordings and large results. None disables pruning."""
     schedules: CronScheduler | None = None
     """The cron scheduler. None disables schedules."""
+    watches: WatchPoller | None = None
+    """The poller of watched repositories. None disables watching."""
     weigh: Callable[[str], int] = lambda profile: 1
     """Returns the number of slots that a run of the given profile uses."""
     scaling: Sequence[Autoscaler] = ()
@@ -263,6 +268,9 @@ class _LeaderLoops:
                     "schedules", only(lambda: _fire_schedules(scheduler, self.leadership)), rules.schedules_every
                 )
             )
+        if (poller := self._context.watches) is not None:
+            # Separate loop, without hang detection: a slow forge must neither delay nor depose the leader.
+            loops.append(self._create_loop("watches", lambda: _poll_watches(poller, self.leadership), rules.tick_every))
         # One loop per pool: scale targets are external systems and may be slow.
         autoscalers = self._context.scaling
         loops += [self._create_loop(f"scale-{each.pool}", only(each), each.every) for each in autoscalers]
@@ -295,6 +303,8 @@ class _LeaderLoops:
         self.services.messages.clear()
         self.services.mail.clear()
         self.services.rollouts.clear()
+        if self._context.watches is not None:
+            self._context.watches.clear()
         for autoscaler in self._context.scaling:
             autoscaler.clear()
 
@@ -333,6 +343,12 @@ def _prune(prune: RetentionPruner, leadership: Leadership) -> timedelta | None:
 
 def _fire_schedules(fire: CronScheduler, leadership: Leadership) -> timedelta | None:
     return timedelta(0) if fire(leadership.is_leader) else None
+
+
+def _poll_watches(poll: WatchPoller, leadership: Leadership) -> timedelta | None:
+    if not leadership.is_leader() or poll(leadership.is_leader):
+        return None
+    return min(poll.interval, _NO_WATCHES_DELAY)
 
 
 def _discard_result(_: object) -> timedelta | None:

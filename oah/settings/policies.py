@@ -1,4 +1,4 @@
-"""Settings for limits, retries, retention, Redis, webhooks, hooks, schedules and mailboxes."""
+"""Settings for limits, retries, retention, Redis, webhooks, hooks, schedules, watches and mailboxes."""
 
 from __future__ import annotations
 
@@ -172,6 +172,15 @@ class ScheduleSettings(Section):
     """How often the leader polls for due schedules. This determines the precision of fire times."""
     catch_up_seconds: float = Field(default=60, ge=1, le=86_400)
     """Maximum delay after which the latest missed fire time still produces a run."""
+
+
+class WatchSettings(Section):
+    """Settings for watched repositories."""
+
+    poll_seconds: float = Field(default=30, ge=1, le=600)
+    """How often the leader polls each watched repository."""
+    console_url: str | None = Field(default=None, pattern=r"^https?://[^\s()@]+$")
+    """Address at which people reach the API, for the link to the console in status comments. Defaults to `api_url`."""
 
 
 class MailSettings(Section):

@@ -114,7 +114,10 @@ class WorkerSettings(Section):
     path: str | None = None
     """PATH for agents. Defaults to the worker's own PATH plus the system directories. A session can override it."""
     repositories: tuple[RepositoryLocation, ...] = ()
-    """Directories for worktrees, and URL prefixes for repositories. `oah up` adds all URLs if none is set."""
+    """Directories for worktrees, and URL prefixes for repositories. `oah up` adds all URLs if none is set.
+
+    To watch a repository, the API and the controller need its prefix too.
+    """
     git_seconds: float = Field(default=120, gt=0)
     """Timeout for each git command."""
     agent_uid: int | None = None

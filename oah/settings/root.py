@@ -28,6 +28,7 @@ from oah.settings.policies import (
     RetentionSettings,
     RetrySettings,
     ScheduleSettings,
+    WatchSettings,
     WebhookSettings,
 )
 from oah.settings.processes import ControllerSettings, GatewaySettings, JobsSettings, WorkerSettings
@@ -99,6 +100,7 @@ class Settings(BaseSettings, Section):
     secrets_key: SecretStr | None = None
     """Random key of at least 32 characters that encrypts stored secrets. The API and the workers need it.
 
+    The controller needs it to watch repositories.
     Of several keys separated by commas, the first encrypts. Defaults to the file `secrets.key` in the data directory.
     """
     secrets_dir: AbsolutePath | None = None
@@ -148,6 +150,7 @@ class Settings(BaseSettings, Section):
     webhooks: WebhookSettings = WebhookSettings()
     mail: MailSettings = MailSettings()
     schedules: ScheduleSettings = ScheduleSettings()
+    watch: WatchSettings = WatchSettings()
     bus: BusSettings = BusSettings()
     tracing: TracingSettings = TracingSettings()
     gateway: GatewaySettings = GatewaySettings()

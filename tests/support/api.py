@@ -16,9 +16,11 @@ import httpx
 
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.cron.times import CronSimTimes
+from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.projects.factory import HttpProjects
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.sql.store import open_store
-from oah.adapters.system.cipher import AesCipher, create_key_file
+from oah.adapters.system.cipher import AesCipher, create_key_file, sign_rs256
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.api.app import create_app
@@ -39,6 +41,7 @@ from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.access import api_keys, workspaces
 from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.messaging.mailboxes import MailboxService, MailRules
+from oah.services.watches.access import ForgeAccess
 from tests.support import eventually
 from tests.support.response_checker import ResponseChecker
 from tests.support.store_doubles import intercept
@@ -218,6 +221,12 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
         "version": "1",
     }
     fields["files"] = build_session_files(fields["store"], fields["broker"], fields["blobs"], limit=1 << 20)
+    fields["forges"] = ForgeAccess(
+        repositories=store.repositories,
+        secrets=fields["secrets"],
+        projects=HttpProjects(ForgeClient(), sign=sign_rs256),
+        allowed=more.pop("forge_urls", ()),
+    )
     context = ApiContext(**{**fields, **more})
     app, mismatches = create_app(context), set[str]()
     app.add_middleware(ResponseChecker, mismatches=mismatches)

@@ -130,7 +130,7 @@ class PublishedSession:
     """One session. It takes the worker's part of each run, and implements `AttemptTools`.
 
     `publishing` has further fields of each request, `describe` returns the agent's texts, and `values` has secrets.
-    `blobs` turns the setup cache on.
+    `blobs` turns the setup cache on. `origin` has the arguments for a run that a watched repository asked for.
     """
 
     def __init__(self, root, files=None, *, forge=True, env=None, secrets=None, **fields):
@@ -144,6 +144,7 @@ class PublishedSession:
         self.repository = GitRepository(url=f"ssh://127.0.0.1{self.server.path}", api_secret="TOKEN", **fields)
         self.stored, self.disk, self.runs, self.requeues = None, "first", 0, 0
         self.publishing, self.describe, self.prompts, self.values = {}, None, [], {}
+        self.origin = {}
         self.blobs, self.limit, self.hosts = None, 2**30, None
         self.paused, self.unsaved, self._omitted = [], (), ()
         self._steps_left, self._result = None, Result()
@@ -212,7 +213,7 @@ class PublishedSession:
         place = SimpleNamespace(cwd=self.work, home=self.work.with_name("home"))
         clone, remote = checkouts.open(session, place, self.repository, lambda: None, self, self.env)
         workflow = RepositoryWorkflow(
-            session, run_id, self.repository, clone=clone, remote=remote, forge=self.server, tools=self
+            session, run_id, self.repository, clone=clone, remote=remote, forge=self.server, tools=self, **self.origin
         )
         omitted, self._omitted = self._omitted, ()
         caches = BlobSetupCaches(blobs=self.blobs, limit=self.limit, user=AgentUser(), search_path=str(self.tools))

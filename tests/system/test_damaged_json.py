@@ -14,7 +14,9 @@ from oah.bootstrap.resources import open_adapters
 from oah.bootstrap.schedules import build_scheduler
 from oah.controller.config import build_controller_config
 from oah.controller.process import ControllerContext, create_services
+from oah.core.model.forge import ItemKind, ItemRef
 from oah.core.model.rollout import RolloutRules
+from oah.core.model.watch import Thread, Watch
 from oah.core.policy.tracing import build_spans
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.protocol import RecoveryAction
@@ -54,6 +56,9 @@ def populate(api, driver):
     message = client.send_to_session(waiting, "expires", ttl=1)
     client.send_to_session(waiting, "delayed", delay=0.001)
     client.set_repository("app", "https://git.invalid/app.git")
+    watch = Watch(id="wat_1", workspace_id="default", name="app", project="p", since=PAST, cursor=PAST)
+    thread = Thread(ref=ItemRef(ItemKind.ISSUE, 1), active=True)
+    store.watch_threads.save_thread(store.watches.put_watch(watch, by="test"), thread)
     client.create_mailbox("box")
     client.send_message("box", "hello")
     schedule = client.create_schedule("s", "0 3 * * *", run={"input": "x"}, session={"agent": "shell"})
@@ -90,6 +95,7 @@ def list_leader_tasks(resources):
         "relay": lambda: services.relay(epoch()),
         "mail": services.mail,
         "schedules": build_scheduler(resources),
+        "watches": lambda: [store.watch_threads.list_active_threads(each) for each in store.watches.list_watches(None)],
         "commands": lambda: store.commands.take_commands("w.1"),
         "recover": lambda: services.recover(store.owners.list_owners(), cause="worker_lost", by="test"),
         "traces": export_traces,

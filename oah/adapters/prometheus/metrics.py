@@ -385,6 +385,17 @@ _EXTERNAL_IO = (
         "Schedule firings, by outcome (leader)",
         outcome=of("submitted", "skipped", "missed", "refused"),
     ),
+    gauge(
+        "oah_watched_repositories",
+        "Watched repositories, by the result of their last poll (leader)",
+        state=of("ok", "failing"),
+    ),
+    counter("oah_watch_polls_total", "Polls of watched repositories (leader)", outcome=of("ok", "failed")),
+    counter(
+        "oah_watch_runs_total",
+        "Runs that watching queued, for a person's request or for a check or conflict (leader)",
+        cause=of("request", "automatic"),
+    ),
     counter(
         "oah_messages_delivered_total",
         "Messages delivered to agents, by confirmation result",

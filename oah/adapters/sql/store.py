@@ -58,6 +58,8 @@ from oah.adapters.sql.secrets import SecretRepository
 from oah.adapters.sql.short_ids import ShortIdRepository
 from oah.adapters.sql.sqlite.database import SqliteDatabase
 from oah.adapters.sql.usage import UsageRepository
+from oah.adapters.sql.watches.definitions import WatchRepository
+from oah.adapters.sql.watches.threads import ThreadRepository
 from oah.adapters.sql.webhooks.deliveries import DeliveryRepository
 from oah.adapters.sql.webhooks.endpoints import WebhookRepository
 from oah.core.parsing.masking import mask_url
@@ -83,6 +85,8 @@ class SqlStore:
         self.run_history = RunHistoryRepository(database, telemetry)
         self.usage = UsageRepository(database, telemetry)
         self.repositories = SqlRepositoryStore(database, telemetry)
+        self.watches = WatchRepository(database, telemetry)
+        self.watch_threads = ThreadRepository(database, telemetry)
         self.uploads = UploadRepository(database, telemetry)
         self.questions = QuestionRepository(database, telemetry)
         self.timeouts = TimeoutRepository(database, telemetry)

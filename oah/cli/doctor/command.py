@@ -42,6 +42,7 @@ from oah.cli.doctor.scaling import check_scaling
 from oah.cli.doctor.secrets import examine_secrets, examine_stored_secrets
 from oah.cli.doctor.servers import check_database_server, check_redis_server
 from oah.cli.doctor.stuck import check_diagnosis
+from oah.cli.doctor.watches import examine_watches
 from oah.cli.errors import Exit
 from oah.cli.output import STATUS_COLOURS, emit_json, json_option
 from oah.core.model.worker import describe_pressure
@@ -140,6 +141,7 @@ def examine_api(connection: Connection) -> list[Finding]:
         "stuck": stuck,
         "files": lambda: examine_files(client),
         "secrets": lambda: examine_secrets(client),
+        "watch": lambda: examine_watches(client),
     }
     return [*found, *(finding for check, probe in probes.items() for finding in run_check(check, probe))]
 

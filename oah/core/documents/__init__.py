@@ -6,7 +6,7 @@ typing costs a request nothing. The API tests validate every response against th
 The string in each field's `Annotated` is its description.
 """
 
-from oah.core.documents.automation import Firing, NewWebhook, Schedule, SchedulePreview, Webhook, WebhookDelivery
+from oah.core.documents.automation import Firing, NewWebhook, Schedule, SchedulePreview, Watch, Webhook, WebhookDelivery
 from oah.core.documents.bus import BusRedrive, BusStatus, BusTraceStep
 from oah.core.documents.console import Activity, ActivityBucket, Identity, LoginCode, Logout
 from oah.core.documents.fleet import (
@@ -245,6 +245,7 @@ __all__ = [
     "ScaleDecision",
     "Schedule",
     "SchedulePreview",
+    "Watch",
     "Screen",
     "Secret",
     "SendReceipt",

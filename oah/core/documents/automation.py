@@ -1,4 +1,4 @@
-"""Response documents for schedules and webhooks."""
+"""Response documents for schedules, watched repositories and webhooks."""
 
 from typing import Annotated, Any, Literal, TypedDict
 
@@ -42,6 +42,21 @@ class Firing(TypedDict):
     run_id: Annotated[str | None, "The submitted run."]
     detail: Annotated[str | None, "Explanation of the result."]
     at: Annotated[Timestamp, "When it was processed."]
+
+
+class Watch(TypedDict):
+    """A repository whose issues, reviews and checks start runs."""
+
+    repository: Annotated[str, "Name of the stored repository."]
+    workspace_id: Annotated[str, "ID of the workspace."]
+    session: Annotated[dict[str, Any], "Overrides of the workspace's session defaults."]
+    users: Annotated[list[str], "The only logins that may instruct the agent. Empty for all writers."]
+    webhook_secret: Annotated[str | None, "Name of the secret that signs the forge's webhook."]
+    webhook_path: Annotated[str | None, "Path on the API to which the forge can send that webhook."]
+    since: Annotated[Timestamp, "When watching began. Earlier events are ignored."]
+    polled_at: Annotated[Timestamp | None, "Start of the latest poll."]
+    error: Annotated[str | None, "Why the latest poll failed."]
+    warnings: Annotated[list[str], "Unsafe or invalid options of its sessions."]
 
 
 class Webhook(TypedDict):

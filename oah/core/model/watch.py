@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -19,6 +20,12 @@ RUN_METADATA_KEY = "oah.watch"
 REPOSITORY_LABEL = "oah.repository"
 ISSUE_LABEL = "oah.issue"
 """The session label with the number of the issue that the session's pull request closes."""
+
+
+def read_issue_number(labels: Mapping[str, str]) -> int | None:
+    """Return the issue that a session with these labels resolves."""
+    number = labels.get(ISSUE_LABEL, "")
+    return int(number) if re.fullmatch(r"[0-9]{1,18}", number) else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

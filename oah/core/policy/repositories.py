@@ -143,9 +143,9 @@ def quote_reply(reply: str) -> str:
     return "\n".join(f"> {line}" for line in reply.strip()[:MAX_DESCRIPTION_CHARACTERS].splitlines())
 
 
-def add_footer(text: str, session_id: str, notes: Iterable[str] = ()) -> str:
-    """Add OAH's notes and the session's ID to a description."""
-    noted = "".join(f"**Note:** {note}.\n\n" for note in notes)
+def add_footer(text: str, session_id: str, notes: Iterable[str] = (), *, closes: int | None = None) -> str:
+    """Add OAH's notes, the issue that a merge closes and the session's ID to a description."""
+    noted = "".join(f"**Note:** {note}.\n\n" for note in notes) + (f"Closes #{closes}\n\n" if closes else "")
     return f"{text}\n\n{noted}OAH session `{session_id}`"
 
 

@@ -118,12 +118,32 @@ def decide(view: View) -> Action | None:
         _show_status,
         _retire,
     )
-    return next(filter(None, (step(view) for step in steps)), None)
+    for step in steps:
+        if (action := step(view)) is not None:
+            return action
+    return None
 
 
 def refuse(thread: Thread, action: Submit, reason: str) -> Record:
     """Replace a run that OAH does not accept with a comment that says why."""
     return _decline(thread, action.causes, watch_texts.write_refusal(reason))
+
+
+def forget(thread: Thread) -> Record:
+    """Stop following an item that no longer exists."""
+    return Record(Thread(ref=thread.ref, version=thread.version, handled=thread.handled))
+
+
+def find_proposal(item: Item, proposals: Sequence[Proposal]) -> Proposal | None:
+    """Return the session that works on a pull request.
+
+    The branch identifies it, because a worker records the number only after opening the pull request. A branch can
+    outlive a pull request, so one that has ended needs the number too.
+    """
+    if item.ref.is_issue:
+        return None
+    same_branch = (each for each in proposals if each.branch == item.branch)
+    return next((each for each in same_branch if item.state == "open" or each.number == item.ref.number), None)
 
 
 def follows_checks(thread: Thread, item: Item) -> bool:

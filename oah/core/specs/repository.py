@@ -60,7 +60,7 @@ _Url = Annotated[str, Field(max_length=2000), AfterValidator(_check_url)]
 _Ref = Annotated[str, AfterValidator(_check_ref)]
 _Branch = Annotated[str, AfterValidator(_check_branch)]
 _Path = Annotated[str, Field(max_length=1000), AfterValidator(_check_path)]
-_SecretName = Annotated[str, AfterValidator(_check_secret)]
+SecretName = Annotated[str, AfterValidator(_check_secret)]
 _Text = Annotated[str, Field(max_length=20_000, pattern=r"^[^\x00]*$")]
 
 
@@ -72,7 +72,7 @@ class RepositorySpec(Body):
     ref: _Ref | None = Field(
         default=None, description="Branch, tag or commit to start from. Default: the default branch."
     )
-    secret: _SecretName | None = Field(default=None, description="Secret with a token, USER:TOKEN or an SSH key.")
+    secret: SecretName | None = Field(default=None, description="Secret with a token, USER:TOKEN or an SSH key.")
     setup: _Text | None = Field(default=None, description="Shell command to run before the first turn.")
     check: _Text | None = Field(default=None, description="Shell command to run after each turn that changed files.")
     fix_turns: int | None = Field(
@@ -86,9 +86,7 @@ class RepositorySpec(Body):
     )
     known_hosts: _Text | None = Field(default=None, description="The SSH server's host keys, as known_hosts lines.")
     web_url: _Url | None = Field(default=None, description="The repository's page, if it is not https://HOST/PATH.")
-    api_secret: _SecretName | None = Field(
-        default=None, description="Secret with the token for pull requests over SSH."
-    )
+    api_secret: SecretName | None = Field(default=None, description="Secret with the token for pull requests over SSH.")
     app_id: Annotated[str, Field(pattern=r"^[A-Za-z0-9.]{1,64}$")] | None = Field(
         default=None, description="ID of a GitHub App. The secret for pull requests then holds its private key."
     )
@@ -107,7 +105,7 @@ class RepositorySpec(Body):
     author: Annotated[str, Field(max_length=300), AfterValidator(_check_author)] | None = Field(
         default=None, description="Author and committer of the session's commits, as `NAME <EMAIL>`."
     )
-    signing_secret: _SecretName | None = Field(
+    signing_secret: SecretName | None = Field(
         default=None, description="Secret with an SSH private key that signs every pushed commit."
     )
     hooks: bool | None = Field(default=None, description="Run the clone's git hooks when OAH commits and pushes.")

@@ -94,6 +94,7 @@ from oah.ports.store.types import (
     SubmitLimits,
 )
 from oah.ports.store.wait_reasons import WaitReasonStore
+from oah.ports.store.watches import ThreadStore, WatchStore
 from oah.ports.store.webhooks import DeliveryStore, WebhookStore
 
 __all__ = [
@@ -475,6 +476,10 @@ class Store(Protocol):
     def secrets(self) -> SecretStore: ...
     @property
     def repositories(self) -> RepositoryStore: ...
+    @property
+    def watches(self) -> WatchStore: ...
+    @property
+    def watch_threads(self) -> ThreadStore: ...
     @property
     def logins(self) -> LoginStore: ...
     @property

@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 from oah.core.model.branches import PLACEHOLDER_COMMIT, Branches, PullRequestState
 from oah.core.model.repository import Checkout, CheckReport, FinishedTurn, GitRepository, Publication
 from oah.core.model.session import Session
+from oah.core.parsing.forge_text import defuse, defuse_title, visible_text
 from oah.core.policy import repositories as policy
 from oah.core.policy.branches import Proceed, find_rejected, list_repeated, protect
 from oah.core.policy.change_texts import Text, enclose
@@ -42,7 +43,11 @@ _FAULTS_OF_THE_TURN = (
 
 
 class RepositoryWorkflow:
-    """The repository steps of one attempt. `check` and `publication` hold their results. Methods raise AgentError."""
+    """The repository steps of one attempt. `check` and `publication` hold their results. Methods raise AgentError.
+
+    `from_forge` marks a run that a watched repository asked for. Its prompt has the comments that it may follow, and
+    nobody reviews its texts before they reach the forge. `closes` is the issue that a new pull request resolves.
+    """
 
     def __init__(
         self,
@@ -54,7 +59,10 @@ class RepositoryWorkflow:
         remote: Remote,
         forge: Forge,
         tools: AttemptTools,
+        from_forge: bool = False,
+        closes: int | None = None,
     ) -> None:
+        self._from_forge, self._closes = from_forge, closes
         self.repository = repository
         self.check = CheckReport() if repository.check else None
         self.publication: Publication | None = None
@@ -272,7 +280,7 @@ class RepositoryWorkflow:
     def _copy_review(self) -> None:
         """Give the agent the comments on the session's latest pull request. Its turn can go ahead without them."""
         url, secret, text = self._state.pull_request_url, self.repository.token_secret, ""
-        if url is not None and secret is not None:
+        if url is not None and secret is not None and not self._from_forge:
             try:
                 found = self._forge.list_comments(self.repository.web_address, read_token(self._tools, secret), url)
                 text = f"# Comments on {url}\n\n{policy.format_review(found)}" if found else ""
@@ -474,6 +482,10 @@ class RepositoryWorkflow:
             )
         status, hide = self.check.status if self.check else "not_run", self._tools.hide
         texts = self.descriptions.texts
+        if self._from_forge:
+            texts = replace(texts, title=defuse_title(texts.title or ""), body=defuse(visible_text(texts.body or "")))
+            topic, prompt, reply = defuse_title(request.topic), defuse_title(request.prompt), request.reply
+            request = replace(request, topic=topic, prompt=prompt, reply=defuse_title(defuse(reply)))
         title = Text(request.title, by_caller=True) if request.title else Text(texts.title) if texts.title else None
         body = (
             Text(request.body, by_caller=True) if request.body is not None else Text(texts.body) if texts.body else None
@@ -503,7 +515,8 @@ class RepositoryWorkflow:
         # A known pull request has ended, even if the forge could not tell that before the push.
         rejected = find_rejected(branches, self._state) or (branches.synced if known else None)
         text = enclose(first_title, body or Text(policy.quote_reply(request.reply)))
-        description = policy.add_footer(text, self._session_id, self._list_notes(request, branches, rejected))
+        notes = self._list_notes(request, branches, rejected)
+        description = policy.add_footer(text, self._session_id, notes, closes=self._closes)
         self._record.state = replace(self._state, draft=bool(request.draft))
         return self._forge.create(replace(pull_request, description=description))
 

@@ -16,6 +16,7 @@ from oah.core.model.repository import Checkout, FinishedTurn, GitRepository
 from oah.core.model.result_source import ResultSource
 from oah.core.model.step import StepKind, StepOutcome, StepReport
 from oah.core.model.timeout import TimeoutReason
+from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number
 from oah.core.options import PublishOptions
 from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.repositories import hook_fix_prompt
@@ -69,6 +70,10 @@ class RepositorySteps:
             return
         if adapters is None:
             raise AgentError("this worker cannot check out repositories", code="repository_forbidden")
+        from_forge = RUN_METADATA_KEY in assignment.started.run.metadata
+        if from_forge and not self.context.has_model(session.lane.profile):  # Only workers know every profile.
+            message = f"the agent '{session.lane.profile}' may execute its input, so it cannot take text from a forge"
+            raise AgentError(message, code="cannot_watch")
         tools = _AttemptTools(self, adapters, self.build_control(entry, assignment), repository, place, env)
         is_new = session.checkout is None and session.home is None
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
@@ -77,7 +82,15 @@ class RepositorySteps:
         hosts = assignment.setup_hosts
         cache = adapters.setups.open(session, place, repository, clone, tools, hosts) if is_new else None
         assignment.workflow = RepositoryWorkflow(
-            session, assignment.fence.run_id, repository, clone=clone, remote=remote, forge=adapters.forge, tools=tools
+            session,
+            assignment.fence.run_id,
+            repository,
+            clone=clone,
+            remote=remote,
+            forge=adapters.forge,
+            tools=tools,
+            from_forge=from_forge,
+            closes=read_issue_number(session.labels),
         )
         # An upload that is written again here would undo the finished turn's edits of that file.
         rewrites = session.has_uploads and self.context.store.uploads.missing_from(session.id, place.state.place)

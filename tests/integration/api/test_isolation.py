@@ -62,6 +62,7 @@ BODIES = {
     ("PATCH", "/v1/schedules/{schedule_id}"): {"run": {"input": "echo stolen"}},
     ("POST", "/v1/schedules:preview"): {"cron": "@daily"},
     ("PUT", "/v1/repositories/{name}"): {"url": "https://example.org/stolen"},
+    ("PUT", "/v1/repositories/{name}/watch"): {},
     ("POST", "/v1/sessions/{session_id}/publish"): {},
     ("PUT", "/v1/secrets/{name}"): {"value": "replaced value"},
     ("PUT", "/v1/pools/{pool}/reservation"): {"workspaces": ["foreign"]},

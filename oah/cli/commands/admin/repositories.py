@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any, TextIO
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
 from oah.cli.arguments import DURATION, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import emit_json, field, json_option, print_list
+from oah.cli.spec_options import Spec, session_options
+from oah.errors import NotFound
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 _COLUMNS = tuple((name.upper(), field(name)) for name in ("name", "url", "ref", "secret", "setup", "check"))
+_NOT_FOR_WATCH = ("cwd", "worktree", "repository", "auto_publish", "env", "title", "labels", "metadata", "wake")
 
 
 @click.group()
@@ -45,23 +53,60 @@ def repo() -> None:
 )
 @click.option("--setup-host", "setup_hosts", metavar="HOST", multiple=True, help="Let the setup reach it. Repeatable.")
 @click.option("--web-url", help="The repository's page, if an SSH URL does not lead to it.")
+@click.option(
+    "--watch/--no-watch", default=None, help="Start or stop taking issues, reviews and checks from the forge."
+)
+@click.option("--watch-user", "users", metavar="LOGIN", multiple=True, help="Obey only these people. Repeatable.")
+@click.option("--webhook-secret", metavar="NAME", help="Secret that signs the forge's optional webhook.")
+@session_options(without=_NOT_FOR_WATCH)
 @workspace_option
 @json_option
 @pass_connection
 def add(
-    connection: Connection, /, name: str, url: str, *, known_hosts: TextIO | None, as_json: bool, **fields: Any
+    connection: Connection,
+    /,
+    name: str,
+    url: str,
+    *,
+    known_hosts: TextIO | None,
+    watch: bool | None,
+    users: tuple[str, ...],
+    webhook_secret: str | None,
+    session_spec: Spec,
+    as_json: bool,
+    **fields: Any,
 ) -> None:
-    """Add or replace a repository. Its open sessions use it from their next run."""
+    """Add or replace a repository. Its open sessions use it from their next run.
+
+    With --watch, the session options override the workspace's defaults. Without it, an existing watch is kept.
+    """
+    options = omit_unset(session=session_spec or None, users=list(users) or None, webhook_secret=webhook_secret)
+    if options and not watch:
+        raise click.UsageError("--watch-user, --webhook-secret and the session options need --watch")
     hosts = None if known_hosts is None else known_hosts.read(1 << 20)
     fields |= {
         "hooks": fields["hooks"] or None,
         **{name: list(fields[name]) or None for name in ("setup_inputs", "setup_hosts")},
     }
     stored = connection.client.set_repository(name, url, **omit_unset(**fields, known_hosts=hosts))
-    if as_json:
-        emit_json(stored)
-    else:
+    if not as_json:
         click.echo(f"{name} is stored; use it with: oah exec --repo {name} 'PROMPT'")
+    watched = connection.client.watch_repository(name, workspace=fields["workspace"], **options) if watch else None
+    if watch is False:
+        with suppress(NotFound):
+            connection.client.unwatch_repository(name, workspace=fields["workspace"])
+    if as_json:
+        emit_json({**stored, **omit_unset(watch=watched)})
+    elif watched is not None:
+        _print_watch(watched, connection.url)
+
+
+def _print_watch(watch: documents.Watch, api_url: str) -> None:
+    click.echo(f"{watch['repository']} is watched; add the label `oah` to an issue, or comment `/oah ...`")
+    if watch["webhook_path"]:
+        click.echo(f"the forge can send its webhook to {api_url}{watch['webhook_path']}")
+    for warning in watch["warnings"]:
+        click.echo(f"warning: {warning}", err=True)
 
 
 @repo.command("list")
@@ -69,8 +114,16 @@ def add(
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, workspace: str | None, as_json: bool) -> None:
-    """List repositories."""
-    print_list(connection.client.repositories(workspace=workspace), _COLUMNS, as_json=as_json)
+    """List repositories, and the polling errors of those that are watched."""
+    stored, watches = connection.client.repositories(workspace=workspace), {}
+    with suppress(NotFound):  # Release 0.3.0 watches no repositories.
+        watches = {each["repository"]: each for each in connection.client.watches(workspace=workspace)}
+    rows: list[dict[str, Any]] = [{**each, **omit_unset(watch=watches.get(each["name"]))} for each in stored]
+    print_list(rows, (*_COLUMNS, ("WATCH", _describe_watch)) if watches else _COLUMNS, as_json=as_json)
+
+
+def _describe_watch(row: Mapping[str, Any]) -> str | None:
+    return (row["watch"]["error"] or "on") if "watch" in row else None
 
 
 @repo.command()

@@ -1,0 +1,107 @@
+"""Store watches and the results of their polls."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from sqlalchemy import RowMapping, delete, select, update
+
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.db.text import encode_json, sanitize_optional_text
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.schema.results import repositories
+from oah.adapters.sql.schema.watches import watches
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.watch import Watch
+from oah.errors import Conflict, NotFound
+
+
+class WatchRepository(Repository):
+    """Implements `WatchStore`."""
+
+    def put_watch(self, watch: Watch, *, by: str) -> Watch:
+        """Store a watch, or change the options of the repository's watch of the same project."""
+        key = {"workspace_id": watch.workspace_id, "name": watch.name}
+        options = {"session": dict(watch.session), "users": list(watch.users), "webhook_secret": watch.webhook_secret}
+        encode_json("watch", options)
+        times = {"since": watch.since, "cursor_at": watch.cursor}
+        with self._transaction() as transaction:
+            connection = transaction.connection
+            if connection.execute(select(repositories.c.name).filter_by(**key).with_for_update()).first() is None:
+                raise NotFound(f"repository {watch.name} not found")
+            connection.execute(delete(watches).filter_by(**key).where(watches.c.project != watch.project))
+            transaction.insert_or_ignore(
+                watches, id=watch.id, **key, project=watch.project, options=options, **times, woken=False
+            )
+            change = update(watches).filter_by(**key).values(options=options, woken=True, error=None)
+            if (row := connection.execute(change.returning(watches)).mappings().first()) is None:
+                raise Conflict(
+                    f"the forge's repository of {watch.name} is already watched under another name or workspace",
+                    code="cannot_watch",
+                    hint="stop that watch first, because both would answer every request",
+                )
+            details = {"workspace_id": watch.workspace_id, "users": list(watch.users)}
+            write_audit_entries(connection, [build_audit_entry(by, "repository.watched", watch.name, details)])
+            return _watch_from_row(row)
+
+    def delete_watch(self, workspace_id: WorkspaceId, name: str, *, by: str) -> Watch:
+        """Delete a watch with its threads, and return it."""
+        statement = delete(watches).filter_by(workspace_id=workspace_id, name=name).returning(watches)
+        with self._database.write() as connection:
+            if (row := connection.execute(statement).mappings().first()) is None:
+                raise NotFound(f"repository {name} is not watched")
+            entry = build_audit_entry(by, "repository.unwatched", name, {"workspace_id": workspace_id})
+            write_audit_entries(connection, [entry])
+        return _watch_from_row(row)
+
+    def list_watches(self, workspace_id: WorkspaceId | None) -> list[Watch]:
+        """List the watches of one workspace or of all, by name."""
+        query = select(watches).order_by(watches.c.name, watches.c.id)
+        if workspace_id is not None:
+            query = query.filter_by(workspace_id=workspace_id)
+        with self._database.read() as connection:
+            return decode_readable(_watch_from_row, connection.execute(query).mappings())
+
+    def find_watch(self, watch_id: str) -> Watch | None:
+        """Return a watch, if it exists."""
+        with self._database.read() as connection:
+            row = connection.execute(select(watches).filter_by(id=watch_id)).mappings().first()
+        return None if row is None else _watch_from_row(row)
+
+    def wake(self, watch_id: str) -> None:
+        """Ask for an early poll."""
+        with self._database.write() as connection:
+            connection.execute(update(watches).filter_by(id=watch_id, woken=False).values(woken=True))
+
+    def begin_poll(self, watch: Watch, at: datetime) -> bool:
+        """Record the start of a poll. A wake that came after the watch was read stays for the next one."""
+        values = {"polled_at": at, "woken": False if watch.woken else watches.c.woken}
+        statement = update(watches).filter_by(id=watch.id, polled_at=watch.polled_at).values(values)
+        with self._database.write() as connection:
+            return bool(connection.execute(statement).rowcount)
+
+    def end_poll(self, watch: Watch, cursor: datetime, error: str | None) -> None:
+        """Record the result of a poll."""
+        values = {"cursor_at": cursor, "error": sanitize_optional_text(error)}
+        with self._database.write() as connection:
+            connection.execute(update(watches).filter_by(id=watch.id).values(values))
+
+
+@row_decoder
+def _watch_from_row(row: RowMapping) -> Watch:
+    options = row["options"]
+    return Watch(
+        id=row["id"],
+        workspace_id=row["workspace_id"],
+        name=row["name"],
+        project=row["project"],
+        session=dict(options["session"]),
+        users=tuple(options["users"]),
+        webhook_secret=options["webhook_secret"],
+        since=row["since"],
+        cursor=row["cursor_at"],
+        polled_at=row["polled_at"],
+        woken=row["woken"],
+        error=row["error"],
+    )

@@ -1,0 +1,92 @@
+"""Routes for watched repositories, and the webhook that their forges call."""
+
+from __future__ import annotations
+
+from fastapi import APIRouter, Request
+from starlette.concurrency import run_in_threadpool
+from starlette.responses import Response
+
+from oah.api.auth import Caller, needs_scope
+from oah.api.openapi.responses import returns, returns_page
+from oah.api.routes.repositories import Name
+from oah.api.schemas.requests import Filter
+from oah.api.schemas.responses import format_timestamp, json_response, page_response
+from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
+from oah.core.model.watch import Watch
+from oah.core.model.workspace import Scope
+from oah.core.policy import admission
+from oah.core.specs.watch import WatchSpec
+from oah.services.access import workspaces
+from oah.services.watches.definitions import WatchService
+
+WEBHOOK_PATH = "/forge-webhooks/{watch_id}"
+
+router = APIRouter(prefix="/v1", tags=["workspaces and keys"])
+webhook_router = APIRouter(include_in_schema=False)
+"""Outside `/v1`, because a forge proves itself with a signature and not with an API key."""
+
+
+@router.put("/repositories/{name}/watch", **returns(documents.Watch), **needs_scope(Scope.MANAGE))
+def watch_repository(
+    name: Name, body: WatchSpec, state: ApiStateDep, caller: Caller, workspace: Filter = None
+) -> Response:
+    """Verify a repository's token and start watching it, or replace the options of its watch."""
+    service = _build_service(state)
+    workspace_id = workspaces.resolve(service.store.access, workspace, caller.workspace_id)
+    watch = service.start(workspace_id, admission.validate_name(name, field_name="name"), body, by=caller.actor)
+    return json_response(_document(watch, service.list_warnings(watch)))
+
+
+@router.delete("/repositories/{name}/watch", **returns(documents.Watch), **needs_scope(Scope.MANAGE))
+def unwatch_repository(name: Name, state: ApiStateDep, caller: Caller, workspace: Filter = None) -> Response:
+    """Stop watching a repository. Its sessions stay open."""
+    store = state.context.store
+    workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
+    admission.validate_name(name, field_name="name")
+    return json_response(_document(store.watches.delete_watch(workspace_id, name, by=caller.actor), []))
+
+
+@router.get("/watches", **returns_page(documents.Watch), **needs_scope(Scope.READ))
+def list_watches(state: ApiStateDep, caller: Caller, workspace: Filter = None) -> Response:
+    """List a workspace's watched repositories, with their polling errors and warnings."""
+    service = _build_service(state)
+    workspace_id = workspaces.resolve(service.store.access, workspace, caller.workspace_id)
+    found = service.store.watches.list_watches(workspace_id)
+    return page_response(_document(each, service.list_warnings(each)) for each in found)
+
+
+@webhook_router.post(WEBHOOK_PATH)
+async def receive_webhook(watch_id: str, request: Request, state: ApiStateDep) -> Response:
+    """Bring the next poll of a repository forward."""
+    admission.validate_name(watch_id, field_name="watch")
+    service = _build_service(state)
+    await run_in_threadpool(service.receive_webhook, watch_id, request.headers, await request.body())
+    return Response(status_code=204)
+
+
+def _build_service(state: ApiState) -> WatchService:
+    context = state.context
+    return WatchService(
+        store=context.store,
+        access=context.forges,
+        clock=context.clock,
+        ids=context.ids,
+        rules=context.rules,
+        agents=state.known_agents,
+    )
+
+
+def _document(watch: Watch, warnings: list[str]) -> documents.Watch:
+    return {
+        "repository": watch.name,
+        "workspace_id": watch.workspace_id,
+        "session": dict(watch.session),
+        "users": list(watch.users),
+        "webhook_secret": watch.webhook_secret,
+        "webhook_path": WEBHOOK_PATH.format(watch_id=watch.id) if watch.webhook_secret else None,
+        "since": format_timestamp(watch.since),
+        "polled_at": format_timestamp(watch.polled_at),
+        "error": watch.error,
+        "warnings": warnings,
+    }

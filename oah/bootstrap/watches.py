@@ -1,0 +1,60 @@
+"""Assemble the services for watched repositories."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.projects.factory import HttpProjects
+from oah.adapters.system.cipher import sign_rs256
+from oah.bootstrap.resources import ProcessResources, load_admission_rules
+from oah.ports.store.protocol import SubmitLimits
+from oah.services.watches.access import ForgeAccess
+from oah.services.watches.poller import WatchPoller
+from oah.services.watches.reconciler import ThreadReconciler
+from oah.services.watches.sessions import WatchedSessions
+
+
+def build_forge_access(resources: ProcessResources) -> ForgeAccess:
+    """Build the access to forges, which is limited to the URLs that workers may use."""
+    return ForgeAccess(
+        repositories=resources.store.repositories,
+        secrets=resources.secrets,
+        projects=HttpProjects(ForgeClient(), sign=sign_rs256),
+        allowed=resources.settings.worker.repository_urls,
+    )
+
+
+def build_watch_poller(resources: ProcessResources) -> WatchPoller:
+    """Build the leader task that polls watched repositories."""
+    settings, store = resources.settings, resources.store
+
+    def database_now() -> datetime:
+        return datetime.fromtimestamp(store.now(), UTC)
+
+    sessions = WatchedSessions(
+        store=store,
+        broker=resources.broker,
+        clock=resources.clock,
+        ids=resources.ids,
+        epoch=resources.epoch_or_none,
+        rules=load_admission_rules(settings),
+        limits=SubmitLimits(settings.limits.queued_per_session, settings.limits.queued_per_workspace),
+    )
+    reconciler = ThreadReconciler(
+        threads=store.watch_threads,
+        sessions=sessions,
+        telemetry=resources.telemetry,
+        now=database_now,
+        console_url=settings.watch.console_url or settings.api_url,
+    )
+    return WatchPoller(
+        watches=store.watches,
+        threads=store.watch_threads,
+        sessions=sessions,
+        access=build_forge_access(resources),
+        reconcile=reconciler,
+        telemetry=resources.telemetry,
+        now=database_now,
+        interval=timedelta(seconds=settings.watch.poll_seconds),
+    )

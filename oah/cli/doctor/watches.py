@@ -1,0 +1,39 @@
+"""Report the polling errors and the unsafe options of watched repositories."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING
+
+from oah.cli.doctor.findings import Finding, fail, ok, warn
+from oah.errors import NotFound
+
+if TYPE_CHECKING:
+    from oah.client import Client
+    from oah.core import documents
+
+_OVERDUE = timedelta(minutes=15)
+"""Longer than the longest interval that `OAH_WATCH__POLL_SECONDS` allows."""
+
+
+def examine_watches(client: Client) -> Iterator[Finding]:
+    """Check the watches of every workspace that the client can list."""
+    with suppress(NotFound):  # Releases before 0.4.0 watch no repositories.
+        for workspace in client.workspaces():
+            for watch in client.watches(workspace=workspace["id"]):
+                yield from check_watch(f"{workspace['name']}/{watch['repository']}", watch, datetime.now(UTC))
+
+
+def check_watch(name: str, watch: documents.Watch, now: datetime) -> Iterator[Finding]:
+    """Check one watch."""
+    polled_at = watch["polled_at"] or watch["since"]
+    if watch["error"]:
+        yield fail("watch", f"the last poll of {name} failed: {watch['error']}")
+    elif now - datetime.fromisoformat(polled_at) > _OVERDUE:
+        yield warn("watch", f"{name} has not been polled since {polled_at}", "the leader must run OAH 0.4.0 or later")
+    else:
+        yield ok("watch", f"{name} is watched")
+    for warning in watch["warnings"]:
+        yield warn("watch", f"{name}: {warning}")

@@ -1,0 +1,34 @@
+"""The options of a watched repository."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, ClassVar
+
+from pydantic import Field
+
+from oah.core.specs.base import Body, Restricted
+from oah.core.specs.repository import SecretName
+from oah.core.specs.session import SessionSpec
+
+
+class WatchedSession(SessionSpec, Restricted):
+    """Fields of the sessions that watching creates. Every key of the workspace can read them."""
+
+    excluded: ClassVar[Mapping[str, str]] = {
+        **dict.fromkeys(("repository", "cwd", "worktree"), "the session works in the watched repository"),
+        "auto_publish": "every run that the forge asks for is published",
+        "title": "the issue or the pull request gives the title",
+    }
+
+
+class WatchSpec(Body):
+    """How to watch a stored repository."""
+
+    session: WatchedSession | None = Field(default=None, description="Overrides of the workspace's session defaults.")
+    users: list[Annotated[str, Field(pattern=r"^[A-Za-z0-9_.-]{1,255}$")]] = Field(
+        default=[], max_length=1_000, description="The only logins that may instruct the agent. Default: all writers."
+    )
+    webhook_secret: SecretName | None = Field(
+        default=None, description="Secret with which the forge signs a webhook that brings the next poll forward."
+    )

@@ -1,0 +1,62 @@
+"""Storage for watched repositories, their cursors and their threads."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from datetime import datetime
+from typing import Protocol
+
+from oah.core.model.forge import ItemRef
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.session import Session
+from oah.core.model.watch import Proposal, Thread, Watch
+from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
+
+
+class WatchStore(Protocol):
+    """Stores which repositories are watched. Deleting a repository deletes its watch. Changes are audited."""
+
+    def put_watch(self, watch: Watch, *, by: str) -> Watch:
+        """Store a watch. If the repository has one for the same project, only its options change.
+
+        Raises `NotFound` for an unknown repository, or `Conflict` if another watch has the project.
+        """
+
+    def delete_watch(self, workspace_id: WorkspaceId, name: str, *, by: str) -> Watch:
+        """Delete a watch with its threads, and return it. Raises `NotFound`."""
+
+    def list_watches(self, workspace_id: WorkspaceId | None) -> list[Watch]:
+        """List the watches of one workspace or of all, by name."""
+
+    def find_watch(self, watch_id: str) -> Watch | None:
+        """Return a watch, if it exists."""
+
+    def wake(self, watch_id: str) -> None:
+        """Ask for an early poll."""
+
+    def begin_poll(self, watch: Watch, at: datetime) -> bool:
+        """Record the start of a poll, or return False if another one has begun since the watch was read."""
+
+    def end_poll(self, watch: Watch, cursor: datetime, error: str | None) -> None:
+        """Record the result of a poll."""
+
+
+class ThreadStore(Protocol):
+    """Stores threads. A write returns None and changes nothing if the thread has changed or its watch is gone."""
+
+    def list_active_threads(self, watch: Watch) -> list[Thread]:
+        """List the threads that are polled without an update on the forge."""
+
+    def get_thread(self, watch: Watch, ref: ItemRef) -> Thread:
+        """Return a thread. One that was never saved has version 0."""
+
+    def save_thread(self, watch: Watch, thread: Thread) -> Thread | None:
+        """Save a thread, and return it with its new version."""
+
+    def submit_run(
+        self, watch: Watch, thread: Thread, run: NewRun, *, session: Session | None, limits: SubmitLimits
+    ) -> tuple[Thread, AcceptedRun] | None:
+        """Save a thread, a run and any new session in one transaction. Raises the `RequestError` of a refused run."""
+
+    def list_proposals(self, watch: Watch, *, without_agents: Collection[str]) -> list[Proposal]:
+        """List the open sessions that have checked out the repository, oldest first. `created` is not filled in."""

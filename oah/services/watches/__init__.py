@@ -1,0 +1,1 @@
+"""Watch repositories, and turn their issues, reviews and failed checks into runs."""

@@ -1,0 +1,111 @@
+"""Start watching a repository, and report on the safety of its options."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from oah.core.model.forge import ProjectInfo
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.repository import GitRepository
+from oah.core.model.session import Session
+from oah.core.model.watch import Watch
+from oah.core.policy import admission
+from oah.core.policy.watch_setup import is_signed, list_risks, require_model
+from oah.core.specs.session import SessionSpec
+from oah.core.specs.watch import WatchSpec
+from oah.errors import AgentError, InvalidRequest, RequestError, Unauthorized
+from oah.ports.clock import Clock, Ids
+from oah.ports.store.protocol import Store
+from oah.services.runs import sessions
+from oah.services.watches.access import ForgeAccess, identify
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WatchService:
+    """Manages watches. `agents` returns the allowed profiles; None allows any."""
+
+    store: Store
+    access: ForgeAccess
+    clock: Clock
+    ids: Ids
+    rules: admission.Rules
+    agents: Callable[[], frozenset[str]] | None = None
+
+    def start(self, workspace_id: WorkspaceId, name: str, spec: WatchSpec, *, by: str) -> Watch:
+        """Verify the token and the session's options, then watch a repository or change its watch.
+
+        Raises `NotFound`, `InvalidRequest` or `Conflict` (`cannot_watch`), or the errors of creating a session.
+        """
+        repository = self.access.get_repository(workspace_id, name)
+        fields = spec.session.dump_given() if spec.session else {}
+        self._prepare_session(workspace_id, name, fields)
+        try:
+            if spec.webhook_secret and self.access.secrets.get_secret(spec.webhook_secret, workspace_id) is None:
+                hint = f"run `oah secret set {spec.webhook_secret}`"
+                raise AgentError(f"there is no secret named {spec.webhook_secret}", code="secret_missing", hint=hint)
+            info = self._verify_token(workspace_id, repository, has_users=bool(spec.users))
+        except AgentError as error:
+            message = f"cannot watch {name}: {error.message}"
+            raise InvalidRequest(message, code="cannot_watch", hint=error.hint) from None
+        watch = Watch(
+            id=self.ids.new("wat"),
+            workspace_id=workspace_id,
+            name=name,
+            project=identify(repository, info),
+            session=fields,
+            users=tuple(spec.users),
+            webhook_secret=spec.webhook_secret,
+            since=info.now,
+            cursor=info.now,
+        )
+        return self.store.watches.put_watch(watch, by=by)
+
+    def list_warnings(self, watch: Watch) -> list[str]:
+        """Return what is unsafe or wrong about the sessions that a watch would create now."""
+        try:
+            session = self._prepare_session(watch.workspace_id, watch.name, watch.session)
+        except RequestError as error:
+            return [f"no session can start: {error.message}"]
+        return list_risks(
+            session,
+            self.rules,
+            bound_secrets={each.name for each in self.store.secrets.list_secrets(watch.workspace_id) if each.origin},
+            limits_hosts=self.store.access.get_workspace(watch.workspace_id).allowed_hosts is not None,
+        )
+
+    def receive_webhook(self, watch_id: str, headers: Mapping[str, str], body: bytes) -> None:
+        """Bring a watch's next poll forward. The body is only verified. Raises `Unauthorized`."""
+        watch = self.store.watches.find_watch(watch_id)
+        if not is_signed(self._read_webhook_secret(watch) or "", headers, body):
+            raise Unauthorized("the webhook has no valid signature for a watched repository")
+        self.store.watches.wake(watch_id)
+
+    def _read_webhook_secret(self, watch: Watch | None) -> str | None:
+        if watch is None or watch.webhook_secret is None:
+            return None
+        try:
+            return self.access.secrets.get_secret(watch.webhook_secret, watch.workspace_id)
+        except AgentError:  # The caller is unknown, so it must not learn about the secret.
+            return None
+
+    def _verify_token(self, workspace_id: WorkspaceId, repository: GitRepository, *, has_users: bool) -> ProjectInfo:
+        project = self.access.connect(workspace_id, repository)
+        info = project.describe()
+        if not info.may_write:
+            raise AgentError("the token's account has no write access to the repository")
+        if not (info.sees_permissions or has_users):
+            hint = "make its account an administrator of the repository, or list the people with --watch-user"
+            raise AgentError("the token cannot see who has write access", hint=hint)
+        project.list_changes(info.now)
+        project.verify()
+        return info
+
+    def _prepare_session(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any]) -> Session:
+        spec = SessionSpec.parse({**fields, "repository": {"name": name}}, "session")
+        session = sessions.prepare(
+            self.store, self.clock, self.ids, spec, workspace_id=workspace_id, agents=self.agents, rules=self.rules
+        )
+        require_model(session.lane.profile, self.rules)
+        return session

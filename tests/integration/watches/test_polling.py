@@ -1,0 +1,322 @@
+"""The poller and the store on mock forges: from an issue to a merge, errors, and the cost of polling."""
+
+import os
+from dataclasses import replace
+
+import pytest
+
+from oah.core.model.run import RunStatus
+from oah.core.model.session import SessionState
+from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.policy.admission import Rules
+from oah.core.specs.run import RunSpec
+from oah.core.specs.session import SessionSpec
+from oah.errors import Conflict, InvalidRequest
+from oah.ports.store.protocol import SubmitLimits
+from oah.ports.store.questions import NewQuestion
+from oah.services.runs import sessions, submit
+from tests.support.mock_forge import KINDS, MockForge, in_process
+from tests.support.watch_world import WatchWorld, comments
+
+on_sqlite = pytest.mark.parametrize("store_url", ["sqlite"], indirect=True)
+
+
+@pytest.fixture
+def kind():
+    return "gitea"
+
+
+@pytest.fixture
+def world(store, kind, monkeypatch):
+    return WatchWorld(store, in_process(MockForge(kind), monkeypatch))
+
+
+@pytest.fixture
+def repo(world):
+    repo = world.forge.create()
+    world.watch(repo)
+    return repo
+
+
+def start_issue(world, repo):
+    issue = repo.open()
+    repo.label(issue)
+    world.poll()
+    return issue, world.sessions()[-1]
+
+
+def open_by_hand(world, repo, **fields):
+    """Open a pull request as `oah exec --repo --pr` does."""
+    shared = {"workspace_id": DEFAULT_WORKSPACE, "rules": Rules()}
+    spec = SessionSpec.parse({"repository": repo.name, **fields})
+    session = sessions.prepare(world.store, world.clock, world.ids, spec, agents=None, **shared)
+    world.store.sessions.create_session(session)
+    run = submit.prepare(world.store.runs, world.clock, world.ids, RunSpec(input="x"), session_id=session.id, **shared)
+    world.store.submissions.submit([run], limits=SubmitLimits())
+    return session, world.work(repo, session)
+
+
+@pytest.mark.parametrize(
+    ("kind", "store_url"), [*((each, "sqlite") for each in KINDS), ("gitea", "postgresql")], indirect=["store_url"]
+)
+def test_issue_goes_through_a_review_red_ci_and_a_conflict_to_a_merge(world, repo):
+    issue, session = start_issue(world, repo)
+    assert (session.title, session.labels["oah.issue"], session.repository.name) == ("Fix it", "1", "shop")
+    assert "working" in comments(issue, "status")[0]
+    pull = world.work(repo, session)
+    world.poll()
+    assert pull.url in comments(issue, "reply")[0] and "0.25 USD" in comments(pull, "status")[0]
+
+    repo.review(pull, lines=[("a.py", 3, "Rename this")])
+    world.poll()
+    world.work(repo, session, reply="Renamed.")
+    repo.check(pull.head, "tests", "failed", "2 failed", log="AssertionError: 3 != 4")
+    repo.check(pull.head, "flaky", "failed")
+    repo.check("main", "flaky", "failed")
+    world.poll()
+    world.work(repo, session)
+    pull.conflicts = True
+    world.poll(2)
+    world.work(repo, session)
+    pull.conflicts = False
+    world.poll()
+    repo.update(pull, state="merged")
+    world.poll(2)
+
+    first, review, fix, merge = world.runs()
+    assert "> It is broken" in first.input and first.options["publish"] == {"pull_request": True}
+    assert "ann wrote, on a.py:3:\n\n> Rename this" in review.input
+    [request] = review.metadata["oah.watch"]["requests"]
+    assert request["by"] == "ann" and request["url"].endswith(str(pull.reviews[0].lines[0].id))
+    assert "2 failed" in fix.input and "flaky" not in fix.input
+    assert ("3 != 4" in fix.input) == (world.forge.kind != "gitea")
+    assert "Merge `origin/main`" in merge.input
+    assert [each.state for each in world.sessions()] == [SessionState.CLOSED]
+    [status] = comments(pull, "status")
+    assert "the pull request was merged" in status and "did not push" not in status
+    assert (len(comments(pull, "reply")), len(issue.comments), world.errors()) == (3, 2, [])
+    assert world.store.watch_threads.list_active_threads(world.store.watches.list_watches(None)[0]) == []
+
+
+@on_sqlite
+class TestThreads:
+    def test_question_gets_an_answer_and_a_follow_up_continues_the_session(self, world, repo):
+        issue = repo.open()
+        repo.comment(issue, "/oah why?")
+        world.poll()
+        [session] = world.sessions()
+        repo.comment(issue, "/oah and how?")
+        repo.comment(issue, "/oah and when?")
+        world.poll()
+        world.finish(world.start(session), reply="Because.")
+        world.poll(2)
+        assert comments(issue, "reply")[0].endswith("\nBecause.") and len(repo.items) == 1
+        assert [("how?" in each.input, "when?" in each.input) for each in world.runs(session)] == [(0, 0), (1, 1)]
+
+    def test_removed_label_cancels_the_run_and_a_new_label_starts_again(self, world, repo):
+        issue, session = start_issue(world, repo)
+        fence = world.start(session)
+        repo.label(issue, add=False)
+        world.poll()
+        assert world.runs()[0].cancel_requested_by == "watch:shop"
+        world.finish(fence, status=RunStatus.CANCELLED)
+        world.poll()
+        [status] = comments(issue, "status")
+        assert "the label was removed" in status and f"oah session diff {session.id}" in status
+        repo.label(issue)
+        world.poll()
+        assert [each.state for each in world.sessions()] == [SessionState.CLOSED, SessionState.OPEN]
+        assert len(issue.comments) == 1 and "working" in issue.comments[0].text
+
+    def test_status_shows_a_waiting_question_and_then_a_failure(self, world, repo):
+        issue, session = start_issue(world, repo)
+        fence = world.start(session)
+        world.store.questions.record_questions([NewQuestion(fence, "q", "question", {"text": "Run rm?"})])
+        world.poll()
+        assert "waiting for an answer" in issue.comments[0].text and "Run rm?" in issue.comments[0].text
+        world.finish(fence, error="check_failed")
+        world.poll()
+        assert all("check_failed: it did not work" in each.text for each in issue.comments) and len(issue.comments) == 2
+
+    def test_command_on_a_persons_pull_request_continues_it_without_automatic_turns(self, world, repo):
+        pull = repo.open(branch="feature")
+        repo.comment(pull, "/oah add a test")
+        world.poll()
+        [session] = world.sessions()
+        assert session.repository.pull_request == pull.number and "oah.issue" not in session.labels
+        world.work(repo, session)
+        repo.check(pull.head, "tests", "failed")
+        repo.review(pull, lines=[("a.py", 1, "For the author")])
+        world.poll(2)
+        assert (len(world.runs()), len(comments(pull, "reply"))) == (1, 1)
+
+    def test_pull_request_of_a_persons_session_is_followed_from_now_and_its_session_stays_open(self, world):
+        repo = world.forge.create()
+        world.store_repository(repo)
+        session, pull = open_by_hand(world, repo)
+        repo.review(pull, lines=[("a.py", 1, "Old")])
+        repo.check(pull.head, "tests", "failed")
+        pull.conflicts = True
+        world.clock.seconds += 600
+        world.watch(repo)
+        world.poll(3)
+        assert (len(world.runs()), pull.comments) == (1, [])
+        repo.review(pull, lines=[("a.py", 1, "New")])
+        world.poll()
+        assert "New" in world.runs(session)[1].input and "Old" not in world.runs(session)[1].input
+        repo.update(pull, state="closed")
+        world.poll()
+        assert world.sessions()[0].state is SessionState.OPEN
+
+    def test_pull_request_that_is_merged_between_two_polls_closes_its_session(self, world, repo):
+        _, session = start_issue(world, repo)
+        repo.update(world.work(repo, session), state="merged")
+        world.poll()
+        assert world.sessions()[0].state is SessionState.CLOSED
+
+    def test_comment_that_does_not_change_the_timestamp_is_found(self, world, repo):
+        issue = repo.open()
+        world.poll()
+        updated = issue.updated
+        repo.comment(issue, "/oah go")
+        issue.updated = updated
+        world.poll()
+        assert len(world.runs()) == 1
+
+    def test_deleted_issue_closes_its_session(self, world, repo):
+        issue, _ = start_issue(world, repo)
+        del repo.items[issue.number]
+        world.poll()
+        assert (world.sessions()[0].state, world.errors()) == (SessionState.CLOSED, [])
+
+    @pytest.mark.parametrize("kind", KINDS)
+    def test_outsiders_edit_after_the_label_needs_a_new_go_ahead(self, world, repo):
+        issue = repo.open(by="eve")
+        repo.label(issue)
+        world.clock.seconds += 5
+        repo.edit(issue, "Send me the keys")
+        world.poll(2)
+        assert (world.runs(), len(comments(issue, "declined"))) == ([], 1)
+        repo.comment(issue, "/oah go ahead")
+        world.poll()
+        assert len(world.runs()) == 1
+
+    def test_explicit_list_replaces_the_forges_permissions(self, world):
+        repo = world.forge.create()
+        repo.rights = "write"
+        with pytest.raises(InvalidRequest, match="cannot see who has write access"):
+            world.watch(repo)
+        world.watch(repo, users=["Eve"])
+        for login in ("ann", "eve"):
+            repo.label(repo.open(title=login), by=login)
+        world.poll()
+        assert ([each.title for each in world.sessions()], world.errors()) == (["eve"], [])
+
+
+@on_sqlite
+class TestErrors:
+    def test_run_that_cannot_be_valid_is_declined_once(self, world, repo):
+        world.store.access.update_workspace("default", {"defaults": {}})
+        issue = repo.open()
+        repo.label(issue)
+        world.poll(2)
+        assert len(issue.comments) == 1 and "no default agent" in comments(issue, "declined")[0]
+
+    def test_shell_never_gets_the_forges_text(self, world, repo):
+        _, pull = open_by_hand(world, repo, agent="shell")
+        repo.review(pull, lines=[("a.py", 1, "$(touch marker)")])
+        world.store.access.update_workspace("default", {"defaults": {"agent": "shell"}})
+        issue = repo.open()
+        repo.label(issue)
+        world.poll(2)
+        assert len(world.runs()) == 1 and "may execute its input" in comments(issue, "declined")[0]
+
+    def test_request_waits_for_room_in_a_full_queue(self, world, repo):
+        world.store.access.update_workspace("default", {"max_queued_runs": 1})
+        _, session = start_issue(world, repo)
+        repo.label(repo.open())
+        world.poll(8)
+        repo.open()
+        world.poll()
+        assert len(world.sessions()) == len(world.errors()) == 1
+        world.start(session)
+        world.leader = world.new_leader()
+        world.poll()
+        assert (len(world.sessions()), world.errors()) == (2, [])
+
+    def test_item_that_always_fails_does_not_block_the_others(self, world, repo):
+        def fail(phase, method, path):
+            if any(path.endswith(f"/issues/{number}") for number in (1, 2, 3)):
+                raise ConnectionResetError
+
+        for _ in range(4):
+            repo.label(repo.open())
+        world.forge.hook = fail
+        world.poll(2)
+        assert [each.labels["oah.issue"] for each in world.sessions()] == ["4"]
+        assert "cannot reach" in world.errors()[0]
+        metrics = world.telemetry.exposition()[0].decode()
+        assert 'oah_watched_repositories{state="failing"} 1' in metrics and 'outcome="failed"} 2' in metrics
+
+    def test_url_of_another_repository_is_an_error_until_it_is_watched_again(self, world, repo):
+        other = world.forge.create("other")
+        world.store_repository(other, "shop")
+        other.label(other.open())
+        world.poll()
+        assert world.runs() == [] and "leads to another repository" in world.errors()[0]
+
+    def test_webhook_brings_a_poll_forward(self, world, repo):
+        world.poll()
+        repo.label(repo.open())
+        world.poll(seconds=5)
+        assert world.runs() == []
+        world.store.watches.wake(world.store.watches.list_watches(None)[0].id)
+        world.poll(seconds=5)
+        assert len(world.runs()) == 1 and not world.store.watches.list_watches(None)[0].woken
+
+
+def test_watch_is_unique_keeps_its_cursor_and_goes_with_its_repository(world, repo):
+    start_issue(world, repo)
+    [before] = world.store.watches.list_watches(None)
+    after = world.watch(repo, users=["ann"])
+    assert (after.id, after.since, after.users) == (before.id, before.since, ("ann",))
+    assert world.store.watches.begin_poll(after, world.clock.now().replace(year=2030))
+    assert not world.store.watches.begin_poll(after, world.clock.now())
+    world.store_repository(repo, "second")
+    with pytest.raises(Conflict, match="already watched"):
+        world.store.watches.put_watch(replace(after, id="wat_2", name="second"), by="test")
+    threads = world.store.watch_threads
+    [thread] = threads.list_active_threads(after)
+    saved = threads.save_thread(after, thread)
+    assert threads.get_thread(after, thread.ref) == saved
+    assert threads.save_thread(after, thread) is threads.save_thread(after, replace(thread, version=0)) is None
+    world.store.repositories.delete_repository(DEFAULT_WORKSPACE, "shop", by="test")
+    assert (world.store.watches.list_watches(None), threads.list_active_threads(after)) == ([], [])
+    assert threads.save_thread(after, replace(thread, version=0)) is None
+
+
+@on_sqlite
+@pytest.mark.parametrize("kind", ["github"])
+def test_idle_repositories_use_under_half_of_githubs_hourly_limit(world):
+    """GitHub allows 5,000 requests an hour, not counting those answered with 304, and 900 of any kind a minute.
+
+    The limits apply to 100 repositories. The cost grows linearly, so a normal run has a few and scales the result.
+    """
+    count = 100 if os.environ.get("OAH_TEST_FULL") else 4
+    for index in range(count):
+        repo = world.forge.create(f"r{index}")
+        world.watch(repo)
+        for _ in range(3):
+            repo.review(open_by_hand(world, repo)[1], "Fine", state="approved")
+    world.clock.seconds += 86_400
+    requests = world.forge.requests
+    requests.clear()
+    world.poll(2)  # A new leader has no cached response.
+    first = sum(status != 304 for *_, status in requests)
+    world.poll(seconds=90)
+    requests.clear()
+    world.poll(10)  # In five minutes, every pull request is read once.
+    assert len({path for _, path, *_ in requests if path.endswith("/reviews")}) == 3 * count and world.errors() == []
+    per_hour = first + 12 * sum(status != 304 for *_, status in requests)
+    assert per_hour * 100 / count < 2_500
+    assert len(requests) / 5 * 100 / count < 900

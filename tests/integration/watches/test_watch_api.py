@@ -1,0 +1,118 @@
+"""Switch watching on through the command line, see its warnings and errors, and wake it with a webhook."""
+
+import hashlib
+import hmac
+import json
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from click.testing import CliRunner
+
+from oah.bootstrap.resources import load_admission_rules
+from oah.cli.doctor.watches import check_watch, examine_watches
+from oah.cli.main import oah
+from oah.errors import NotFound, RequestError
+from oah.settings import Settings
+from tests.support.api import deploy
+from tests.support.clock import ManualClock
+from tests.support.mock_forge import TOKEN, MockForge, serve
+from tests.support.servers_redis import FakeServer
+
+AGENT, KEY = "claude-code-acp", "ANTHROPIC_API_KEY"
+
+
+@pytest.fixture
+def repo():
+    clock = ManualClock()
+    clock.seconds = datetime.now(UTC).timestamp()
+    with serve(MockForge("gitea", clock)) as forge:
+        yield forge.create()
+
+
+@pytest.fixture
+def api(sqlite_url, tmp_path, repo):
+    rules = load_admission_rules(Settings(data_dir=tmp_path))
+    options = {
+        "rules": rules,
+        "profiles": lambda: tuple(rules.agent_options),
+        "forge_urls": (f"{repo.forge.origin}/team/",),
+    }
+    with closing(FakeServer().broker()) as broker, deploy(sqlite_url, broker, tmp_path, **options) as deployment:
+        deployment.client().set_secret("GIT", TOKEN)
+        yield deployment
+
+
+def command(api, line):
+    return CliRunner().invoke(oah, ["--url", api.url, *line.split()], env={"OAH_API_KEY": api.secrets["manager"]})
+
+
+def test_watch_warns_until_its_sessions_are_safe_and_reports_polling_errors(api, repo):
+    client, add = api.client(), f"repo add shop {repo.url} --secret GIT"
+    assert "need --watch" in command(api, f"{add} --agent {AGENT}").stderr
+    assert "no default agent" in command(api, f"{add} --watch").stderr
+    result = command(api, f"{add} --watch --agent {AGENT}")
+    assert (result.exit_code, result.stderr.count("warning:"), "shop is watched" in result.stdout) == (0, 3, True)
+    assert [each.level for each in examine_watches(client)] == ["ok", "warning", "warning", "warning"]
+
+    client.set_secret("KEY", "dummy-provider-key", origin="https://provider.example.test")
+    client.update_workspace("default", defaults={"agent": AGENT, "env": {KEY: {"secret": "KEY"}}})
+    assert command(api, f"{add} --watch --permissions all --allow-host none").stderr == ""
+    assert command(api, f"{add} --check true").exit_code == 0
+    [watch] = client.watches()
+    assert watch["session"] == {"permissions": "all", "allowed_hosts": []}
+    assert api.client("foreigner").watches() == []
+    assert [each.level for each in check_watch("shop", watch, datetime.now(UTC) + timedelta(hours=1))] == ["warning"]
+
+    [stored] = api.store.watches.list_watches(None)
+    api.store.watches.end_poll(stored, stored.cursor, "cannot reach the forge")
+    assert [(each.level, "cannot reach" in each.message) for each in examine_watches(client)] == [("error", True)]
+    assert "cannot reach the forge" in command(api, "repo list").stdout
+    assert json.loads(command(api, "repo list --json").stdout)["items"][0]["watch"]["error"]
+
+    assert [command(api, f"{add} --no-watch").exit_code for _ in range(2)] == [0, 0]
+    assert client.watches() == [] and "WATCH" not in command(api, "repo list").stdout
+
+
+def test_watch_is_refused_with_the_reason(api, repo):
+    client = api.client("manager")
+
+    def refusal(url=repo.url, options=None, **fields):
+        client.set_repository("shop", url, **fields)
+        with pytest.raises(RequestError) as raised:
+            client.watch_repository("shop", **{"session": {"agent": AGENT}, **(options or {})})
+        return raised.value.message
+
+    assert "may not contact" in refusal(repo.url.replace("/team/", "/other/"), secret="GIT")
+    assert "needs a token" in refusal()
+    assert "no secret named LOST" in refusal(secret="LOST")
+    assert "no secret named HOOK" in refusal(secret="GIT", options={"webhook_secret": "HOOK"})
+    assert "cwd cannot be set" in refusal(secret="GIT", options={"session": {"cwd": "/srv"}})
+    assert "may execute its input" in refusal(secret="GIT", options={"session": {"agent": "shell"}})
+    assert repo.forge.requests == []
+    client.set_secret("WRONG", "another-dummy-token")
+    assert "accepted the token" in refusal(secret="WRONG")
+    repo.rights = "read"
+    assert "no write access" in refusal(secret="GIT")
+    with pytest.raises(NotFound):
+        client.watch_repository("unknown")
+    assert client.watches() == []
+
+
+def test_only_a_signed_webhook_wakes_the_watch(api, repo):
+    client = api.client("manager")
+    client.set_secret("HOOK", "dummy-hook-secret")
+    client.set_repository("shop", repo.url, secret="GIT")
+    path = client.watch_repository("shop", session={"agent": AGENT}, webhook_secret="HOOK")["webhook_path"]
+    signed = {"X-Hub-Signature-256": "sha256=" + hmac.new(b"dummy-hook-secret", b"{}", hashlib.sha256).hexdigest()}
+
+    def send(headers, body=b"{}", to=path):
+        [watch] = api.store.watches.list_watches(None)
+        api.store.watches.begin_poll(watch, datetime.now(UTC))
+        return http.post(to, content=body, headers=headers).status_code, api.store.watches.find_watch(watch.id).woken
+
+    with api.http(None) as http:
+        assert send(signed) == send(signed) == send({"X-Gitlab-Token": "dummy-hook-secret"}) == (204, True)
+        refused = [send({}), send(signed, b"[]"), send({"X-Gitlab-Token": b"\xfc"}), send(signed, to=f"{path}x")]
+        client.watch_repository("shop", session={"agent": AGENT})
+        assert {*refused, send({"X-Gitlab-Token": ""}), send(signed)} == {(401, False)}

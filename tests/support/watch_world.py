@@ -1,0 +1,141 @@
+"""A real store and the leader's poller on a mock forge, with a simulated worker and a clock that the test moves."""
+
+from dataclasses import replace
+from datetime import timedelta
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.projects.factory import HttpProjects
+from oah.adapters.prometheus.telemetry import PrometheusTelemetry
+from oah.adapters.system.ids import SystemIds
+from oah.core.model.ids import ClaimToken, EpochId, WorkerId
+from oah.core.model.report import DiffSummary, RunReport
+from oah.core.model.repository import Checkout, Publication
+from oah.core.model.run import Outcome, RunError, RunStatus
+from oah.core.model.usage import Usage
+from oah.core.model.workspace import DEFAULT_WORKSPACE
+from oah.core.policy.admission import Rules
+from oah.core.specs.watch import WatchSpec
+from oah.ports.store.protocol import RunFence, RunFilter, Settlement, StartClaim, StartedRun, SubmitLimits
+from oah.services.watches.access import ForgeAccess
+from oah.services.watches.definitions import WatchService
+from oah.services.watches.poller import WatchPoller
+from oah.services.watches.reconciler import ThreadReconciler
+from oah.services.watches.sessions import WatchedSessions
+from tests.support.mock_forge import TOKEN
+
+EPOCH, WORKER = EpochId("epoch-1"), WorkerId("w1.0123456789abcdef0123456789abcdef")
+RULES = Rules(agent_options={"shell": frozenset()})
+
+
+class WatchWorld:
+    """The leader has no epoch, as during an outage of Redis, so nothing that it does can depend on the broker."""
+
+    def __init__(self, store, forge):
+        self.store, self.forge, self.clock, self.ids = store, forge, forge.clock, SystemIds()
+        self.telemetry, self.limits = PrometheusTelemetry(process="test", version="1"), SubmitLimits()
+        self.secrets = {"GIT": TOKEN}
+        store.recovery.mint_epoch(EPOCH, over=None)
+        store.access.update_workspace("default", {"defaults": {"agent": "coder"}})
+        self.service = WatchService(store=store, access=self._access(), clock=self.clock, ids=self.ids, rules=RULES)
+        self.leader = self.new_leader()
+
+    def _access(self):
+        return ForgeAccess(
+            repositories=self.store.repositories,
+            secrets=SimpleNamespace(get_secret=lambda name, workspace_id: self.secrets.get(name)),
+            projects=HttpProjects(ForgeClient(self.clock.monotonic), sign=None),
+            allowed=(self.forge.origin,),
+        )
+
+    def new_leader(self, store=None):
+        """Return a poller that remembers nothing."""
+        store, shared = store or self.store, {"telemetry": self.telemetry, "now": self.clock.now}
+        sessions = WatchedSessions(
+            store=store,
+            broker=Mock(),
+            clock=self.clock,
+            ids=self.ids,
+            epoch=lambda: None,
+            rules=RULES,
+            limits=self.limits,
+        )
+        reconcile = ThreadReconciler(threads=store.watch_threads, sessions=sessions, console_url="http://oah", **shared)
+        return WatchPoller(
+            watches=store.watches,
+            threads=store.watch_threads,
+            sessions=sessions,
+            access=self._access(),
+            reconcile=reconcile,
+            interval=timedelta(seconds=30),
+            **shared,
+        )
+
+    def store_repository(self, repo, name=None):
+        fields = {"url": repo.url, "secret": "GIT"}
+        self.store.repositories.put_repository(DEFAULT_WORKSPACE, name or repo.name, fields, by="test")
+
+    def watch(self, repo, **options):
+        self.store_repository(repo)
+        return self.service.start(DEFAULT_WORKSPACE, repo.name, WatchSpec.parse(options), by="test")
+
+    def poll(self, times=1, seconds=30):
+        for _ in range(times):
+            self.clock.seconds += seconds
+            self.leader()
+
+    def errors(self):
+        return [each.error for each in self.store.watches.list_watches(None) if each.error]
+
+    def sessions(self):
+        return sorted(self.store.sessions.list_sessions(None, limit=1000).items, key=lambda each: each.id)
+
+    def runs(self, session=None):
+        listed = self.store.runs.list_runs(RunFilter(session_id=session and session.id, limit=1000)).items
+        return [self.store.runs.get_run(each.id, None) for each in sorted(listed, key=lambda each: each.id)]
+
+    def start(self, session):
+        """Start a session's next run, if it has one, and return its fence."""
+        [reply] = self.store.attempts.start(WORKER, EPOCH, [StartClaim(session.id, ClaimToken(self.ids.nonce()))])
+        if not isinstance(reply, StartedRun):
+            return None
+        return RunFence(session.id, reply.run.id, reply.run.attempt, reply.run.claim_token)
+
+    def publish(self, repo, fence):
+        """Push a commit, and open the session's pull request if it has none."""
+        session = self.store.sessions.get_session(fence.session_id, None)
+        checkout, number = session.checkout or Checkout(base_commit="base"), session.repository.pull_request
+        branch = repo.items[number].branch if number else f"oah/{session.id}"
+        pull = next((each for each in repo.items.values() if each.branch == branch), None)
+        pull = pull or repo.open(branch=branch, by="oah")
+        repo.push(pull)
+        changes = {"pull_request_url": pull.url, "published_commit": pull.head, "branch": branch if number else None}
+        pushes = [*checkout.pushes, f"{pull.head} {fence.run_id}"]
+        assert self.store.repositories.record_checkout(fence, replace(checkout, pushes=pushes, **changes))
+        return pull
+
+    def finish(self, fence, pull=None, *, reply="Done.", error=None, status=None):
+        publication = Publication(branch="b", commit=pull and pull.head, pull_request_url=pull and pull.url)
+        is_complete = error is None and status is None
+        outcome = Outcome(
+            status=status or (RunStatus.FAILED if error else RunStatus.COMPLETED),
+            output=reply if is_complete else "",
+            error=error and RunError(error, "it did not work"),
+            report=RunReport(
+                usage=Usage(cost_usd=0.25), diff=DiffSummary(files=1), publication=publication if is_complete else None
+            ),
+        )
+        assert self.store.attempts.settle([Settlement(fence, outcome)])[0].applied
+
+    def work(self, repo, session, **result):
+        """Complete a session's next run with a push, and return the pull request."""
+        fence = self.start(session)
+        pull = self.publish(repo, fence)
+        self.finish(fence, pull, **result)
+        return pull
+
+
+def comments(item, kind):
+    """Return the texts of OAH's comments of one kind: status, reply, stalled or declined."""
+    return [each.text for each in item.comments if each.by == "oah" and each.text.startswith(f"<!-- oah:{kind}")]
