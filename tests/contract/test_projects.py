@@ -6,10 +6,11 @@ import pytest
 
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.projects.factory import HttpProjects
+from oah.adapters.forge.pull_requests import HttpForge
 from oah.core.model.forge import ItemKind, ItemRef
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
-from tests.support.mock_forge import KINDS, TOKEN, MockForge, serve
+from tests.support.mock_forge import KINDS, TOKEN, GitHub, MockForge, in_process, serve
 
 
 @pytest.fixture(params=KINDS)
@@ -153,3 +154,21 @@ def test_unexpected_document_is_an_error_of_the_forge(repo, project):
     issue.created = "yesterday"
     with pytest.raises(AgentError, match="unexpected response"):
         project.read_item(ref(issue))
+
+
+def test_github_app_recognises_its_comments_without_an_account(monkeypatch):
+    forge = in_process(MockForge("github"), monkeypatch)
+    repo, describe = forge.create(), GitHub.comment
+    issue = repo.open()
+    apps = {repo.comment(issue, "Hello").id: app for app in (None, {"id": 8}, {"id": 7, "client_id": "Iv1.a"})}
+    monkeypatch.setattr(
+        GitHub, "comment", lambda api, each: describe(api, each) | {"performed_via_github_app": apps[each.id]}
+    )
+    monkeypatch.setattr(HttpForge, "authenticate_app", lambda *_: TOKEN)
+    repo.rights = "read"
+    for app_id in ("7", "Iv1.a"):
+        project = HttpProjects(ForgeClient(), sign=None).connect(parse_git_url(repo.url), "dummy key", app_id)
+        project.verify()
+        assert project.describe().may_write
+        assert [each.by_token for each in project.read_item(ref(issue)).comments] == [False, False, True]
+    assert not [path for _, path, *_ in forge.requests if path.endswith("/user")]
