@@ -318,5 +318,8 @@ def test_idle_repositories_use_under_half_of_githubs_hourly_limit(world):
     world.poll(10)  # In five minutes, every pull request is read once.
     assert len({path for _, path, *_ in requests if path.endswith("/reviews")}) == 3 * count and world.errors() == []
     per_hour = first + 12 * sum(status != 304 for *_, status in requests)
+    print(
+        f"{count} repositories: {first} counted requests at first, {per_hour} in the hour, {len(requests) / 5} a minute"
+    )
     assert per_hour * 100 / count < 2_500
     assert len(requests) / 5 * 100 / count < 900
