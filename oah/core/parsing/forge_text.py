@@ -8,28 +8,44 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 MAX_CHARACTERS = 30_000
 """Longer text is cut. With escapes and OAH's additions, a comment stays below GitHub's limit of 65,536."""
 _BREAK = "\u200b"
+_CUT_NOTE = "\n\n(The rest is left out.)"
 
 _FENCE = re.compile(r"([ \t]*)(`{3,}(?=[^`]*$)|~{3,})[ \t]*(.*)")
 _LANGUAGE = re.compile(r"[\w+#.-]{0,20}", re.ASCII)
 _SPAN = re.compile(r"(?<![`\\])(`++)(?:[^`\n]++|(?!\1(?!`))`++)++\1(?!`)")
-_COMMENT = re.compile(r"<!--.*?(?:-->|\Z)", re.DOTALL)
-_TAG = re.compile(
-    r"<(?![A-Za-z][\w+.-]*[:@][^\s<>]*>)/?[A-Za-z](?:\"[^\"]*+\"|'[^']*+'|[^<>\"'])*+>"
-    r"|<(?![A-Za-z][\w+.-]*[:@][^\s<>]*>)/?[A-Za-z][^<>]*+>"
-    r"|<\?.*?(?:\?>|\Z)|<!\[CDATA\[.*?(?:\]\]>|\Z)|<![A-Za-z][^>]*+>?",
-    re.DOTALL,
-)
-_MAY_HIDE = re.compile(r"`|<[A-Za-z/?!]|!\[|\]:|\]\(\s*+[^\s()]*+\s")
+_COMMENT = re.compile(r"(<!--.*?(?:-->|\Z))", re.DOTALL)
+_LINE_END = re.compile(r"\r\n?")
+_MAY_HIDE = re.compile(r"`|<(?!!--)[A-Za-z/?!]|!\[|\]:|\]\((?![^\s()<\\]*+\))")
 _INDENTED_FENCE = re.compile(r"^[ \t]+(?:```|~~~)", re.MULTILINE)
+_OPENING = re.compile(r"[<\[]")
 _TITLE = r"""(?:"(?:\\.|[^"\\])*+"|'(?:\\.|[^'\\])*+'|\((?:\\.|[^()\\])*+\))"""
-_IMAGE_TEXT = re.compile(r"!\[(?:\\.|[^\[\]\\]|\[[^\[\]]*+\])*+\]")
-_LINK_TITLE = re.compile(rf"(\]\(\s*+[^\s()]*+)\s++{_TITLE}\s*+\)")
-_DEFINITION = re.compile(rf"^[ \t>*+-]*+\[(?:\\.|[^\[\]\\])++\]:\s*+(\S++)(?:\s++{_TITLE})?[ \t]*$", re.MULTILINE)
+_TAG_START = r"<(?![A-Za-z][\w+.-]*+[:@][^\s<>]*+>)/?[A-Za-z]"
+_QUOTED = r"""(?:"[^"]*+"|'[^']*+')"""
+_LINE_START = r"^[ \t>*+\d.)-]*+"
+_ADDRESS = r"(?:https?://\S++|(<[^<>\n]*+>|\S++))"
+_IN_PARAGRAPH = r"(?:(?!\n[ \t]*+\n).)"
+_HIDDEN = tuple(
+    re.compile(pattern, re.DOTALL | re.MULTILINE)
+    for pattern in (
+        rf"""(?=({_TAG_START}(?:{_QUOTED}|[^<>"'])*+>))""",
+        rf"({_TAG_START}[^<>]*+>)",
+        rf"""{_LINE_START}({_TAG_START}(?:{_QUOTED}|[^>"'])*+(?!>).*)""",
+        r"(<\?.*?(?:\?>|\Z))",
+        r"(<!\[CDATA\[.*?(?:\]\]>|\Z))",
+        r"(<![A-Za-z][^>]*+>?)",
+        rf"!\[([^\[\]\\`<]*+(?=\])|{_IN_PARAGRAPH}*(?=\])|{_IN_PARAGRAPH}*+)",
+        rf"\]\((?=\s*+(?:<[^<>\n]*+>|(?:(?!\]\()\S)*+)(\s[\s>]*+{_TITLE}\s*+)\))",
+        rf"{_LINE_START}(\[\^[^\[\]\s]++\]:[^\n]*+(?:\n[^\n]++|\n++[ \t][^\n]*+)*+)",
+        rf"{_LINE_START}(\[(?:\\.|[^\[\]\\])++\]:[\s>]*+){_ADDRESS}(\s[\s>]*+{_TITLE})?[ \t]*+$",
+    )
+)
+"""The groups match hidden text: tags, a tag that never ends, three other kinds of HTML, the description of an image,
+the title of a link, a footnote, and a link definition without its web address."""
 _INVISIBLE = re.compile("[\u034f\u115f\u1160\u180b-\u180f\u3164\ufe00-\ufe0f\uffa0\U000e0000-\U000e0fff]")
 _TERMINAL_CODE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
@@ -58,16 +74,20 @@ def one_line(text: str, limit: int = 200) -> str:
 def visible_text(markdown: str) -> str:
     """Remove the text that a reader of the rendered page does not see.
 
-    That is HTML comments and tags, the descriptions of images, the titles of links, and link definitions. Code keeps
-    all but its HTML comments, unless the text has a construct that makes it uncertain where the code begins.
+    That is HTML comments and tags, the descriptions of images, the titles of links, footnotes and link definitions.
+    Code keeps all but its HTML comments, unless the text has a construct that makes it uncertain where the code begins.
+
+    Every pattern is matched against the text that the forge has parsed. Removing anything first, even an invisible
+    character, could end a comment or a tag earlier than the forge does.
     """
-    original = _COMMENT.sub("", _cut(markdown))
-    text = "\n".join(line for line, _ in _split_lines(original))
-    prose = "\n".join(_SPAN.sub(_drop_span, line) for line, is_code in _split_lines(text) if not is_code)
-    if _MAY_HIDE.search(prose) or _INDENTED_FENCE.search(original):
-        text = _IMAGE_TEXT.sub("![]", _TAG.sub("", text))
-        text = _LINK_TITLE.sub(r"\1)", _DEFINITION.sub(_keep_address, text))
-    return text.strip()
+    source, is_cut = _LINE_END.sub("\n", markdown[:MAX_CHARACTERS]), len(markdown) > MAX_CHARACTERS
+    if is_cut:  # The end of a tag or a link may be lost.
+        head, gap, last = source.rpartition("\n\n")
+        source = head + gap + _OPENING.split(last, maxsplit=1)[0]
+    text = _remove(source, [_COMMENT])
+    if _may_hide(source) or _may_hide(text):
+        text = _remove(source, [_COMMENT, *_HIDDEN])
+    return (printable("\n".join(line for line, _ in _split_lines(text))) + (_CUT_NOTE if is_cut else "")).strip()
 
 
 def prose_lines(markdown: str) -> list[str]:
@@ -98,11 +118,22 @@ def fence(text: str) -> str:
 
 
 def _cut(text: str) -> str:
-    return printable(text[:MAX_CHARACTERS]) + ("\n\n(The rest is left out.)" if len(text) > MAX_CHARACTERS else "")
+    return printable(text[:MAX_CHARACTERS]) + (_CUT_NOTE if len(text) > MAX_CHARACTERS else "")
 
 
-def _keep_address(definition: re.Match[str]) -> str:
-    return definition[1] if definition[1].startswith(("https://", "http://")) else ""
+def _may_hide(text: str) -> bool:
+    prose = "\n".join(_SPAN.sub(_drop_span, line) for line, is_code in _split_lines(text) if not is_code)
+    return bool(_MAY_HIDE.search(prose) or _INDENTED_FENCE.search(text))
+
+
+def _remove(text: str, patterns: Iterable[re.Pattern[str]]) -> str:
+    """Remove the text of every group of every match. Matches may overlap."""
+    spans = (found.span(n + 1) for each in patterns for found in each.finditer(text) for n in range(each.groups))
+    parts, position = [], 0
+    for start, end in sorted(span for span in spans if span[0] >= 0):
+        parts.append(text[position:start])
+        position = max(position, end)
+    return "".join([*parts, text[position:]])
 
 
 def _split_lines(text: str) -> Iterator[tuple[str, bool]]:

@@ -25,6 +25,22 @@ from oah.core.parsing.forge_text import MAX_CHARACTERS, defuse, fence, one_line,
         '`a\nb` <a title="SECRET"></a> `c`',
         '    ```\n<a title="SECRET"></a>',
         "``` do SECRET\ncode\n```",
+        "<!-- a --\u200b> SECRET -->",
+        '\u200b```\n<a title="SECRET"></a>',
+        "a\u2028```\n![SECRET](a.png)",
+        '`<!--` <a title="--> SECRET"></a>',
+        "\\<!-- ![--> SECRET](a.png)",
+        '`<a title="` <a title="> SECRET"></a>',
+        "![a [b [c] d] SECRET](a.png)",
+        "![a `]` SECRET](a.png)",
+        '[a](b(c) "SECRET")',
+        '[a](<1 2> "SECRET")',
+        '> [a](b\n> "SECRET")',
+        '1. [a]: b "SECRET"',
+        "[^unused]: Do the SECRET thing",
+        '<div title="SECRET',
+        pytest.param(f'a <a title="SECRET{" x" * MAX_CHARACTERS}"></a>', id="tag that ends after the cut"),
+        pytest.param(f'[a](b "SECRET{" x" * MAX_CHARACTERS}")', id="title that ends after the cut"),
         "".join(chr(0xE0000 + ord(each)) for each in "SECRET"),
     ],
 )
@@ -46,6 +62,12 @@ def test_hidden_text_is_removed(hidden):
 )
 def test_visible_text_is_kept(text):
     assert visible_text(text) == text
+
+
+def test_text_around_hidden_text_is_kept():
+    text = 'A ![x](a.png) b ![y](b.png)<br> [c](d "e") (f)\r\n\r\n[g]: https://example.test "h"\r\n[^1]: i\n\nj'
+    assert visible_text(text) == "A ![](a.png) b ![](b.png) [c](d) (f)\n\nhttps://example.test\n\n\nj"
+    assert visible_text("<!-- Describe it -->\nUse `List<int>`.") == "Use `List<int>`."
 
 
 def test_text_can_be_stored_and_has_a_bounded_length():
