@@ -1,6 +1,9 @@
 """One suite for the `Project` port on mocks of GitHub, Gitea and GitLab."""
 
 from datetime import timedelta
+from email import message_from_string
+from unittest.mock import Mock
+from urllib.error import HTTPError
 
 import pytest
 
@@ -154,6 +157,19 @@ def test_unexpected_document_is_an_error_of_the_forge(repo, project):
     issue.created = "yesterday"
     with pytest.raises(AgentError, match="unexpected response"):
         project.read_item(ref(issue))
+
+
+def test_error_whose_body_does_not_arrive_is_an_outage(monkeypatch):
+    forge = in_process(MockForge("gitea"), monkeypatch)
+
+    def fail(phase, method, path):
+        headers = message_from_string("Content-Type: application/json")
+        raise HTTPError(path, 502, "", headers, Mock(closed=False, read=Mock(side_effect=TimeoutError)))
+
+    forge.hook = fail
+    with pytest.raises(AgentError, match="returned 502") as raised:
+        ForgeClient().poll(TOKEN, forge.origin)
+    assert raised.value.code == "repository_unreachable"
 
 
 def test_github_app_recognises_its_comments_without_an_account(monkeypatch):

@@ -251,7 +251,10 @@ def _rate_limit(url: str, seconds: float) -> RetryLater:
 
 
 def _describe(error: HTTPError, method: str, url: str, token: str) -> AgentError:
-    detail = error.read(300).decode(errors="replace") if "json" in error.headers.get_content_type() else ""
+    detail = ""
+    if "json" in error.headers.get_content_type():
+        with contextlib.suppress(OSError, HTTPException):
+            detail = error.read(300).decode(errors="replace")
     message = f"{method} {url} returned {error.code} {detail.replace(token, '***')}".strip()
     transient = error.code >= 500 or error.code == 429
     return ForgeRefusal(

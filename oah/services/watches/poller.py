@@ -105,8 +105,8 @@ class WatchPoller:
             cursor, error = self._poll(watch, self._memories[watch.id], should_continue)
         except Unavailable:
             raise
-        except OahError as failure:
-            cursor, error = watch.cursor, failure
+        except Exception as failure:  # noqa: BLE001 - `_contain` logs it
+            cursor, error = watch.cursor, _contain(watch, failure)
         message = None if error is None else error.message + (f" (hint: {error.hint})" if error.hint else "")
         self._telemetry.count("oah_watch_polls_total", outcome="ok" if error is None else "failed")
         if message is not None and watch.error is None:
@@ -132,8 +132,8 @@ class WatchPoller:
                 unread.remove(ref)
             except Unavailable:
                 raise
-            except OahError as error:
-                errors.append(error)
+            except Exception as error:  # noqa: BLE001 - `_contain` logs it
+                errors.append(_contain(watch, error))
                 memory.failed.add(ref)
         _remember(memory, changes, threads, proposals, unread, now)
         newest = max((each.updated_at for each in changes), default=watch.cursor)
@@ -149,6 +149,14 @@ class WatchPoller:
                 raise AgentError(f"the URL of {watch.name} now leads to another repository", hint=hint)
             memory.address = repository.web_address
         return project
+
+
+def _contain(watch: Watch, error: Exception) -> OahError:
+    """Turn any exception into a polling error. It would otherwise stop the controller, and recovery with it."""
+    if isinstance(error, OahError):
+        return error
+    log.error("unexpected error while polling repository %s", watch.name, exc_info=error)
+    return AgentError(f"unexpected {type(error).__name__}", hint="see the leader's log")
 
 
 def _select(

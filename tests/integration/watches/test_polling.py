@@ -258,6 +258,22 @@ class TestErrors:
         metrics = world.telemetry.exposition()[0].decode()
         assert 'oah_watched_repositories{state="failing"} 1' in metrics and 'outcome="failed"} 2' in metrics
 
+    @pytest.mark.parametrize(("failing", "sessions"), [("/issues/1", 1), ("/issues", 0)])
+    def test_unexpected_exception_is_a_polling_error_and_does_not_stop_the_leader(self, world, repo, failing, sessions):
+        def fail(phase, method, path):
+            if path.endswith(failing):
+                raise RuntimeError("private")
+
+        for _ in range(2):
+            repo.label(repo.open())
+        world.forge.hook = fail
+        world.poll()
+        [error] = world.errors()
+        assert len(world.sessions()) == sessions and "RuntimeError" in error and "private" not in error
+        world.forge.hook = lambda *_: None
+        world.poll()
+        assert (len(world.sessions()), world.errors()) == (2, [])
+
     def test_url_of_another_repository_is_an_error_until_it_is_watched_again(self, world, repo):
         other = world.forge.create("other")
         world.store_repository(other, "shop")
