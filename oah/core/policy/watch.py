@@ -137,13 +137,11 @@ def forget(thread: Thread) -> Record:
 def find_proposal(item: Item, proposals: Sequence[Proposal]) -> Proposal | None:
     """Return the session that works on a pull request.
 
-    The branch identifies it, because a worker records the number only after opening the pull request. A branch can
-    outlive a pull request, so one that has ended needs the number too.
+    The branch alone does not identify it, because any reader can open another pull request from that branch.
     """
     if item.ref.is_issue:
         return None
-    same_branch = (each for each in proposals if each.branch == item.branch)
-    return next((each for each in same_branch if item.state == "open" or each.number == item.ref.number), None)
+    return next((each for each in proposals if (each.number, each.branch) == (item.ref.number, item.branch)), None)
 
 
 def follows_checks(thread: Thread, item: Item) -> bool:

@@ -138,7 +138,8 @@ class WatchPoller:
         _remember(memory, changes, threads, proposals, unread, now)
         newest = max((each.updated_at for each in changes), default=watch.cursor)
         cursor = min((each.updated_at for each in changes if each.ref in unread), default=newest)
-        return max(cursor, watch.cursor), next(iter(errors), None)
+        # A timestamp in the future would move the cursor past every update until then.
+        return max(min(cursor, now), watch.cursor), next(iter(errors), None)
 
     def _connect(self, watch: Watch, memory: _Memory) -> Project:
         repository = self._access.get_repository(watch.workspace_id, watch.name)

@@ -2,6 +2,7 @@
 
 import os
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
@@ -173,6 +174,22 @@ class TestThreads:
         repo.update(world.work(repo, session), state="merged")
         world.poll()
         assert world.sessions()[0].state is SessionState.CLOSED
+
+    def test_outsiders_pull_request_from_the_sessions_branch_has_no_effect(self, world, repo):
+        _, session = start_issue(world, repo)
+        other = repo.open(branch=world.work(repo, session).branch, by="eve")
+        other.conflicts = True
+        world.poll(3)
+        repo.update(other, state="closed")
+        world.poll()
+        assert (len(world.runs()), world.sessions()[0].state, other.comments) == (1, SessionState.OPEN, [])
+
+    def test_update_with_a_future_timestamp_hides_no_later_request(self, world, repo):
+        repo.open().updated += timedelta(days=1)
+        world.poll()
+        repo.label(repo.open())
+        world.poll()
+        assert len(world.runs()) == 1
 
     def test_comment_that_does_not_change_the_timestamp_is_found(self, world, repo):
         issue = repo.open()
