@@ -77,6 +77,7 @@ class Thread:
         handled: The keys of the events that were acted on or dismissed.
         run_id: The run whose result is not yet in the outbox.
         automatic_turns: Runs for checks and conflicts since a writer's last request.
+        review_turns: Runs for reviews since the last `/oah`, plus one once OAH has said that none is left.
         stalled: Whether OAH has said that no automatic turn is left.
         conflict: The head commit that was seen to conflict, and when it was first seen.
         ended: Why OAH no longer follows it.
@@ -94,6 +95,7 @@ class Thread:
     handled: tuple[str, ...] = ()
     run_id: RunId | None = None
     automatic_turns: int = 0
+    review_turns: int = 0
     stalled: bool = False
     conflict: tuple[str, datetime] | None = None
     ended: str | None = None

@@ -24,6 +24,8 @@ from oah.core.policy import watch_requests, watch_texts
 from oah.core.policy.watch_requests import Request
 
 MAX_AUTOMATIC_TURNS = 3
+MAX_REVIEW_TURNS = 10
+"""A program with an ordinary account looks like a person, and can answer every push with another review."""
 CONFLICT_DELAY = timedelta(seconds=20)
 """A conflict must last this long, because Gitea also reports one while it is still comparing the branches."""
 POSTING_TIME = timedelta(seconds=90)
@@ -265,10 +267,20 @@ def _start_run(view: View) -> Action | None:
     if not requests and thread.automatic_turns >= MAX_AUTOMATIC_TURNS:
         note = Note(f"stalled-{digest(*causes)}", watch_texts.write_stalled(MAX_AUTOMATIC_TURNS))
         return Record(replace(thread, stalled=True, outbox=(*thread.outbox, note)))
+    if requests and thread.review_turns >= MAX_REVIEW_TURNS and not watch_requests.has_explicit(requests):
+        return _pause_reviews(thread, causes)
     prompt = watch_texts.write_prompt(item, requests, context=None, with_body=False, conflict=conflict)
     return Submit(
         thread=_handle(thread, causes, requests), causes=causes, prompt=prompt, requests=requests, failures=failures
     )
+
+
+def _pause_reviews(thread: Thread, causes: tuple[str, ...]) -> Action | None:
+    """Say so once. The reviews stay unhandled, so the next `/oah` brings them along."""
+    if thread.review_turns > MAX_REVIEW_TURNS:
+        return None
+    note = Note(f"paused-{digest(*causes)}", watch_texts.write_paused(MAX_REVIEW_TURNS))
+    return Record(replace(thread, stalled=True, review_turns=MAX_REVIEW_TURNS + 1, outbox=(*thread.outbox, note)))
 
 
 def _start_session(view: View, requests: Sequence[Request]) -> Action:
@@ -344,6 +356,7 @@ def _handle(thread: Thread, causes: tuple[str, ...], requests: Sequence[Request]
         reports=True,
         labelled=thread.labelled or any(each.comment is None for each in requests),
         automatic_turns=0 if requests else thread.automatic_turns + 1,
+        review_turns=0 if watch_requests.has_explicit(requests) else thread.review_turns + bool(requests),
         stalled=False,
     )
 

@@ -83,6 +83,11 @@ def accept(candidates: Sequence[Request], thread: Thread, writers: Collection[Pe
     return [each for each in trusted if each.comment is None or asks(each.comment)]
 
 
+def has_explicit(requests: Sequence[Request]) -> bool:
+    """Return whether any request is the label or a command, and not just a review."""
+    return any(each.comment is None or _has_command(each.comment) for each in requests)
+
+
 def list_context(item: Item, requests: Sequence[Request], writers: Collection[Person]) -> list[Comment]:
     """Return the writers' other comments, which a new session gets as background."""
     asked = [each.comment for each in requests]

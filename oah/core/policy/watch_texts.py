@@ -85,6 +85,14 @@ def write_stalled(turns: int) -> str:
     )
 
 
+def write_paused(turns: int) -> str:
+    """Write the comment that ends a long series of reviews."""
+    return (
+        f"OAH has answered reviews {turns} times in a row. It pauses, in case a program is writing them."
+        " Comment `/oah` to continue with the reviews that are waiting."
+    )
+
+
 def write_status(thread: Thread, session: SessionFacts, console_url: str) -> str:
     """Write the status comment. It holds no time, so it changes only when the state does."""
     link = f"[open the session]({console_url.rstrip('/')}/console/#/sessions/{thread.session_id})"

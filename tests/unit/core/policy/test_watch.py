@@ -147,6 +147,18 @@ def test_three_automatic_turns_then_one_notice_until_a_writer_asks():
     assert (action.thread.automatic_turns, action.thread.stalled, action.failures) == (0, False, [RED])
 
 
+def test_endless_reviews_pause_with_one_notice_until_a_command():
+    thread, reviews, turns = own().thread, [], 0
+    for number in range(13):
+        reviews.append(comment("Lint", number, kind="line"))
+        action, thread = settle(replace(own(reviews), thread=thread))
+        if isinstance(action, Submit):
+            thread, turns = action.thread, turns + 1
+    assert turns == 10 and [note.key.partition("-")[0] for note in thread.outbox] == ["paused"]
+    action, _ = settle(replace(own([*reviews, comment("/oah")]), thread=thread))
+    assert (len(action.requests), action.thread.review_turns, action.thread.stalled) == (4, 0, False)
+
+
 def test_conflict_from_before_watching_starts_nothing():
     old = {"conflicts": True, "updated_at": SINCE - timedelta(days=1)}
     state = view(PULL, item=old, session=IDLE, proposal=Proposal(session_id="s", branch="b", number=2, own=True))
