@@ -196,6 +196,8 @@ def _end(view: View) -> Action | None:
         reason = f"the {'issue' if item.ref.is_issue else 'pull request'} was {item.state}"
     elif thread.labelled and not item.has_label:
         reason = "the label was removed"
+        if waiting := tuple(each.key for each in _list_requests(view)):  # They would start a new session at once.
+            thread = _decline(thread, waiting, watch_texts.UNLABELLED).thread
     elif not view.session.is_open:
         reason = "the session was closed"
     else:

@@ -18,6 +18,7 @@ EDITED = (
     "OAH did not start, because this issue changed after the request and its author has no write access."
     " Read it again, then comment `/oah`."
 )
+UNLABELLED = "OAH dropped the requests that were waiting, because the label was removed. Comment `/oah` to start again."
 _ISSUE_RULES = (
     "If this asks for a change, make it. OAH then opens or updates a pull request that closes the issue. If it only"
     " asks a question, answer it and change no files. OAH posts your final reply on the issue."

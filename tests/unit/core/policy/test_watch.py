@@ -180,6 +180,12 @@ def test_ending_closes_only_a_session_that_watching_created(state, reason):
         assert thread.ended.startswith(reason)
 
 
+def test_removed_label_declines_a_waiting_command():
+    thread = {"active": True, "session_id": "s", "labelled": True}
+    action, _ = settle(view(comments=[comment("/oah and test it")], thread=thread, session=BUSY))
+    assert isinstance(action, Post) and "the label was removed" in action.text
+
+
 def test_reply_is_posted_under_a_claim_and_only_a_marker_of_the_token_confirms_it():
     result = RunResult(status=RunStatus.COMPLETED, reply="Done @all\n/merge", commit="c" * 40)
     state = own(thread={"run_id": "r"}, session=replace(IDLE, run=result))
