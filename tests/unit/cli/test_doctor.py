@@ -178,6 +178,7 @@ HEALTHY = {
     "/v1/sessions": {"items": [], "next_cursor": None},
     "/v1/workspaces": {"items": [{"id": "default", "name": "default"}], "next_cursor": None},
     "/v1/secrets": {"items": [{"name": "TOKEN", "readable": True}], "next_cursor": None},
+    "/v1/watches": {"items": [], "next_cursor": None},
     "/v1/pools": {"items": [], "next_cursor": None},
     "/v1/controller/decisions": {"items": [], "next_cursor": None},
 }
