@@ -13,7 +13,7 @@ from oah.adapters.forge.pull_requests import HttpForge
 from oah.core.model.forge import ItemKind, ItemRef
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
-from tests.support.mock_forge import KINDS, TOKEN, GitHub, MockForge, in_process, serve
+from tests.support.mock_forge import KINDS, TOKEN, Gitea, GitHub, MockForge, in_process, serve
 
 
 @pytest.fixture(params=KINDS)
@@ -170,6 +170,14 @@ def test_error_whose_body_does_not_arrive_is_an_outage(monkeypatch):
     with pytest.raises(AgentError, match="returned 502") as raised:
         ForgeClient().poll(TOKEN, forge.origin)
     assert raised.value.code == "repository_unreachable"
+
+
+def test_gitea_pull_request_without_a_branch_counts_as_a_fork(monkeypatch):
+    repo = in_process(MockForge("gitea"), monkeypatch).create()
+    pull = repo.open(branch="topic", by="eve")
+    monkeypatch.setattr(Gitea, "branch", lambda api, item: {"label": "", "ref": "refs/pull/1/head"})
+    project = HttpProjects(ForgeClient(), sign=None).connect(parse_git_url(repo.url), TOKEN, None)
+    assert project.read_item(ref(pull)).from_fork
 
 
 def test_github_app_recognises_its_comments_without_an_account(monkeypatch):

@@ -61,12 +61,14 @@ class HubProject(ABC):
         )
         if not ref.is_issue:
             comments += self._list_reviews(ref.number)
+            # Any reader can push a pull request to Gitea's `refs/for/`. It has no branch, and counts as a fork.
+            branch = str(found["head"][self.branch_field])
             item = replace(
                 item,
-                branch=str(found["head"][self.branch_field]),
+                branch=branch,
                 base=str(found["base"]["ref"]),
                 head=str(found["head"]["sha"]),
-                from_fork=(found["head"]["repo"] or {}).get("id") != found["base"]["repo"]["id"],
+                from_fork=not branch or (found["head"]["repo"] or {}).get("id") != found["base"]["repo"]["id"],
                 conflicts=self._read_conflict(found),
             )
         return replace(item, comments=tuple(sorted(comments, key=lambda each: each.created_at)))
