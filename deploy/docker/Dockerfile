@@ -20,7 +20,10 @@ RUN apt-get update \
  && groupadd --gid 10002 agent && useradd --uid 10002 --gid agent --create-home agent \
  && install --directory --mode 0700 --owner oah --group oah /var/lib/oah
 COPY --from=build /opt/oah /opt/oah
-ENV PATH=/opt/oah/bin:$PATH PYTHONUNBUFFERED=1 OAH_DATA_DIR=/var/lib/oah OAH_LOG_FORMAT=json
+# Agents get the system's Python, with which pip installs into their home. It can still import OAH's SDK.
+RUN packages=$(python -c 'import site; print(site.getsitepackages()[0])') && mkdir -p "$packages" \
+ && echo /opt/oah/lib/python3.*/site-packages > "$packages/oah.pth"
+ENV PATH=$PATH:/opt/oah/bin PYTHONUNBUFFERED=1 OAH_DATA_DIR=/var/lib/oah OAH_LOG_FORMAT=json
 USER 10001:10001
 EXPOSE 8787 8788 8789
 ENTRYPOINT ["tini", "--"]
@@ -37,9 +40,11 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/*
 COPY --from=node /usr/local/bin/ /usr/local/bin/
 COPY --from=node /usr/local/lib/node_modules/ /usr/local/lib/node_modules/
+# The link /usr/local/bin/yarn points into /opt.
+COPY --from=node /opt/ /opt/
 RUN if [ -n "$NPM_AGENTS" ]; then npm install --global --no-audit --no-fund $NPM_AGENTS && npm cache clean --force; fi
 # pipx gives each Python agent its own environment, apart from OAH's.
-RUN if [ -n "$PIP_AGENTS" ]; then /usr/local/bin/pip install --no-cache-dir pipx \
+RUN if [ -n "$PIP_AGENTS" ]; then pip install --no-cache-dir pipx \
  && PIP_NO_CACHE_DIR=1 PIPX_HOME=/opt/agents PIPX_BIN_DIR=/usr/local/bin pipx install $PIP_AGENTS; fi
 USER 10001:10001
 CMD ["oah-worker"]

@@ -1,26 +1,21 @@
 #!/usr/bin/env bash
-# Build both targets of the Dockerfile, and complete a run in each as the image's user.
+# Build both targets of the Dockerfile, and complete runs in each with `image_check.sh`.
 #
 # Without Docker, this needs root on Debian. It then uses buildah, with local substitutes for the two base images.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 python=${1:-.venv/bin/python}
 
-# shellcheck disable=SC2016
-check='set -eu
-oah up --workers 1 --no-gateway --port "$1" >/tmp/up.log 2>&1 &
-trap "kill $!; wait" EXIT
-timeout 300 sh -c "until grep -q bus: /tmp/up.log; do kill -0 $! || exit; sleep 1; done" || { cat /tmp/up.log; exit 1; }
-session=$(oah session create --agent shell)
-test "$(oah exec --session "$session" "id -u")" = 10001
-if [ "$2" = agents ]; then oah exec --session "$session" "claude --version && codex --version"; fi
-echo "the $2 image completed a run"'
+check=$(cat tests/system/image_check.sh)
+# As in the manifests, a worker of the agents image starts as root and runs its agents as another user.
+declare -A options=([base]="--user 10001" [agents]="--user 0 --env OAH_WORKER__AGENT_UID=10002 --env OAH_WORKER__AGENT_GID=10002")
 port=$("$python" -c 'from oah.cli.supervisor.stack import free_port; print(free_port())')
 
 if command -v docker >/dev/null && docker info >/dev/null 2>&1; then
   for target in base agents; do
     docker build --file deploy/docker/Dockerfile --target "$target" --tag "oah-test-$target" .
-    docker run --rm "oah-test-$target" bash -c "$check" check "$port" "$target"
+    read -ra arguments <<<"${options[$target]}"
+    docker run --rm "${arguments[@]}" "oah-test-$target" bash -c "$check" check "$port" "$target"
   done
   exit
 fi
@@ -44,7 +39,8 @@ import_base() {
   buildah commit --quiet --rm "$container" "$2"
 }
 
-debootstrap --variant=minbase --include=python3,python3-venv,python-is-python3,ca-certificates bookworm "$work/python" >/dev/null
+debootstrap --variant=minbase --include=python3,python3-venv,python3-pip,python-is-python3,ca-certificates bookworm "$work/python" >/dev/null
+rm "$work"/python/usr/lib/python3.*/EXTERNALLY-MANAGED # The official image does not have this marker.
 cp "${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}" "$work/python/etc/host-ca.crt"
 import_base "$work/python" "$(grep -om1 'python:[0-9.]*-slim' deploy/docker/Dockerfile)"
 
@@ -53,11 +49,15 @@ install -D "$node/bin/node" "$work/node/usr/local/bin/node"
 cp -r "$node/lib" "$work/node/usr/local/"
 chmod +x "$work/node/usr/local/lib/node_modules/npm/bin/npm-cli.js"
 ln -s ../lib/node_modules/npm/bin/npm-cli.js "$work/node/usr/local/bin/npm"
+# The official image keeps Yarn in /opt.
+PATH="$work/node/usr/local/bin:$PATH" npm install --silent --no-audit --no-fund --prefix "$work/node/opt/yarn" yarn@1.22.22
+ln -s /opt/yarn/node_modules/yarn/bin/yarn "$work/node/usr/local/bin/yarn"
 import_base "$work/node" node:local-slim
 
 for target in base agents; do
   buildah build --pull=never --network host --build-arg NODE_VERSION=local \
     --file deploy/docker/Dockerfile --target "$target" --tag "oah-test-$target" .
-  buildah run --network host "$(buildah from --pull=never "oah-test-$target")" -- \
+  read -ra arguments <<<"${options[$target]}"
+  buildah run --network host "${arguments[@]}" "$(buildah from --pull=never "oah-test-$target")" -- \
     tini -s -- bash -c "$check" check "$port" "$target"
 done
