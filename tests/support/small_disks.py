@@ -14,7 +14,17 @@ DISK_MIB = 40
 
 
 @contextlib.contextmanager
-def small_disk_fleet(postgres_server, **settings):
+def small_disk_fleet(postgres_server, *, prepare=lambda data_dir: None, options=None, **settings):
+    """Start the fleet. `prepare` is called with the data directory of each process before that.
+
+    `options` are arguments of `Fleet`.
+    """
+
+    def prepare_all(directory, *_):
+        for data_dir in (directory / "d", *(Path(each["OAH_DATA_DIR"]) for each in own.values())):
+            prepare(data_dir)
+        return own
+
     with contextlib.ExitStack() as stack:
         own = {}
         for worker in WORKERS:
@@ -23,7 +33,8 @@ def small_disk_fleet(postgres_server, **settings):
             stack.callback(subprocess.run, ["umount", "--lazy", path], check=True)
             own[worker] = {"OAH_DATA_DIR": path}
         env = {"OAH_HOMES_MODE": "archived", "OAH_BLOBS_URL": "database://", **settings}
-        yield stack.enter_context(open_fleet_harness(postgres_server, slots=2, env=env, own=lambda *_: own))
+        options = {"slots": 2, **(options or {})}
+        yield stack.enter_context(open_fleet_harness(postgres_server, env=env, own=prepare_all, **options))
 
 
 def disk(arena, worker):
@@ -32,6 +43,10 @@ def disk(arena, worker):
 
 def restart(arena, worker, *, lose_disk=False):
     arena.fleet.kill(worker)
+    start_again(arena, worker, lose_disk=lose_disk)
+
+
+def start_again(arena, worker, *, lose_disk=False):
     if lose_disk:  # The PTY host moves the directories back after the worker's death.
         eventually(lambda: not any(disk(arena, worker).glob(".session-roots/ses_*")), within=60)
     for name in ("homes", "work") if lose_disk else ():

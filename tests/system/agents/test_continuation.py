@@ -1,33 +1,22 @@
 """A real agent finishes one turn although its first worker loses its disk and its second is drained."""
 
 import shutil
-from contextlib import closing, suppress
+from contextlib import closing
 
 import pytest
 
-from oah.adapters.homes.snapshots.format import HOME, Node, SnapshotDamaged
-from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.sql.store import open_store
 from oah.core.policy.continuation import NOTICE_START
 from tests.support import eventually, real_agents
 from tests.support.mock_llm import TOKENS
 from tests.support.numbered_calls import PROMPT, NumberedCalls
+from tests.support.saved_home import read_saved_home
 from tests.support.separate_disks import fleet_with_separate_disks
 
 pytestmark = pytest.mark.timeout(900)
 
 AGENT = "codex-acp"
 SECRET = "dummy-secret-in-the-environment"
-
-
-def read_saved_home(store, session):
-    """Return the text of the files in the home of the session's latest snapshot or checkpoint."""
-    snapshots = SnapshotStore(store.blobs, session)
-    with suppress(SnapshotDamaged):  # A later checkpoint has replaced this one.
-        home = snapshots.load(store.sessions.get_session(session, None).home.snapshot).trees[HOME]
-        chunks = (chunk for node in map(Node.decode, snapshots.read_manifest(home)) for chunk in node.chunks)
-        return b"".join(snapshots.read_chunks(chunks)).decode(errors="replace")
-    return ""
 
 
 def test_turn_continues_after_a_lost_disk_and_a_drain(postgres_server, tmp_path):
