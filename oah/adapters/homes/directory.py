@@ -15,7 +15,6 @@ import secrets
 import socket
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.homes.checkpoints import Checkpoints
@@ -157,7 +156,7 @@ class DirectoryHomes:
             key = Checkpoints(config, trees, session.id).save(state, session.session_ref, rules, position, live=live)
         except (*_FAILURES, TreeTooLarge) as error:
             raise AgentError(str(error), code="home_unavailable") from error
-        self._collect(trees, state.snapshot, None)
+        self._collect(trees, state, snapshots=False)
         return replace(state, snapshot=key, generation=blob_generation(key), archive=None, work=(), unsaved=False)
 
     def keep_restored(self, place: PreparedHome, session: Session, rules: HomeRules) -> None:
@@ -174,11 +173,12 @@ class DirectoryHomes:
             log.warning("session %s: cannot read its checkpoint: %s", session.id, error)
             return None
 
-    def _collect(self, trees: SessionTrees, recorded: str | None, history: timedelta | None) -> None:
+    def _collect(self, trees: SessionTrees, state: SessionHome, *, snapshots: bool) -> None:
+        recorded, history = state.snapshot, self._directories.history
         with contextlib.suppress(*_FAILURES):
             if recorded is not None and recorded in trees.store.keys:
-                trees.store.collect_checkpoints(recorded)
-                if history is not None:
+                trees.store.collect_checkpoints(recorded, here=state.place, window=history)
+                if snapshots and history is not None:
                     trees.store.collect(recorded, history)
 
     def _take_snapshot(self, trees: SessionTrees, session: Session, state: SessionHome) -> SessionHome:
@@ -189,7 +189,7 @@ class DirectoryHomes:
             generation=state.generation + 1,
             partial=not (state.archive or state.work),  # otherwise the tar archives remain the last good copy
         )
-        self._collect(trees, parent, self._directories.history)
+        self._collect(trees, state, snapshots=True)
         warnings = [
             FileWarning(FileWarningCode.OMITTED, f"the snapshot leaves out {', '.join(paths)}, {reason}")
             for paths, reason in (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
 
 from oah.core.model.artifact import (
@@ -71,18 +71,30 @@ def find_expired_snapshots(keys: Iterable[str], settled: str, *, now: float, win
     return expired if len(expired) * _COLLECTION_SHARE >= len(history) else []
 
 
-def find_replaced_checkpoints(keys: Collection[str], recorded: str) -> tuple[list[str], list[str]]:
-    """Return the checkpoints before the snapshot that SQL names, and the other blobs that a collection must examine.
+def find_replaced_checkpoints(
+    places: Mapping[str, str | None], *, here: str, now: float, window: timedelta | None
+) -> list[str]:
+    """Choose which of the checkpoints before the recorded snapshot to delete. `places` has the host of each.
 
-    Those are the blobs written since the last full snapshot before these checkpoints. No earlier one refers to them.
+    Another host's last checkpoint is kept for `window`. That host compares its copy of the files with it, and would
+    otherwise report them as unsaved when the session returns.
     """
-    replaced = sorted(key for key in keys if is_checkpoint_key(key) and key < recorded)
+    last = {place: key for key, place in sorted(places.items()) if place not in (here, None)}
+    kept = {key for key in last.values() if window is None or snapshot_timestamp(key) > now - window.total_seconds()}
+    return sorted(places.keys() - kept)
+
+
+def find_related_blobs(keys: Collection[str], replaced: Sequence[str]) -> list[str]:
+    """Return the other blobs that a collection of these checkpoints must examine.
+
+    Those are the blobs written since the last full snapshot before the checkpoints. No earlier one refers to them.
+    """
     if not replaced:
-        return [], []
+        return []
     full = (blob_generation(key) for key in keys if is_snapshot_key(key) and not is_checkpoint_key(key))
     floor = max((each for each in full if each < blob_generation(replaced[0])), default=0)
     recent = (key for key in keys if blob_generation(key) > floor and not is_legacy_archive_key(key))
-    return replaced, [key for key in recent if key not in replaced]
+    return [key for key in recent if key not in replaced]
 
 
 def find_garbage(keys: Iterable[str], referenced: Collection[str], settled: str) -> list[str]:

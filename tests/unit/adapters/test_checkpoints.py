@@ -95,6 +95,28 @@ def test_replaced_checkpoints_and_their_packs_are_deleted(moving):
     assert moving.stored_bytes < 150_000
 
 
+def continue_elsewhere(moving):
+    """Stop a turn on host a, and continue it on host b until its first checkpoint there is replaced."""
+    moving.start("a", "echo 1 | tee file > ~/talk.jsonl")
+    moving.checkpoint("a", live=False)
+    moving.start("b", ":")
+    for number in (2, 3, 4):
+        moving.work(f"echo {number} | tee file >> ~/talk.jsonl")
+        moving.checkpoint("b")
+
+
+def test_turn_returns_to_an_earlier_host_without_a_warning(moving):
+    continue_elsewhere(moving)
+    assert (moving.start("a", "cat file"), moving.place.warnings) == (["4"], ())
+
+
+@pytest.mark.parametrize(("history", "count"), [(timedelta(days=7), 3), (timedelta(0), 2)])
+def test_last_checkpoint_of_an_earlier_host_expires_like_a_snapshot(moving, history, count):
+    moving.options["history"] = history
+    continue_elsewhere(moving)
+    assert sum(map(is_checkpoint_key, moving.blobs.keys("homes/"))) == count
+
+
 def test_fork_starts_from_the_last_settled_run(moving):
     moving.run("a", "echo settled > file")
     for host in "ab":

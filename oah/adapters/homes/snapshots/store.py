@@ -11,8 +11,19 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 from oah.adapters.homes.snapshots.format import Chunk, Snapshot, SnapshotDamaged, Tree, hash_chunk
-from oah.core.model.artifact import blob_generation, home_archive_prefix, is_snapshot_key, snapshot_name
-from oah.core.policy.snapshots import find_expired_snapshots, find_garbage, find_replaced_checkpoints
+from oah.core.model.artifact import (
+    blob_generation,
+    home_archive_prefix,
+    is_checkpoint_key,
+    is_snapshot_key,
+    snapshot_name,
+)
+from oah.core.policy.snapshots import (
+    find_expired_snapshots,
+    find_garbage,
+    find_related_blobs,
+    find_replaced_checkpoints,
+)
 from oah.errors import OahError
 from oah.ports.blobs import Blobs
 
@@ -114,9 +125,12 @@ class SnapshotStore:
         expired = find_expired_snapshots(self.keys, settled, now=time.time(), window=window)
         self._delete(expired, self.keys.difference(expired), settled)
 
-    def collect_checkpoints(self, recorded: str) -> None:
-        """Delete the checkpoints before the snapshot that SQL names, and then the packs that only they needed."""
-        self._delete(*find_replaced_checkpoints(self.keys, recorded), recorded)
+    def collect_checkpoints(self, recorded: str, *, here: str, window: timedelta | None) -> None:
+        """Delete replaced checkpoints, and then the packs that only they needed. `here` is this host's storage ID."""
+        earlier = {key: self.find(key) for key in self.keys if is_checkpoint_key(key) and key < recorded}
+        places = {key: None if snapshot is None else snapshot.place for key, snapshot in earlier.items()}
+        replaced = find_replaced_checkpoints(places, here=here, now=time.time(), window=window)
+        self._delete(replaced, find_related_blobs(self.keys, replaced), recorded)
 
     def _delete(self, snapshots: Collection[str], others: Collection[str], recorded: str) -> None:
         if not snapshots:
