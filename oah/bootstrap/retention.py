@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 
+from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.resources import open_broker, open_database
 from oah.controller.config import build_retention_rules
@@ -25,4 +26,6 @@ def open_pruner(settings: Settings) -> Iterator[RetentionPruner]:
         blobs = open_blobs(settings, store)
         rules = build_retention_rules(settings)
         rows = settings.retention.batch_rows
-        yield RetentionPruner(store.retention, blobs, broker, NullTelemetry(), rules, window=rows, windows=None)
+        yield RetentionPruner(
+            store.retention, blobs, broker, NullTelemetry(), rules, window=rows, windows=None, clock=SystemClock()
+        )

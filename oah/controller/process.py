@@ -218,7 +218,7 @@ def create_services(
         ),
         prune=None
         if context.blobs is None
-        else RetentionPruner(store.retention, context.blobs, broker, telemetry, *rules.pruning),
+        else RetentionPruner(store.retention, context.blobs, broker, telemetry, *rules.pruning, clock=context.clock),
         rollouts=RolloutRunner(store, broker, telemetry, decisions),
         should_continue=should_continue,
     )

@@ -7,6 +7,7 @@ from typing import Any
 
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.sql.columns import MICROSECOND
+from oah.adapters.system.clock import SystemClock
 from oah.core.policy.retention import RetentionKind, Rules
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.retention import RetentionPruner
@@ -43,11 +44,17 @@ def done(store_driver: StoreDriver, run: str, session: str = "s1", **more: Any) 
     return run
 
 
+def build_pruner(
+    store_driver: StoreDriver, blobs: DirectoryBlobs, rules: Rules = RULES, **more: Any
+) -> RetentionPruner:
+    """Build a pruner with the system's clock."""
+    store, registry = store_driver.store.retention, more.pop("registry", None)
+    return RetentionPruner(store, blobs, registry, NullTelemetry(), rules, clock=SystemClock(), **more)
+
+
 def prune(
     store_driver: StoreDriver, blobs: DirectoryBlobs, rules: Rules = RULES, **more: Any
 ) -> dict[RetentionKind, int]:
     """Run a full pruning pass and return the nonzero counts."""
-    keeper = RetentionPruner(
-        store_driver.store.retention, blobs, more.pop("registry", None), NullTelemetry(), rules, windows=None, **more
-    )
+    keeper = build_pruner(store_driver, blobs, rules, windows=None, **more)
     return {kind: number for kind, number in keeper().items() if number}

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
-import logging
 import os
 import platform
 import secrets
@@ -29,16 +28,12 @@ from oah.core.model.artifact import home_archive_prefix
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session, secret_names
 from oah.core.policy import setup_cache as policy
-from oah.errors import AgentError, OahError, Unavailable
+from oah.errors import AgentError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
 from oah.ports.repositories import Clone, CloneState, SetupTools
 
-log = logging.getLogger(__name__)
-
 _FORMAT = 1
-_RECORD = "record"
-"""The blob that completes an entry."""
 _SKIPPED = {
     WORK: tuple(f".git/{name}" for name in ("objects", "lfs", "logs", "modules")),
     HOME: (".npm/_cacache", ".npm/_logs", ".cache/pip", ".cache/uv"),  # Downloads of packages that are now installed.
@@ -154,12 +149,12 @@ class BlobSetupCache:
     def _restore(self, key: str) -> bool:
         """Return whether there was an entry. Nothing is changed before all of it has been read and verified."""
         entry = policy.choose_entry(
-            (entry for entry, name in self._list_blobs(key) if name == _RECORD), now=time.time()
+            (entry for entry, name in self._list_blobs(key) if name == policy.RECORD), now=time.time()
         )
         if entry is None:
             return False
         store, user = SnapshotStore(self.host.blobs, entry), self.host.user
-        record = json.loads(store.read_pack(_RECORD))
+        record = json.loads(store.read_pack(policy.RECORD))
         moves = dict(zip(record["paths"], self._paths, strict=True))
         encoded = {os.fsencode(old): os.fsencode(new) for old, new in moves.items()}
         with contextlib.ExitStack() as stack:
@@ -205,7 +200,6 @@ class BlobSetupCache:
             raise PermissionError(f".git/config contains the secret {secret}")
         mentions = {name: writer.mentions for name, writer in writers.items()}
         self._upload(key, writers, {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config})
-        self._prune()
 
     def _find_secret(self, content: Iterator[bytes]) -> str | None:
         """Read the content to its end, unless it has one of the session's secrets."""
@@ -223,18 +217,7 @@ class BlobSetupCache:
         except (OSError, TreeTooLarge):
             store.discard([name for _, name in self._list_blobs(entry)])
             raise
-        store.write(_RECORD, json.dumps({**record, "snapshot": snapshot.encode().decode()}).encode())
-
-    def _prune(self) -> None:
-        """Delete expired entries, each with its record first. Those of interrupted saves expire like any other."""
-        try:
-            blobs = sorted(self._list_blobs(policy.ROOT), key=lambda blob: blob[1] != _RECORD)
-            expired = policy.find_expired_entries((entry for entry, _ in blobs), now=time.time())
-            for entry, name in blobs:
-                if entry in expired:
-                    self.host.blobs.delete(home_archive_prefix(entry) + name)
-        except OahError as error:
-            log.warning("cannot delete expired setups: %s", error)
+        store.write(policy.RECORD, json.dumps({**record, "snapshot": snapshot.encode().decode()}).encode())
 
     def _list_blobs(self, directory: str) -> list[tuple[str, str]]:
         """Return the entry and the name of each blob below a directory."""

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
 
+from oah.core.policy import setup_cache
+
 MIN_IDEMPOTENCY_RETENTION = timedelta(hours=24)
 """Minimum lifetime of an idempotency key, as guaranteed by the API."""
 
@@ -38,6 +40,8 @@ class RetentionKind(StrEnum):
     WORKERS = "workers"
     SCALE_DECISIONS = "scale_decisions"
     BUS_MESSAGES = "bus_messages"
+    SETUPS = "setups"
+    """Cached results of repositories' setups."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +92,7 @@ def plan_pruning(rules: Rules) -> tuple[PruneStep, ...]:
         RetentionKind.COMMANDS: rules.workers,
         RetentionKind.WORKERS: rules.workers,
         RetentionKind.SCALE_DECISIONS: rules.scale_decisions,
+        RetentionKind.SETUPS: setup_cache.MAX_AGE,
     }
     return tuple(PruneStep(kind, age) for kind, age in ages.items() if age is not None)
 

@@ -10,9 +10,13 @@ import hashlib
 import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable
+from datetime import timedelta
 
 ROOT = "setups"
-_MAX_AGE_SECONDS = 7 * 24 * 3600
+MAX_AGE = timedelta(days=7)
+RECORD = "record"
+"""The blob that completes an entry."""
+_MAX_AGE_SECONDS = MAX_AGE.total_seconds()
 _ENTRIES_PER_REPOSITORY = 10
 
 
@@ -37,7 +41,7 @@ def find_expired_entries(entries: Iterable[str], *, now: float) -> set[str]:
     by_repository: dict[str, list[str]] = defaultdict(list)
     expired = set()
     for entry in sorted(set(entries), key=_saved_at, reverse=True):
-        newer = by_repository[entry.split("/")[1]]
+        newer = by_repository[entry.removeprefix(f"{ROOT}/").partition("/")[0]]
         if len(newer) >= _ENTRIES_PER_REPOSITORY or now - _saved_at(entry) >= _MAX_AGE_SECONDS:
             expired.add(entry)
         newer.append(entry)

@@ -13,9 +13,11 @@ from datetime import timedelta
 
 from oah.core.model.artifact import home_archive_prefix, run_blob_prefixes
 from oah.core.model.ids import RunId
+from oah.core.policy import setup_cache
 from oah.core.policy.retention import PruneStep, RetentionKind, Rules, plan_pruning
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import WorkerRegistry
+from oah.ports.clock import Clock
 from oah.ports.store.retention import RetentionCursor, RetentionStore
 from oah.ports.telemetry import Telemetry
 
@@ -38,6 +40,7 @@ class RetentionPruner:
     window: int = 500
     windows: int | None = 8
     """Maximum batches per kind of data in one pass. None scans to the end."""
+    clock: Clock = field(kw_only=True)
     _marks: dict[RetentionKind, RetentionCursor] = field(default_factory=dict)
 
     def __call__(
@@ -70,6 +73,8 @@ class RetentionPruner:
                 count, cursor = self._prune_homes(due.age, after, dry_run=dry_run)
             case RetentionKind.RUNS:
                 count, cursor = self._prune_runs(due.age, after, dry_run=dry_run)
+            case RetentionKind.SETUPS:
+                count, cursor = self._prune_setups(dry_run=dry_run), None
             case _:
                 done = self.store.prune(due.kind, due.age, after=after, limit=self.window, keep=alive, dry_run=dry_run)
                 count, cursor = done.count, done.mark
@@ -100,6 +105,18 @@ class RetentionPruner:
                     self.blobs.delete(key)
             self.store.clear_archive_refs(found.ids)
         return len(found.ids), found.mark
+
+    def _prune_setups(self, *, dry_run: bool) -> int:
+        """Delete expired entries of the setup cache, and those of interrupted saves. Records go first."""
+        prefix = home_archive_prefix(setup_cache.ROOT)
+        entries = {
+            key: f"{setup_cache.ROOT}/{key.removeprefix(prefix)}".rpartition("/")[0] for key in self.blobs.keys(prefix)
+        }
+        expired = setup_cache.find_expired_entries(entries.values(), now=self.clock.now().timestamp())
+        for key in sorted(entries, key=lambda key: not key.endswith(f"/{setup_cache.RECORD}")):
+            if entries[key] in expired and not dry_run:
+                self.blobs.delete(key)
+        return len(expired)
 
     def _prune_runs(
         self, age: timedelta, after: RetentionCursor | None, *, dry_run: bool

@@ -67,7 +67,7 @@ WORK = {
     **{
         str(kind): lambda store, kind=kind: store.retention.prune(kind, 14 * DAY, after=None, limit=10, dry_run=False)
         for kind in RetentionKind
-        if kind not in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES)
+        if kind not in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES, RetentionKind.SETUPS)
     },
     "aged_recordings": lambda store: store.retention.find_expired_recordings(14 * DAY, after=None, limit=10),
     "aged_archives": lambda store: store.retention.find_expired_archives(14 * DAY, after=None, limit=10),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
@@ -10,18 +11,17 @@ from typing import Any
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.core.model.artifact import output_key, recording_key
+from oah.core.model.artifact import home_archive_prefix, output_key, recording_key
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.run import RunStatus
 from oah.core.policy.retention import RetentionKind, Rules, plan_pruning
+from oah.core.policy.setup_cache import name_entry, name_key
 from oah.errors import Broken, Conflict, NotFound, Unavailable
 from oah.ports.store.dead_letters import DeadLetterFilter
 from oah.ports.store.protocol import CommandKind, RecoveryAction
 from oah.ports.store.retention import RetentionCursor
-from oah.ports.telemetry import NullTelemetry
-from oah.services.maintenance.retention import RetentionPruner
 from oah.services.runs.events import StreamSource, find_reset_position
-from tests.support.retention import DAY, RULES, age, age_all, done, prune
+from tests.support.retention import DAY, RULES, age, age_all, build_pruner, done, prune
 from tests.support.store_driver import StoreDriver
 
 S1 = SessionId("s1")
@@ -274,11 +274,28 @@ def test_a_dry_run_counts_and_touches_nothing(store_driver: StoreDriver, blobs: 
     for number in range(4):
         done(store_driver, f"r{number}")
     age_all(store_driver, 31 * DAY)
-    keeper = RetentionPruner(store_driver.store.retention, blobs, None, NullTelemetry(), RULES, window=3, windows=None)
+    keeper = build_pruner(store_driver, blobs, window=3, windows=None)
     predicted = {kind: number for kind, number in keeper(dry_run=True).items() if number}
     assert predicted == {RetentionKind.EVENTS: 12, RetentionKind.RUNS: 4}
     assert len(store_driver.events()) == 12
     assert {kind: number for kind, number in keeper().items() if number} == predicted
+
+
+def test_prune_deletes_old_and_surplus_cached_setups(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
+    def save(url: str, ago: timedelta, *names: str) -> set[str]:
+        entry = name_entry(name_key("default", url, {}), now=time.time() - ago.total_seconds(), nonce="0")
+        keys = {home_archive_prefix(entry) + name for name in names}
+        for key in keys:
+            blobs.put(key, b"data")
+        return keys
+
+    kept = {key for hours in range(10) for key in save("busy", timedelta(hours=hours), "record", "pack")}
+    kept |= save("idle", 6 * DAY, "record", "pack") | save("saving", 0 * DAY, "pack")
+    expired = save("busy", DAY, "record", "pack") | save("idle", 8 * DAY, "record") | save("lost", 8 * DAY, "pack")
+    assert build_pruner(store_driver, blobs)(dry_run=True)[RetentionKind.SETUPS] == 3
+    assert set(blobs.keys()) == kept | expired
+    assert prune(store_driver, blobs) == {RetentionKind.SETUPS: 3}
+    assert set(blobs.keys()) == kept
 
 
 def test_pruning_resumes_across_bounded_batches(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
@@ -291,11 +308,11 @@ def test_pruning_resumes_across_bounded_batches(store_driver: StoreDriver, blobs
     prune(store_driver, blobs)
     age_all(store_driver, 31 * DAY)
     age(store_driver, 31 * DAY, "runs.ended_at", where="id = 'dead'")  # The oldest run, protected by its dead letter.
-    keeper = RetentionPruner(store_driver.store.retention, blobs, None, NullTelemetry(), RULES, window=2, windows=1)
+    keeper = build_pruner(store_driver, blobs, window=2, windows=1)
     went = [keeper()[RetentionKind.RUNS] for _ in range(5)]
     assert went == [1, 2, 2, 2, 0]
     assert store_driver.run("dead").status is RunStatus.FAILED
-    stopped = RetentionPruner(store_driver.store.retention, blobs, None, NullTelemetry(), RULES)
+    stopped = build_pruner(store_driver, blobs)
     assert stopped(lambda: False) == {plan_pruning(RULES)[0].kind: 0}
 
 
