@@ -147,33 +147,44 @@ class BlobSetupCache:
     # Restoring
 
     def _restore(self, key: str) -> bool:
-        """Return whether there was an entry. Nothing is changed before all of it has been read and verified."""
+        """Return whether there was an entry. A restore that fails leaves the clone and the home as they were."""
         entry = policy.choose_entry(
             (entry for entry, name in self._list_blobs(key) if name == policy.RECORD), now=time.time()
         )
         if entry is None:
             return False
         store, user = SnapshotStore(self.host.blobs, entry), self.host.user
-        record = json.loads(store.read_pack(policy.RECORD))
-        moves = dict(zip(record["paths"], self._paths, strict=True))
+        try:
+            record = json.loads(store.read_pack(policy.RECORD))
+            moves = dict(zip(record["paths"], self._paths, strict=True))
+        except (ValueError, KeyError, TypeError) as error:
+            raise SnapshotDamaged(f"the record of {entry} is not valid") from error
         encoded = {os.fsencode(old): os.fsencode(new) for old, new in moves.items()}
         with contextlib.ExitStack() as stack:
-            renames = []
+            renames: list[tuple[Path, Path]] = []
             for name, tree in Snapshot.decode(record["snapshot"].encode()).trees.items():
-                root = overlay.unpack(store, tree, stack.enter_context(staging(self._roots[name])), user)
+                scratch = stack.enter_context(staging(self._roots[name]))
+                root = overlay.unpack(store, tree, scratch, user)
                 overlay.relocate(root, record["mentions"][name], encoded, user)
-                renames += overlay.plan_moves(root, self._roots[name], record["replaced"][name])
+                for source, target in overlay.plan_moves(root, self._roots[name], record["replaced"][name]):
+                    if os.path.lexists(target):
+                        renames.append((target, scratch / f"replaced-{len(renames)}"))
+                    renames.append((source, target))
             self.tools.raise_if_stopped()
-            for source, target in renames:
-                source.rename(target)
-        for name, values in record["config"].items():
-            self._configure(name, values, moves)
+            self._apply(renames, {name: _relocate(values, moves) for name, values in record["config"].items()})
         return True
 
-    def _configure(self, name: str, values: Sequence[str], moves: Mapping[str, str]) -> None:
-        for old, new in moves.items():
-            values = [value.replace(old, new) for value in values]
-        self.clone.configure(name, values)
+    def _apply(self, renames: Sequence[tuple[Path, Path]], config: Mapping[str, Sequence[str]]) -> None:
+        """Move the files into place and change git's settings. After a failure, undo the finished steps."""
+        earlier = self.clone.read_state().config if config else {}
+        with contextlib.ExitStack() as undo:
+            for source, target in renames:
+                source.rename(target)
+                undo.callback(target.rename, source)
+            for name, values in config.items():
+                undo.callback(self.clone.configure, name, earlier.get(name, []))
+                self.clone.configure(name, values)
+            undo.pop_all()
 
     # Saving
 
@@ -224,6 +235,12 @@ class BlobSetupCache:
         prefix = home_archive_prefix(directory)
         paths = (f"{directory}/{key.removeprefix(prefix)}".rpartition("/") for key in self.host.blobs.keys(prefix))
         return [(entry, name) for entry, _, name in paths]
+
+
+def _relocate(values: Sequence[str], moves: Mapping[str, str]) -> Sequence[str]:
+    for old, new in moves.items():
+        values = [value.replace(old, new) for value in values]
+    return values
 
 
 def _compare(before: _State, after: _State, inputs: frozenset[str]) -> tuple[dict[str, list[str]], dict[str, set[str]]]:

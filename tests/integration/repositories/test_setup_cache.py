@@ -2,10 +2,12 @@
 
 import copy
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.git.clone import GitClone
 from tests.support.git_repos import create_repository, git
 from tests.support.published_session import PublishedSession
 
@@ -102,15 +104,34 @@ def test_commit_that_is_not_the_head_of_the_base_branch_stores_nothing(tmp_path)
     assert (workspace.start(ref="refs/pull/7/head")[1], list(workspace.blobs.keys())) == (True, [])
 
 
-@pytest.mark.parametrize("fault", ["damage", "link"])
+@pytest.mark.parametrize("fault", ["damage", "record", "link"])
 def test_entry_that_cannot_be_used_changes_nothing_and_is_replaced(tmp_path, fault):
     workspace = Workspace(tmp_path, "test ! -e first; echo > first; test -L out || { mkdir out; echo > out/file; }")
     workspace.start()
     if fault == "damage":
         workspace.blobs.put(next(key for key in workspace.blobs.keys("homes/") if "/p1-" in key), b"damaged")
+    elif fault == "record":
+        workspace.blobs.put(next(key for key in workspace.blobs.keys("homes/") if key.endswith("/record")), b"{")
     else:
         (tmp_path / "outside").mkdir()
         workspace.template.server.on("main", f"ln -s {tmp_path}/outside out")
     result, ran = workspace.start()
     assert (result.warned("cache was not used"), ran, (tmp_path / "outside/file").exists()) == (True, True, False)
     assert not workspace.start()[1]
+
+
+@pytest.mark.parametrize(("owner", "method", "last"), [(Path, "rename", "tool"), (GitClone, "configure", "a.b")])
+def test_restore_that_fails_halfway_is_undone_before_the_setup(tmp_path, monkeypatch, owner, method, last):
+    setup = 'mkdir modules ~/tool; test "$(cat lock)$(git config a.b)" = 1; echo 2 >> lock; git config a.b c'
+    workspace, real, failed = Workspace(tmp_path, setup), getattr(owner, method), []
+    workspace.start()
+
+    def fail_once(self, target, *rest):
+        if Path(target).name == last and not failed:
+            failed.append(real(self, target, *rest) if rest else None)
+            raise OSError("no space left")
+        return real(self, target, *rest)
+
+    monkeypatch.setattr(owner, method, fail_once)
+    result, ran = workspace.start()
+    assert (result.warned("cache was not used", "no space left"), ran) == (True, True)
