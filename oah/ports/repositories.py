@@ -266,10 +266,12 @@ class SetupCaches(Protocol):
         clone: Clone,
         tools: SetupTools,
         hosts: Sequence[str] | None,
+        proxy_url: str | None,
     ) -> SetupCache | None:
         """Return the cache for a session in whose directories no agent has run, if its setup may be cached.
 
-        `hosts` is the list that the setup runs under, or None for any host.
+        `hosts` is the list that the setup runs under, or None for any host. `proxy_url` is the worker's proxy, if the
+        setup's variables name it.
         """
 
 

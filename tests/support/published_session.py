@@ -145,7 +145,7 @@ class PublishedSession:
         self.stored, self.disk, self.runs, self.requeues = None, "first", 0, 0
         self.publishing, self.describe, self.prompts, self.values = {}, None, [], {}
         self.origin = {}
-        self.blobs, self.limit, self.hosts = None, 2**30, None
+        self.blobs, self.limit, self.hosts, self.proxy_url = None, 2**30, None, None
         self.paused, self.unsaved, self._omitted = [], (), ()
         self._steps_left, self._result = None, Result()
 
@@ -218,7 +218,9 @@ class PublishedSession:
         omitted, self._omitted = self._omitted, ()
         caches = BlobSetupCaches(blobs=self.blobs, limit=self.limit, user=AgentUser(), search_path=str(self.tools))
         is_cached = self.blobs and not checkout
-        cache = caches.open(session, place, self.repository, clone, self, self.hosts) if is_cached else None
+        cache = (
+            caches.open(session, place, self.repository, clone, self, self.hosts, self.proxy_url) if is_cached else None
+        )
         if workflow.prepare(omitted=omitted, requeues=self.requeues, cache=cache) is None and script is not None:
             result.turns += 1
             done = self.shell(script)

@@ -68,12 +68,20 @@ class BlobSetupCaches:
         clone: Clone,
         tools: SetupTools,
         hosts: Sequence[str] | None,
+        proxy_url: str | None,
     ) -> BlobSetupCache | None:
         """Return the cache if the repository names the setup's inputs."""
         if not (self.limit and repository.setup_inputs):
             return None
         return BlobSetupCache(
-            host=self, session=session, place=place, repository=repository, clone=clone, tools=tools, hosts=hosts
+            host=self,
+            session=session,
+            place=place,
+            repository=repository,
+            clone=clone,
+            tools=tools,
+            hosts=hosts,
+            proxy_url=proxy_url,
         )
 
 
@@ -88,6 +96,7 @@ class BlobSetupCache:
     clone: Clone
     tools: SetupTools
     hosts: Sequence[str] | None
+    proxy_url: str | None
 
     def run(self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool) -> tuple[bool, str]:
         """Restore a setup's result, or else run the setup and save its result. A fault of the cache is a warning."""
@@ -119,8 +128,9 @@ class BlobSetupCache:
 
     @property
     def _paths(self) -> list[str]:
-        """The forms in which a file can name the session's directories."""
-        return [str(each) for each in (*self._roots.values(), self.place.cwd, self.place.home)]
+        """The texts that a restore replaces: each form of the session's directories, and the proxy's address."""
+        proxy = [] if self.proxy_url is None else [self.proxy_url.rpartition("/")[2]]
+        return [str(each) for each in (*self._roots.values(), self.place.cwd, self.place.home, *proxy)]
 
     @property
     def _search_path(self) -> str:
@@ -213,8 +223,8 @@ class BlobSetupCache:
         self._upload(key, writers, {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config})
 
     def _find_secret(self, content: Iterator[bytes]) -> str | None:
-        """Read the content to its end, unless it has one of the session's secrets."""
-        if secret_names(self.session):
+        """Read the content to its end, unless it has one of the session's secrets or placeholders."""
+        if secret_names(self.session) or self.proxy_url is not None:
             return self.tools.find_secret(content)
         for _ in content:
             self.tools.raise_if_stopped()

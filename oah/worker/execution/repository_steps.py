@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import logging
 import math
+import re
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -19,10 +20,12 @@ from oah.core.model.timeout import TimeoutReason
 from oah.core.model.watch import RUN_METADATA_KEY, read_issue_number
 from oah.core.options import PublishOptions
 from oah.core.parsing.secret_mask import SecretMask
+from oah.core.policy.proxy_routes import PROXY_URL_VARIABLE
 from oah.core.policy.repositories import hook_fix_prompt
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 from oah.ports.homes import PreparedHome
+from oah.ports.proxy import PLACEHOLDER_PATTERN
 from oah.ports.secrets import require_secret
 from oah.services.repositories.continuation import resolve_pull_request
 from oah.services.repositories.definitions import read_repository
@@ -79,8 +82,9 @@ class RepositorySteps:
         repository, checkout = resolve_pull_request(repository, session.checkout, adapters.forge, tools)
         session = replace(session, checkout=checkout)
         clone, remote = adapters.checkouts.open(session, place, repository, tools.credential, tools, env)
-        hosts = assignment.setup_hosts
-        cache = adapters.setups.open(session, place, repository, clone, tools, hosts) if is_new else None
+        hosts, network = assignment.setup_hosts, assignment.setup_network
+        proxy_url = env.get(PROXY_URL_VARIABLE) if network is None else network.proxy.url
+        cache = adapters.setups.open(session, place, repository, clone, tools, hosts, proxy_url) if is_new else None
         assignment.workflow = RepositoryWorkflow(
             session,
             assignment.fence.run_id,
@@ -398,6 +402,8 @@ class _AttemptTools:
         for variable, value in self._assignment.started.session.env.items():
             if not isinstance(value, str):
                 values[value.get("secret", variable)] = self._env[variable]
+            elif re.fullmatch(PLACEHOLDER_PATTERN, self._env.get(variable, "")):  # A limit sends it through the proxy.
+                values[variable] = self._env[variable]
         mask, window = self._assignment.mask.including(values.values()), b""
         for chunk in content:
             if mask.found_in(window := window[-mask.context_bytes :] + chunk):

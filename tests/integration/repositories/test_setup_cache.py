@@ -55,6 +55,21 @@ def test_later_session_gets_its_own_copy_with_its_own_paths_on_another_commit(tm
     assert workspace.template.server.changes() == {"app"}
 
 
+def test_later_session_gets_the_address_of_its_own_workers_proxy(tmp_path):
+    first, second = "http://127.0.0.1:40001", "http://127.0.0.1:40002"
+    workspace = Workspace(tmp_path, f"echo {first} > ~/.npmrc; git config tool.proxy {first}")
+    workspace.start(attributes={"proxy_url": first})
+    checks = f'test "$(cat ~/.npmrc) $(git config tool.proxy)" = "{second} {second}"'
+    assert not workspace.start(checks, attributes={"proxy_url": second})[1]
+
+
+def test_placeholder_is_found_in_a_session_without_stored_secrets(tmp_path):
+    workspace = Workspace(tmp_path, "echo placeholder > ~/.netrc")
+    scan = {"find_secret": lambda content: "KEY" if b"placeholder" in b"".join(content) else None}
+    result, _ = workspace.start(attributes={"proxy_url": "http://127.0.0.1:40001", **scan})
+    assert (result.warned("not cached", "the secret KEY"), list(workspace.blobs.keys())) == (True, [])
+
+
 def test_setup_runs_again_if_anything_that_it_depends_on_has_changed(tmp_path):
     workspace = Workspace(tmp_path, "echo > installed")
     assert workspace.start()[1]
