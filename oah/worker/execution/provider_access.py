@@ -123,7 +123,8 @@ class ProviderAccess:
             return False
         if reason := explain_unmetered(session.lane.profile, rules, variables):
             raise AgentError(f"a limit on tokens or cost cannot be enforced: {reason}", code="limit_unenforceable")
-        if error := find_reached_limit(limits, run.id):
+        only_publishes = run.options.get("publish", {}).get("skip_agent", False)  # It can do without the model.
+        if not only_publishes and (error := find_reached_limit(limits, run.id)):
             raise AgentError(error.message, code=error.code)
         return True
 

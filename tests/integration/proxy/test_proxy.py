@@ -342,6 +342,13 @@ def test_only_a_budget_that_opts_in_stops_an_active_run(site):
     assert (attempt.ask().status_code, finish(attempt).error_code) == (429, "budget_exhausted")
 
 
+def test_run_that_only_publishes_starts_after_a_limit_but_reaches_no_model(site):
+    parent = site.begin(max_tokens=10)
+    assert [parent.ask().status_code for _ in range(2)] == [200, 429]
+    attempt = site.begin("s2", parent=parent.run, publish={"skip_agent": True})
+    assert (attempt.ask().status_code, len(site.provider.requests)) == (429, 1)
+
+
 def test_cost_limit_alone_stops_a_model_without_a_price(site):
     unpriced = json.dumps({"model": "house-model", "usage": {"input_tokens": 1, "output_tokens": 1}}).encode()
     site.provider.replies.extend([Reply(body=[unpriced])] * 3)
