@@ -100,8 +100,13 @@ class GitRemote:
         return read_branches(self.clone, base=base, remote=remote, closed=closed, pushed=pushed, protected=protected)
 
     def base_branch(self) -> str:
-        """Return the repository's base, its ref if that is a branch, or the default branch."""
+        """Return the repository's base, its ref if that is a branch, or the default branch.
+
+        The default branch also replaces a base that was deleted, as the lower branch of a stack is after its merge.
+        """
         repository = self.git.repository
+        if repository.base and self._heads and repository.base not in self._heads:
+            return default if (default := self._default_branch()) in self._heads else repository.base
         ref = (repository.ref or "").removeprefix("refs/heads/")
         return repository.base or (ref if ref in self._heads else self._default_branch())
 

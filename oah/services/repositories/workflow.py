@@ -458,7 +458,8 @@ class RepositoryWorkflow:
                 + policy.name_commits(repeated)
             )
         ref, base = (self.repository.ref or "").removeprefix("refs/heads/"), self._remote.base_branch()
-        if request.pull_request and not self.repository.base and ref not in ("", "HEAD", base):
+        ref = self.repository.base or ref
+        if request.pull_request and ref not in ("", "HEAD", base):
             notes.append(
                 f"`{ref}` is not a branch on the server, so the pull request targets `{base}`"
                 f" and includes any commits of `{ref}` that `{base}` lacks"

@@ -38,6 +38,18 @@ def test_new_branch_has_the_chosen_name_and_base(tmp_path):
     assert (log(session, "%s", "release..bot/ses_1"), session.server.head()) == (["Run 2"], None)
 
 
+def test_default_branch_replaces_a_base_that_was_deleted(tmp_path):
+    session = PublishedSession(tmp_path, base="lower")
+    session.server.git("push", "-q", "origin", "main:lower")
+    session.server.on("lower", "echo x > lower")
+    session.run("echo a > a")
+    session.server.on("main", "git merge -q origin/lower; git push -q origin :lower")
+    session.server.merge("squash", delete=True)  # The forge has moved the pull request to main.
+    result = session.run("echo b > b")
+    assert (result.error, result.warned("proposed again"), session.server.changes()) == (None, False, {"b"})
+    assert (session.server.open.base, result.warned("`lower` is not a branch", "targets `main`")) == ("main", True)
+
+
 @pytest.mark.parametrize("fields", [{}, {"base": "release"}])
 def test_default_branch_is_never_the_sessions_branch(tmp_path, fields):
     result = PublishedSession(tmp_path, branch="main", **fields).run("echo a > a")
