@@ -14,7 +14,7 @@ from typing import Any, Literal
 from urllib.parse import quote, urlencode
 
 from oah.adapters.forge import comments
-from oah.adapters.forge.client import ForgeClient
+from oah.adapters.forge.client import ForgeClient, ForgeRefusal
 from oah.adapters.forge.github_app import AppTokens, Signer
 from oah.core.model.branches import PullRequestState, ReviewComment
 from oah.core.parsing.git_url import GitUrl
@@ -82,7 +82,13 @@ class HttpForge:
     def look_up(self, repository: GitUrl, token: str, number: str) -> ExistingPullRequest:
         """Return the pull request with this number."""
         api = self.detect(repository, token)
-        found = self._client.call(token, "GET", f"{api.url}/{api.collection}/{quote(number, safe='')}")
+        try:
+            found = self._client.call(token, "GET", f"{api.url}/{api.collection}/{quote(number, safe='')}")
+        except ForgeRefusal as error:
+            if error.status != 404:
+                raise
+            message = f"{repository} has no pull request {number}, or the token may not read it"
+            raise AgentError(message, code="pull_request_failed") from None
         try:
             if api.kind == "gitlab":
                 branch, base = found["source_branch"], found["target_branch"]

@@ -199,6 +199,11 @@ def test_pull_request_from_a_fork_is_recognised(path, document):
     assert found == ExistingPullRequest(url=LINK, branch="a", base="b", is_open=True, from_fork=True)
 
 
+def test_unknown_pull_request_is_named():
+    with serving({f"GET {GITHUB}": FOUND}) as (origin, _), pytest.raises(AgentError, match="has no pull request 99"):
+        HttpForge(sign=sign_rs256).look_up(parse_git_url(f"{origin}/team/shop"), "dummy", "99")
+
+
 def test_github_draft_is_marked_ready_only_on_request():
     opened = {"number": 7, "node_id": "PR_7", "title": "Fix", "body": None, "draft": True, "html_url": LINK}
     answers = {f"GET {GITHUB}": FOUND, f"GET {GITHUB}/pulls": (200, {}, [opened])}
