@@ -104,7 +104,7 @@ class BlobSetupCache:
         with self._warning("the setup cache was not used"):
             patterns = self.repository.setup_inputs
             if not (inputs := self.clone.list_tracked(patterns)):
-                raise FileNotFoundError(f"no file of the repository matches {', '.join(patterns)}")
+                raise FileNotFoundError(f"no file matches {', '.join(patterns)} from the top of the repository")
             key = self._build_key(base)
             before = self._read_state() if may_save else None
             if self._restore(key):
