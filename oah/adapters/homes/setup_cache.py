@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
-import logging
 import os
 import platform
 import secrets
@@ -29,16 +28,12 @@ from oah.core.model.artifact import home_archive_prefix
 from oah.core.model.repository import GitRepository
 from oah.core.model.session import Session, secret_names
 from oah.core.policy import setup_cache as policy
-from oah.errors import AgentError, OahError, Unavailable
+from oah.errors import AgentError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
 from oah.ports.repositories import Clone, CloneState, SetupTools
 
-log = logging.getLogger(__name__)
-
 _FORMAT = 1
-_RECORD = "record"
-"""The blob that completes an entry."""
 _SKIPPED = {
     WORK: tuple(f".git/{name}" for name in ("objects", "lfs", "logs", "modules")),
     HOME: (".npm/_cacache", ".npm/_logs", ".cache/pip", ".cache/uv"),  # Downloads of packages that are now installed.
@@ -73,12 +68,20 @@ class BlobSetupCaches:
         clone: Clone,
         tools: SetupTools,
         hosts: Sequence[str] | None,
+        proxy_url: str | None,
     ) -> BlobSetupCache | None:
         """Return the cache if the repository names the setup's inputs."""
         if not (self.limit and repository.setup_inputs):
             return None
         return BlobSetupCache(
-            host=self, session=session, place=place, repository=repository, clone=clone, tools=tools, hosts=hosts
+            host=self,
+            session=session,
+            place=place,
+            repository=repository,
+            clone=clone,
+            tools=tools,
+            hosts=hosts,
+            proxy_url=proxy_url,
         )
 
 
@@ -93,6 +96,7 @@ class BlobSetupCache:
     clone: Clone
     tools: SetupTools
     hosts: Sequence[str] | None
+    proxy_url: str | None
 
     def run(self, setup: Callable[[], tuple[bool, str]], *, base: str, may_save: bool) -> tuple[bool, str]:
         """Restore a setup's result, or else run the setup and save its result. A fault of the cache is a warning."""
@@ -100,7 +104,7 @@ class BlobSetupCache:
         with self._warning("the setup cache was not used"):
             patterns = self.repository.setup_inputs
             if not (inputs := self.clone.list_tracked(patterns)):
-                raise FileNotFoundError(f"no file of the repository matches {', '.join(patterns)}")
+                raise FileNotFoundError(f"no file matches {', '.join(patterns)} from the top of the repository")
             key = self._build_key(base)
             before = self._read_state() if may_save else None
             if self._restore(key):
@@ -124,8 +128,9 @@ class BlobSetupCache:
 
     @property
     def _paths(self) -> list[str]:
-        """The forms in which a file can name the session's directories."""
-        return [str(each) for each in (*self._roots.values(), self.place.cwd, self.place.home)]
+        """The texts that a restore replaces: each form of the session's directories, and the proxy's address."""
+        proxy = [] if self.proxy_url is None else [self.proxy_url.rpartition("/")[2]]
+        return [str(each) for each in (*self._roots.values(), self.place.cwd, self.place.home, *proxy)]
 
     @property
     def _search_path(self) -> str:
@@ -152,33 +157,44 @@ class BlobSetupCache:
     # Restoring
 
     def _restore(self, key: str) -> bool:
-        """Return whether there was an entry. Nothing is changed before all of it has been read and verified."""
+        """Return whether there was an entry. A restore that fails leaves the clone and the home as they were."""
         entry = policy.choose_entry(
-            (entry for entry, name in self._list_blobs(key) if name == _RECORD), now=time.time()
+            (entry for entry, name in self._list_blobs(key) if name == policy.RECORD), now=time.time()
         )
         if entry is None:
             return False
         store, user = SnapshotStore(self.host.blobs, entry), self.host.user
-        record = json.loads(store.read_pack(_RECORD))
-        moves = dict(zip(record["paths"], self._paths, strict=True))
+        try:
+            record = json.loads(store.read_pack(policy.RECORD))
+            moves = dict(zip(record["paths"], self._paths, strict=True))
+        except (ValueError, KeyError, TypeError) as error:
+            raise SnapshotDamaged(f"the record of {entry} is not valid") from error
         encoded = {os.fsencode(old): os.fsencode(new) for old, new in moves.items()}
         with contextlib.ExitStack() as stack:
-            renames = []
+            renames: list[tuple[Path, Path]] = []
             for name, tree in Snapshot.decode(record["snapshot"].encode()).trees.items():
-                root = overlay.unpack(store, tree, stack.enter_context(staging(self._roots[name])), user)
+                scratch = stack.enter_context(staging(self._roots[name]))
+                root = overlay.unpack(store, tree, scratch, user)
                 overlay.relocate(root, record["mentions"][name], encoded, user)
-                renames += overlay.plan_moves(root, self._roots[name], record["replaced"][name])
+                for source, target in overlay.plan_moves(root, self._roots[name], record["replaced"][name]):
+                    if os.path.lexists(target):
+                        renames.append((target, scratch / f"replaced-{len(renames)}"))
+                    renames.append((source, target))
             self.tools.raise_if_stopped()
-            for source, target in renames:
-                source.rename(target)
-        for name, values in record["config"].items():
-            self._configure(name, values, moves)
+            self._apply(renames, {name: _relocate(values, moves) for name, values in record["config"].items()})
         return True
 
-    def _configure(self, name: str, values: Sequence[str], moves: Mapping[str, str]) -> None:
-        for old, new in moves.items():
-            values = [value.replace(old, new) for value in values]
-        self.clone.configure(name, values)
+    def _apply(self, renames: Sequence[tuple[Path, Path]], config: Mapping[str, Sequence[str]]) -> None:
+        """Move the files into place and change git's settings. After a failure, undo the finished steps."""
+        earlier = self.clone.read_state().config if config else {}
+        with contextlib.ExitStack() as undo:
+            for source, target in renames:
+                source.rename(target)
+                undo.callback(target.rename, source)
+            for name, values in config.items():
+                undo.callback(self.clone.configure, name, earlier.get(name, []))
+                self.clone.configure(name, values)
+            undo.pop_all()
 
     # Saving
 
@@ -205,11 +221,10 @@ class BlobSetupCache:
             raise PermissionError(f".git/config contains the secret {secret}")
         mentions = {name: writer.mentions for name, writer in writers.items()}
         self._upload(key, writers, {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config})
-        self._prune()
 
     def _find_secret(self, content: Iterator[bytes]) -> str | None:
-        """Read the content to its end, unless it has one of the session's secrets."""
-        if secret_names(self.session):
+        """Read the content to its end, unless it has one of the session's secrets or placeholders."""
+        if secret_names(self.session) or self.proxy_url is not None:
             return self.tools.find_secret(content)
         for _ in content:
             self.tools.raise_if_stopped()
@@ -223,24 +238,19 @@ class BlobSetupCache:
         except (OSError, TreeTooLarge):
             store.discard([name for _, name in self._list_blobs(entry)])
             raise
-        store.write(_RECORD, json.dumps({**record, "snapshot": snapshot.encode().decode()}).encode())
-
-    def _prune(self) -> None:
-        """Delete expired entries, each with its record first. Those of interrupted saves expire like any other."""
-        try:
-            blobs = sorted(self._list_blobs(policy.ROOT), key=lambda blob: blob[1] != _RECORD)
-            expired = policy.find_expired_entries((entry for entry, _ in blobs), now=time.time())
-            for entry, name in blobs:
-                if entry in expired:
-                    self.host.blobs.delete(home_archive_prefix(entry) + name)
-        except OahError as error:
-            log.warning("cannot delete expired setups: %s", error)
+        store.write(policy.RECORD, json.dumps({**record, "snapshot": snapshot.encode().decode()}).encode())
 
     def _list_blobs(self, directory: str) -> list[tuple[str, str]]:
         """Return the entry and the name of each blob below a directory."""
         prefix = home_archive_prefix(directory)
         paths = (f"{directory}/{key.removeprefix(prefix)}".rpartition("/") for key in self.host.blobs.keys(prefix))
         return [(entry, name) for entry, _, name in paths]
+
+
+def _relocate(values: Sequence[str], moves: Mapping[str, str]) -> Sequence[str]:
+    for old, new in moves.items():
+        values = [value.replace(old, new) for value in values]
+    return values
 
 
 def _compare(before: _State, after: _State, inputs: frozenset[str]) -> tuple[dict[str, list[str]], dict[str, set[str]]]:
