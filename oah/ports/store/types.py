@@ -130,6 +130,8 @@ class StartedRun:
     run: Run
     reason: StartReason
     event_number: int
+    workspace_has_host_list: bool = True
+    """Read with the start, so that a run in a workspace without a list needs no further query."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,7 +78,7 @@ class AgentLauncher:
         agent = self._warm_agents.take(session.id)
         try:
             env = self._resolve_environment(assignment, agent)
-            self._network_access.restrict(assignment, env, warm=agent is not None)
+            self._network_access.restrict(assignment, env)
             session = assignment.started.session
             reused = agent is not None and self._reuse(assignment, entry, agent, env, patterns)
         except Exception:

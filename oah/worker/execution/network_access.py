@@ -8,28 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
-from oah.core.model.ids import WorkspaceId
 from oah.core.model.session import Session
 from oah.core.parsing.hosts import format_host
 from oah.core.policy import hosts
 from oah.core.policy.hosts import Endpoint, HostLimits, Hosts
-from oah.errors import AgentError, NotFound, Unavailable
+from oah.errors import AgentError, NotFound
 from oah.ports.proxy import Proxy
+from oah.ports.store.protocol import StartedRun
 from oah.services.repositories.definitions import read_repository
 from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.session_network import SessionNetwork
-
-_CACHE_SECONDS = 5
-"""Age up to which a warm agent's run uses the workspace's list without reading it again."""
-
-
-@dataclass(frozen=True, slots=True)
-class _KnownList:
-    hosts: Hosts
-    read_at: float
 
 
 class NetworkAccess:
@@ -38,9 +29,8 @@ class NetworkAccess:
     def __init__(self, context: WorkerContext, start_proxy: Callable[[], Proxy]) -> None:
         self._context = context
         self._start_proxy = start_proxy
-        self._workspaces: dict[WorkspaceId, _KnownList] = {}
 
-    def restrict(self, assignment: Assignment, env: Mapping[str, str], *, warm: bool) -> None:
+    def restrict(self, assignment: Assignment, env: Mapping[str, str]) -> None:
         """Set the attempt's networks, and put the resulting list in its session's options.
 
         Raises:
@@ -50,7 +40,7 @@ class NetworkAccess:
         context, session = self._context, assignment.started.session
         if context.home_rules(session.lane.profile) is None:  # The profile starts no program.
             return
-        inherited = self._inherit(session, self._read_workspace_list(session.workspace_id, warm=warm))
+        inherited = self._inherit(session, self._read_workspace_list(assignment.started))
         if (own := session.options.get("allowed_hosts")) is None and inherited.agent is None:
             return
         if not context.has_private_networks:
@@ -71,16 +61,10 @@ class NetworkAccess:
         session = replace(session, options={**session.options, "allowed_hosts": list(limits.agent or ())})
         assignment.started = replace(assignment.started, session=session)
 
-    def _read_workspace_list(self, workspace_id: WorkspaceId, *, warm: bool) -> Hosts:
-        known, now = self._workspaces.get(workspace_id), self._context.clock.monotonic()
-        if known is None or not warm or now - known.read_at > _CACHE_SECONDS:
-            try:
-                found = self._context.store.access.get_workspace(workspace_id).allowed_hosts
-                known = self._workspaces[workspace_id] = _KnownList(found, now)
-            except Unavailable:
-                if known is None:
-                    raise
-        return known.hosts
+    def _read_workspace_list(self, started: StartedRun) -> Hosts:
+        if not started.workspace_has_host_list:
+            return None
+        return self._context.store.access.get_workspace(started.session.workspace_id).allowed_hosts
 
     def _inherit(self, session: Session, workspace_list: Hosts) -> HostLimits:
         store, limits = self._context.store, HostLimits(workspace_list, workspace_list)

@@ -12,7 +12,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.run import ReadyClass
 from oah.core.policy.admission import Rules
 from oah.core.specs.session import SessionSpec
-from oah.errors import AgentError, Forbidden
+from oah.errors import AgentError, Forbidden, Unavailable
 from oah.services.runs.children import ChildRunRules, load_parent_scope
 from oah.worker.execution.network_access import NetworkAccess
 from oah.worker.state.assignments import Assignment
@@ -37,7 +37,7 @@ def site(sqlite_url):
             driver.submit(session, session)
             started = driver.start(session)
             assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE)
-            NetworkAccess(context, lambda: None).restrict(assignment, env or {}, warm=False)
+            NetworkAccess(context, lambda: None).restrict(assignment, env or {})
             return assignment
 
         yield SimpleNamespace(**locals())
@@ -64,6 +64,18 @@ def test_workspace_list_narrows_older_sessions_and_their_provider(site):
     with pytest.raises(AgentError) as refused:
         site.begin("other", {"BASE": "https://c.test"})
     assert refused.value.code == "hosts_forbidden"
+
+
+def test_database_outage_after_the_start_stops_only_a_run_under_a_list(site, monkeypatch):
+    def fail(workspace):
+        raise Unavailable("no database")
+
+    site.begin("earlier")
+    monkeypatch.setattr(site.store.access, "get_workspace", fail)
+    assert site.begin("free").network is None
+    site.store.access.update_workspace("default", {"allowed_hosts": []}, by="test")
+    with pytest.raises(Unavailable):
+        site.begin("listed")
 
 
 def test_descendants_and_their_setup_stay_within_the_parents_lists(site):

@@ -186,6 +186,7 @@ class StartRow(NamedTuple):
     number: int = 0
     reason: str | None = None
     run: Sequence[Any] | None = None
+    has_host_list: bool = False
 
 
 class SettleRow(NamedTuple):

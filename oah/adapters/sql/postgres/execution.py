@@ -78,7 +78,7 @@ owners AS (INSERT INTO session_owners (session_id, worker_id, claim_token, parke
   SELECT session_id, worker_id, claim_token, false, clock_timestamp() FROM started
   ON CONFLICT (session_id) DO UPDATE
     SET worker_id = excluded.worker_id, claim_token = excluded.claim_token, parked = false, seen_at = excluded.seen_at)
-SELECT * FROM started
+SELECT (SELECT allowed_hosts::text <> 'null' FROM workspaces WHERE id = started.workspace_id), * FROM started
 """
 
 NOT_STARTED = f"""
@@ -284,4 +284,6 @@ class PostgresExecution:
     def _start_eligible(self, worker: str, epoch: str, claims: Sequence[ClaimRow]) -> list[StartRow]:
         arguments: dict[str, Any] = dict(zip(ClaimRow._fields, zip(*claims, strict=True), strict=True))
         started = self._cursor.fetch(START, arguments | {"worker": worker, "epoch": epoch, "part": self._part})
-        return [StartRow(row[3], number=row[0], reason=row[1], run=row[2:]) for row in started]
+        return [
+            StartRow(row[4], has_host_list=bool(row[0]), number=row[1], reason=row[2], run=row[3:]) for row in started
+        ]

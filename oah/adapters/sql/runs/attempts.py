@@ -32,7 +32,7 @@ from oah.adapters.sql.runs.retries import QueuedRetry, find_deferred_run, queue_
 from oah.adapters.sql.runs.runs import find_fenced_run
 from oah.adapters.sql.runs.steps import find_open_question
 from oah.adapters.sql.runs.uploads import delete_written_uploads
-from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS, run_attempts, run_events, runs, session_owners
+from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS, run_attempts, run_events, runs, session_owners, workspaces
 from oah.adapters.sql.usage import record_reports
 from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
@@ -126,7 +126,10 @@ class AttemptRepository(Repository):
             )
         ).scalar_one()
         session = session_from_row(transaction.sessions[claim.session_id])
-        return StartedRun(session, run, StartReason(reason), number)
+        hosts = transaction.connection.scalar(
+            select(workspaces.c.allowed_hosts).where(workspaces.c.id == session.workspace_id)
+        )
+        return StartedRun(session, run, StartReason(reason), number, hosts is not None)
 
     def settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
         """Record outcomes under the fence and return each session's resulting state.
@@ -291,7 +294,8 @@ def _build_started_run(session: Sequence[Any], row: StartRow) -> StartedRun:
     updated = list(session)
     updated[EVENT_SEQ_INDEX] = row.number
     updated[QUEUED_COUNT_INDEX] -= 1
-    return StartedRun(session_from_row(updated), run_from_row(row.run), StartReason(row.reason), row.number)
+    run, reason = run_from_row(row.run), StartReason(row.reason)
+    return StartedRun(session_from_row(updated), run, reason, row.number, row.has_host_list)
 
 
 @row_decoder

@@ -44,7 +44,8 @@ SELECT class FROM runs WHERE session_id = ? AND status = 'queued' AND deferred =
 START = f"""
 UPDATE runs SET status = 'running', attempt = attempt + 1, worker_id = ?, claim_token = ?, started_at = ?,
   ended_at = NULL, dispatched_epoch = ?, limits_attempt = attempt + 1
-WHERE id = ? AND status = 'queued' RETURNING {join_columns(RUN_COLUMNS)}
+WHERE id = ? AND status = 'queued'
+RETURNING (SELECT allowed_hosts <> 'null' FROM workspaces w WHERE w.id = workspace_id), {join_columns(RUN_COLUMNS)}
 """
 ATTEMPT = """
 INSERT INTO run_attempts (run_id, attempt, reason, worker_id, claim_token, started_at) VALUES (?, ?, ?, ?, ?, ?)
@@ -164,14 +165,14 @@ class SqliteExecution:
         if suspect and not claim.suspect_place:
             return not_started
         now = now_us()
-        run = self._cursor.execute(START, (worker, claim.token, now, epoch, run_id)).fetchall()[0]
+        has_host_list, *run = self._cursor.execute(START, (worker, claim.token, now, epoch, run_id)).fetchall()[0]
         attempt = run[RUN_COLUMNS.index("attempt")]
         number = self._allocate_event_number(claim.session_id, -1)
         data = {"worker_id": worker, "reason": reason}
         self._insert_event(claim.session_id, number, run_id, attempt, "run.started", data, now)
         self._cursor.execute(ATTEMPT, (run_id, attempt, reason, worker, claim.token, now))
         self._cursor.execute(UPSERT_OWNER, (claim.session_id, worker, claim.token, now))
-        return not_started._replace(number=number, reason=reason, run=run)
+        return not_started._replace(number=number, reason=reason, run=run, has_host_list=bool(has_host_list))
 
     def settle(self, rows: Sequence[SettleRow]) -> list[FencedRow]:
         """Settle runs under the fence and return the results in input order."""

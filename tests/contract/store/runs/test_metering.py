@@ -106,6 +106,16 @@ def test_start_by_an_older_release_is_refused_under_a_host_list(store_driver):
     start_as_before(store_driver, "free")
 
 
+def test_start_reports_whether_the_workspace_has_a_host_list(store_driver):
+    store = store_driver.store
+    for name, hosts in (("listed", []), ("removed", None)):
+        store.access.update_workspace("default", {"allowed_hosts": hosts}, by="test")
+        store_driver.submit(store_driver.session(name), name)
+        claim = store_driver.claim(name)
+        replies = (*store_driver.try_start(claim), *store.attempts.resolve_in_doubt_start("w.1", [claim]))
+        assert [each.workspace_has_host_list for each in replies] == [hosts is not None] * 2
+
+
 def test_longest_hold_of_a_key_applies(store_driver):
     usage, run = store_driver.store.usage, store_driver.submit()
     for digest, hours in (("a", 1), ("a", 5), ("a", 2), ("over", -1)):
