@@ -14,6 +14,8 @@ AGENT_RUN_OPTIONS = ("attachments", "output_schema")
 """The run options that a profile must support."""
 CHANGEABLE_OPTIONS = ("model", "effort", "permissions", "allowed_hosts")
 """The session options that can change between runs."""
+INHERITED_HOSTS = "inherited_hosts"
+"""A stored session option that is not part of the API. It is true if a parent's list limited `allowed_hosts`."""
 
 
 class McpServer(TypedDict):

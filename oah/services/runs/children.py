@@ -9,10 +9,12 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from typing import cast
 
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Run
 from oah.core.model.session import Session, secret_names
+from oah.core.options import INHERITED_HOSTS, SessionOptions
 from oah.core.policy import admission, children
 from oah.core.policy.agent_options import child_permissions
 from oah.core.policy.hosts import require_within
@@ -122,8 +124,9 @@ class ParentScope:
         if session.worktree is not None and not children.has_repository(session.worktree, self.own):
             session = replace(session, worktree=None)  # drop the workspace's default worktree
         session = replace(session, parent_run_id=self.fence.run_id)
-        if inherited is not None and spec.allowed_hosts is None:
-            session = replace(session, options={**session.options, "allowed_hosts": inherited})
+        if inherited is not None:
+            options = {"allowed_hosts": inherited, **session.options, INHERITED_HOSTS: True}
+            session = replace(session, options=cast(SessionOptions, options))
         if admission.validate_idempotency_key(key) is not None:
             session = replace(session, id=SessionId(f"ses_{_digest(self.fence.run_id, str(key))[:26]}"))
         return self.store.child_runs.open_child_session(session, self.parent)

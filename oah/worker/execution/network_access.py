@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from oah.core.model.session import Session
+from oah.core.options import INHERITED_HOSTS
 from oah.core.parsing.hosts import format_host
 from oah.core.policy import hosts
 from oah.core.policy.hosts import Endpoint, HostLimits, Hosts
@@ -52,7 +53,9 @@ class NetworkAccess:
         limits = inherited.narrowed(own, self._read_setup_hosts(session))
         listed = hosts.expand(limits.agent or ())
         services = {hosts.find_endpoint(url) for url in (context.api_url(), context.nats_url)}
-        services.add(self._find_provider(assignment, env, listed, is_chosen_freely=inherited.agent is None))
+        # The option outlasts the link to the parent, which a fork lacks and retention removes.
+        is_chosen_freely = inherited.agent is None and INHERITED_HOSTS not in session.options
+        services.add(self._find_provider(assignment, env, listed, is_chosen_freely=is_chosen_freely))
         implied = frozenset(filter(None, services))
         refusals = {} if assignment.network is None else assignment.network.refusals
         assignment.network = SessionNetwork(session.id, self._start_proxy(), listed | implied, refusals)

@@ -9,11 +9,13 @@ from sqlalchemy import update
 
 from oah.adapters.sql.schema.runs import sessions
 from oah.adapters.sql.store import open_store
+from oah.api.schemas.options import session_option_fields
 from oah.core.model.run import ReadyClass
 from oah.core.policy.admission import Rules
 from oah.core.specs.session import SessionSpec
 from oah.errors import AgentError, Forbidden, Unavailable
 from oah.services.runs.children import ChildRunRules, load_parent_scope
+from oah.services.runs.fork import ForkSession
 from oah.worker.execution.network_access import NetworkAccess
 from oah.worker.state.assignments import Assignment
 from tests.support import worker_doubles
@@ -103,3 +105,20 @@ def test_agent_can_only_narrow_the_lists_of_a_child_session(site):
         with pytest.raises(Forbidden) as refused:
             create(**fields)
         assert refused.value.code == "hosts_forbidden"
+
+
+def test_fork_of_a_child_session_does_not_allow_the_base_url_that_an_agent_chose(site):
+    scope = load_parent_scope(site.store, site.begin("a", allowed_hosts=["a.test"]).fence, ChildRunRules())
+    parts = {"clock": site.context.clock, "ids": site.context.ids, "agents": None, "rules": Rules()}
+    child, _ = scope.create_session(SessionSpec.parse({"allowed_hosts": []}), None, **parts)
+    ids = SimpleNamespace(new=lambda kind: "fork")
+    fork, _ = ForkSession(sessions=site.store.sessions, runs=None, snapshots=None, uploads=None, ids=ids)(
+        child, None, None
+    )
+    site.driver.submit(fork.id)
+    started = site.driver.start(fork.id)
+    assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE)
+    with pytest.raises(AgentError) as refused:
+        NetworkAccess(site.context, lambda: None).restrict(assignment, {"BASE": "https://c.test"})
+    assert refused.value.code == "hosts_forbidden"
+    assert session_option_fields(fork.options) == {"allowed_hosts": []}
