@@ -176,7 +176,7 @@ def build_worker(
         secrets=resources.secrets,
         caller_secrets=caller_secrets,
         provider_rules=collect_provider_rules(catalogue).get,
-        start_proxy=start_proxy,
+        start_proxy=partial(start_proxy, profiles=catalogue.values()),
         has_private_networks=(sandbox := build_sandbox(settings)) is not None and sandbox.has_namespaces,
         reloads_env=lambda profile: "run.env" in catalogue[profile].boot,
         resources=host.resources,

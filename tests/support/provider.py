@@ -1,6 +1,7 @@
 """A scripted model provider, and the parts of a worker that stand between it and an agent."""
 
 import json
+import ssl
 import threading
 from collections import deque
 from contextlib import contextmanager, suppress
@@ -64,10 +65,15 @@ class _Server(ThreadingHTTPServer):
 
 
 @contextmanager
-def scripted_provider():
-    """Serve `replies` in order and then `ANSWER`, and record `requests`."""
+def scripted_provider(certificate=None):
+    """Serve `replies` in order and then `ANSWER`, and record `requests`. A certificate with its key enables HTTPS."""
     with _Server(("127.0.0.1", 0), _Handler) as server:
         server.requests, server.replies, server.url = [], deque(), f"http://127.0.0.1:{server.server_port}"
+        if certificate is not None:
+            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            tls.load_cert_chain(*certificate)
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+            server.url = server.url.replace("http:", "https:")
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
             yield server
@@ -85,11 +91,11 @@ class ProxyWorker:
         self.table = LeaseTable(lease=context.rules.lease, margin=context.rules.margin)
         self.access = ProviderAccess(context, self.table)
         self.secrets = AgentSecrets(secrets, lambda profile: False, self.access)
-        self.proxies = []
+        self.proxies, self.profiles = [], ()
         self.http = httpx.Client(trust_env=False, verify=False, timeout=60)
 
     def _start_proxy(self, office):
-        self.proxies.append(start_proxy(office))
+        self.proxies.append(start_proxy(office, self.profiles))
         return self.proxies[-1]
 
     def begin(self, started, env, warm=None, **fields):

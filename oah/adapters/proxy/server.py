@@ -16,7 +16,7 @@ import socket
 import ssl
 import threading
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from functools import partial
@@ -51,18 +51,22 @@ _BUSY = Refuse(503, "overloaded_error", "the worker's proxy has too many open re
 
 
 class ProxyServer:
-    """Implements `Proxy`. It serves from its creation until `stop`. Raises AgentError `proxy_failed`."""
+    """Implements `Proxy`. It serves from its creation until `stop`. Raises AgentError `proxy_failed`.
 
-    def __init__(self, office: TicketOffice) -> None:
+    `ca_variables` are further variables of the worker that may name a file of trusted certificates.
+    """
+
+    def __init__(self, office: TicketOffice, ca_variables: Iterable[str] = ()) -> None:
+        ca_variables = ("NODE_EXTRA_CA_CERTS", *sorted(ca_variables))
         try:
-            tls = _create_tls_context()
+            tls = _create_tls_context(ca_variables)
             client = _create_client(tls)
             self._socket = socket.create_server(("127.0.0.1", 0), backlog=MAX_REQUESTS)
         except (OSError, ValueError, httpx.InvalidURL) as error:
             raise AgentError(
                 f"the worker's proxy cannot start: {type(error).__name__}",
                 code="proxy_failed",
-                hint="check the worker's HTTPS_PROXY, HTTP_PROXY, NO_PROXY and SSL_CERT_FILE",
+                hint=f"check the worker's HTTPS_PROXY, HTTP_PROXY, NO_PROXY, SSL_CERT_FILE, {', '.join(ca_variables)}",
             ) from error
         self.url = f"http://127.0.0.1:{self._socket.getsockname()[1]}"
         self._office = office
@@ -224,12 +228,12 @@ def _create_client(tls: ssl.SSLContext) -> httpx.AsyncClient:
     )
 
 
-def _create_tls_context() -> ssl.SSLContext:
+def _create_tls_context(ca_variables: Iterable[str]) -> ssl.SSLContext:
     """Trust the certificates that an agent program would trust with the worker's settings."""
     context = httpx.create_ssl_context()
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 refuses many company CAs that the programs accept.
     context.load_default_certs()
-    if extra := os.environ.get("NODE_EXTRA_CA_CERTS"):
+    for extra in filter(None, map(os.environ.get, ca_variables)):
         with suppress(FileNotFoundError):
             context.load_verify_locations(extra)
     return context

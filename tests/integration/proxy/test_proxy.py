@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
+from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.proxy import exchange, server
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher
@@ -190,6 +191,14 @@ def test_requests_follow_the_workers_own_proxy_and_share_no_cookies(site, monkey
     assert [(each.path, each.headers["cookie"]) for each in company.requests] == [
         (f"{site.provider.url}/v1/messages", None)
     ] * 2
+
+
+def test_proxy_trusts_the_certificates_in_a_variable_that_a_profile_names(site, certificate, monkeypatch):
+    monkeypatch.setenv("CODEX_CA_CERTIFICATE", str(certificate[0]))
+    site.other.profiles = [load_profiles()["codex-acp"]]
+    with scripted_provider(certificate) as gateway:
+        site.secrets.put("default", "bound", KEY, by="test", origin=gateway.url)
+        assert [each.ask().status_code for each in (site.begin(), site.begin("s2", on=site.other))] == [502, 200]
 
 
 # --- streams and bounds ---

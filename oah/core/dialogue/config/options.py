@@ -33,6 +33,8 @@ class ProxyTable(LaunchTable):
     """Variable with the provider's address. It is set to the proxy's."""
     default_url: str = Field(pattern=r"^https?://[\w.-]+(:\d+)?(/[\w./-]*)?$", description="an HTTP or HTTPS URL")
     """The address that the program uses without that variable."""
+    ca_variables: Strings = ()
+    """The program's own variables for a file of CA certificates. The proxy trusts them if the worker sets them."""
 
 
 class PermissionsTable(Schema):
