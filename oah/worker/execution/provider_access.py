@@ -82,7 +82,7 @@ class ProviderAccess:
         url = self.start_proxy().url
         assignment.proxy_url = None if plan.model_path is None else url + plan.model_path
         assignment.has_bound_provider = any(name in origins for name in rules.keys)
-        grant = self._build_grant(assignment, plan, env, bound, earlier, limited=limited)
+        grant = self._build_grant(assignment, plan, rules, env, bound, earlier, limited=limited)
         self._replace(session.id, grant)
         assignment.mask = assignment.mask.including(grant.routes)
         return {**grant.placeholders, PROXY_URL_VARIABLE: url, **exempt_loopback(env)}
@@ -131,6 +131,7 @@ class ProviderAccess:
         self,
         assignment: Assignment,
         plan: RoutePlan,
+        rules: ProviderRules,
         env: Mapping[str, str],
         bound: Mapping[str, ResolvedSecret],
         earlier: _Grant | None,
@@ -140,9 +141,9 @@ class ProviderAccess:
         context, kept = self._context, {} if earlier is None else earlier.placeholders
         placeholders = {name: kept.get(name) or format_placeholder(context.ids.nonce()) for name in plan.origins}
         routes = {
-            placeholders[name]: Route(origin, bound[name].value.strip(), bound[name].name)
+            placeholders[name]: Route(origin, bound[name].value.strip(), bound[name].name, is_model=name in rules.keys)
             if name in bound
-            else Route(origin, env[name].strip())
+            else Route(origin, env[name].strip(), is_model=True)
             for name, origin in plan.origins.items()
         }
         assignment.requests = assignment.requests or ProviderRequests(

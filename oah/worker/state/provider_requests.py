@@ -33,7 +33,7 @@ _POLL = timedelta(seconds=5)
 _STOP_GRACE_SECONDS = 10
 """Time for the program to end its turn after a refusal, before it is interrupted."""
 _SETTLE_SECONDS = 2
-"""Longest wait at the end of a turn for requests beside the conversation, such as the one for a title."""
+"""Longest wait at the end of a turn for model requests beside the conversation, such as the one for a title."""
 _SHOWN_SECONDS = 0.5
 """Precision of the wait that a run shows."""
 _BYPASSED = "the worker's proxy saw none of the usage that the program reported, so no limit could stop the run"
@@ -46,6 +46,7 @@ class Route:
     origin: str
     key: str = field(repr=False)
     secret: str | None = None
+    is_model: bool = False
 
 
 class ProviderRequests:
@@ -108,7 +109,7 @@ class ProviderRequests:
         if result.status is TurnStatus.WAITING:
             return result
         with self._changed:
-            self._changed.wait_for(lambda: not self._open, _SETTLE_SECONDS)
+            self._changed.wait_for(lambda: not any(each.is_model for each in self._open), _SETTLE_SECONDS)
             total = self.total
         metered, self._counted = total.since(self._counted), total
         warnings = (*result.warnings, *self._list_gaps(metered, result.usage))
@@ -229,6 +230,7 @@ class Request:
 
     def __init__(self, requests: ProviderRequests, routes: Mapping[str, Route]) -> None:
         self.session_id: str = requests.fence.session_id
+        self.is_model = any(route.is_model for route in routes.values())
         self._requests = requests
         self._routes = routes
         self._held: tuple[str, float] | None = None

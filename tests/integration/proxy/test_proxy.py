@@ -280,6 +280,19 @@ def test_metered_usage_replaces_the_programs_tokens(site):
     assert (second.total_tokens, second.cost_usd) == (15, pytest.approx(0.5 - first.cost_usd))
 
 
+def test_end_of_a_turn_waits_only_for_model_requests(site, monkeypatch):
+    attempt, gate, ready = site.begin(env={**BOUND, "TOKEN": {"secret": "bound"}}), threading.Event(), []
+    monkeypatch.setattr(attempt.assignment.requests._changed, "wait_for", lambda done, seconds: ready.append(done()))
+    site.provider.replies.extend([Reply(body=[gate])] * 2)
+    with ExitStack() as stack:
+        stack.callback(gate.set)
+        for name in ("TOKEN", "KEY"):
+            headers = {"authorization": attempt.env[name]}
+            stack.enter_context(site.worker.http.stream("GET", attempt.env["OAH_PROXY_URL"], headers=headers))
+            finish(attempt)
+    assert ready == [True, False]
+
+
 def test_cost_that_the_program_reports_late_counts_once(site):
     first = site.begin()
     first.ask(), first.ask()
