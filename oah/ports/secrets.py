@@ -70,13 +70,13 @@ def require_resolved(secrets: Secrets, name: str, workspace_id: WorkspaceId) -> 
     """Return a secret with its origin, or raise `AgentError` (`secret_missing`)."""
     secret = secrets.resolve_secret(name, workspace_id)
     if secret is None:
-        raise _describe_missing(name)
+        raise _describe_missing(name, " (with `--origin URL` to keep it from the agent)")
     return secret
 
 
-def _describe_missing(name: str) -> AgentError:
+def _describe_missing(name: str, advice: str = "") -> AgentError:
     return AgentError(
         f"there is no secret named {name}",
         code="secret_missing",
-        hint=f"run `oah secret set {name}`, or give the worker OAH_SECRET_{name} or a file in OAH_SECRETS_DIR",
+        hint=f"run `oah secret set {name}`{advice}, or give the worker OAH_SECRET_{name} or a file in OAH_SECRETS_DIR",
     )

@@ -46,7 +46,12 @@ SPARE_CONNECTIONS = 128
 _THREADS = 4
 _SAVE_RETRY_SECONDS = 2
 _STOP_SECONDS = 5
-_UNKNOWN = Refuse(401, "authentication_error", "the request has no placeholder of a session on this worker")
+_UNKNOWN = Refuse(
+    401,
+    "authentication_error",
+    "the request has no placeholder of a session on this worker; "
+    "send it unencoded in the header Authorization, X-Api-Key, Api-Key or X-Goog-Api-Key",
+)
 _BUSY = Refuse(503, "overloaded_error", "the worker's proxy has too many open requests")
 
 

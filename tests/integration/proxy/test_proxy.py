@@ -115,6 +115,9 @@ def test_rotation_and_deletion_apply_to_the_next_request(site):
     assert attempt.ask().status_code == 401
     assert [each.headers["x-api-key"] for each in site.provider.requests] == ["the-second-key"]
     assert finish(attempt).error_code == "secret_missing"
+    with pytest.raises(AgentError) as missing:
+        site.begin("s2")
+    assert "--origin" in missing.value.hint
 
 
 def test_warm_agent_keeps_its_placeholder_and_each_run_its_usage(site):
