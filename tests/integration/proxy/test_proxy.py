@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import os
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -409,16 +410,18 @@ def test_rate_limit_holds_the_key_on_all_workers_until_it_is_rotated(site, monke
     monkeypatch.setattr("oah.worker.state.provider_requests._POLL", timedelta(seconds=0.05))
     site.provider.replies.append(Reply(429, [b"slow down"], {"retry-after": "600"}))
     site.secrets.put("default", "spare", "another-key", by="test", origin=site.provider.url)
-    attempts, responses = (site.begin(), site.begin("s2", on=site.other)), []
-    with ThreadPoolExecutor() as pool:
+    count, workers, responses = 20 if os.environ.get("OAH_TEST_FULL") else 2, (site.worker, site.other), []
+    attempts = [site.begin(f"held-{number}", on=workers[number % 2]) for number in range(count)]
+    with ThreadPoolExecutor(count) as pool:
         for attempt in attempts:
             responses.append(pool.submit(attempt.ask))
             assert eventually(lambda attempt=attempt: site.wait_reason(attempt)).code == "provider_rate_limit"
         assert len(site.provider.requests) == 1
         assert site.begin("s3", {"KEY": {"secret": "spare"}}).ask().status_code == 200
         site.secrets.put("default", "bound", "the-second-key", by="test")
-        assert [each.result().status_code for each in responses] == [200, 200]
-    assert [site.wait_reason(each) for each in attempts] == [None, None]
+        assert [each.result().status_code for each in responses] == [200] * count
+    assert [site.wait_reason(each) for each in attempts] == [None] * count
+    assert [finish(each).status for each in attempts] == [TurnStatus.COMPLETED] * count
 
 
 def test_held_request_is_dropped_when_its_agent_leaves(site):
