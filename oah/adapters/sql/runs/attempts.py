@@ -32,7 +32,14 @@ from oah.adapters.sql.runs.retries import QueuedRetry, find_deferred_run, queue_
 from oah.adapters.sql.runs.runs import find_fenced_run
 from oah.adapters.sql.runs.steps import find_open_question
 from oah.adapters.sql.runs.uploads import delete_written_uploads
-from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS, run_attempts, run_events, runs, session_owners, workspaces
+from oah.adapters.sql.schema.runs import (
+    ATTEMPT_TIMEOUT_REASONS,
+    run_attempts,
+    run_events,
+    runs,
+    session_owners,
+    workspaces,
+)
 from oah.adapters.sql.usage import record_reports
 from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
