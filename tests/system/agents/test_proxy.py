@@ -1,7 +1,15 @@
 """Real agent programs work through the worker's proxy, without their key and under a limit."""
 
+import os
+import re
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
 import pytest
 
+from oah.adapters.homes.snapshots.store import zstd
+from oah.ports.proxy import PLACEHOLDER_PATTERN
 from tests.support import eventually
 from tests.support.conformance import SECONDS
 from tests.support.mock_llm import TOKENS
@@ -12,23 +20,71 @@ pytestmark = pytest.mark.timeout(900)
 VARIABLES = {"claude-code-acp": "ANTHROPIC_API_KEY", "codex-acp": "OPENAI_API_KEY"}
 FIRST, SECOND = "dummy-first-Zq81mVx07LbT", "dummy-second-9HyK2dNf6Pg"
 
+AGENTS = chosen_adapters() if os.environ.get("OAH_TEST_FULL") else chosen_adapters()[-1:]
+ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 
-@pytest.mark.parametrize("agent", chosen_adapters()[-1:])  # One program keeps the suite short.
+
+def read_processes(fleet):
+    """Yield the environment and the arguments of each process that the fleet has started."""
+    for pid in fleet.pids.values():
+        for process in psutil.Process(pid).children(recursive=True):
+            with suppress(psutil.NoSuchProcess, psutil.AccessDenied):
+                yield repr((process.environ(), process.cmdline())).encode()
+
+
+def read_files(directory):
+    """Yield the content of each file. A running agent may delete its temporary files meanwhile."""
+    for parent, _, names in os.walk(directory):
+        for path in filter(Path.is_file, (Path(parent, name) for name in names)):
+            with suppress(FileNotFoundError, PermissionError):
+                yield path.read_bytes()
+
+
+def read_results(client, session, runs):
+    """Yield what the API returns about a session and its finished runs."""
+    yield repr((client.session(session), client.secrets())).encode()
+    for run in runs:
+        documents = [read(run) for read in (client.run, client.result, client.steps, client.attempts)]
+        yield repr((documents, list(client.stream(run, timeout=SECONDS)))).encode()
+
+
+def assert_keys_are_nowhere(fleet, session, runs, placeholder):
+    files = list(read_files(fleet.data_dir))
+    places = {
+        "processes": list(read_processes(fleet)),
+        "files": files,
+        "snapshots": [zstd.ZstdDecompressor().decompress(each) for each in files if each.startswith(ZSTD_MAGIC)],
+        "results": list(read_results(fleet.client, session, runs)),
+    }
+
+    def find(text):
+        return [name for name, parts in places.items() if any(text.encode() in part for part in parts)]
+
+    assert find(FIRST) == find(SECOND) == []
+    assert find(placeholder)[:3] == ["processes", "files", "snapshots"]  # The search would find a key.
+
+
+@pytest.mark.parametrize("agent", AGENTS)
 def test_bound_key_is_rotated_and_a_limit_stops_a_loop(stack, agent):
     client, model, program = stack.fleet.client, stack.model, PROGRAMS[program_of(agent)]
     model.forget()
     client.set_secret(agent, FIRST, origin=model.url)
     session = client.create_session(agent, env={VARIABLES[agent]: {"secret": agent}}, permissions="all")
     loop = model.plan(*[program.call_shell("env > seen", escalate=False)] * 20)
-    stopped = client.wait(client.submit(session, loop, max_tokens=5 * TOKENS), timeout=SECONDS)
-    assert stopped["error"]["code"] == "usage_limit"
-    assert len(model.requests) == 3
+    model.hold(loop)
+    run = client.submit(session, loop, max_tokens=5 * TOKENS)
+    eventually(lambda: model.requests, within=SECONDS)
+    client.set_secret(agent, SECOND)  # In the middle of a turn, so no restart can supply the new key.
+    model.let_go()
+    stopped = client.wait(run, timeout=SECONDS)
+    assert (stopped["error"]["code"], stopped["attempt"]) == ("usage_limit", 1)
+    assert [each.key for each in model.requests] == [FIRST, SECOND, SECOND]
     seen = client.download_file(session, "seen").decode()
-    assert (f"{VARIABLES[agent]}=oah-" in seen, FIRST in seen) == (True, False)
+    placeholder = re.search(f"(?m)^{VARIABLES[agent]}=({PLACEHOLDER_PATTERN})$", seen)[1]
 
-    client.set_secret(agent, SECOND)
-    assert client.execute(model.plan("done"), session=session, timeout=SECONDS)["output"] == "done"
-    assert (model.requests[0].key, model.requests[-1].key) == (FIRST, SECOND)
-    assert any(loop in str(each.body) for each in model.requests if each.key == SECOND)
+    continued = client.wait(client.submit(session, model.plan("done")), timeout=SECONDS)
+    assert client.result(continued)["output"] == "done"
+    assert any(loop in str(each.body) and each.key == SECOND for each in model.requests[3:])
     eventually(lambda: client.session(session)["usage"]["input_tokens"] == TOKENS * len(model.requests))
+    assert_keys_are_nowhere(stack.fleet, session, (stopped, continued), placeholder)
     client.close_session(session)
