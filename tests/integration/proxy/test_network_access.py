@@ -9,11 +9,13 @@ from sqlalchemy import update
 
 from oah.adapters.sql.schema.runs import sessions
 from oah.adapters.sql.store import open_store
+from oah.api.schemas.options import session_option_fields
 from oah.core.model.run import ReadyClass
 from oah.core.policy.admission import Rules
 from oah.core.specs.session import SessionSpec
-from oah.errors import AgentError, Forbidden
+from oah.errors import AgentError, Forbidden, Unavailable
 from oah.services.runs.children import ChildRunRules, load_parent_scope
+from oah.services.runs.fork import ForkSession
 from oah.worker.execution.network_access import NetworkAccess
 from oah.worker.state.assignments import Assignment
 from tests.support import worker_doubles
@@ -37,7 +39,7 @@ def site(sqlite_url):
             driver.submit(session, session)
             started = driver.start(session)
             assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE)
-            NetworkAccess(context, lambda: None).restrict(assignment, env or {}, warm=False)
+            NetworkAccess(context, lambda: None).restrict(assignment, env or {})
             return assignment
 
         yield SimpleNamespace(**locals())
@@ -66,6 +68,18 @@ def test_workspace_list_narrows_older_sessions_and_their_provider(site):
     assert refused.value.code == "hosts_forbidden"
 
 
+def test_database_outage_after_the_start_stops_only_a_run_under_a_list(site, monkeypatch):
+    def fail(workspace):
+        raise Unavailable("no database")
+
+    site.begin("earlier")
+    monkeypatch.setattr(site.store.access, "get_workspace", fail)
+    assert site.begin("free").network is None
+    site.store.access.update_workspace("default", {"allowed_hosts": []}, by="test")
+    with pytest.raises(Unavailable):
+        site.begin("listed")
+
+
 def test_descendants_and_their_setup_stay_within_the_parents_lists(site):
     repository = {"url": "https://git.test/a.git", "setup_hosts": ["b.test:443"]}
     parent = site.begin("a", allowed_hosts=["a.test:443"], repository=repository)
@@ -91,3 +105,20 @@ def test_agent_can_only_narrow_the_lists_of_a_child_session(site):
         with pytest.raises(Forbidden) as refused:
             create(**fields)
         assert refused.value.code == "hosts_forbidden"
+
+
+def test_fork_of_a_child_session_does_not_allow_the_base_url_that_an_agent_chose(site):
+    scope = load_parent_scope(site.store, site.begin("a", allowed_hosts=["a.test"]).fence, ChildRunRules())
+    parts = {"clock": site.context.clock, "ids": site.context.ids, "agents": None, "rules": Rules()}
+    child, _ = scope.create_session(SessionSpec.parse({"allowed_hosts": []}), None, **parts)
+    ids = SimpleNamespace(new=lambda kind: "fork")
+    fork, _ = ForkSession(sessions=site.store.sessions, runs=None, snapshots=None, uploads=None, ids=ids)(
+        child, None, None
+    )
+    site.driver.submit(fork.id)
+    started = site.driver.start(fork.id)
+    assignment = Assignment(started, fence_of(started), ReadyClass.INTERACTIVE)
+    with pytest.raises(AgentError) as refused:
+        NetworkAccess(site.context, lambda: None).restrict(assignment, {"BASE": "https://c.test"})
+    assert refused.value.code == "hosts_forbidden"
+    assert session_option_fields(fork.options) == {"allowed_hosts": []}

@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import os
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
+from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.proxy import exchange, server
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher
@@ -114,6 +116,9 @@ def test_rotation_and_deletion_apply_to_the_next_request(site):
     assert attempt.ask().status_code == 401
     assert [each.headers["x-api-key"] for each in site.provider.requests] == ["the-second-key"]
     assert finish(attempt).error_code == "secret_missing"
+    with pytest.raises(AgentError) as missing:
+        site.begin("s2")
+    assert "--origin" in missing.value.hint
 
 
 def test_warm_agent_keeps_its_placeholder_and_each_run_its_usage(site):
@@ -190,6 +195,14 @@ def test_requests_follow_the_workers_own_proxy_and_share_no_cookies(site, monkey
     assert [(each.path, each.headers["cookie"]) for each in company.requests] == [
         (f"{site.provider.url}/v1/messages", None)
     ] * 2
+
+
+def test_proxy_trusts_the_certificates_in_a_variable_that_a_profile_names(site, certificate, monkeypatch):
+    monkeypatch.setenv("CODEX_CA_CERTIFICATE", str(certificate[0]))
+    site.other.profiles = [load_profiles()["codex-acp"]]
+    with scripted_provider(certificate) as gateway:
+        site.secrets.put("default", "bound", KEY, by="test", origin=gateway.url)
+        assert [each.ask().status_code for each in (site.begin(), site.begin("s2", on=site.other))] == [502, 200]
 
 
 # --- streams and bounds ---
@@ -269,6 +282,19 @@ def test_metered_usage_replaces_the_programs_tokens(site):
     attempt.ask()
     second = finish(attempt, replace(DONE, usage=Usage(cost_usd=0.5))).usage
     assert (second.total_tokens, second.cost_usd) == (15, pytest.approx(0.5 - first.cost_usd))
+
+
+def test_end_of_a_turn_waits_only_for_model_requests(site, monkeypatch):
+    attempt, gate, ready = site.begin(env={**BOUND, "TOKEN": {"secret": "bound"}}), threading.Event(), []
+    monkeypatch.setattr(attempt.assignment.requests._changed, "wait_for", lambda done, seconds: ready.append(done()))
+    site.provider.replies.extend([Reply(body=[gate])] * 2)
+    with ExitStack() as stack:
+        stack.callback(gate.set)
+        for name in ("TOKEN", "KEY"):
+            headers = {"authorization": attempt.env[name]}
+            stack.enter_context(site.worker.http.stream("GET", attempt.env["OAH_PROXY_URL"], headers=headers))
+            finish(attempt)
+    assert ready == [True, False]
 
 
 def test_cost_that_the_program_reports_late_counts_once(site):
@@ -391,16 +417,18 @@ def test_rate_limit_holds_the_key_on_all_workers_until_it_is_rotated(site, monke
     monkeypatch.setattr("oah.worker.state.provider_requests._POLL", timedelta(seconds=0.05))
     site.provider.replies.append(Reply(429, [b"slow down"], {"retry-after": "600"}))
     site.secrets.put("default", "spare", "another-key", by="test", origin=site.provider.url)
-    attempts, responses = (site.begin(), site.begin("s2", on=site.other)), []
-    with ThreadPoolExecutor() as pool:
+    count, workers, responses = 20 if os.environ.get("OAH_TEST_FULL") else 2, (site.worker, site.other), []
+    attempts = [site.begin(f"held-{number}", on=workers[number % 2]) for number in range(count)]
+    with ThreadPoolExecutor(count) as pool:
         for attempt in attempts:
             responses.append(pool.submit(attempt.ask))
             assert eventually(lambda attempt=attempt: site.wait_reason(attempt)).code == "provider_rate_limit"
         assert len(site.provider.requests) == 1
         assert site.begin("s3", {"KEY": {"secret": "spare"}}).ask().status_code == 200
         site.secrets.put("default", "bound", "the-second-key", by="test")
-        assert [each.result().status_code for each in responses] == [200, 200]
-    assert [site.wait_reason(each) for each in attempts] == [None, None]
+        assert [each.result().status_code for each in responses] == [200] * count
+    assert [site.wait_reason(each) for each in attempts] == [None] * count
+    assert [finish(each).status for each in attempts] == [TurnStatus.COMPLETED] * count
 
 
 def test_held_request_is_dropped_when_its_agent_leaves(site):
