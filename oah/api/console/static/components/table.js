@@ -13,9 +13,11 @@ export function Table({ rows, columns, selection, empty, hint }) {
   const all = selection?.rows?.length === rows.length;
   const checkbox = (label, checked, onChange) =>
     html`<td class="select"><input type="checkbox" aria-label=${label} checked=${checked} onChange=${onChange} /></td>`;
+  const renderCell = (heading, content) =>
+    html`<td data-label=${heading} class=${content === NONE ? "blank" : null}>${content}</td>`;
   const renderRow = (row) => html`<tr key=${row.id}>
     ${selection && checkbox(`Select ${row.id}`, selection.has(row), () => selection.toggle(row))}
-    ${shown.map(([heading, cell]) => html`<td data-label=${heading}>${cell(row) ?? NONE}</td>`)}
+    ${shown.map(([heading, cell]) => renderCell(heading, cell(row) ?? NONE))}
   </tr>`;
   return html`<div class="table ${shown.length > 2 ? "wide" : ""}" tabindex="0">
     <table>
