@@ -22,7 +22,7 @@ from oah.ports.store.types import RunFence
 _SESSIONS_PER_TRANSACTION = 100
 
 
-class SqlRepositoryStore(Repository):
+class GitDefinitionRepository(Repository):
     """Implements `RepositoryStore`."""
 
     def put_repository(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str) -> None:

@@ -14,7 +14,7 @@ from oah.adapters.sql.db.instrumented import InstrumentedDatabase
 from oah.adapters.sql.fleet.commands import CommandRepository
 from oah.adapters.sql.fleet.cordons import CordonRepository
 from oah.adapters.sql.fleet.rollouts import RolloutRepository
-from oah.adapters.sql.git_repositories import SqlRepositoryStore
+from oah.adapters.sql.git_repositories import GitDefinitionRepository
 from oah.adapters.sql.logins import LoginRepository
 from oah.adapters.sql.maintenance.dead_letters import DeadLetterRepository
 from oah.adapters.sql.maintenance.jobs import JobRepository
@@ -84,7 +84,7 @@ class SqlStore:
         self.agent_steps = AgentStepRepository(database, telemetry)
         self.run_history = RunHistoryRepository(database, telemetry)
         self.usage = UsageRepository(database, telemetry)
-        self.repositories = SqlRepositoryStore(database, telemetry)
+        self.repositories = GitDefinitionRepository(database, telemetry)
         self.watches = WatchRepository(database, telemetry)
         self.watch_threads = ThreadRepository(database, telemetry)
         self.uploads = UploadRepository(database, telemetry)

@@ -352,11 +352,6 @@ class LeaseTable:
         with self._lock:
             return sum(map(attrgetter("suspect"), self._entries.values()))
 
-    def has_unconfirmed(self) -> bool:
-        """Return whether any lease that Redis reported as lost awaits a SQL check."""
-        with self._lock:
-            return any(e.unconfirmed for e in self._entries.values())
-
     def __len__(self) -> int:
         with self._lock:
             return len(self._entries)

@@ -109,7 +109,7 @@ def test_lost_lease_drops_claim_but_defers_started_run_to_mark() -> None:
     table = table_with_a_claim()
     table.record_start(started(), T, begun_at=101.0)
     table.flag_unconfirmed([HeldLease(S, T)])
-    assert table.has_unconfirmed()
+    assert table.get(S, T).unconfirmed
     back, lost = table.apply_mark([(S, T)], frozenset({S}), begun_at=102.0)
     assert [entry.session_id for entry in back] == [S] and lost == []
     back, lost = table.apply_mark([(S, T)], frozenset(), begun_at=103.0)
