@@ -140,6 +140,7 @@ def test_sleeping_run_holds_no_lease_is_no_demand_and_is_never_recovered(make_wo
     assert (scene.run.status, scene.run.recovery, scene.place) == ("waiting_tool", None, Placement.HELD)
     assert scene.world.store.owners.list_owners() == []
     assert scene.world.store.stats.count_runs_by_lane()[LANE].hostless == portable
+    assert scene.questions.list_tied_workers() == (set() if portable else {scene.run.worker_id})
     assert scene.questions.get_open_question(RunCaller(scene.id)).number == scene.number
     with pytest.raises(Conflict, match="waiting for an answer"):
         scene.world.store.steps.resume_run(RunCaller(scene.id))

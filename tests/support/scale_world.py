@@ -139,6 +139,9 @@ class SimulatedStore(StoreOverrides):
             if unit.id in ids
         ]
 
+    def list_tied_workers(self) -> set[WorkerId]:
+        return self._world.tied
+
     def filter_names_owning_sessions(self, names: Sequence[str], *, host: str | None = None) -> set[str]:
         return {unit.name for unit in self._world.units.values() if unit.name in names and unit.busy + unit.parked}
 
@@ -155,6 +158,8 @@ class ScaleWorld:
         self.others: list[WorkerReport] = []
         """Workers of the pool that its target does not have."""
         self.bound: dict[str, int] = {}
+        self.tied: set[WorkerId] = set()
+        """Workers with a sleeping run that no other host can restore."""
         self.interrupted: list[str] = []
         self.ended: list[str] = []
         self.target = FakeTarget(self)
@@ -238,6 +243,7 @@ class ScaleWorld:
         signals = Signals(
             ready=self.ready,
             running=sum(each.busy for each in (*self.units.values(), *self.others)),
+            waiting=len(self.tied),
             slots=sum(each.slots for each in taking),
             idle_slots=sum(each.slots - each.busy for each in taking),
             sure=self.sure,

@@ -2,7 +2,7 @@
 
 A selected worker stops accepting runs and is removed once both its report and the store show that it has no work. A
 worker that has stopped reporting is removed after a timeout, if the store shows that it owns no sessions. Missing
-information alone never justifies removal.
+information alone never justifies removal. A worker stays while it has the only copy of a sleeping run's files.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import IntEnum
+from itertools import takewhile
 
 from oah.core.model.scaling import PendingRemoval
 from oah.core.model.worker import WorkerReport
@@ -33,7 +34,7 @@ class Member:
     """A worker of the scale target.
 
     If `report` is None, the worker has not reported for `silent`. `chosen` is the time since it was selected for
-    removal.
+    removal. `tied` means that a sleeping run can wake only on this worker's host.
     """
 
     name: str
@@ -41,6 +42,7 @@ class Member:
     silent: timedelta = timedelta(0)
     removal: PendingRemoval | None = None
     chosen: timedelta = timedelta(0)
+    tied: bool = False
 
     @property
     def is_unschedulable(self) -> bool:
@@ -66,6 +68,8 @@ class _Rank(IntEnum):
     BUSY = 6
     WAITING = 7
     """Has a waiting run, so its drain may last until a person answers."""
+    TIED = 8
+    """Has the files of a sleeping run, which a drain cannot move."""
 
 
 def rank_for_removal(members: Sequence[Member], rules: Rules) -> list[str]:
@@ -87,10 +91,18 @@ def can_remove(member: Member, rules: Rules, *, owns: bool, has_run: bool) -> bo
         return False
     if member.report is None:
         return member.silent >= rules.missing and not owns
-    return member.is_unschedulable and member.idle and not has_run
+    return member.is_unschedulable and member.idle and not has_run and not member.tied
+
+
+def count_kept(members: Sequence[Member], order: Sequence[str]) -> int:
+    """Return the smallest size that keeps every tied worker, if the target removes workers in this order."""
+    tied = {member.name for member in members if member.tied}
+    return len(members) - len(list(takewhile(lambda name: name not in tied, order))) if tied else 0
 
 
 def _rank(member: Member, rules: Rules) -> _Rank | None:
+    if member.tied:
+        return _Rank.TIED
     if member.removal is not None:
         return _rank_pending_removal(member, member.removal, rules)
     if member.report is None:

@@ -36,7 +36,7 @@ class Reason(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Signals:
-    """Observed load. All counts except `starting` are in runs or slots.
+    """Observed load. All counts except `starting` and `kept` are in runs or slots.
 
     Attributes:
         running: Runs that hold a slot.
@@ -44,6 +44,7 @@ class Signals:
         blocked: Idle slots that workers cannot fill, such as for lack of memory. `slots` excludes them.
         stalled: Further such slots, on workers without runs. New workers may be as useless, so waits then add none.
         starting: Units that were requested but are not yet reporting.
+        kept: Units that must stay, so that sleeping runs keep their hosts.
         sure: False if the registry or a store did not respond, or reported an unexplained drop.
     """
 
@@ -56,6 +57,7 @@ class Signals:
     slots: int = 0
     idle_slots: int = 0
     starting: int = 0
+    kept: int = 0
     oldest_wait: timedelta = timedelta(0)
     wait_p95: timedelta | None = None
     sure: bool = True
@@ -178,6 +180,8 @@ def _compute_pressures(signals: Signals, rules: Rules, *, current: int, history:
         "running": math.ceil(signals.occupied / rules.slots_per_unit),
         "alive": 1 if demand or signals.waiting or signals.subagent_ready else 0,
     }
+    if signals.kept:
+        units["sleeping"] = signals.kept
     if signals.subagent_ready > 0:
         units["subagent"] = math.ceil((signals.occupied + rules.subagent_reserve) / rules.slots_per_unit)
     unserved = signals.ready - signals.starting * rules.slots_per_unit  # starting units will take the rest

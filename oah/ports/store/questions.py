@@ -99,6 +99,10 @@ class QuestionStore(Protocol):
         """
         ...
 
+    def list_tied_workers(self) -> set[WorkerId]:
+        """Return the workers on which runs fell asleep that no other host can restore."""
+        ...
+
     def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
         """Emit `run.answered` for an automatic answer. Return the event number, or 0 if fenced out."""
         ...

@@ -155,7 +155,8 @@ class Autoscaler:
             self._continue_decision(observation, observation.open)
             return
         history = self._history if self._history is not None else self._load_history(now)
-        signals = replace(observation.view.signals, starting=observation.count_starting(self._rules.shrinking.missing))
+        starting = observation.count_starting(self._rules.shrinking.missing)
+        signals = replace(observation.view.signals, starting=starting, kept=self._count_kept(observation))
         rules = self._rules.scaling
         decision = scaling.decide(signals, rules, current=observation.remaining_size, history=history, now=now)
         decision_inputs = serialize_inputs(
@@ -168,6 +169,14 @@ class Autoscaler:
             self._apply_decision(observation, decision, decision_inputs)
         self._history = decision.history
         self._next_evaluation_at = now + (self._rules.every - DRAIN_POLL_INTERVAL / 2).total_seconds()
+
+    def _count_kept(self, observation: PoolObservation) -> int:
+        """Count the tied workers, and those that the target can remove only after one of them."""
+        members = observation.members
+        if self._target is None or not any(each.tied for each in members):
+            return 0
+        best = scale_down.rank_for_removal(members, self._rules.shrinking)
+        return scale_down.count_kept(members, self._choose(observation, best, observation.state.size))
 
     # --- history ---
 

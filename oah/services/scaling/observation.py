@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
+from oah.core.model.ids import WorkerId, worker_name
 from oah.core.model.scaling import PendingRemoval
 from oah.core.model.worker import WorkerReport
 from oah.core.policy.pool_capacity import sum_capacity
@@ -135,6 +136,8 @@ class PoolObserver:
             for name in [each for each in timers if each and each not in state.members]:
                 del timers[name]
         members = tuple(self._build_member(name, reports.get(name), row, db_now) for name in state.members)
+        if view.signals.waiting and state.host is None:  # on a single host, any worker can wake a run
+            members = _mark_tied(members, self._store.questions.list_tied_workers())
         observation = PoolObservation(state, view, members, row)
         foreign = row is not None and row.target != (NO_SCALE_TARGET if target is None else target.name)
         foreign_for = timedelta(seconds=self.track_duration("foreign", "", holds=foreign))
@@ -168,6 +171,17 @@ class PoolObserver:
         if removing >= RETRY_INTERVAL.total_seconds():
             departure = replace(departure, removing=False)
         return replace(member, removal=departure, chosen=today - departure.since)
+
+
+def _mark_tied(members: Iterable[Member], tied: Iterable[WorkerId]) -> tuple[Member, ...]:
+    """Match by name, because a restarted worker keeps its disk. Skip workers that are silent or being removed."""
+    names = set(map(worker_name, tied))
+    return tuple(
+        replace(each, tied=True)
+        if each.name in names and each.report is not None and not (each.removal and each.removal.removing)
+        else each
+        for each in members
+    )
 
 
 def _restrict_to_target(view: PoolView, state: TargetState) -> PoolView:

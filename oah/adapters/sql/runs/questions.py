@@ -169,6 +169,12 @@ class QuestionRepository(StepRepository):
                         woken.append((SessionId(row.session_id), number))
         return woken
 
+    def list_tied_workers(self) -> set[WorkerId]:
+        """See ports.store.questions.QuestionStore."""
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            return set(map(WorkerId, connection.execute(sleep.select_tied_workers()).scalars()))
+
     def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
         """Append an answer event and return its number, or 0 if the fence no longer matches."""
         with self._transaction([fence.session_id]) as transaction:

@@ -54,6 +54,11 @@ def select_due(*, everyone: bool) -> Select[tuple[str, str]]:
     return asleep if everyone else asleep.where(or_(runs.c.cancel_requested_at.is_not(None), _IS_LATE, ~unanswered))
 
 
+def select_tied_workers() -> Select[tuple[str]]:
+    """Select the workers that sleeping runs still name."""
+    return select(runs.c.worker_id).where(text(ACTIVE), runs.c.claim_token.is_(None), runs.c.worker_id.is_not(None))
+
+
 def wake(transaction: Transaction, run_id: RunId, *, everyone: bool) -> int:
     """Queue or end a sleeping run if it is still due, and return the event number or 0."""
     connection = transaction.connection
