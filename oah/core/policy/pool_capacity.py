@@ -1,12 +1,13 @@
 """Add up the capacity that a pool's workers report, for the autoscaler and the pool load.
 
-An idle slot is blocked if its worker cannot fill it: the worker is under pressure, has too many waiting runs or lacks
-the memory for another agent. Blocked slots count as occupied, so a pool grows when they keep a ready run waiting.
+An idle slot is blocked if its worker cannot fill it: the worker is under pressure, has too many waiting runs, lacks
+the memory for another agent or is cordoned. Blocked slots count as occupied, so a pool grows when they keep a ready run
+waiting.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from oah.core.model.worker import WorkerReport
@@ -18,6 +19,8 @@ class Needs:
 
     ready: Collection[str] = ()
     active: Collection[str] = ()
+    ready_slots: int = 0
+    """The slots that the ready runs need."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,8 +33,11 @@ class Capacity:
     stalled: int = 0
 
 
-def sum_capacity(workers: Iterable[WorkerReport], needs: Needs) -> Capacity:
-    """Return the capacity of the workers that are neither cordoned nor draining.
+def sum_capacity(workers: Sequence[WorkerReport], needs: Needs) -> Capacity:
+    """Return the capacity of the workers that are not draining.
+
+    A cordoned worker's idle slots are blocked only while the other workers lack room. The pool then grows, and later
+    removes the cordoned worker first.
 
     A worker without runs can only be blocked by its machine or by a failed check, and a new worker may share the cause.
     Only one such worker counts as blocked, and only while a run is ready, so that the pool tries one more and stops.
@@ -40,10 +46,13 @@ def sum_capacity(workers: Iterable[WorkerReport], needs: Needs) -> Capacity:
     unfilled = [(worker, max(worker.capacity - worker.used_slots - free, 0)) for worker, free in serving]
     on_empty = [count for worker, count in unfilled if not worker.holds_runs]
     trial = max(on_empty, default=0) if needs.ready else 0
+    free_slots = sum(free for _, free in serving)
+    cordoned = [worker for worker in workers if worker.cordoned and not worker.draining]
+    closed = sum(max(each.capacity - each.used_slots, 0) for each in cordoned) if needs.ready_slots > free_slots else 0
     return Capacity(
         usable=sum(min(worker.used_slots, worker.capacity) + free for worker, free in serving),
-        free=sum(free for _, free in serving),
-        blocked=sum(count for worker, count in unfilled if worker.holds_runs) + trial,
+        free=free_slots,
+        blocked=sum(count for worker, count in unfilled if worker.holds_runs) + trial + closed,
         stalled=sum(on_empty) - trial,
     )
 

@@ -231,7 +231,11 @@ def build_pool_view(
     waits = merge_histograms(buckets for worker in workers for buckets in worker.waits_now.values())
     scalable = [depth for depth in ready if depth not in unserved and depth.lane.host not in bound]
     claimable = [depth for depth in scalable if depth.sessions > depth.capped]
-    needs = Needs(ready={depth.lane.profile for depth in claimable}, active={lane.profile for lane in runs})
+    needs = Needs(
+        ready={depth.lane.profile for depth in claimable},
+        active={lane.profile for lane in runs},
+        ready_slots=sum(waiting.values()) if claimable else 0,
+    )
     capacity = sum_capacity(workers, needs)
     suspects = sum(depth.sessions - depth.capped for depth in claimable if depth.ready_class is ReadyClass.SUSPECT)
     demand = sum(waiting.values()) + running + capacity.blocked

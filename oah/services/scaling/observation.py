@@ -138,7 +138,7 @@ class PoolObserver:
         members = tuple(self._build_member(name, reports.get(name), row, db_now) for name in state.members)
         if view.signals.waiting and state.host is None:  # on a single host, any worker can wake a run
             members = _mark_tied(members, self._store.questions.list_tied_workers())
-        observation = PoolObservation(state, view, members, row)
+        observation = PoolObservation(state, self._block_drained(view, members), members, row)
         foreign = row is not None and row.target != (NO_SCALE_TARGET if target is None else target.name)
         foreign_for = timedelta(seconds=self.track_duration("foreign", "", holds=foreign))
         pending_for = timedelta(seconds=self.track_duration("lacking", "", holds=observation.pending_units > 0))
@@ -156,6 +156,21 @@ class PoolObserver:
     def database_now(self) -> datetime:
         """Return the database's current time."""
         return datetime.fromtimestamp(self._store.now(), UTC)
+
+    def _block_drained(self, view: PoolView, members: Iterable[Member]) -> PoolView:
+        """Treat a worker that stays after an operator's drain like a cordoned one.
+
+        The delay excludes workers that are about to exit, or that have just returned to service.
+        """
+        signals, slots = view.signals, 0
+        for each in members:
+            report = each.report if each.removal is None and each.idle else None
+            seconds = self.track_duration("drained", each.name, holds=report is not None and report.draining)
+            if report is not None and seconds >= RETRY_INTERVAL.total_seconds():
+                slots += report.capacity
+        if signals.ready <= signals.idle_slots:
+            return view
+        return replace(view, signals=replace(signals, blocked=signals.blocked + slots))
 
     def _build_member(
         self, name: str, report: WorkerReport | None, row: ScaleDecision | None, today: datetime | None

@@ -144,7 +144,8 @@ def test_statistics_agree_across_api_cli_metrics_and_sql(apis: Deployment) -> No
     for pool in ("default", "gpu"):
         ready = sum(count for (of, _), count in eligible.items() if of == pool)
         assert (pools[pool]["ready"], pools[pool]["running"]) == (ready, running[pool])
-        assert pools[pool]["load"] == ready + running[pool] == apis.client().pool_metric(pool)["value"]
+        blocked = 4 if pool == "default" else 0  # the slots of the cordoned worker
+        assert pools[pool]["load"] == ready + running[pool] + blocked == apis.client().pool_metric(pool)["value"]
         for figure in ("load", "ready", "running", "waiting", "slots", "idle_slots", "workers"):
             assert shown[f'oah_pool_{figure}{{pool="{pool}"}}'] == pools[pool][figure], figure
     assert {(lane["lane"].split("/")[0], lane["class"]): lane["sessions"] for lane in queue["lanes"]} == eligible

@@ -38,3 +38,15 @@ def test_worker_returns_to_service_if_a_run_fell_asleep_as_it_was_chosen(world):
     world.units[name].busy, world.tied = 0, {world.units[name].id}
     world.passes(leader, 4)
     assert world.units[name].commands == ["drain", "uncordon"]
+
+
+def test_worker_that_stays_after_a_drain_is_replaced_when_a_run_waits(world):
+    world.have(busy=0, idle=1)
+    world.units["w1"].cordoned = world.units["w1"].draining = True
+    world.ready = 1
+    leader = world.leader()
+    world.passes(leader, 15)
+    assert world.target.writes == [(2, ())]
+    world.ready, world.units["w2"].busy = 0, 1
+    world.passes(leader, 5)
+    assert world.ended == ["w1"]

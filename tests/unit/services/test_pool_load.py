@@ -69,10 +69,10 @@ def test_load_counts_ready_and_running_work_of_one_pool() -> None:
     scene.depth(100, pool="q")
     found = scene.signals("p", starting=2)
     assert found == Signals(
-        ready=7, subagent_ready=2, running=3, waiting=1, slots=8, idle_slots=6, starting=2,
+        ready=7, subagent_ready=2, running=3, waiting=1, slots=8, idle_slots=6, blocked=1, starting=2,
         oldest_wait=timedelta(seconds=7), sure=True,
     )  # fmt: skip
-    assert scene.signals.view("p").load == 10
+    assert scene.signals.view("p").load == 11
     assert scene.signals("nowhere") == Signals()
 
 
@@ -322,6 +322,14 @@ def test_pool_tries_one_more_worker_when_empty_workers_accept_nothing():
     sick = [worker(name, busy=0, pressure=("blobs",)) for name in "abc"]
     assert [suggest(sick[:count], ready=1) for count in (1, 2, 3)] == [(5, 2)] * 3
     assert suggest(sick)[0] == 0
+
+
+def test_pool_grows_only_while_cordons_keep_a_run_waiting():
+    closed = [worker(name, busy=0, cordoned=True) for name in "ab"]
+    assert suggest(closed, ready=1) == (9, 3)
+    assert suggest([*closed, worker("new", busy=0)], ready=1) == (1, 1)
+    assert suggest(closed)[0] == 0
+    assert suggest([worker("a", busy=0, cordoned=True, draining=True)], ready=1) == (1, 1)
 
 
 def test_each_suspect_needs_its_own_worker():
