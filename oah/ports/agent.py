@@ -161,7 +161,7 @@ class TurnRequest:
         continues: `input` is a notice that continues `ResumeInfo.open_turn`.
         follows_up: `input` is OAH's own prompt after the run's input. A rollback removes both turns.
         approval: Answers the turn's first question for a person, if that is about exactly the approved call.
-        progressed: Called in the slot thread by drivers that can continue a turn. Must not block.
+        progressed: Called by drivers that can continue a turn, from one thread at a time. Must not block.
     """
 
     _: KW_ONLY
@@ -335,7 +335,8 @@ class Agent(Protocol):
     def identify_only_call(self) -> str | None:
         """Return the digest of the call whose approval is all that a `waiting` turn still does, or else None.
 
-        The digest is empty if the call cannot be recognized later. Callable from any thread.
+        The digest is empty if the call cannot be recognized later. Reports the turn's latest progress, because the run
+        may now fall asleep. Callable from any thread.
         """
 
     def is_question_untouched(self) -> bool:

@@ -24,10 +24,17 @@ from tests.support import acp_agent, eventually
 from tests.support.terminals import Bench, bench, sleep_argument, sleeping_pids
 
 PROGRAM = json.dumps([sys.executable, "-I", "-S", acp_agent.__file__])
+SIGNALS = """[signals]
+files = ["{ref}.jsonl"]
+prompt = { when = "prompt", text = "prompt" }
+usage = { when = "tokens", input = "tokens" }
+end = { when = "end" }
+"""
 PROFILES = {
     "minimal": f"argv = {PROGRAM}",
     "full": f'argv = {PROGRAM}\nsteer = true\n[acp]\ntranscript = "{{ref}}.jsonl"\nmode = "ask"\nauth_method = "key"',
     "continuing": f'argv = {PROGRAM}\n[acp]\ntranscript = "{{ref}}.jsonl"\ncontinues = true',
+    "logging": f'argv = {PROGRAM}\n[acp]\ntranscript = "{{ref}}.jsonl"\ncontinues = true\n{SIGNALS}',
     "missing": 'argv = ["no-such-program"]',
     "crashing": 'argv = ["sh", "-c", "echo unknown flag >&2; exit 2"]',
     "silent": 'argv = ["sleep", "60"]\nready_seconds = 0.3',
@@ -286,6 +293,16 @@ def test_turn_that_cannot_continue_or_has_other_calls_stays_awake(harness: Bench
     agent = harness.open(profile)
     assert harness.turn(agent, script(*actions)).status == "waiting"
     eventually(lambda: agent.identify_only_call() is None)
+
+
+def test_usage_that_is_logged_after_the_question_is_reported_before_sleep(harness: Bench, tmp_path: Path) -> None:
+    agent, progress = harness.open("logging", home=str(tmp_path)), []
+    text = script(["log", {"prompt": "work"}], ["log", {"tokens": 2}], ["ask", "make"])
+    assert agent.run_turn(replace(REQUEST, input=text, progressed=progress.append), HeldTurn()).status == "waiting"
+    with (tmp_path / f"{agent.resume_info.session_ref}.jsonl").open("a") as transcript:
+        transcript.write('{"tokens": 5}\n')
+    assert agent.identify_only_call() is not None
+    assert progress[-1].usage.input_tokens == 7
 
 
 def test_close_lets_the_program_exit_and_leaks_no_descriptor(harness: Bench) -> None:

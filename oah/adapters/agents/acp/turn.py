@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import deque
 from collections.abc import Callable
@@ -62,6 +63,8 @@ class AcpTurn:
         self._hook = hook
         self._identify, self._approval = identify, approval
         self._only_prompt: PermissionPrompt | None = None
+        self._only_prompt_lock = threading.Lock()
+        """Lets another thread read the log while there is such a prompt, because the turn cannot resume meanwhile."""
         self._active_at = time.monotonic()
         self._expected_prompts = 0
         self._responded = self._extended = False
@@ -77,7 +80,8 @@ class AcpTurn:
 
     def run(self, monitor: TurnMonitor, control: TurnControl) -> Question | None:
         """Return the next question for a user, or None once the turn or the process has ended. Raises AgentError."""
-        self._only_prompt = None
+        with self._only_prompt_lock:
+            self._only_prompt = None
         self.collector.set_progress_callback(control.on_output)
         while not self._is_over(monitor) and not monitor.poll_finished():
             if monitor.cancelled:
@@ -99,9 +103,12 @@ class AcpTurn:
 
     def identify_only_call(self) -> str | None:
         """See ports.agent.Agent."""
-        prompt = self._only_prompt
-        if prompt is None or self._client.has_other_calls(get_text(prompt.call, "toolCallId")):
-            return None
+        with self._only_prompt_lock:
+            prompt = self._only_prompt
+            if prompt is None or self._client.has_other_calls(get_text(prompt.call, "toolCallId")):
+                return None
+            if self.signals is not None and self.signals.read(force=True):
+                self._report_progress()  # A program may log a response's usage after it has asked.
         return self._identify(prompt)
 
     def _find_only_prompt(self) -> PermissionPrompt | None:
