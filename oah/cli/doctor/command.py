@@ -38,7 +38,7 @@ from oah.cli.doctor.findings import (
 )
 from oah.cli.doctor.kubernetes import check_cluster, check_election
 from oah.cli.doctor.probe import probe_deployment
-from oah.cli.doctor.scaling import check_scaling
+from oah.cli.doctor.scaling import check_scaling, is_scaled_to_zero
 from oah.cli.doctor.secrets import examine_secrets, examine_stored_secrets
 from oah.cli.doctor.servers import check_database_server, check_redis_server
 from oah.cli.doctor.stuck import check_diagnosis
@@ -115,7 +115,11 @@ def examine_api(connection: Connection) -> list[Finding]:
         yield ok("ready", "the database and broker are reachable")
 
     def fleet() -> Iterator[Finding]:
-        yield from check_workers(client.workers())
+        workers = client.workers()
+        if not workers and is_scaled_to_zero(client.scale_decisions(limit=100)):
+            yield ok("workers", "scaled to zero; the controller starts workers when runs arrive")
+        else:
+            yield from check_workers(workers)
         yield from check_cordons(client.cordons())
         yield from check_leader(client.controller())
 

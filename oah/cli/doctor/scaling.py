@@ -35,6 +35,12 @@ def check_scaling(
     yield from found or [ok("scaling", f"{len(last)} pool(s) checked")]
 
 
+def is_scaled_to_zero(decisions: Sequence[documents.ScaleDecision]) -> bool:
+    """Return whether the autoscaler has removed every worker of its pools. `decisions` must be ordered newest first."""
+    last = {each["pool"]: each for each in reversed(decisions)}.values()
+    return bool(last) and all(each.get("outcome") == "scaled" and each.get("desired") == 0 for each in last)
+
+
 def _check_pool(pool: str, decision: documents.ScaleDecision, ready: int, now: datetime) -> Iterator[Finding]:
     detail, inputs = decision.get("detail") or {}, decision.get("inputs") or {}
     outcome, target = decision.get("outcome"), decision.get("target")

@@ -21,7 +21,7 @@ from oah.cli.doctor.findings import (
     check_settings,
     check_store,
 )
-from oah.cli.doctor.scaling import check_scaling
+from oah.cli.doctor.scaling import check_scaling, is_scaled_to_zero
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.main import oah
 from oah.client import Client
@@ -124,6 +124,14 @@ def test_clock_skew_and_jumps_are_reported() -> None:
 
 
 # --- through the API ------------------------------------------------------------------------------------------------
+
+
+def test_missing_workers_are_expected_only_after_a_scale_down_to_zero() -> None:
+    zero = {"pool": "gpu", "outcome": "scaled", "desired": 0}
+    grown = {**zero, "desired": 2}
+    assert is_scaled_to_zero([zero, grown])
+    for decisions in ([], [grown, zero], [{**zero, "outcome": "held"}], [zero, {**grown, "pool": "other"}]):
+        assert not is_scaled_to_zero(decisions)
 
 
 def test_worker_leader_and_queue_problems_are_reported() -> None:
