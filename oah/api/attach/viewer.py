@@ -238,14 +238,14 @@ class TerminalViewer:
         if run.status.terminal:
             error = None if run.error is None else run.error.code
             raise _ViewerClosed(CLOSE_NORMAL, f"the run is {run.status}", status=run.status.value, error=error)
-        if not run.status.active:
-            self._no_terminal_since = None  # A queued run may wait indefinitely.
+        if not run.status.active or run.is_asleep:
+            self._no_terminal_since = None  # A queued or sleeping run may wait indefinitely.
         elif waited_seconds > self._context.lease.total_seconds() * NO_TERMINAL_TIMEOUT_LEASES:
             raise _ViewerClosed(NO_TERMINAL, "the run has no terminal: its worker has exited, or its agent uses none")
-        await self._send_waiting_note(run.status.value, run.attempt)
+        await self._send_waiting_note(run.status.value, run.attempt, asleep=run.is_asleep)
 
-    async def _send_waiting_note(self, status: str, attempt: int) -> None:
-        note = Note("waiting", {"status": status, "attempt": attempt})
+    async def _send_waiting_note(self, status: str, attempt: int, *, asleep: bool = False) -> None:
+        note = Note("waiting", {"status": status, "attempt": attempt, **({"asleep": True} if asleep else {})})
         if self._sent_notes.get("waiting") != note:
             self._sent_notes = {"waiting": note}
             await self._send(note)

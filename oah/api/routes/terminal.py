@@ -25,7 +25,7 @@ from oah.core.model.run import Run
 from oah.core.model.workspace import Scope
 from oah.errors import Forbidden, OahError, Unavailable
 from oah.ports.attach import TerminalLocation
-from oah.services.runs.attach import get_attachable_run, locate_terminal, no_terminal_error
+from oah.services.runs.attach import asleep_error, get_attachable_run, locate_terminal, no_terminal_error
 
 router = APIRouter(prefix="/v1", tags=["terminals"])
 log = logging.getLogger(__name__)
@@ -37,6 +37,8 @@ Flag = Annotated[bool, Query()]
 async def get_run_screen(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a run's current screen. Returns 404 `no_terminal` if it has no terminal, or 409 if it has finished."""
     run = await run_in_threadpool(get_attachable_run, state.context.store.runs, RunId(run_id), caller.workspace_id)
+    if run.is_asleep:
+        raise asleep_error(run)
     screen = await _fetch_screen(state, run.session_id, f"run {run.id}")
     if screen["run_id"] != run.id or screen["attempt"] != run.attempt:
         raise no_terminal_error(f"run {run.id}")

@@ -212,6 +212,11 @@ class Run:
     options: RunOptions = field(default_factory=RunOptions)
 
     @property
+    def is_asleep(self) -> bool:
+        """Whether the run waits for an answer without a process."""
+        return self.status is RunStatus.WAITING_TOOL and self.claim_token is None
+
+    @property
     def allows_command(self) -> bool:
         """Whether the input may be an agent command. Otherwise commands are rejected or escaped."""
         return self.metadata.get(COMMAND_METADATA_KEY) is True

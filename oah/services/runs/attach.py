@@ -51,3 +51,12 @@ def no_terminal_error(subject: str) -> NotFound:
         code="no_terminal",
         hint="a terminal exists only while the agent is running; earlier output is in the run's transcript",
     )
+
+
+def asleep_error(run: Run) -> NotFound:
+    """Build the error for the screen of a sleeping run."""
+    return NotFound(
+        f"run {run.id} has no terminal because it is asleep until its question is answered",
+        code="no_terminal",
+        hint=f"see the question with `oah run input {run.id}`",
+    )

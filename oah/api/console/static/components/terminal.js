@@ -41,7 +41,10 @@ function connect(terminal, runId, { write, onStatus, onControlLost }) {
 
   function onNote(note) {
     if (note.type === "size") terminal.resize(note.cols, note.rows);
-    if (note.type === "waiting") onStatus({ state: "connecting", text: "Waiting for the agent's terminal." });
+    if (note.type === "waiting") {
+      const text = note.asleep ? "Asleep until the question is answered." : "Waiting for the agent's terminal.";
+      onStatus({ state: "connecting", text });
+    }
     if (note.type === "end") onStatus({ state: "ended", text: `${sentence(note.reason)}.` });
     if (note.type === "taken_over") onControlLost();
     if (note.type === "granted") {
