@@ -15,6 +15,7 @@ from typing import Any
 
 from oah.core.model.capacity import Limit
 from oah.core.model.group import GroupKind, Pause
+from oah.core.model.home import SessionHome
 from oah.core.model.ids import RunId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunStatus
@@ -47,7 +48,7 @@ class WaitCode(StrEnum):
     REBUILDING = "rebuilding"
     """The queues are being rebuilt from SQL."""
     NO_WORKER = "no_worker"
-    """No worker accepts the lane.
+    """No worker accepts the lane, or none on the host that has the session's files.
 
     Data: `lane`, `workers` (cordoned or draining), `withdrawn` (worker counts by reason for disabling the profile).
     """
@@ -113,6 +114,7 @@ class View:
     failed_attempts: int = 0
     suspect: bool = False
     subagent: bool = False
+    home: SessionHome | None = None
     holds: Mapping[HoldReason, datetime | None] = field(default_factory=dict)
     before: BlockingRun | None = None
     pause: Pause | None = None
@@ -248,6 +250,15 @@ def _build_slot_reason(workers: Sequence[WorkerReport], view: View) -> WaitReaso
     return WaitReason(WaitCode.NO_FREE_SLOT, f"waiting for a free slot{causes}", {**data, "limited_by": sorted(limits)})
 
 
+def _build_host_reason(lane: Lane, host: str, closed: int) -> WaitReason:
+    """Explain a wait for the session's own host, which has `closed` cordoned or draining workers."""
+    text = (
+        f"the session's files are on host {host}, where no worker accepts runs; "
+        "after OAH_HOME_WAIT_SECONDS, the session moves to another host"
+    )
+    return WaitReason(WaitCode.NO_WORKER, text, {"lane": str(lane), "workers": closed, "withdrawn": {}})
+
+
 def _check_workers(view: View) -> WaitReason:
     """Check worker availability, caps, resource pressure and free slots."""
     data: dict[str, Any]
@@ -260,6 +271,10 @@ def _check_workers(view: View) -> WaitReason:
         )
         data = {"lane": lane, "workers": len(serving), "withdrawn": reasons}
         return WaitReason(WaitCode.NO_WORKER, f"{text}{format_withdrawals(reasons)}", data)
+    if view.home is not None and (place := view.home.pinned_location) is not None:
+        accepting = [w for w in accepting if w.storage_id in (None, place)]
+        if not accepting:
+            return _build_host_reason(view.lane, view.home.host, sum(w.storage_id == place for w in serving))
     full = next((cap for cap in view.caps if cap.active >= cap.limit), None)
     if full is not None:
         return _build_cap_reason(full, view.lane)

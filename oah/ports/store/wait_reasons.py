@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from oah.core.model.group import Pause
+from oah.core.model.home import SessionHome
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.session import HoldReason
@@ -32,6 +33,7 @@ class WaitDetails:
     """The broadest pause that applies to the run."""
     over_budget_until: datetime | None = None
     subagent: bool = False
+    home: SessionHome | None = None
 
 
 @dataclass(frozen=True, slots=True)

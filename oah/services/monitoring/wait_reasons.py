@@ -123,6 +123,7 @@ def _explain_wait(facts: WaitDetails, at: DispatchState) -> WaitReason:
             failed_attempts=facts.failed_attempts,
             suspect=facts.suspect,
             subagent=facts.subagent,
+            home=facts.home,
             holds=facts.holds,
             before=facts.before,
             pause=facts.pause,

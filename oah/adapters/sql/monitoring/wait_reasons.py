@@ -10,13 +10,14 @@ from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, sel
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
-from oah.adapters.sql.db.rows import decode_holds, to_optional_datetime
+from oah.adapters.sql.db.rows import decode_holds, decode_object, to_optional_datetime
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.agent_recovery import select_overdue_sessions
 from oah.adapters.sql.pauses import PausesAndCaps, read_pauses_and_caps
 from oah.adapters.sql.recovery.owners import ACTIVE
 from oah.adapters.sql.schema.results import budgets
 from oah.adapters.sql.schema.runs import dispatch_epochs, run_attempts, runs, session_owners, sessions, workspaces
+from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunClass, RunStatus, StartReason
@@ -123,6 +124,7 @@ def _select_wait_state(ids: Sequence[RunId]) -> Any:
             sessions.c.pool,
             sessions.c.agent,
             sessions.c.holds,
+            sessions.c.home,
             workspaces.c.max_active_runs,
             over_budget_until.correlate(runs).label("over_budget_until"),
             ahead.label("ahead"),
@@ -160,6 +162,7 @@ def _wait_state_from_row(row: Any, active: dict[str, int], restrictions: PausesA
     max_active, lane = row.max_active_runs, Lane(row.pool, row.agent)
     of_workspace = () if max_active is None else (CapUsage(active.get(row.workspace_id, 0), max_active),)
     return WaitDetails(
+        home=session_home_from_dict(decode_object(row.home)),
         lane=lane,
         deferred=bool(row.deferred),
         due_at=to_optional_datetime(row.due_at),

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from oah.core.model.capacity import Limit, Room
 from oah.core.model.group import ALL, Group, GroupKind, Pause
+from oah.core.model.home import HomeMode, SessionHome
 from oah.core.model.ids import RunId, WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunStatus
@@ -218,3 +219,15 @@ def test_reason_names_what_keeps_a_slot_idle(state, limit, words):
 def test_memory_pressure_mentions_waiting_runs():
     reason = find_wait_reason(replace(FREE, workers=(worker(pressure=("memory",), waiting=9),)))
     assert reason.code is WaitCode.PRESSURE and "9 waiting run(s)" in reason.message
+
+
+def test_session_that_is_tied_to_a_host_waits_for_that_hosts_workers() -> None:
+    def explain(*workers, mode=HomeMode.LOCAL):
+        home = SessionHome(mode=mode, host="old", place="disk", cwd="/w", snapshot="s1")
+        return find_wait_reason(replace(FREE, home=home, workers=(worker(storage_id="other"), *workers)))
+
+    assert explain().code is WaitCode.NO_WORKER and "files are on host old" in explain().message
+    assert explain(worker(storage_id="disk", cordoned=True)).data["workers"] == 1
+    assert explain(replace(BUSY, storage_id="disk")).code is WaitCode.NO_FREE_SLOT
+    assert explain(worker(storage_id="disk")).code is WaitCode.DISPATCHING
+    assert explain(mode=HomeMode.ARCHIVED).code is WaitCode.DISPATCHING
