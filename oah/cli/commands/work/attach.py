@@ -299,10 +299,10 @@ class Viewer:
                 self._show_notice(f"{format_cell(data.get('by'))} has taken over; Ctrl-] detaches")
             case "refused":
                 self._show_notice(format_cell(data.get("message")))
-            case "waiting" if data.get("asleep"):
-                self._show_notice("asleep until you answer with `oah run input`; Ctrl-] detaches")
             case "waiting":
-                self._show_notice(f"no terminal yet ({format_cell(data.get('status'))}); Ctrl-] detaches")
+                absent = f"no terminal yet ({format_cell(data.get('status'))})"
+                reason = "asleep until you answer with `oah run input`" if data.get("asleep") else absent
+                self._show_notice(f"{reason}; Ctrl-] detaches")
             case _:
                 pass
 
