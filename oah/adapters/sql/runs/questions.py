@@ -173,7 +173,7 @@ class QuestionRepository(StepRepository):
         """See ports.store.questions.QuestionStore."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
-            return set(map(WorkerId, connection.execute(sleep.select_tied_workers()).scalars()))
+            return {WorkerId(row.worker_id) for row in connection.execute(sleep.select_tied_workers())}
 
     def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
         """Append an answer event and return its number, or 0 if the fence no longer matches."""
