@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
+from oah.core.model.ids import WorkerId, worker_name
 from oah.core.model.scaling import PendingRemoval
 from oah.core.model.worker import WorkerReport
 from oah.core.policy.pool_capacity import sum_capacity
@@ -135,7 +136,9 @@ class PoolObserver:
             for name in [each for each in timers if each and each not in state.members]:
                 del timers[name]
         members = tuple(self._build_member(name, reports.get(name), row, db_now) for name in state.members)
-        observation = PoolObservation(state, view, members, row)
+        if view.signals.waiting and state.host is None:  # on a single host, any worker can wake a run
+            members = _mark_tied(members, self._store.questions.list_tied_workers())
+        observation = PoolObservation(state, self._block_drained(view, members), members, row)
         foreign = row is not None and row.target != (NO_SCALE_TARGET if target is None else target.name)
         foreign_for = timedelta(seconds=self.track_duration("foreign", "", holds=foreign))
         pending_for = timedelta(seconds=self.track_duration("lacking", "", holds=observation.pending_units > 0))
@@ -154,6 +157,21 @@ class PoolObserver:
         """Return the database's current time."""
         return datetime.fromtimestamp(self._store.now(), UTC)
 
+    def _block_drained(self, view: PoolView, members: Iterable[Member]) -> PoolView:
+        """Treat a worker that stays after an operator's drain like a cordoned one.
+
+        The delay excludes workers that are about to exit, or that have just returned to service.
+        """
+        signals, slots = view.signals, 0
+        for each in members:
+            report = each.report if each.removal is None and each.idle else None
+            seconds = self.track_duration("drained", each.name, holds=report is not None and report.draining)
+            if report is not None and seconds >= RETRY_INTERVAL.total_seconds():
+                slots += report.capacity
+        if signals.ready <= signals.idle_slots:
+            return view
+        return replace(view, signals=replace(signals, blocked=signals.blocked + slots))
+
     def _build_member(
         self, name: str, report: WorkerReport | None, row: ScaleDecision | None, today: datetime | None
     ) -> Member:
@@ -168,6 +186,17 @@ class PoolObserver:
         if removing >= RETRY_INTERVAL.total_seconds():
             departure = replace(departure, removing=False)
         return replace(member, removal=departure, chosen=today - departure.since)
+
+
+def _mark_tied(members: Iterable[Member], tied: Iterable[WorkerId]) -> tuple[Member, ...]:
+    """Match by name, because a restarted worker keeps its disk. Skip workers that are silent or being removed."""
+    names = set(map(worker_name, tied))
+    return tuple(
+        replace(each, tied=True)
+        if each.name in names and each.report is not None and not (each.removal and each.removal.removing)
+        else each
+        for each in members
+    )
 
 
 def _restrict_to_target(view: PoolView, state: TargetState) -> PoolView:

@@ -300,7 +300,9 @@ class Viewer:
             case "refused":
                 self._show_notice(format_cell(data.get("message")))
             case "waiting":
-                self._show_notice(f"no terminal yet ({format_cell(data.get('status'))}); Ctrl-] detaches")
+                absent = f"no terminal yet ({format_cell(data.get('status'))})"
+                reason = "asleep until you answer with `oah run input`" if data.get("asleep") else absent
+                self._show_notice(f"{reason}; Ctrl-] detaches")
             case _:
                 pass
 
