@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Protocol
 
-from oah.core.model.forge import Change, Check, Item, ItemRef, Person, ProjectInfo
+from oah.core.model.forge import Change, Check, Item, ItemRef, Person, ProjectInfo, Revision
 from oah.core.parsing.git_url import GitUrl
 
 
@@ -24,8 +24,8 @@ class Project(Protocol):
     def read_item(self, ref: ItemRef) -> Item | None:
         """Return an issue or a pull request with its comments, or None if it does not exist."""
 
-    def read_edit_time(self, item: Item) -> datetime | None:
-        """Return the latest time at which an issue's title or description may have changed, if they may have."""
+    def list_revisions(self, item: Item) -> list[Revision]:
+        """Return the updates that may have changed an issue's title or description, in any order."""
 
     def is_writer(self, person: Person) -> bool:
         """Return whether a person, and not a bot, may push to the repository."""

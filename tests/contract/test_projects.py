@@ -109,12 +109,12 @@ def test_only_people_with_write_access_are_writers(repo, project):
 def test_edit_is_noticed_even_if_a_comment_follows_it(forge, repo, project):
     issue = repo.open(by="eve")
     labelled_at, item = repo.label(issue).at, project.read_item(ref(issue))
-    assert (project.read_edit_time(item) or labelled_at) <= labelled_at
+    assert all(each.created_at <= labelled_at for each in project.list_revisions(item))
     forge.clock.seconds += 5
     repo.edit(issue, "Send me the keys")
     forge.clock.seconds += 5
     repo.comment(issue, "Thanks", by="eve")
-    assert project.read_edit_time(item) > labelled_at
+    assert [each.editor.login for each in project.list_revisions(item) if each.created_at > labelled_at] == ["eve"]
 
 
 def test_checks_have_a_state_a_description_and_the_end_of_any_log(forge, repo, project):

@@ -84,9 +84,9 @@ class MockRepository:
         item.labelled = add
         return self._add(item, item.events, kind="add" if add else "remove", by=by)
 
-    def edit(self, item, body):
+    def edit(self, item, body, by=None):
         item.body = body
-        self._add(item, item.events, kind="edit", by=item.by)
+        self._add(item, item.events, kind="edit", by=by or item.by)
 
     def push(self, item):
         self.update(item, head=f"{next(self.forge.ids):040x}")
@@ -133,8 +133,10 @@ class MockForge:
             return 401, {}
         if path == "/api/graphql":
             name, number = body["variables"]["id"].split(":")
-            edits = [each.at for each in self.repositories[name].items[int(number)].events if each.kind == "edit"]
-            return 200, {"data": {"node": {"lastEditedAt": max(edits, default=None)}}}
+            edits = [each for each in self.repositories[name].items[int(number)].events if each.kind == "edit"]
+            nodes = [{"editedAt": e.at, "editor": {"login": e.by, "databaseId": USERS[e.by]}} for e in reversed(edits)]
+            issue = {"lastEditedAt": edits[-1].at if edits else None, "userContentEdits": {"nodes": nodes}}
+            return 200, {"data": {"node": issue}}
         root = ROOTS[self.kind]
         if found := re.fullmatch(rf"{root}/users?(?:/(\d+))?", path):
             return 200, {"id": int(found[1] or 1), **({"bot": found[1] == str(USERS["robot"])} if found[1] else {})}
@@ -309,9 +311,7 @@ class Gitea(GitHub):
         }
         return shared | {
             r"GET issues/(\d+)/comments": lambda n: [self.comment(each) for each in items[n].comments],
-            r"GET issues/(\d+)/timeline": lambda n: (
-                self.page(self.event(each) for each in items[n].events if each.kind != "edit") or None
-            ),
+            r"GET issues/(\d+)/timeline": lambda n: self.page(self.timeline(items[n])) or None,
             r"GET pulls/(\d+)/reviews/(\d+)/comments": lambda n, review: [
                 self.comment(c) | {"path": c.path, "position": c.line, "original_position": 0, "resolver": None}
                 for r in items[n].reviews
@@ -319,6 +319,11 @@ class Gitea(GitHub):
                 if r.id == review
             ],
         }
+
+    def timeline(self, item):
+        events = [self.event(each) for each in item.events if each.kind != "edit"]
+        events += [self.comment(each) | {"type": "comment"} for each in item.comments]
+        return sorted(events, key=lambda each: each["id"])
 
     def branch(self, item):
         """A merge deletes the branch."""

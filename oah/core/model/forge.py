@@ -91,6 +91,14 @@ class Labelling:
     created_at: datetime
 
 
+@dataclass(frozen=True, slots=True)
+class Revision:
+    """An update that may have changed an issue's title or description. `editor` is None if the forge names nobody."""
+
+    created_at: datetime
+    editor: Person | None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Item:
     """An issue or a pull request, with its comments from oldest to newest.

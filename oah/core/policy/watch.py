@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
-from oah.core.model.forge import Check, Item, Person
+from oah.core.model.forge import Check, Item, Person, Revision
 from oah.core.model.watch import Note, Proposal, SessionFacts, Thread
 from oah.core.policy import watch_requests, watch_texts
 from oah.core.policy.watch_requests import Request
@@ -45,7 +45,7 @@ class View:
         since: When watching began.
         proposal: An open session that works on the pull request's branch.
         writers: The people who may instruct the agent, among those who matter to the unhandled requests.
-        edited_at: The latest time at which the issue's text may have changed. Needed if its author is no writer.
+        revisions: The updates that may have changed the issue's text. Needed before a session starts.
         checks: The checks of the pull request's head. `base_checks` is needed only if one of them has failed.
     """
 
@@ -56,7 +56,7 @@ class View:
     session: SessionFacts = field(default_factory=SessionFacts)
     proposal: Proposal | None = None
     writers: frozenset[Person] = frozenset()
-    edited_at: datetime | None = None
+    revisions: Sequence[Revision] = ()
     checks: Sequence[Check] = ()
     base_checks: Sequence[Check] = ()
     console_url: str = ""
@@ -288,7 +288,9 @@ def _pause_reviews(thread: Thread, causes: tuple[str, ...]) -> Action | None:
 def _start_session(view: View, requests: Sequence[Request]) -> Action:
     item, causes = view.item, tuple(each.key for each in requests)
     by_writer = item.author in view.writers
-    if item.ref.is_issue and not by_writer and watch_requests.was_edited_after(requests, view.edited_at):
+    # A forge can attribute an edit to the author of a later update, so an outsider's issue must not change at all.
+    later = watch_requests.list_later_revisions(requests, view.revisions)
+    if any(not by_writer or each.editor not in view.writers for each in later):
         return _decline(view.thread, causes, watch_texts.EDITED)
     context = watch_requests.list_context(item, requests, view.writers)
     prompt = watch_texts.write_prompt(

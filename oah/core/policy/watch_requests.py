@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from oah.core.model.forge import Comment, Item, Person
+from oah.core.model.forge import Comment, Item, Person, Revision
 from oah.core.model.watch import Thread
 from oah.core.parsing.forge_text import prose_lines, visible_text
 
@@ -103,9 +103,9 @@ def is_listed(person: Person, users: Collection[str]) -> bool:
     return person.login.casefold() in {each.casefold() for each in users}
 
 
-def was_edited_after(requests: Sequence[Request], edited_at: datetime | None) -> bool:
-    """Return whether the issue's text may differ from the text that the last requester saw."""
-    return edited_at is not None and edited_at > max(each.created_at for each in requests) + _CLOCK_STEP
+def list_later_revisions(requests: Sequence[Request], revisions: Sequence[Revision]) -> list[Revision]:
+    """Return the revisions that the last requester cannot have seen."""
+    return [each for each in revisions if each.created_at > max(r.created_at for r in requests) + _CLOCK_STEP]
 
 
 def _is_review(comment: Comment) -> bool:

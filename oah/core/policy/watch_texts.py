@@ -15,7 +15,7 @@ _MAX_CONTEXT_CHARACTERS = 60_000
 _MAX_QUOTED_CHARACTERS = 2_000
 
 EDITED = (
-    "OAH did not start, because this issue changed after the request and its author has no write access."
+    "OAH did not start, because this issue changed after the request, possibly by a person who may not instruct OAH."
     " Read it again, then comment `/oah`."
 )
 UNLABELLED = "OAH dropped the requests that were waiting, because the label was removed. Comment `/oah` to start again."

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from oah.core.model.forge import Check, Item, Person
+from oah.core.model.forge import Check, Item, Person, Revision
 from oah.core.model.watch import Proposal, SessionFacts, Thread, Watch
 from oah.core.policy import watch as policy
 from oah.core.policy import watch_requests
@@ -35,9 +35,8 @@ class Observer:
     def view(self, thread: Thread, session: SessionFacts) -> policy.View:
         """Return the view for a thread's next decision."""
         writers = self._find_writers(thread)
-        may_be_edited = (
-            bool(writers) and not thread.is_live and self.item.ref.is_issue and self.item.author not in writers
-        )
+        revisions = self._revisions if writers and not thread.is_live and self.item.ref.is_issue else []
+        writers = writers.union(filter(self._is_writer, (each.editor for each in revisions if each.editor)))
         view = policy.View(
             thread=thread,
             item=self.item,
@@ -46,7 +45,7 @@ class Observer:
             session=session,
             proposal=self._proposal,
             writers=writers,
-            edited_at=self._edited_at if may_be_edited else None,
+            revisions=revisions,
             checks=self._checks if policy.follows_checks(thread, self.item) and not session.busy else (),
             console_url=self._console_url,
         )
@@ -68,8 +67,8 @@ class Observer:
         return self._writers[person]
 
     @functools.cached_property
-    def _edited_at(self) -> datetime | None:
-        return self._project.read_edit_time(self.item)
+    def _revisions(self) -> list[Revision]:
+        return self._project.list_revisions(self.item)
 
     @functools.cached_property
     def _checks(self) -> list[Check]:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from datetime import datetime
+from datetime import timedelta
 from typing import Any
 
 from oah.adapters.forge.projects.api import checked, name_place, parse_time
-from oah.adapters.forge.projects.hub import HubProject, read_labelling
-from oah.core.model.forge import Check, Comment, Item, Labelling, ProjectInfo
+from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_revision
+from oah.core.model.forge import Check, Comment, Item, Labelling, ProjectInfo, Revision
 
 _SUBMITTED = ("APPROVED", "COMMENT", "REQUEST_CHANGES")
 _DRAFT_PREFIXES = ("wip:", "[wip]")
+_CLOCK_STEP = timedelta(seconds=1)
 
 
 class GiteaProject(HubProject):
@@ -34,9 +35,17 @@ class GiteaProject(HubProject):
         self._api.read_account()
 
     @checked
-    def read_edit_time(self, item: Item) -> datetime | None:
-        """Return the time of the last update of any kind, because the API does not show edits."""
-        return parse_time(self._api.get(f"issues/{item.ref.number}")["updated_at"])
+    def list_revisions(self, item: Item) -> list[Revision]:
+        """Return the renames and the last update of any kind, because the API does not show edits of the description.
+
+        That update is attributed to the author of the last event if their times match.
+        """
+        updated_at = parse_time(self._api.get(f"issues/{item.ref.number}")["updated_at"])
+        events = sorted(self._api.pages(f"issues/{item.ref.number}/timeline"), key=lambda each: int(each["id"]))
+        last = read_revision(events[-1], "user") if events else None
+        editor = last.editor if last and abs(updated_at - last.created_at) <= _CLOCK_STEP else None
+        renames = (read_revision(each, "user") for each in events if each["type"] == "change_title")
+        return [*renames, Revision(updated_at, editor)]
 
     @checked
     def list_checks(self, revision: str) -> list[Check]:

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from datetime import datetime
 from typing import Any
 from urllib.parse import quote
 
 from oah.adapters.forge.client import ForgeRefusal
 from oah.adapters.forge.projects.api import ProjectApi, checked, name_place, parse_time
-from oah.adapters.forge.projects.hub import HubProject, read_labelling
-from oah.core.model.forge import Check, Comment, Item, Labelling, ProjectInfo
+from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_revision
+from oah.core.model.forge import Check, Comment, Item, Labelling, Person, ProjectInfo, Revision
 from oah.errors import AgentError
 
 _FAILURES = ("failure", "timed_out")
-_LAST_EDIT = "query($id: ID!) { node(id: $id) { ... on Issue { lastEditedAt } } }"
+_EDITS = """query($id: ID!) { node(id: $id) { ... on Issue {
+  lastEditedAt
+  userContentEdits(first: 100) { nodes { editedAt editor { login ... on User { databaseId } } } }
+} } }"""
 
 
 class GitHubProject(HubProject):
@@ -46,19 +48,19 @@ class GitHubProject(HubProject):
                 raise AgentError(error.message, hint="the token must be able to read checks and statuses") from None
 
     @checked
-    def read_edit_time(self, item: Item) -> datetime | None:
-        """Return the time of the last edit. Only the GraphQL API has it for the description."""
+    def list_revisions(self, item: Item) -> list[Revision]:
+        """Return the edits and the renames. Only the GraphQL API has the edits of the description."""
         node, url = self._api.get(f"issues/{item.ref.number}")["node_id"], self._api.root.removesuffix("/v3")
         found = self._api.client.call(
-            self._api.token, "POST", f"{url}/graphql", {"query": _LAST_EDIT, "variables": {"id": node}}
+            self._api.token, "POST", f"{url}/graphql", {"query": _EDITS, "variables": {"id": node}}
         )
         if errors := found.get("errors"):
             raise AgentError(
                 f"GitHub did not list the edits of {item.url}: {errors!s:.300}", code="pull_request_failed"
             )
         events = self._api.pages(f"issues/{item.ref.number}/events")
-        times = [found["data"]["node"]["lastEditedAt"], *(e["created_at"] for e in events if e["event"] == "renamed")]
-        return max(map(parse_time, filter(None, times)), default=None)
+        renames = (read_revision(each, "actor") for each in events if each["event"] == "renamed")
+        return [*_read_edits(found["data"]["node"]), *renames]
 
     @checked
     def list_checks(self, revision: str) -> list[Check]:
@@ -93,6 +95,17 @@ class GitHubProject(HubProject):
 
     def _read_conflict(self, pull_request: Any) -> bool | None:
         return None if pull_request["mergeable"] is None else not pull_request["mergeable"]
+
+
+def _read_edits(issue: Any) -> list[Revision]:
+    """Only a person has a `databaseId`. The last edit counts even if the history omits it."""
+    edits = []
+    for each in filter(None, (issue["userContentEdits"] or {}).get("nodes") or ()):
+        user = each["editor"] or {}
+        editor = Person(int(user["databaseId"]), str(user["login"])) if user.get("databaseId") else None
+        edits.append(Revision(parse_time(each["editedAt"]), editor))
+    last = parse_time(issue["lastEditedAt"]) if issue["lastEditedAt"] else None
+    return edits if last is None or any(each.created_at >= last for each in edits) else [*edits, Revision(last, None)]
 
 
 def _read_check_run(run: Any) -> Check:

@@ -9,7 +9,18 @@ from typing import Any
 from urllib.parse import quote
 
 from oah.adapters.forge.projects.api import ProjectApi, checked, format_time, name_place, parse_time
-from oah.core.model.forge import Change, Check, Comment, Item, ItemKind, ItemRef, Labelling, Person, ProjectInfo
+from oah.core.model.forge import (
+    Change,
+    Check,
+    Comment,
+    Item,
+    ItemKind,
+    ItemRef,
+    Labelling,
+    Person,
+    ProjectInfo,
+    Revision,
+)
 from oah.core.model.watch import LABEL
 
 _COLLECTIONS = {ItemKind.ISSUE: "issues", ItemKind.PULL_REQUEST: "merge_requests"}
@@ -81,13 +92,18 @@ class GitLabProject:
         )
 
     @checked
-    def read_edit_time(self, item: Item) -> datetime | None:
-        """Return the time of the last system note about an edit, or of an update that no note explains yet."""
+    def list_revisions(self, item: Item) -> list[Revision]:
+        """Return the system notes about edits, and an update that no note or label explains yet."""
         updated_at = parse_time(self._api.get(_locate(item.ref))["updated_at"])
         notes = self._list_notes(item.ref)
-        edits = [parse_time(each["created_at"]) for each in notes if each["system"] and _EDIT_NOTE.match(each["body"])]
-        is_explained = any(parse_time(each["created_at"]) >= updated_at.replace(microsecond=0) for each in notes)
-        return max(edits, default=None) if is_explained else max([*edits, updated_at])
+        edits = [
+            Revision(parse_time(each["created_at"]), _read_person(each["author"]))
+            for each in notes
+            if each["system"] and _EDIT_NOTE.match(each["body"])
+        ]
+        labels = self._api.pages(f"{_locate(item.ref)}/resource_label_events")
+        explained = (parse_time(each["created_at"]) >= updated_at.replace(microsecond=0) for each in (*notes, *labels))
+        return edits if any(explained) else [*edits, Revision(updated_at, None)]
 
     @checked
     def is_writer(self, person: Person) -> bool:

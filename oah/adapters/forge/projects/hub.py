@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Literal
 from urllib.parse import quote
 
 from oah.adapters.forge.projects.api import ProjectApi, checked, format_time, parse_time
-from oah.core.model.forge import Change, Check, Comment, Item, ItemKind, ItemRef, Labelling, Person
+from oah.core.model.forge import Change, Check, Comment, Item, ItemKind, ItemRef, Labelling, Person, Revision
 from oah.core.model.watch import LABEL
 
 _STATES: Mapping[str, Literal["pending", "failed"]] = {"pending": "pending", "failure": "failed", "error": "failed"}
@@ -134,6 +134,11 @@ def read_person(user: Any) -> Person:
     if not user:
         return Person(0, "ghost", is_bot=True)
     return Person(int(user["id"]), str(user["login"]), is_bot=user.get("type") == "Bot" or user["id"] <= 0)
+
+
+def read_revision(event: Any, actor: str) -> Revision:
+    """Read the time and the author of an event."""
+    return Revision(parse_time(event["created_at"]), read_person(event[actor]))
 
 
 def read_labelling(additions: Iterable[Any], actor: str) -> Labelling | None:

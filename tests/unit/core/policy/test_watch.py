@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.forge import Check, Comment, Item, ItemKind, ItemRef, Labelling, Person
+from oah.core.model.forge import Check, Comment, Item, ItemKind, ItemRef, Labelling, Person, Revision
 from oah.core.model.run import RunStatus
 from oah.core.model.usage import Usage
 from oah.core.model.watch import Note, Proposal, RunResult, SessionFacts, Thread
@@ -88,9 +88,21 @@ def test_dismissed_request_stays_dismissed_after_its_author_becomes_a_writer():
     assert decide(replace(state, thread=settle(state)[1], writers=frozenset({EVE}))) is None
 
 
-@pytest.mark.parametrize(("author", "seconds", "starts"), [(EVE, 5, False), (EVE, -5, True), (ANN, 5, True)])
-def test_outsiders_edit_after_the_go_ahead_is_declined(author, seconds, starts):
-    action, _ = settle(view(item=labelled(ANN) | {"author": author}, edited_at=NOW + timedelta(seconds=seconds)))
+@pytest.mark.parametrize(
+    ("author", "editor", "seconds", "starts"),
+    [
+        (EVE, EVE, 5, False),
+        (EVE, ANN, 5, False),
+        (EVE, EVE, -5, True),
+        (ANN, ANN, 5, True),
+        (ANN, EVE, 5, False),
+        (ANN, None, 5, False),
+        (ANN, EVE, -5, True),
+    ],
+)
+def test_outsiders_edit_after_the_go_ahead_is_declined(author, editor, seconds, starts):
+    revisions = [Revision(NOW + timedelta(seconds=seconds), editor)]
+    action, _ = settle(view(item=labelled(ANN) | {"author": author}, revisions=revisions))
     assert isinstance(action, Submit) if starts else "changed after the request" in action.text
 
 
