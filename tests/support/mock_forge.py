@@ -55,6 +55,8 @@ class MockRepository:
             head=f"{next(self.forge.ids):040x}",
             conflicts=False,
             labelled=False,
+            locked=False,
+            refuses=False,
             comments=[],
             reviews=[],
             events=[],
@@ -175,6 +177,8 @@ class Api:
         return self.repo.checks.get(revision, {}).values()
 
     def post(self, number):
+        if self.repo.items[number].refuses:
+            return 403, {"message": "You cannot comment here"}
         return 201, {"id": self.repo.comment(self.repo.items[number], self.body["body"], by="oah").id}
 
     def patch(self, comment_id):
@@ -185,6 +189,7 @@ class Api:
 class GitHub(Api):
     REJECTED = "CHANGES_REQUESTED"
     STATUS = "state"
+    LOCKED = "locked"
 
     def routes(self):
         items, rights = self.repo.items, self.repo.rights
@@ -234,6 +239,7 @@ class GitHub(Api):
             "updated_at": item.updated,
             "comments": len(item.comments),
             "labels": [{"name": "oah"}] if item.labelled else [],
+            self.LOCKED: item.locked,
             "node_id": f"{self.repo.name}:{item.number}",
         }
 
@@ -303,6 +309,7 @@ class GitHub(Api):
 class Gitea(GitHub):
     REJECTED = "REQUEST_CHANGES"
     STATUS = "status"
+    LOCKED = "is_locked"
 
     def routes(self):
         items = self.repo.items
@@ -387,6 +394,7 @@ class GitLab(Api):
             "created_at": item.created,
             "updated_at": item.updated,
             "labels": ["oah"] if item.labelled else [],
+            "discussion_locked": item.locked,
             "source_branch": item.branch,
             "target_branch": "main",
             "has_conflicts": bool(item.conflicts),

@@ -118,6 +118,7 @@ class Item:
     created_at: datetime
     updated_at: datetime
     comments: tuple[Comment, ...] = ()
+    is_locked: bool = False
     has_label: bool = False
     labelling: Labelling | None = None
     branch: str = ""

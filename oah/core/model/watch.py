@@ -82,6 +82,9 @@ class Thread:
         conflict: The head commit that was seen to conflict, and when it was first seen.
         ended: Why OAH no longer follows it.
         posting_until: The time until which one poll has the sole right to post a comment.
+        refused_since: When the forge began to refuse its comments.
+        refused_status: The digest of a status text that OAH has given up on.
+        dropped_comments: Whether OAH has given up on a comment in the outbox.
     """
 
     ref: ItemRef
@@ -101,6 +104,9 @@ class Thread:
     ended: str | None = None
     outbox: tuple[Note, ...] = ()
     posting_until: datetime | None = None
+    refused_since: datetime | None = None
+    refused_status: str | None = None
+    dropped_comments: bool = False
 
     @property
     def is_live(self) -> bool:

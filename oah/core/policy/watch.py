@@ -8,7 +8,8 @@ delivery, so a poll that is repeated, late or interrupted does no harm:
 - A comment is first stored in the thread's outbox. It leaves the outbox once the forge shows its marker.
 - Closing a session and editing the status comment can be repeated.
 
-Comments come last, so a forge that refuses them does not hold up the work.
+Comments come last, so a forge that refuses them does not hold up the work. A refused comment does not hold up the
+others either. It is tried once in each poll, until `note_refusal` gives up on it.
 """
 
 from __future__ import annotations
@@ -30,6 +31,8 @@ CONFLICT_DELAY = timedelta(seconds=20)
 """A conflict must last this long, because Gitea also reports one while it is still comparing the branches."""
 POSTING_TIME = timedelta(seconds=90)
 """A comment whose response was lost is not sent again before this time, in which the forge may still store it."""
+REFUSAL_PATIENCE = timedelta(days=1)
+"""The time for which refused comments are kept, so that an operator can correct the token's rights."""
 IDLE_DELAY = timedelta(minutes=5)
 _RECENT = timedelta(minutes=10)
 _LONGEST_CHECK = timedelta(hours=2)
@@ -47,6 +50,7 @@ class View:
         writers: The people who may instruct the agent, among those who matter to the unhandled requests.
         revisions: The updates that may have changed the issue's text. Needed before a session starts.
         checks: The checks of the pull request's head. `base_checks` is needed only if one of them has failed.
+        refused: The keys of the comments that the forge has refused in this poll, and that a later poll tries again.
     """
 
     thread: Thread
@@ -59,6 +63,7 @@ class View:
     revisions: Sequence[Revision] = ()
     checks: Sequence[Check] = ()
     base_checks: Sequence[Check] = ()
+    refused: frozenset[str] = frozenset()
     console_url: str = ""
 
 
@@ -92,6 +97,7 @@ class CloseSession:
 class Post:
     """Claim the right to post for `POSTING_TIME` by saving the thread. Then post the comment and give up the claim."""
 
+    key: str
     text: str
 
 
@@ -101,6 +107,7 @@ class Edit:
 
     comment_id: int
     text: str
+    key: str = _STATUS
 
 
 Action = Record | Submit | CloseSession | Post | Edit
@@ -118,6 +125,7 @@ def decide(view: View) -> Action | None:
         _start_run,
         _send_outbox,
         _show_status,
+        _forget_refusals,
         _retire,
     )
     for step in steps:
@@ -129,6 +137,21 @@ def decide(view: View) -> Action | None:
 def refuse(thread: Thread, action: Submit, reason: str) -> Record:
     """Replace a run that OAH does not accept with a comment that says why."""
     return _decline(thread, action.causes, watch_texts.write_refusal(reason))
+
+
+def note_refusal(view: View, key: str) -> Thread:
+    """Record that the forge has refused a comment. Give up on it if the item is locked, or after `REFUSAL_PATIENCE`."""
+    thread = replace(view.thread, refused_since=view.thread.refused_since or view.now)
+    if not gives_up(view):
+        return thread
+    if key == _STATUS:
+        return replace(thread, refused_status=digest(_write_status(view)))
+    return replace(thread, outbox=tuple(each for each in thread.outbox if each.key != key), dropped_comments=True)
+
+
+def gives_up(view: View) -> bool:
+    """Return whether a comment that the forge refuses now is not tried again."""
+    return view.item.is_locked or view.now - (view.thread.refused_since or view.now) >= REFUSAL_PATIENCE
 
 
 def forget(thread: Thread) -> Record:
@@ -302,22 +325,34 @@ def _start_session(view: View, requests: Sequence[Request]) -> Action:
 
 def _send_outbox(view: View) -> Action | None:
     thread = view.thread
-    if not thread.outbox:
+    note = next((each for each in thread.outbox if each.key not in view.refused), None)
+    if note is None:
         return None
-    note = thread.outbox[0]
     if watch_requests.find_own(view.item, note.key) is not None:
-        return Record(replace(thread, outbox=thread.outbox[1:]))
-    return _post(view, watch_requests.mark(note.key, note.text))
+        return Record(replace(thread, outbox=tuple(each for each in thread.outbox if each is not note)))
+    return _post(view, note.key, watch_requests.mark(note.key, note.text))
 
 
 def _show_status(view: View) -> Action | None:
-    if not (view.thread.active and view.thread.reports):
+    if not (view.thread.active and view.thread.reports) or _STATUS in view.refused:
         return None
-    status = watch_texts.write_status(view.thread, view.session, view.console_url)
+    status = _write_status(view)
+    if (refused := view.thread.refused_status) is not None:
+        return None if refused == digest(status) else Record(replace(view.thread, refused_status=None))
     text, shown = watch_requests.mark(_STATUS, status, digest(status)), watch_requests.find_own(view.item, _STATUS)
     if shown is None:
-        return _post(view, text)
+        return _post(view, _STATUS, text)
     return None if watch_requests.read_digest(shown) == digest(status) else Edit(shown.id, text)
+
+
+def _write_status(view: View) -> str:
+    return watch_texts.write_status(view.thread, view.session, view.console_url)
+
+
+def _forget_refusals(view: View) -> Action | None:
+    thread = view.thread
+    is_over = thread.refused_since is not None and not view.refused and thread.posting_until is None
+    return Record(replace(thread, refused_since=None)) if is_over else None
 
 
 def _retire(view: View) -> Action | None:
@@ -325,15 +360,15 @@ def _retire(view: View) -> Action | None:
     if thread.posting_until is not None:
         return Record(replace(thread, posting_until=None)) if thread.posting_until <= view.now else None
     is_stopping = thread.created and view.session.busy
-    is_done = not (thread.is_live or thread.run_id or thread.outbox or is_stopping)
+    is_done = not (thread.is_live or thread.run_id or thread.outbox or is_stopping or view.refused)
     return Record(replace(thread, active=False)) if thread.active and is_done else None
 
 
-def _post(view: View, text: str) -> Action | None:
+def _post(view: View, key: str, text: str) -> Action | None:
     claimed = view.thread.posting_until
     if claimed is not None and view.now < claimed:
         return None
-    return Post(text)
+    return Post(key, text)
 
 
 def _list_requests(view: View) -> list[Request]:

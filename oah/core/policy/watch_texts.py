@@ -109,6 +109,8 @@ def write_status(thread: Thread, session: SessionFacts, console_url: str) -> str
         parts.append(
             f"The last run did not push its work. `oah session diff {thread.session_id}` shows what was saved."
         )
+    if thread.dropped_comments:
+        parts.append("The forge refused a comment from OAH. The session has the agent's replies.")
     return "\n\n".join(parts)
 
 

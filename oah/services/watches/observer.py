@@ -28,6 +28,7 @@ class Observer:
         console_url: str,
     ) -> None:
         self.item = item
+        self.refused: set[str] = set()
         self._watch, self._project, self._now, self._console_url = watch, project, now, console_url
         self._proposal = policy.find_proposal(item, proposals)
         self._writers: dict[Person, bool] = {}
@@ -47,6 +48,7 @@ class Observer:
             writers=writers,
             revisions=revisions,
             checks=self._checks if policy.follows_checks(thread, self.item) and not session.busy else (),
+            refused=frozenset(self.refused),
             console_url=self._console_url,
         )
         return replace(view, base_checks=self._base_checks) if policy.list_failures(view) else view

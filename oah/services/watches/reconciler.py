@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -20,6 +21,8 @@ from oah.ports.store.watches import ThreadStore
 from oah.ports.telemetry import Telemetry
 from oah.services.watches.observer import Observer
 from oah.services.watches.sessions import WatchedSessions
+
+log = logging.getLogger(__name__)
 
 _MAX_ACTIONS = 30
 _MAX_LOGS = 5
@@ -43,32 +46,39 @@ class ThreadReconciler:
         if (item := project.read_item(ref)) is None:
             return self._forget(watch, project, thread)
         observer = Observer(watch, project, item, proposals, now=now, console_url=self.console_url)
+        delay, refusals = timedelta(0), list[AgentError]()
         for _ in range(_MAX_ACTIONS):
             view = observer.view(thread, self.sessions.read(thread))
             if (action := policy.decide(view)) is None:
-                return policy.next_read_delay(view)
-            if (saved := self._apply(watch, project, observer, thread, action)) is None:
+                delay = policy.next_read_delay(view)
+                break
+            if isinstance(action, policy.Post | policy.Edit):
+                saved = self._comment(watch, project, observer, view, action, refusals)
+            else:
+                saved = self._apply(watch, project, item, thread, action)
+            if saved is None:
                 break  # Another leader has changed the thread, or watching has stopped.
             thread = saved
-        return timedelta(0)
+        if refusals:
+            raise refusals[0]
+        return delay
 
     def _apply(
-        self, watch: Watch, project: Project, observer: Observer, thread: Thread, action: policy.Action
+        self,
+        watch: Watch,
+        project: Project,
+        item: Item,
+        thread: Thread,
+        action: policy.Record | policy.Submit | policy.CloseSession,
     ) -> Thread | None:
         match action:
             case policy.Record():
                 return self.threads.save_thread(watch, action.thread)
             case policy.Submit():
-                return self._submit(watch, project, observer.item, thread, action)
+                return self._submit(watch, project, item, thread, action)
             case policy.CloseSession():
                 assert thread.session_id is not None
                 self.sessions.close(watch, thread.session_id)
-                return thread
-            case policy.Post():
-                return self._post(watch, project, observer, thread, action.text)
-            case policy.Edit():
-                project.edit_comment(thread.ref, action.comment_id, action.text)
-                observer.item = _with_comment(observer.item, action.comment_id, action.text)
                 return thread
             case _:
                 assert_never(action)
@@ -89,18 +99,39 @@ class ThreadReconciler:
             self.telemetry.count("oah_watch_runs_total", cause="request" if action.requests else "automatic")
         return saved
 
-    def _post(self, watch: Watch, project: Project, observer: Observer, thread: Thread, text: str) -> Thread | None:
-        claimed = self.threads.save_thread(watch, replace(thread, posting_until=self.now() + policy.POSTING_TIME))
-        if claimed is None:
-            return None
-        released = replace(claimed, posting_until=None)
+    def _comment(
+        self,
+        watch: Watch,
+        project: Project,
+        observer: Observer,
+        view: policy.View,
+        action: policy.Post | policy.Edit,
+        refusals: list[AgentError],
+    ) -> Thread | None:
+        """Post or edit a comment. A refusal is added to `refusals` if a later poll will try again."""
+        thread = view.thread
+        if isinstance(action, policy.Post):
+            claimed = self.threads.save_thread(watch, replace(thread, posting_until=self.now() + policy.POSTING_TIME))
+            if claimed is None:
+                return None
+            thread = replace(claimed, posting_until=None)
         try:
-            observer.item = _with_comment(observer.item, project.post_comment(thread.ref, text), text)
+            if isinstance(action, policy.Post):
+                comment_id = project.post_comment(thread.ref, action.text)
+            else:
+                project.edit_comment(thread.ref, comment_id := action.comment_id, action.text)
         except AgentError as error:
-            if error.code != "repository_unreachable":  # The forge has answered, so the comment cannot arrive later.
-                self.threads.save_thread(watch, released)
-            raise
-        return self.threads.save_thread(watch, released)
+            if error.code == "repository_unreachable":  # The claim stays, because the comment can still arrive.
+                raise
+            if policy.gives_up(view):
+                log.warning("dropped a comment on %s of %s: %s", thread.ref, watch.name, error.message)
+            else:
+                refusals.append(error)
+                observer.refused.add(action.key)
+            thread = policy.note_refusal(replace(view, thread=thread), action.key)
+        else:
+            observer.item = _with_comment(observer.item, comment_id, action.text)
+        return thread if thread == view.thread else self.threads.save_thread(watch, thread)
 
     def _forget(self, watch: Watch, project: Project, thread: Thread) -> timedelta:
         """Stop following an item that was deleted."""

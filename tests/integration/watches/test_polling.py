@@ -46,6 +46,10 @@ def start_issue(world, repo):
     return issue, world.sessions()[-1]
 
 
+def count_refusals(world):
+    return sum(status == 403 for *_, status in world.forge.requests)
+
+
 def open_by_hand(world, repo, **fields):
     """Open a pull request as `oah exec --repo --pr` does."""
     shared = {"workspace_id": DEFAULT_WORKSPACE, "rules": Rules()}
@@ -270,6 +274,41 @@ class TestErrors:
         world.leader = world.new_leader()
         world.poll()
         assert (len(world.sessions()), world.errors()) == (2, [])
+
+    @pytest.mark.parametrize("kind", KINDS)
+    def test_reply_that_a_locked_issue_refuses_is_dropped_and_the_status_says_so(self, world, repo):
+        issue, session = start_issue(world, repo)
+        repo.update(issue, locked=True, refuses=True)
+        world.finish(world.start(session))
+        world.poll(3)
+        [status] = comments(issue, "")
+        assert "idle" in status and "refused a comment" in status
+        assert (count_refusals(world), world.errors()) == (1, [])
+
+    def test_locked_issue_without_a_status_comment_is_retired(self, world, repo):
+        issue = repo.open()
+        repo.update(issue, locked=True, refuses=True)
+        repo.label(issue)
+        world.poll(3)
+        assert (len(world.runs()), count_refusals(world), world.errors()) == (1, 1, [])
+        repo.update(issue, state="closed")
+        world.poll(2)
+        assert world.store.watch_threads.list_active_threads(world.store.watches.list_watches(None)[0]) == []
+
+    @pytest.mark.parametrize(("hours", "replies"), [(23, 1), (25, 0)])
+    def test_other_refused_reply_is_kept_for_a_day_and_does_not_block_the_status(self, world, repo, hours, replies):
+        issue, session = start_issue(world, repo)
+        issue.refuses = True
+        world.finish(world.start(session))
+        world.poll(2)
+        assert "idle" in comments(issue, "status")[0] and "returned 403" in world.errors()[0]
+        assert count_refusals(world) == 2
+        world.poll(seconds=hours * 3600)
+        issue.refuses = False
+        world.poll()
+        assert (len(comments(issue, "reply")), world.errors()) == (replies, [])
+        [thread] = world.store.watch_threads.list_active_threads(world.store.watches.list_watches(None)[0])
+        assert (thread.refused_since, thread.outbox) == (None, ())
 
     def test_item_that_always_fails_does_not_block_the_others(self, world, repo):
         def fail(phase, method, path):

@@ -76,6 +76,7 @@ class GitLabProject:
             created_at=parse_time(found["created_at"]),
             updated_at=parse_time(found["updated_at"]),
             comments=tuple(self._read_note(each, url) for each in notes),
+            is_locked=bool(found.get("discussion_locked")),
             has_label=has_label,
             labelling=self._find_labelling(ref) if has_label else None,
         )

@@ -56,6 +56,7 @@ class HubProject(ABC):
             url=str(found["html_url"]),
             created_at=parse_time(found["created_at"]),
             updated_at=parse_time(found["updated_at"]),
+            is_locked=bool(found.get("locked") or found.get("is_locked")),
             has_label=has_label,
             labelling=self._find_labelling(ref.number) if has_label else None,
         )

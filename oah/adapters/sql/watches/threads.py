@@ -24,6 +24,7 @@ from oah.errors import RequestError
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 
 _COLUMN_FIELDS = ("ref", "version", "active")
+_TIME_FIELDS = ("posting_until", "refused_since")
 
 
 class ThreadRepository(Repository):
@@ -94,19 +95,19 @@ def _encode_state(thread: Thread) -> Any:
     state = {name: value for name, value in asdict(thread).items() if name not in _COLUMN_FIELDS}
     state["handled"], state["outbox"] = list(state["handled"]), list(state["outbox"])
     state["conflict"] = thread.conflict and [thread.conflict[0], thread.conflict[1].isoformat()]
-    state["posting_until"] = thread.posting_until and thread.posting_until.isoformat()
+    state |= {name: state[name].isoformat() for name in _TIME_FIELDS if state[name]}
     return sanitize_json(state)
 
 
 @row_decoder
 def _thread_from_row(row: Row[Any]) -> Thread:
     state = {name: value for name, value in row.state.items() if name in Thread.__slots__}
-    conflict, posting_until = state["conflict"], state["posting_until"]
+    conflict = state["conflict"]
     state |= {
         "handled": tuple(state["handled"]),
         "outbox": tuple(Note(each["key"], each["text"]) for each in state["outbox"]),
         "conflict": conflict and (conflict[0], datetime.fromisoformat(conflict[1])),
-        "posting_until": posting_until and datetime.fromisoformat(posting_until),
+        **{name: datetime.fromisoformat(state[name]) for name in _TIME_FIELDS if state.get(name) is not None},
     }
     return Thread(ref=ItemRef(ItemKind(row.kind), row.number), version=row.version, active=row.active, **state)
 
