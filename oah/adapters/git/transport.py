@@ -55,7 +55,7 @@ _FAILURES = (
         "repository_unreachable",
         (
             r"(?i)unable to access|could not resolve|connection|timed out|unreachable"
-            r"|early EOF|RPC failed|hung up|no route"
+            r"|early EOF|RPC failed|hung up|no route|unexpected disconnect|error in sideband demultiplexer"
         ),
         None,
     ),

@@ -145,6 +145,13 @@ def test_private_key_is_not_used_as_a_password(tmp_path):
     assert requests == []
 
 
+def test_push_that_the_server_cuts_off_is_a_temporary_failure(tmp_path):
+    output = "send-pack: unexpected disconnect while reading sideband packet"
+    with pytest.raises(AgentError) as raised:
+        transport(tmp_path, "http://127.0.0.1:9/shop").local(tmp_path, "-c", f"alias.x=!echo {output} >&2; false", "x")
+    assert raised.value.code == "repository_unreachable"
+
+
 def test_git_adds_the_suffix_to_a_redirected_url_without_following_it(tmp_path):
     with (
         serving({}) as (other, leaked),
