@@ -39,6 +39,16 @@ _MAX_RECORDED = 20
 """The number of requests and checks that a run's metadata names."""
 _RECENT_RUNS = 20
 _FAILURES = (RunStatus.FAILED, RunStatus.TIMED_OUT)
+_RETRIES = {
+    "max_retries": 10,
+    "retry": {
+        "on": ["repository_unreachable", "provider_unavailable", "provider_rate_limit"],
+        "initial_seconds": 5,
+        "factor": 2,
+        "max_seconds": 300,
+    },
+}
+"""Nobody attends these runs, so they wait out an outage of about 25 minutes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,6 +103,7 @@ class WatchedSessions:
             "input": prompt,
             "class": RunClass.INTERACTIVE if action.requests else RunClass.BACKGROUND,
             "publish": {"pull_request": True},
+            **_RETRIES,
             "metadata": {RUN_METADATA_KEY: _describe_causes(watch, item, action)},
         }
         run = submit.prepare(

@@ -310,6 +310,11 @@ class TestErrors:
         [thread] = world.store.watch_threads.list_active_threads(world.store.watches.list_watches(None)[0])
         assert (thread.refused_since, thread.outbox) == (None, ())
 
+    def test_run_is_retried_after_an_outage_of_the_forge(self, world, repo):
+        start_issue(world, repo)
+        [run] = world.runs()
+        assert run.max_retries == 10 and "repository_unreachable" in run.retry["on"]
+
     def test_item_that_always_fails_does_not_block_the_others(self, world, repo):
         def fail(phase, method, path):
             if any(path.endswith(f"/issues/{number}") for number in (1, 2, 3)):
