@@ -346,7 +346,7 @@ def _show_status(view: View) -> Action | None:
 
 
 def _write_status(view: View) -> str:
-    return watch_texts.write_status(view.thread, view.session, view.console_url)
+    return watch_texts.write_status(view.thread, view.session, view.console_url, is_open=view.item.state == "open")
 
 
 def _forget_refusals(view: View) -> Action | None:

@@ -94,21 +94,26 @@ def write_paused(turns: int) -> str:
     )
 
 
-def write_status(thread: Thread, session: SessionFacts, console_url: str) -> str:
-    """Write the status comment. It holds no time, so it changes only when the state does."""
+def write_status(thread: Thread, session: SessionFacts, console_url: str, *, is_open: bool = False) -> str:
+    """Write the status comment. It holds no time, so it changes only when the state does.
+
+    `is_open` says whether the issue or pull request is open.
+    """
     link = f"[open the session]({console_url.rstrip('/')}/console/#/sessions/{thread.session_id})"
     facts = [f"**OAH:** {_name_state(thread, session)}", _describe_cost(session), link]
     parts = [" · ".join(filter(None, facts))]
     if thread.ref.is_issue and session.pull_request_url:
         parts.append(f"Pull request: {session.pull_request_url}")
     if thread.ended is None and session.question:
-        parts.append(f"The agent asks this. Answer it in the console.\n\n{_show(session.question)}")
+        parts.append(f"The agent asks this. Answer it in the console, not in a comment.\n\n{_show(session.question)}")
     if thread.ended is None and session.failure and not session.busy:
         parts.append(_describe_error(session.failure))
     if thread.ended is not None and session.unpushed and not session.busy:
         parts.append(
             f"The last run did not push its work. `oah session diff {thread.session_id}` shows what was saved."
         )
+    if thread.ended is not None and is_open:
+        parts.append("Comment `/oah` to start a new session. Reviews and checks no longer start runs.")
     if thread.dropped_comments:
         parts.append("The forge refused a comment from OAH. The session has the agent's replies.")
     return "\n\n".join(parts)

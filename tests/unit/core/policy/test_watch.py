@@ -226,6 +226,12 @@ def test_status_reports_a_failure_and_unpushed_work():
     assert "oah session diff s" in write_status(replace(thread, ended="x"), SessionFacts(unpushed=True), "")
 
 
+@pytest.mark.parametrize("state", ["open", "merged"])
+def test_status_of_an_open_item_without_a_session_says_how_to_start_again(state):
+    action, _ = settle(own(thread={"reports": True}, session=SessionFacts(), item={"state": state}))
+    assert ("Comment `/oah` to start a new session" in action.text) == (state == "open")
+
+
 def test_refused_run_becomes_one_comment():
     state = view(item=labelled())
     thread = policy.refuse(state.thread, decide(state), "no default agent").thread
