@@ -57,10 +57,10 @@ def test_watch_warns_until_its_sessions_are_safe_and_reports_polling_errors(api,
 
     client.set_secret("KEY", "dummy-provider-key", origin="https://provider.example.test")
     client.update_workspace("default", defaults={"agent": AGENT, "env": {KEY: {"secret": "KEY"}}})
-    assert command(api, f"{add} --watch --permissions all --allow-host none").stderr == ""
+    assert command(api, f"{add} --watch --permissions all --allow-host none --watch-user @ann").stderr == ""
     assert command(api, f"{add} --check true").exit_code == 0
     [watch] = client.watches()
-    assert watch["session"] == {"permissions": "all", "allowed_hosts": []}
+    assert watch["session"] == {"permissions": "all", "allowed_hosts": []} and watch["users"] == ["ann"]
     assert api.client("foreigner").watches() == []
     assert [each.level for each in check_watch("shop", watch, datetime.now(UTC) + timedelta(hours=1))] == ["warning"]
 

@@ -80,7 +80,8 @@ def add(
 
     With --watch, the session options override the workspace's defaults. Without it, an existing watch is kept.
     """
-    options = omit_unset(session=session_spec or None, users=list(users) or None, webhook_secret=webhook_secret)
+    logins = [each.removeprefix("@") for each in users]
+    options = omit_unset(session=session_spec or None, users=logins or None, webhook_secret=webhook_secret)
     if options and not watch:
         raise click.UsageError("--watch-user, --webhook-secret and the session options need --watch")
     hosts = None if known_hosts is None else known_hosts.read(1 << 20)
