@@ -3,6 +3,7 @@
 import contextlib
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 import uuid
@@ -34,6 +35,8 @@ SQLITE_TIMEOUT=30000
 SQLITE_JOURNAL_MODE=WAL
 [security]
 INSTALL_LOCK=true
+[webhook]
+ALLOWED_HOST_LIST=loopback
 [cron.update_checker]
 ENABLED=false
 """
@@ -42,12 +45,25 @@ ENABLED=false
 class Gitea:
     """The server as its user `bot` sees it."""
 
-    def __init__(self, directory, port, ssh_port, token):
-        self.directory, self.token = directory, token
+    def __init__(self, directory, port, ssh_port, token, spawn):
+        self.directory, self.token, self._spawn, self._process = directory, token, spawn, None
         self.url, self.ssh_url = f"http://127.0.0.1:{port}", f"ssh://git@127.0.0.1:{ssh_port}"
         self.known_hosts = f"[127.0.0.1]:{ssh_port} {(directory / 'host.pub').read_text()}"
         headers = {"Authorization": f"token {token}"}
         self.http = httpx.Client(base_url=f"{self.url}/api/v1", headers=headers, timeout=120, trust_env=False)
+
+    def start(self):
+        def is_ready():
+            with contextlib.suppress(httpx.HTTPError):
+                return self.call("GET", "/user")
+
+        self._process = self._spawn()
+        eventually(is_ready, within=120, every=0.2, description="Gitea answers")
+
+    def stop(self, number=signal.SIGTERM):
+        if self._process is not None:
+            self._process.send_signal(number)
+            self._process.wait()
 
     def call(self, method, path, **body):
         return self.http.request(method, path, json=body or None).raise_for_status().json()
@@ -121,18 +137,15 @@ def gitea_server():
         created = subprocess.check_output(
             [*gitea, "admin", "user", "create", *user.split(), "--access-token"], **options
         )
-        server = Gitea(
-            directory, port, ssh_port, next(word for word in created.split() if len(word) == 40 and word.isalnum())
-        )
+        token = next(word for word in created.split() if len(word) == 40 and word.isalnum())
 
-        def is_ready():
-            with contextlib.suppress(httpx.HTTPError):
-                return server.call("GET", "/user")
+        def spawn():
+            return subprocess.Popen([*gitea, "web"], stdout=subprocess.DEVNULL, **options)
 
-        with subprocess.Popen([*gitea, "web"], stdout=subprocess.DEVNULL, **options) as process:
-            try:
-                eventually(is_ready, within=120, every=0.2, description="Gitea answers")
-                yield server
-            finally:
-                server.http.close()
-                process.kill()
+        server = Gitea(directory, port, ssh_port, token, spawn)
+        try:
+            server.start()
+            yield server
+        finally:
+            server.http.close()
+            server.stop(signal.SIGKILL)

@@ -2,7 +2,7 @@
 
 A test is a `system` test if it needs root, a system package, the npm registry, a heavy server or a fleet of processes.
 All other tests run in `make test`. Of those, the unit and contract tests that need no server are `quick`, and also run
-in `make check`.
+in `make check`. The files in `FULL_FILES` run only in `make test-full`, or when a command names them.
 """
 
 import os
@@ -13,6 +13,7 @@ SYSTEM_FOLDERS = ("system", "chaos", "process/fleet")
 SYSTEM_FIXTURES = {"redis7", "redis7_server", "certificate"}
 AGENT_FOLDERS = ("system/agents", "process/agents")
 QUICK_FOLDERS = ("unit", "contract")
+FULL_FILES = ("system/test_watch_faults.py",)
 POSTGRES = {"postgres_server", "postgres", "postgresql", "postgresql+valkey", "servers"}
 """The fixture that starts PostgreSQL, and the parameters for which other fixtures request it."""
 REDIS = {"valkey_server", "valkey", "redis"}
@@ -28,6 +29,11 @@ def _fixture_parameters(item):
             for name in names.split(",") if isinstance(names, str) else names:
                 parameters.pop(name.strip(), None)
     return [value for value in parameters.values() if isinstance(value, str)]
+
+
+def pytest_ignore_collect(collection_path, config):
+    is_full_only = any(collection_path == config.rootpath / "tests" / name for name in FULL_FILES)
+    return True if is_full_only and not os.environ.get("OAH_TEST_FULL") else None
 
 
 def pytest_itemcollected(item):
