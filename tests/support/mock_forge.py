@@ -55,6 +55,8 @@ class MockRepository:
             head=f"{next(self.forge.ids):040x}",
             conflicts=False,
             labelled=False,
+            locked=False,
+            refuses=False,
             comments=[],
             reviews=[],
             events=[],
@@ -84,9 +86,9 @@ class MockRepository:
         item.labelled = add
         return self._add(item, item.events, kind="add" if add else "remove", by=by)
 
-    def edit(self, item, body):
+    def edit(self, item, body, by=None):
         item.body = body
-        self._add(item, item.events, kind="edit", by=item.by)
+        self._add(item, item.events, kind="edit", by=by or item.by)
 
     def push(self, item):
         self.update(item, head=f"{next(self.forge.ids):040x}")
@@ -133,8 +135,10 @@ class MockForge:
             return 401, {}
         if path == "/api/graphql":
             name, number = body["variables"]["id"].split(":")
-            edits = [each.at for each in self.repositories[name].items[int(number)].events if each.kind == "edit"]
-            return 200, {"data": {"node": {"lastEditedAt": max(edits, default=None)}}}
+            edits = [each for each in self.repositories[name].items[int(number)].events if each.kind == "edit"]
+            nodes = [{"editedAt": e.at, "editor": {"login": e.by, "databaseId": USERS[e.by]}} for e in reversed(edits)]
+            issue = {"lastEditedAt": edits[-1].at if edits else None, "userContentEdits": {"nodes": nodes}}
+            return 200, {"data": {"node": issue}}
         root = ROOTS[self.kind]
         if found := re.fullmatch(rf"{root}/users?(?:/(\d+))?", path):
             return 200, {"id": int(found[1] or 1), **({"bot": found[1] == str(USERS["robot"])} if found[1] else {})}
@@ -173,6 +177,8 @@ class Api:
         return self.repo.checks.get(revision, {}).values()
 
     def post(self, number):
+        if self.repo.items[number].refuses:
+            return 403, {"message": "You cannot comment here"}
         return 201, {"id": self.repo.comment(self.repo.items[number], self.body["body"], by="oah").id}
 
     def patch(self, comment_id):
@@ -183,6 +189,7 @@ class Api:
 class GitHub(Api):
     REJECTED = "CHANGES_REQUESTED"
     STATUS = "state"
+    LOCKED = "locked"
 
     def routes(self):
         items, rights = self.repo.items, self.repo.rights
@@ -232,6 +239,7 @@ class GitHub(Api):
             "updated_at": item.updated,
             "comments": len(item.comments),
             "labels": [{"name": "oah"}] if item.labelled else [],
+            self.LOCKED: item.locked,
             "node_id": f"{self.repo.name}:{item.number}",
         }
 
@@ -301,6 +309,7 @@ class GitHub(Api):
 class Gitea(GitHub):
     REJECTED = "REQUEST_CHANGES"
     STATUS = "status"
+    LOCKED = "is_locked"
 
     def routes(self):
         items = self.repo.items
@@ -309,9 +318,7 @@ class Gitea(GitHub):
         }
         return shared | {
             r"GET issues/(\d+)/comments": lambda n: [self.comment(each) for each in items[n].comments],
-            r"GET issues/(\d+)/timeline": lambda n: (
-                self.page(self.event(each) for each in items[n].events if each.kind != "edit") or None
-            ),
+            r"GET issues/(\d+)/timeline": lambda n: self.page(self.timeline(items[n])) or None,
             r"GET pulls/(\d+)/reviews/(\d+)/comments": lambda n, review: [
                 self.comment(c) | {"path": c.path, "position": c.line, "original_position": 0, "resolver": None}
                 for r in items[n].reviews
@@ -319,6 +326,11 @@ class Gitea(GitHub):
                 if r.id == review
             ],
         }
+
+    def timeline(self, item):
+        events = [self.event(each) for each in item.events if each.kind != "edit"]
+        events += [self.comment(each) | {"type": "comment"} for each in item.comments]
+        return sorted(events, key=lambda each: each["id"])
 
     def branch(self, item):
         """A merge deletes the branch."""
@@ -382,6 +394,7 @@ class GitLab(Api):
             "created_at": item.created,
             "updated_at": item.updated,
             "labels": ["oah"] if item.labelled else [],
+            "discussion_locked": item.locked,
             "source_branch": item.branch,
             "target_branch": "main",
             "has_conflicts": bool(item.conflicts),
