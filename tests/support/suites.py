@@ -13,7 +13,7 @@ SYSTEM_FOLDERS = ("system", "chaos", "process/fleet")
 SYSTEM_FIXTURES = {"redis7", "redis7_server", "certificate"}
 AGENT_FOLDERS = ("system/agents", "process/agents")
 QUICK_FOLDERS = ("unit", "contract")
-FULL_FILES = ("system/test_watch_faults.py",)
+FULL_FILES = ("system/test_watch_faults.py", "system/agents/test_long_work.py")
 POSTGRES = {"postgres_server", "postgres", "postgresql", "postgresql+valkey", "servers"}
 """The fixture that starts PostgreSQL, and the parameters for which other fixtures request it."""
 REDIS = {"valkey_server", "valkey", "redis"}

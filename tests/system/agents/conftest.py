@@ -1,6 +1,5 @@
 """The fleet of the conformance tests."""
 
-import os
 import tempfile
 from pathlib import Path
 
@@ -12,8 +11,6 @@ from tests.support.conformance import SECONDS
 from tests.support.mock_llm import mock_model
 from tests.support.real_agents import chosen, chosen_adapters, path
 from tests.support.warm import warm
-
-collect_ignore = [] if os.environ.get("OAH_TEST_FULL") else ["test_long_work.py"]
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""Follow long turns and long waits of the real programs with default settings. Collected only with OAH_TEST_FULL."""
+"""Follow long turns and long waits of the real programs with default settings."""
 
 import shutil
 import signal
