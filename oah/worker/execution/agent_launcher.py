@@ -19,7 +19,7 @@ from oah.core.policy import auto_answer
 from oah.core.policy.caller import CALLER_SECRET, Caller, apply_login, combine_environment
 from oah.core.policy.repositories import with_git_instructions
 from oah.errors import AgentError, LeaseError, NotFound, OahError
-from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnResult
+from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, ResumeInfo, TurnResult
 from oah.ports.homes import PreparedHome
 from oah.ports.store.resume_state import OpenedAgent
 from oah.runtime.exec_records import ExecRecords
@@ -37,6 +37,14 @@ from oah.worker.state.session_network import SessionNetwork
 from oah.worker.state.warm_agents import CLOSE_GRACE, WarmAgents
 
 log = logging.getLogger(__name__)
+
+_CONVERSATION_LOSSES = {
+    "refused": "the program refused to resume the earlier one",
+    "no_record": "the earlier one has no transcript",
+    "transcript_broken": "the earlier one's transcript is damaged",
+    "cwd_changed": "the path of its working directory has changed",
+}
+"""Causes by `ResumeInfo.reason`. A lost home already has a file warning, and a rollback is the caller's request."""
 
 
 class AgentLauncher:
@@ -146,6 +154,8 @@ class AgentLauncher:
             return {"agent": kind}
         opening = agent.resume_info
         warm = kind == AgentKind.WARM
+        if not warm:  # A headless program refuses to resume only during the turn.
+            _warn_about_lost_conversation(assignment, opening)
         found: dict[str, Any] = {
             "agent": kind if warm else str(opening.kind),
             "agent_reason": opening.reason if not warm or opening.reason == "forked" else None,
@@ -169,6 +179,7 @@ class AgentLauncher:
                 raise
             log.warning("session %s: %s; starting a new conversation", session.id, error.message)
             agent = self._open(assignment, entry, place, env, fresh_because="refused")
+        _warn_about_lost_conversation(assignment, agent.resume_info)
         if place is not None:
             self._homes[agent] = place
             self._record_launch(assignment, agent, place)
@@ -257,6 +268,14 @@ class AgentLauncher:
 def _launch_options(session: Session) -> dict[str, object]:
     """Return the options whose change needs a new agent. A repository's definition is read for each run."""
     return {name: value for name, value in session.options.items() if name != "repository"}
+
+
+def _warn_about_lost_conversation(assignment: Assignment, opening: ResumeInfo) -> None:
+    """Add a warning if the agent has forgotten earlier runs. A first run that is repeated has none to forget."""
+    run, cause = assignment.started.run, _CONVERSATION_LOSSES.get(opening.reason or "")
+    if cause and opening.resumable and not (run.position == 1 and run.attempt > 1):
+        warning = f"the agent started a new conversation and does not remember earlier prompts, because {cause}"
+        assignment.warnings = tuple(dict.fromkeys((*assignment.warnings, warning)))
 
 
 def _close(agent: Agent | None) -> None:

@@ -1,10 +1,12 @@
-"""Decide whether a warm agent can serve its session's next run."""
+"""Decide whether a warm agent can serve its session's next run, and report a lost conversation."""
 
 from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
 
+from oah.errors import AgentError
+from oah.ports.agent import RESUME_REFUSED, ResumeInfo, TurnResult, TurnStatus
 from oah.worker.execution.agent_launcher import AgentLauncher
 from tests.support.claimer_harness import ClaimerHarness, S, T
 from tests.support.worker_doubles import ScriptedStore, WarmAgent, started
@@ -24,3 +26,44 @@ def test_new_definition_of_the_repository_does_not_restart_the_agent(change, kin
     warm.take.return_value, _ = launch(assignment, harness.table.get(S, T))
     assignment.started = replace(assignment.started, session=replace(assignment.started.session, options=change))
     assert launch(assignment, harness.table.get(S, T))[1] == kind
+
+
+def launch_with(*openings, position=2, attempt=1):
+    """Launch an agent whose starts have these results, and return the launcher and the assignment."""
+    harness = ClaimerHarness(store=ScriptedStore(start=[[started(S, T)]]))
+    harness.claim()
+    [assignment], warm = harness.slots.working, Mock(take=Mock(return_value=None))
+    run = replace(assignment.started.run, position=position, attempt=attempt)
+    assignment.started = replace(assignment.started, run=run)
+    agents = [each if isinstance(each, Exception) else Mock(resume_info=each) for each in openings]
+    context = replace(harness.context, agents=Mock(open=Mock(side_effect=agents)))
+    files, providers = Mock(prepare=lambda _: None), Mock(grant=Mock(return_value={}))
+    launch = AgentLauncher(context, harness.table, warm, None, files, None, providers)
+    launch(assignment, harness.table.get(S, T))
+    return launch, assignment
+
+
+def test_refusal_to_resume_gives_one_warning():
+    launch, assignment = launch_with(
+        AgentError("no", code=RESUME_REFUSED), ResumeInfo(reason="refused", resumable=True)
+    )
+    [warning] = assignment.warnings
+    launch.collect_outcome_fields(assignment, TurnResult(status=TurnStatus.COMPLETED), "fresh")
+    assert ("does not remember earlier prompts" in warning, assignment.warnings) == (True, (warning,))
+
+
+@pytest.mark.parametrize(("kind", "count"), [("resumed", 1), ("warm", 0)])
+def test_refusal_during_a_turn_warns_only_the_run_that_started_the_agent(kind, count):
+    launch, assignment = launch_with(ResumeInfo(resumable=True))
+    assignment.agent.resume_info = ResumeInfo(reason="refused", resumable=True)
+    launch.collect_outcome_fields(assignment, TurnResult(status=TurnStatus.COMPLETED), kind)
+    assert len(assignment.warnings) == count
+
+
+@pytest.mark.parametrize(
+    ("reason", "position", "attempt", "count"),
+    [("no_record", 2, 2, 1), ("transcript_broken", 1, 1, 1), ("no_record", 1, 2, 0), ("first", 2, 1, 0)],
+)
+def test_new_conversation_warns_only_if_earlier_runs_are_forgotten(reason, position, attempt, count):
+    _, assignment = launch_with(ResumeInfo(reason=reason, resumable=True), position=position, attempt=attempt)
+    assert len(assignment.warnings) == count
