@@ -112,3 +112,19 @@ def test_lost_files_are_reported_even_if_quiet(capsys):
     run = {"output": "", "file_warnings": [lost], "check": None, "publication": None}
     execute._print_result(run, "", quiet=True, as_json=False)
     assert "warning: no snapshot has the home" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("options", "stays_open", "typed", "selector"),
+    [
+        ({}, True, True, "-c"),
+        ({}, False, True, "-c"),
+        ({"keep": True}, True, True, "--session ses_1"),
+        ({"session": "ses_1"}, True, True, "--session ses_1"),
+        ({}, True, False, "--session ses_1"),
+        ({}, False, False, None),
+    ],
+)
+def test_person_is_offered_continue_also_for_an_open_session(options, stays_open, typed, selector):
+    options = {"keep": False, "session": None, **options}
+    assert execute._choose_selector("ses_1", options, stays_open=stays_open, typed=typed) == selector

@@ -123,11 +123,12 @@ def execute(
             RunFollower, client, answers=stdin, approve=approve, quiet=quiet or as_json, shared=server.shared
         )
         run, shown, interrupted = _converse(client, session["id"], prompt, run_spec, follow, quiet=quiet or as_json)
-        if not closes or run["status"] in ("failed", "timed_out"):  # A run can be requeued only in an open session.
+        stays_open = not closes or run["status"] in ("failed", "timed_out")  # Only an open session can requeue a run.
+        if stays_open:
             closing.pop_all()
-            cleanup.callback(click.echo, f"continue with: oah exec --session {session['id']} 'PROMPT'", err=True)
-        elif sys.stderr.isatty() and not (quiet or as_json):
-            cleanup.callback(click.echo, "continue with: oah exec -c 'PROMPT'", err=True)
+        typed = sys.stderr.isatty() and not (quiet or as_json)
+        if selector := _choose_selector(session["id"], options, stays_open=stays_open, typed=typed):
+            cleanup.callback(click.echo, f"continue with: oah exec {selector} 'PROMPT'", err=True)
         _print_result(run, shown, quiet=quiet, as_json=as_json)
     if run["status"] != "completed":
         reason = f": {run['error']['code']}: {run['error']['message']}" if run["error"] else ""
@@ -144,6 +145,13 @@ def _check_continuation(options: Mapping[str, Any]) -> None:
         reject_session_options("--no-cwd", allowed=(*CHANGEABLE_OPTIONS, "agent"), cause="--continue")
     elif options["session"] is not None:
         reject_session_options("--no-cwd", "--workspace", allowed=CHANGEABLE_OPTIONS)
+
+
+def _choose_selector(session_id: str, options: Mapping[str, Any], *, stays_open: bool, typed: bool) -> str | None:
+    """Return the option to suggest for the next prompt. A person needs no ID, unless they work with IDs."""
+    if stays_open and (not typed or options["keep"] or options["session"]):
+        return f"--session {session_id}"
+    return "-c" if typed else None
 
 
 def _converse(
