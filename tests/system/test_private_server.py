@@ -43,6 +43,13 @@ def test_later_commands_reach_the_results():
         assert ((laptop.repository / "n.txt").read_text(), laptop.processes()) == ("new\n", [])
 
 
+def test_failed_run_is_requeued_and_followed_without_a_server():
+    with open_laptop() as laptop:
+        run = re.search(r"run (run_\w+) failed", laptop.exec("--agent", "shell", "cat note", code=1).stderr)[1]
+        (laptop.repository / "note").write_text("repaired\n")
+        assert (laptop.oah("requeue", run), laptop.processes()) == ("repaired\n", [])
+
+
 def test_answer_rules_can_be_set_before_the_first_run():
     with open_laptop() as laptop:
         rules = laptop.home / "rules.json"

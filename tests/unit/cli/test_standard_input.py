@@ -121,7 +121,7 @@ def answer_one_question(stdin):
     question = {"number": 1, "kind": "permission", "name": "permission", "text": "rm -r keep", "choices": choices}
     sent = []
     client = SimpleNamespace(
-        stream=lambda run_id: [SimpleNamespace(type="run.waiting_tool", data={})],
+        stream=lambda run_id, after: [SimpleNamespace(type="run.waiting_tool", data={})],
         run=lambda run_id: {"question": {**question, "answered": False, "free": False, "until": None}},
         send_input=lambda run_id, answer, question: sent.append(answer),
     )

@@ -14,6 +14,7 @@ from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_option, direct_store
 from oah.cli.errors import Exit, get_error_code, print_error
 from oah.cli.output import Column, emit_json, field, format_age, format_cell, json_option, print_table, to_jsonable
+from oah.errors import Unavailable
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -76,23 +77,24 @@ def requeue(
 
     Each run goes to the end of its session's queue with its retry and recovery counters reset. Runs of the same session
     keep their order. Exits with 1 if any run could not be requeued. Pass - to read IDs from standard input.
+
+    Without a server, pass one run of `oah exec`. The command then follows the run, and exits with 1 unless it
+    completes.
     """
     filters = _collect_filters(**options)
     if bool(run_ids) == bool(filters):
         raise click.UsageError("pass either run IDs or filters such as --status and --error-code")
+    if not (direct or dry_run) and _requeue_without_server(connection, run_ids, reason=reason, as_json=as_json):
+        return
     backend = _DirectBackend(connection.settings) if direct else _ApiBackend(connection)
     if run_ids:
         ctx.exit(_requeue_by_id(backend, run_ids, dry_run=dry_run, reason=reason, wait=wait, as_json=as_json))
     found = backend.preview(filters)
-    if dry_run:
+    if dry_run or found["total"] == 0:
         if as_json:
             emit_json(found)
-        else:
+        elif dry_run:
             _print_preview(found)
-        return
-    if found["total"] == 0:
-        if as_json:
-            emit_json(found)
         else:
             click.echo("there is nothing to requeue")
         return
@@ -100,6 +102,24 @@ def requeue(
         print_error("nothing was requeued")
         ctx.exit(Exit.FAILED)
     ctx.exit(backend.requeue_matching(filters, reason=reason, wait=wait, as_json=as_json))
+
+
+def _requeue_without_server(
+    connection: Connection, run_ids: Sequence[str], *, reason: str | None, as_json: bool
+) -> bool:
+    """Execute the run on a private server if the user has no other, and return whether that was the case."""
+    if connection.has_server:
+        return False
+    from oah.cli.commands.start.execute import requeue_and_follow
+    from oah.cli.commands.start.private_server import has_only_private_server
+
+    if not has_only_private_server(connection):
+        return False
+    if len(run_ids) != 1:
+        hint = "pass one run ID from `oah run list`, or start `oah up`"
+        raise Unavailable("several runs or a filter can be requeued only on a running server", hint=hint)
+    requeue_and_follow(connection, run_ids[0], reason=reason, as_json=as_json)
+    return True
 
 
 def _collect_filters(*, status: tuple[str, ...], **options: Any) -> dict[str, Any]:

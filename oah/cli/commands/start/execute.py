@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 
 
 _KEY_ERRORS = ("provider_authentication", "agent_blocked")
+_REFUSAL = "I refused your last tool call. Continue the task as follows: "
 _FIRST_PROMPT_FIELDS = ("attachments", "command", "delay_seconds", "run_at", "on_busy")
 _HELP_SECTIONS = {
     "Common options": "--agent --model --permissions --yes --continue --keep --session --attach --file",
@@ -130,6 +131,35 @@ def execute(
         if selector := _choose_selector(session["id"], options, stays_open=stays_open, typed=typed):
             cleanup.callback(click.echo, f"continue with: oah exec {selector} 'PROMPT'", err=True)
         _print_result(run, shown, quiet=quiet, as_json=as_json)
+    _exit_unless_completed(server, session, run, interrupted=interrupted)
+
+
+def requeue_and_follow(connection: Connection, run_id: str, *, reason: str | None, as_json: bool) -> None:
+    """Requeue a run on a private server, and follow it as `oah exec` does. That server works only for a command."""
+    stdin = StandardInput(None)
+    with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
+        server = ExecServer(connection, cleanup, continues=False)
+        client = server.client
+        ended = client.run(run_id)
+        session = client.session(ended["session_id"])
+        server.record(session)
+        server.serve(session)
+        client.requeue(ended["id"], reason=reason)
+        follow = partial(RunFollower, client, answers=stdin, approve=False, quiet=as_json, shared=server.shared)
+        follower = follow(ended["id"])
+        interrupted = _follow_or_cancel(client, ended["id"], follower, after=session["event_seq"])
+        run, shown = _collect_result(client, ended["id"]), follower.shown
+        if follower.refusal is not None and not interrupted:
+            _print_changes(run, preview=not as_json)
+            prompt = _REFUSAL + follower.refusal
+            run, shown, interrupted = _converse(client, session["id"], prompt, {}, follow, quiet=as_json)
+        _print_result(run, shown, quiet=False, as_json=as_json)
+    _exit_unless_completed(server, session, run, interrupted=interrupted)
+
+
+def _exit_unless_completed(
+    server: ExecServer, session: documents.Session, run: _FinishedRun, *, interrupted: bool
+) -> None:
     if run["status"] != "completed":
         reason = f": {run['error']['code']}: {run['error']['message']}" if run["error"] else ""
         hint = server.explain_key(session) if run["error"] and run["error"]["code"] in _KEY_ERRORS else None
@@ -170,7 +200,7 @@ def _converse(
             return run, follower.shown, interrupted
         if run["patch"]:
             _print_changes(run, preview=not quiet)
-        prompt = f"I refused your last tool call. Continue the task as follows: {follower.refusal}"
+        prompt = _REFUSAL + follower.refusal
         spec = {name: value for name, value in spec.items() if name not in _FIRST_PROMPT_FIELDS}
         spec |= _deduct_usage(spec, run)
 
@@ -217,10 +247,10 @@ def _close_session(server: ExecServer, session: documents.Session) -> None:
             print_warning(f"session {session['id']} was not closed: {error.message}")
 
 
-def _follow_or_cancel(client: Client, run_id: str, follower: RunFollower) -> bool:
+def _follow_or_cancel(client: Client, run_id: str, follower: RunFollower, *, after: int | None = None) -> bool:
     """Follow the run to its end, and return whether the user interrupted it."""
     with report_waiting(client, run_id, queued_only=True), contextlib.suppress(KeyboardInterrupt):
-        follower.follow()
+        follower.follow(after=after)
         return False
     try:
         client.cancel(run_id)

@@ -39,9 +39,9 @@ if TYPE_CHECKING:
     from oah.core import documents
     from oah.settings import Settings
 
-_DATA_GROUPS = ("secret", "repo", "workspace", "usage")
+_DATA_GROUPS = ("secret", "repo", "workspace", "usage", "requeue", "recovery", "quarantine")
 _DATA_COMMANDS = (
-    *(f"run {name}" for name in ("list", "show", "diff", "logs", "result", "steps", "attempts")),
+    *(f"run {name}" for name in ("list", "show", "diff", "logs", "result", "steps", "attempts", "wait", "cancel")),
     *(f"session {name}" for name in ("list", "show", "diff", "apply", "discard", "fork", "close", "reopen", "upload")),
 )
 _SETUP_COMMANDS = ("secret set", "repo add", "workspace update")
@@ -64,6 +64,11 @@ def finds_server(connection: Connection) -> bool:
 def find_private_data_dir(settings: Settings) -> Path:
     """Return the configured data directory, or else the project's."""
     return settings.data_dir if "data_dir" in settings.model_fields_set else _find_project() / ".oah"
+
+
+def has_only_private_server(connection: Connection) -> bool:
+    """Return whether the user's runs are those that `oah exec` has left without a server."""
+    return not finds_server(connection) and (find_private_data_dir(connection.settings) / EXEC_LOCK_FILE).exists()
 
 
 def start_for_command(connection: Connection) -> Client | None:

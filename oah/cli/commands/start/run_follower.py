@@ -44,10 +44,10 @@ class RunFollower:
         self.shown = ""
         self.refusal: str | None = None
 
-    def follow(self) -> None:
-        """Return when the run has ended."""
+    def follow(self, *, after: int | None = None) -> None:
+        """Return when the run has ended. Events up to the number `after` are skipped."""
         try:
-            for event in self._client.stream(self._run_id):
+            for event in self._client.stream(self._run_id, after=after):
                 if event.type == "run.waiting_tool" and not event.data.get("children"):
                     self._answer()
                 elif not self._quiet:
