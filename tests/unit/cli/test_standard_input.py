@@ -166,3 +166,14 @@ def test_partly_read_file_is_left_to_the_loop(monkeypatch, tmp_path, capsys, mod
         assert (stdin.read_context(lambda: True), first_answer(stdin), file.read()) == (context, None, left)
     printed = capsys.readouterr().err
     assert printed.startswith(notice) if notice else not printed
+
+
+def test_output_of_a_step_starts_on_a_new_line(capsys):
+    events = [
+        SimpleNamespace(type="run.output", data={"text": "Done."}),
+        SimpleNamespace(type="run.step_started", data={"kind": "step", "name": "check"}),
+        SimpleNamespace(type="run.output", data={"text": "3 passed\n"}),
+    ]
+    client = SimpleNamespace(stream=lambda run_id, after: events)
+    RunFollower(client, "run_1", StandardInput("ignore"), approve=False, quiet=False, shared=False).follow()
+    assert capsys.readouterr().err == "Done.\n3 passed\n"

@@ -63,6 +63,8 @@ class RunFollower:
             self._mid_line = not self.shown.endswith("\n")
         elif event.type == "run.step_started" and data["kind"] == "tool":
             self._print_line(format_cell(f"> {data['name']} {_summarize_input(data['data'].get('input'))}", width=120))
+        elif event.type == "run.step_started" and data["kind"] == "step":  # A check or a push has output of its own.
+            self._end_line()
         elif event.type == "run.step_finished" and data["kind"] == "tool" and data["outcome"] != "completed":
             self._print_line(format_cell(f"> {data['name']}: {data['outcome']}"))
         elif event.type == "run.retrying":
