@@ -38,6 +38,14 @@ COMMAND_GROUPS = {
 class Root(OneLineErrors, click.Group):
     """The `oah` command."""
 
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Point to `oah exec` if the command's name is a sentence, as agent programs accept it."""
+        if " " in args[0].strip() and not ctx.resilient_parsing and args[0].split()[0] not in self.commands:
+            raise click.UsageError(f"No such command {args[0]!r}. To send a prompt, use: oah exec 'PROMPT'", ctx)
+        return super().resolve_command(ctx, args)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands by task."""
         summaries = {name: each.get_short_help_str() for name, each in self.commands.items() if not each.hidden}

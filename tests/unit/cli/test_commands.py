@@ -669,3 +669,9 @@ def test_batch_line_names_files_and_worktrees_as_the_options_do(tmp_path, monkey
     [(_, request)] = parse_batch('{"input": "x", "attachments": ["notes.txt"], "worktree": ".@main"}', source="runs")
     assert request["attachments"] == [{"name": "notes.txt", "data": "aGk="}]
     assert request["worktree"] == {"repo": str(tmp_path), "ref": "main"}
+
+
+@pytest.mark.parametrize(("name", "suggested"), [("Fix the bug", True), ("run list", False), ("exce", False)])
+def test_prompt_in_place_of_a_command_points_to_exec(call, name, suggested):
+    result, _ = call(name)
+    assert (result.exit_code, "oah exec 'PROMPT'" in result.stderr) == (2, suggested)
