@@ -1,7 +1,9 @@
 """Applying a session's change never loses the user's own edits."""
 
 import pytest
+from click.testing import CliRunner
 
+from oah.cli.commands.work import changes
 from oah.cli.local_checkout import apply_patch
 from oah.cli.local_worktree import LocalWorktree
 from oah.errors import Conflict
@@ -36,6 +38,15 @@ def test_conflict_keeps_both_versions(change, name):
     (repo / name).write_text("mine\n2\n3\n4\n")
     assert apply_patch(patch, repo, "ses_1") == [name]
     assert {"mine", "agent", "======="} <= set((repo / name).read_text().split())
+
+
+def test_conflict_in_text_does_not_mention_binary_files(change, monkeypatch):
+    repo, patch = change
+    (repo / "a").write_text("mine\n2\n3\n4\n")
+    monkeypatch.chdir(repo)
+    monkeypatch.setattr(changes, "_fetch_change", lambda *_: patch)
+    result = CliRunner().invoke(changes.apply, ["ses_1"])
+    assert (result.exit_code, result.stderr) == (1, "error: resolve the conflicts in a\n")
 
 
 def test_edited_file_is_not_deleted(change):

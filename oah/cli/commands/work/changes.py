@@ -73,9 +73,11 @@ def apply(connection: Connection, /, session_id: str) -> None:
 
     patch = _fetch_change(connection, session_id)
     conflicts = apply_patch(patch, Path.cwd(), session_id)
-    _list_files(split_patch(patch), err=False)
+    files = split_patch(patch)
+    _list_files(files, err=False)
     if conflicts:
-        print_error(format_cell(f"resolve the conflicts in {', '.join(conflicts)} (a binary file keeps your version)"))
+        note = " (a binary file keeps your version)" if any(each.binary for each in files) else ""
+        print_error(format_cell(f"resolve the conflicts in {', '.join(conflicts)}{note}"))
         click.get_current_context().exit(Exit.FAILED)
 
 
