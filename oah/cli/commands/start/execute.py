@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 
 
 _KEY_ERRORS = ("provider_authentication", "agent_blocked")
+_REFUSAL = "I refused your last tool call. Continue the task as follows: "
 _FIRST_PROMPT_FIELDS = ("attachments", "command", "delay_seconds", "run_at", "on_busy")
 _HELP_SECTIONS = {
     "Common options": "--agent --model --permissions --yes --continue --keep --session --attach --file",
@@ -123,12 +124,42 @@ def execute(
             RunFollower, client, answers=stdin, approve=approve, quiet=quiet or as_json, shared=server.shared
         )
         run, shown, interrupted = _converse(client, session["id"], prompt, run_spec, follow, quiet=quiet or as_json)
-        if not closes or run["status"] in ("failed", "timed_out"):  # A run can be requeued only in an open session.
+        stays_open = not closes or run["status"] in ("failed", "timed_out")  # Only an open session can requeue a run.
+        if stays_open:
             closing.pop_all()
-            cleanup.callback(click.echo, f"continue with: oah exec --session {session['id']} 'PROMPT'", err=True)
-        elif sys.stderr.isatty() and not (quiet or as_json):
-            cleanup.callback(click.echo, "continue with: oah exec -c 'PROMPT'", err=True)
+        typed = sys.stderr.isatty() and not (quiet or as_json)
+        if selector := _choose_selector(session["id"], options, stays_open=stays_open, typed=typed):
+            cleanup.callback(click.echo, f"continue with: oah exec {selector} 'PROMPT'", err=True)
         _print_result(run, shown, quiet=quiet, as_json=as_json)
+    _exit_unless_completed(server, session, run, interrupted=interrupted)
+
+
+def requeue_and_follow(connection: Connection, run_id: str, *, reason: str | None, as_json: bool) -> None:
+    """Requeue a run on a private server, and follow it as `oah exec` does. That server works only for a command."""
+    stdin = StandardInput(None)
+    with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
+        server = ExecServer(connection, cleanup, continues=False)
+        client = server.client
+        ended = client.run(run_id)
+        session = client.session(ended["session_id"])
+        server.record(session)
+        server.serve(session)
+        client.requeue(ended["id"], reason=reason)
+        follow = partial(RunFollower, client, answers=stdin, approve=False, quiet=as_json, shared=server.shared)
+        follower = follow(ended["id"])
+        interrupted = _follow_or_cancel(client, ended["id"], follower, after=session["event_seq"])
+        run, shown = _collect_result(client, ended["id"]), follower.shown
+        if follower.refusal is not None and not interrupted:
+            _print_changes(run, preview=not as_json)
+            prompt = _REFUSAL + follower.refusal
+            run, shown, interrupted = _converse(client, session["id"], prompt, {}, follow, quiet=as_json)
+        _print_result(run, shown, quiet=False, as_json=as_json)
+    _exit_unless_completed(server, session, run, interrupted=interrupted)
+
+
+def _exit_unless_completed(
+    server: ExecServer, session: documents.Session, run: _FinishedRun, *, interrupted: bool
+) -> None:
     if run["status"] != "completed":
         reason = f": {run['error']['code']}: {run['error']['message']}" if run["error"] else ""
         hint = server.explain_key(session) if run["error"] and run["error"]["code"] in _KEY_ERRORS else None
@@ -144,6 +175,13 @@ def _check_continuation(options: Mapping[str, Any]) -> None:
         reject_session_options("--no-cwd", allowed=(*CHANGEABLE_OPTIONS, "agent"), cause="--continue")
     elif options["session"] is not None:
         reject_session_options("--no-cwd", "--workspace", allowed=CHANGEABLE_OPTIONS)
+
+
+def _choose_selector(session_id: str, options: Mapping[str, Any], *, stays_open: bool, typed: bool) -> str | None:
+    """Return the option to suggest for the next prompt. A person needs no ID, unless they work with IDs."""
+    if stays_open and (not typed or options["keep"] or options["session"]):
+        return f"--session {session_id}"
+    return "-c" if typed else None
 
 
 def _converse(
@@ -162,7 +200,7 @@ def _converse(
             return run, follower.shown, interrupted
         if run["patch"]:
             _print_changes(run, preview=not quiet)
-        prompt = f"I refused your last tool call. Continue the task as follows: {follower.refusal}"
+        prompt = _REFUSAL + follower.refusal
         spec = {name: value for name, value in spec.items() if name not in _FIRST_PROMPT_FIELDS}
         spec |= _deduct_usage(spec, run)
 
@@ -209,10 +247,10 @@ def _close_session(server: ExecServer, session: documents.Session) -> None:
             print_warning(f"session {session['id']} was not closed: {error.message}")
 
 
-def _follow_or_cancel(client: Client, run_id: str, follower: RunFollower) -> bool:
+def _follow_or_cancel(client: Client, run_id: str, follower: RunFollower, *, after: int | None = None) -> bool:
     """Follow the run to its end, and return whether the user interrupted it."""
     with report_waiting(client, run_id, queued_only=True), contextlib.suppress(KeyboardInterrupt):
-        follower.follow()
+        follower.follow(after=after)
         return False
     try:
         client.cancel(run_id)
