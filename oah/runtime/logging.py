@@ -14,7 +14,8 @@ from typing import TextIO
 
 from oah.core.parsing.masking import mask_text
 
-_STANDARD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+_STANDARD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName", "color_message"}
+"""Attributes that are not logged as extra fields. uvicorn adds the last one, a coloured copy of the message."""
 _NOISY_LOGGERS = (
     "httpx",
     "httpcore",

@@ -29,6 +29,12 @@ def test_text_lines(stream: io.StringIO) -> None:
     assert line.endswith('lane=default/shell why="a b" empty=""\n')
 
 
+def test_coloured_copy_of_a_message_is_left_out(stream: io.StringIO) -> None:
+    configure(process="api", stream=stream)
+    logging.getLogger("oah.test").warning("started", extra={"color_message": "\x1b[36mstarted"})
+    assert stream.getvalue().endswith(" started\n")
+
+
 def test_newlines_in_messages_are_escaped(stream: io.StringIO) -> None:
     configure(process="api", stream=stream)
     logging.getLogger("oah.test").warning("one\ntwo\r", extra={"input": "x\n2026-01-01 CRITICAL fake"})
