@@ -219,6 +219,8 @@ def test_entry_point_stores_the_same_as_http(entry, entry_point):
         if entry_point is child:
             parent = actual[1]["parent_run_id"]
             expected[0].update(parent_run_id=parent)
+            if "allowed_hosts" in session:  # The parent has the same list.
+                expected[0]["options"]["inherited_hosts"] = True
             expected[1].update(parent_run_id=parent, run_class="subagent")
         assert actual == expected
 

@@ -95,5 +95,5 @@ def test_certificates_are_verified_without_the_strict_profile(monkeypatch):
     strict = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     strict.verify_flags |= ssl.VERIFY_X509_STRICT
     monkeypatch.setattr(server.httpx, "create_ssl_context", lambda: strict)
-    context = server._create_tls_context()
+    context = server._create_tls_context(())
     assert (context.verify_mode, context.verify_flags & ssl.VERIFY_X509_STRICT) == (ssl.CERT_REQUIRED, 0)
