@@ -1,13 +1,14 @@
-"""Command-line entry point: `python -m benchmarks [compare|density|fleet|growth|snapshots|turns] [--quick]`."""
+"""Command-line entry point: `python -m benchmarks [NAME] [--quick]`."""
 
 from __future__ import annotations
 
 import click
 
-from benchmarks import compare, density, fleet, growth, snapshots, turns
+from benchmarks import checkpoints, compare, density, fleet, growth, snapshots, turns
 from benchmarks.report import publish
 
 BENCHMARKS = {
+    "checkpoints": checkpoints.measure,
     "compare": compare.measure,
     "density": density.measure,
     "fleet": fleet.measure,

@@ -48,7 +48,8 @@ RULES = HomeRules(mode=HomeMode.ARCHIVED)
 SCALE = 10
 
 
-def _source_tree() -> Path:
+def source_tree() -> Path:
+    """Return a cached clone of this repository with about 300 MB of npm packages."""
     tree = Path.home() / ".cache" / "oah-bench" / "snapshot-tree"
     if not (tree / "package-lock.json").exists():
         shutil.rmtree(tree, ignore_errors=True)
@@ -153,7 +154,7 @@ def _measure_memory(source: Path, copies: int) -> float:
 
 def measure(*, quick: bool) -> Report:
     """Time both programs in turn on the same directory, and then measure OAH's memory on a larger one."""
-    source, rounds, copies = _source_tree(), [], 1 if quick else SCALE
+    source, rounds, copies = source_tree(), [], 1 if quick else SCALE
     with tempfile.TemporaryDirectory(prefix="oah-bench-") as name:  # Deleting files would slow down the next round.
         for number in range(1 if quick else 3):
             progress(f"round {number + 1}")
