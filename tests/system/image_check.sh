@@ -38,12 +38,13 @@ signal.pause()' >model.log &
     printf 'node_modules\nyarn.lock\n' >.gitignore
     git init --quiet . && git add --all && git -c user.name=test -c user.email=test@example.com commit --quiet -m Start
   )
-  python -u - project >git.log <<'PYTHON' &
-import functools, http.server, subprocess, sys
-subprocess.run(["git", "-C", sys.argv[1], "update-server-info"], check=True)
+  git clone --quiet --bare project served/team/shop.git
+  git -C served/team/shop.git update-server-info
+  python -u - served >git.log <<'PYTHON' &
+import functools, http.server, sys
 handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=sys.argv[1])
 server = http.server.HTTPServer(("127.0.0.1", 0), handler)
-print(f"http://127.0.0.1:{server.server_port}/.git")
+print(f"http://127.0.0.1:{server.server_port}/team/shop.git")
 server.serve_forever()
 PYTHON
   wait_for http git.log
