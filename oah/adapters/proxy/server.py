@@ -219,6 +219,8 @@ class ProxyServer:
 async def _listen(
     listener: socket.socket, accept: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 ) -> asyncio.Server:
+    # Connections inherit the option. Without it, the small parts of a stream wait 40 ms for an acknowledgement.
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     server = await asyncio.start_server(accept, sock=listener, limit=CHUNK_BYTES)
     listener.listen(MAX_REQUESTS)  # The server has shortened the queue to its own default.
     return server

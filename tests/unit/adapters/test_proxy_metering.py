@@ -1,7 +1,10 @@
 """Test how the proxy reads usage and waits from the providers' responses."""
 
+import asyncio
 import json
+import socket
 import ssl
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
@@ -89,6 +92,20 @@ def test_key_is_masked_wherever_the_stream_is_split():
     for split in range(len(data)):
         keys = KeyFilter(["sk-secret-key"])
         assert keys.feed(data[:split]) + keys.feed(data[split:]) + keys.flush() == b"ss-key sk-*************, sk-s"
+
+
+def test_small_writes_to_an_agent_are_not_delayed():
+    async def read_option():
+        writers = asyncio.Queue()
+        listener = socket.create_server(("127.0.0.1", 0))
+        with (
+            closing(await server._listen(listener, lambda _, writer: writers.put(writer))),
+            socket.create_connection(listener.getsockname()),
+            closing(await writers.get()) as writer,
+        ):
+            return writer.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+    assert asyncio.run(read_option())
 
 
 def test_certificates_are_verified_without_the_strict_profile(monkeypatch):
