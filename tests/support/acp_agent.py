@@ -31,7 +31,9 @@ class Session:
     def prompt(self, text: str) -> dict[str, Any]:
         with self.file.open("a") as file:
             file.write(json.dumps(text) + "\n")
-        for action, *arguments in json.loads(text) if text.startswith("[[") else [["say", text]]:
+        # After an interruption, OAH adds a note to the prompt.
+        script = json.JSONDecoder().raw_decode(text)[0] if text.startswith("[[") else [["say", text]]
+        for action, *arguments in script:
             if response := getattr(self, action)(*arguments):
                 return response
         return {"result": {"stopReason": "end_turn"}}
