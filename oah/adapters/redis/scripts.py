@@ -41,7 +41,7 @@ DEFAULT_LIBRARIES = ("core",)
 
 @dataclass(frozen=True, slots=True)
 class Argument:
-    """A named argument and its type."""
+    """The name and type of one argument of a Lua script."""
 
     name: str
     type: str

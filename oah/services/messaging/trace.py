@@ -45,7 +45,10 @@ def _mailbox_hops(trace: MessageTrace) -> Iterator[Hop]:
 
 
 def _agent_hops(trace: MessageTrace) -> Iterator[Hop]:
-    """Yield agent delivery events, reconstructing those deleted by retention from the message row."""
+    """Yield the events of a message's delivery to an agent.
+
+    Retention may have deleted some events. Those are rebuilt from the timestamps of the stored message.
+    """
     for event in trace.events:
         data = {name: value for name, value in event.data.items() if name not in ("message_id", "seq")}
         yield Hop(event.at, event.type, {"session": event.session_id, "run": event.run_id, **data})
