@@ -24,7 +24,7 @@ from oah.adapters.homes.snapshots.format import (
 from oah.adapters.homes.snapshots.index import IndexWriter
 from oah.adapters.homes.snapshots.reader import TreeReader
 from oah.adapters.homes.snapshots.scan import TreeTooLarge, measure_files
-from oah.adapters.homes.snapshots.writer import save_tree
+from oah.adapters.homes.snapshots.writer import matches_index, save_tree
 from oah.core.model.artifact import is_checkpoint_key
 from oah.core.model.checkpoint import TurnPosition
 from oah.core.model.home import HomeRules, SessionHome
@@ -114,6 +114,8 @@ class Checkpoints:
                 trees[GIT_STATE] = self._save(
                     GIT_STATE, self._trees.export_git_state(), trees.get(GIT_STATE), generation
                 )
+            if number and matches_index(work, self._trees.tree_rules(WORK), trees[WORK]):
+                break
             before, trees[WORK] = trees.get(WORK), self._save(WORK, work, trees.get(WORK), generation)
             if before == trees[WORK] and (number or idle or not is_worktree):
                 break

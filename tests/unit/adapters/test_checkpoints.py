@@ -53,6 +53,18 @@ def test_file_that_moves_during_the_scan_is_saved(moving, monkeypatch):
     assert moving.start("b", "find . -name file") == ["./a/file"]
 
 
+def test_small_edit_costs_one_scan_and_one_comparison(moving, monkeypatch):
+    moving.start("a", "touch edited other")
+    moving.checkpoint("a")
+    moving.work("echo 1 > edited")
+    walk, roots = writer.walk, []
+    monkeypatch.setattr(writer, "is_recent", lambda status: False)
+    monkeypatch.setattr(writer, "walk", lambda root, **skipped: roots.append(str(root)) or walk(root, **skipped))
+    moving.checkpoint("a")
+    assert roots.count(moving.place.cwd) == 2
+    assert moving.start("b", "cat edited") == ["1"]
+
+
 def test_repository_is_intact_even_if_it_changes_during_every_pass(moving, monkeypatch):
     moving.start("a", "git init -q --template= -b main; git commit -q --allow-empty -m 0")
     read = writer.read_chunks

@@ -117,6 +117,16 @@ def test_rebuildable_directories_give_way_to_source_and_conversation(moving):
     assert (moving.place.omitted, moving.warnings) == (("~/go/pkg", "target", "~/.cache"), ["files_not_restored"])
 
 
+def test_directory_that_outgrows_the_limit_uploads_nothing_of_what_is_dropped(moving, monkeypatch):
+    monkeypatch.setattr(writer, "PACK_BYTES", 10_000)
+    monkeypatch.setattr(SnapshotStore, "discard", lambda store, names: None)
+    moving.options = {"work_limit": 100_000}
+    moving.run("a", "echo 1 > early; echo 1 > unchanged")
+    moving.run("a", "echo 2 >> early; mkdir target; head -c 200000 /dev/urandom | split -b 5000 - target/")
+    assert moving.stored_bytes < 5_000 and moving.warnings == ["files_omitted"]
+    assert moving.run("b", "ls; cat early") == ["early", "unchanged", "1", "2"]
+
+
 def test_only_copy_of_an_oversized_directory_survives_a_visit_to_another_host(moving):
     moving.options = {"work_limit": 50_000}
     moving.run("a", "echo 1 > notes; echo same > saved")

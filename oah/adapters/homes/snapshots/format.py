@@ -21,6 +21,7 @@ CHUNK_BYTES = 512 * 1024
 HOME, WORK, GIT_STATE, BASELINE = "home", "work", "git", "baseline"
 """The names of a snapshot's trees. Only a checkpoint has the baseline of its run's diff."""
 _VERSION = 1
+_DECODER = json.JSONDecoder()
 
 
 class SnapshotDamaged(Exception):
@@ -62,7 +63,7 @@ class Node(NamedTuple):
     @classmethod
     def decode(cls, line: str) -> Node:
         """Parse a manifest line."""
-        return cls(*json.loads(line))
+        return cls(*_DECODER.raw_decode(line)[0])
 
     @property
     def size(self) -> int:

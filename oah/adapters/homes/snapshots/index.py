@@ -55,6 +55,11 @@ class IndexWriter:
     def __init__(self, directory: Path) -> None:
         self._path, self._draft = index_path(directory), sidecar(directory, "index-new")
         self._file: IO[str] | None = None
+        self.clear()
+
+    def clear(self) -> None:
+        """Start again with an empty index."""
+        self.close()
         with contextlib.suppress(OSError):
             self._file = os.fdopen(os.open(self._draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w")
 

@@ -7,7 +7,7 @@ import fnmatch
 import os
 import re
 import stat
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -65,7 +65,7 @@ class TreeRules:
     sizes: Mapping[str, int] = field(default_factory=dict)
 
 
-def walk(root: Path, *, names: Collection[str] = (), paths: Collection[str] = ()) -> Iterator[Entry]:
+def walk(root: Path, *, names: Collection[str] = (), paths: Collection[str] = ()) -> Generator[Entry]:
     """Yield files, directories and links in a stable order, skipping `paths` and the glob patterns `names`.
 
     A pattern that starts with `~/` matches the whole path from `root`. A missing root is empty.
@@ -105,25 +105,25 @@ def _walk(directory: int, prefix: str, skip: Callable[[str, str], bool]) -> Iter
             continue
         path, kind = prefix + name, stat.S_IFMT(status.st_mode)
         entry = Entry(path, name, directory, status, skip(path, name))
-        if kind == stat.S_IFDIR and not entry.skipped:
-            yield from _descend(entry, skip)
-        elif kind in _SAVED_TYPES:
-            yield entry
+        if kind != stat.S_IFDIR or entry.skipped:
+            if kind in _SAVED_TYPES:
+                yield entry
+        elif not os.access(name, os.R_OK | os.X_OK, dir_fd=directory):
+            yield entry._replace(denied=True)
+        elif (child := _open_directory(entry)) is not None:
+            try:
+                yield entry
+                yield from _walk(child, f"{path}/", skip)
+            finally:
+                os.close(child)
 
 
-def _descend(entry: Entry, skip: Callable[[str, str], bool]) -> Iterator[Entry]:
-    if not os.access(entry.name, os.R_OK | os.X_OK, dir_fd=entry.parent):
-        yield entry._replace(denied=True)
-        return
+def _open_directory(entry: Entry) -> int | None:
+    """Return a descriptor, or None if the directory has been removed or replaced."""
     try:
-        directory = os.open(entry.name, _OPEN | os.O_DIRECTORY, dir_fd=entry.parent)
+        return os.open(entry.name, _OPEN | os.O_DIRECTORY, dir_fd=entry.parent)
     except (FileNotFoundError, NotADirectoryError):
-        return
-    try:
-        yield entry
-        yield from _walk(directory, f"{entry.path}/", skip)
-    finally:
-        os.close(directory)
+        return None
 
 
 def read_chunks(entry: Entry, limit: int | None = None) -> Iterator[bytes]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import secrets
 import stat
@@ -9,6 +10,8 @@ import zlib
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from itertools import zip_longest
 from pathlib import Path
 
 from oah.adapters.homes.snapshots.format import Chunk, Node, Tree, hash_chunk
@@ -46,24 +49,90 @@ def save_tree(
     index: IndexWriter,
 ) -> Tree:
     """Upload a directory's changes since `previous`. Raises TreeTooLarge, SnapshotDamaged, OSError or Unavailable."""
-    dropped = _fit_to_limit(directory, rules)
+    limit = _SizeLimit(directory, rules)
+    if previous is not None and previous.dropped:
+        limit.measure()
+    save = partial(_save_once, store, directory, rules, limit=limit, previous=previous, generation=generation)
+    try:
+        return save(index=index)
+    except _OverLimit:
+        index.clear()
+        return save(index=index)
+
+
+def matches_index(directory: Path, rules: TreeRules, tree: Tree) -> bool:
+    """Return whether a directory is unchanged since it was saved as `tree`, without reading any file.
+
+    An incomplete index counts as a change. Raises TreeTooLarge or OSError.
+    """
+    unreadable = set(tree.unreadable)
+    with contextlib.closing(walk(directory, names=rules.exclude, paths={*rules.ignore, *tree.dropped})) as entries:
+        saved = (each for each in entries if not (each.skipped or is_git_lock(each) or each.path in unreadable))
+        current = (signature(each.path, each.status) for each in saved)
+        indexed = (row[0] for row in read_index(index_path(directory)))
+        return all(own == other for own, other in zip_longest(current, indexed))
+
+
+def _save_once(
+    store: SnapshotStore,
+    directory: Path,
+    rules: TreeRules,
+    *,
+    limit: _SizeLimit,
+    previous: Tree | None,
+    generation: int,
+    index: IndexWriter,
+) -> Tree:
     with ThreadPoolExecutor(_UPLOAD_THREADS, "snapshot") as pool:
         # Manifests have their own packs, so that listing a directory downloads no content.
         content, manifest = _PackWriter(store, pool, generation), _PackWriter(store, pool, generation)
         try:
-            scanner = _Scanner(directory, rules, content, index)
+            scanner = _Scanner(directory, rules, limit, content, index)
             if previous is not None:
                 scanner.reuse(store, previous)
-            parts = _write_manifest(scanner.scan(dropped), manifest, previous)
+            parts = _write_manifest(scanner.scan(), manifest, previous)
             content.finish()
             manifest.finish()
         except Exception:
             pool.shutdown(cancel_futures=True)
             store.discard((*content.names, *manifest.names))
             raise
-    return Tree(
-        str(directory), parts, scanner.excluded[:_MAX_LISTED_PATHS], dropped, scanner.unreadable[:_MAX_LISTED_PATHS]
-    )
+    excluded, unreadable = scanner.excluded[:_MAX_LISTED_PATHS], scanner.unreadable[:_MAX_LISTED_PATHS]
+    return Tree(str(directory), parts, excluded, limit.dropped, unreadable)
+
+
+class _OverLimit(Exception):
+    """The scan must start again, without the directories that the size limit drops."""
+
+
+class _SizeLimit:
+    """Keeps a save within the size limit.
+
+    Measuring the directory takes a walk of its own. A save of a few changes avoids it, because its scan adds up the
+    same sizes. A larger save measures before its first upload.
+    """
+
+    def __init__(self, directory: Path, rules: TreeRules) -> None:
+        self._directory, self._rules = directory, rules
+        self._total = self._changed = 0
+        self._is_measured = False
+        self.dropped: list[str] = []
+
+    def measure(self) -> None:
+        """Choose the directories to drop. Raises TreeTooLarge."""
+        self.dropped, self._is_measured = _fit_to_limit(self._directory, self._rules), True
+
+    def count(self, entry: Entry, *, changed: bool) -> None:
+        """Count an entry before it is read. Raises _OverLimit, at most once, or TreeTooLarge."""
+        if self._is_measured:
+            return
+        weight = _weight(entry)
+        self._total += weight
+        self._changed += weight if changed else 0
+        if self._total > self._rules.limit or self._changed >= PACK_BYTES:
+            self.measure()
+            if self.dropped:
+                raise _OverLimit
 
 
 def _fit_to_limit(directory: Path, rules: TreeRules) -> list[str]:
@@ -135,8 +204,10 @@ class _PackWriter:
 class _Scanner:
     """Produces a directory's manifest lines, and reads only the files that the index does not cover."""
 
-    def __init__(self, directory: Path, rules: TreeRules, content: _PackWriter, index: IndexWriter) -> None:
-        self._directory, self._rules, self._content, self._index = directory, rules, content, index
+    def __init__(
+        self, directory: Path, rules: TreeRules, limit: _SizeLimit, content: _PackWriter, index: IndexWriter
+    ) -> None:
+        self._directory, self._rules, self._limit, self._content, self._index = directory, rules, limit, content, index
         self._lines: dict[str, str] = {}
         self.excluded: list[str] = []
         self.unreadable: list[str] = []
@@ -151,9 +222,9 @@ class _Scanner:
                 self._lines[entry_signature] = line
                 self._content.reuse(node.chunks)
 
-    def scan(self, dropped: list[str]) -> Iterator[tuple[str, str]]:
+    def scan(self) -> Iterator[tuple[str, str]]:
         """Yield paths with their manifest lines."""
-        skipped = {*self._rules.ignore, *dropped}
+        skipped = {*self._rules.ignore, *self._limit.dropped}
         is_growing = compile_globs(self._rules.growing).match
         is_unlisted = compile_globs(self._rules.unlisted).match
         for entry in walk(self._directory, names=self._rules.exclude, paths=skipped):
@@ -162,23 +233,26 @@ class _Scanner:
             unmeasured = entry.path not in self._rules.sizes and stat.S_ISREG(entry.status.st_mode)
             if entry.skipped or is_git_lock(entry) or (unmeasured and is_growing(entry.path)):
                 continue
+            entry_signature, line = self._find_line(entry)
+            self._limit.count(entry, changed=line is None)
             try:
-                yield entry.path, self._describe(entry)
+                line = line or self._read(entry).encode()
             except PermissionError:
                 self.unreadable.append(entry.path)
             except FileNotFoundError:
                 continue
+            else:
+                self._index.add(entry_signature, line)
+                yield entry.path, line
 
-    def _describe(self, entry: Entry) -> str:
+    def _find_line(self, entry: Entry) -> tuple[str, str | None]:
+        """Return the signature for the new index, and the entry's line if it is unchanged."""
         entry_signature = signature(entry.path, entry.status)
         is_cut = self._rules.sizes.get(entry.path, entry.status.st_size) != entry.status.st_size
         line = None if is_cut else self._lines.pop(entry_signature, None)
-        if line is None:
-            if is_cut or is_recent(entry.status):
-                entry_signature = NO_SIGNATURE
-            line = self._read(entry).encode()
-        self._index.add(entry_signature, line)
-        return line
+        if line is None and (is_cut or is_recent(entry.status)):
+            return NO_SIGNATURE, None
+        return entry_signature, line
 
     def _read(self, entry: Entry) -> Node:
         status = entry.status
