@@ -24,8 +24,11 @@ def session_worker_run(ctx: click.Context, /, name: str, lifeline: int) -> None:
     """Load the libraries, wait for a request on the parent's pipe, and serve its session's pool."""
     watch_parent: Callable[[], None] = ctx.obj
     with pause_gc():
+        from oah.adapters.agents.factory import preload_drivers
+        from oah.adapters.agents.profiles import load_profiles
         from oah.bootstrap.worker import run_worker
 
+        preload_drivers(load_profiles().values())
         with os.fdopen(lifeline, "rb", closefd=False) as pipe:
             line = pipe.readline()
         if not line.endswith(b"\n"):

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import importlib
 import shutil
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, TypeAlias
 
 from oah.adapters.agents.drivers.base import DriverContext
@@ -20,6 +21,12 @@ if TYPE_CHECKING:
     from oah.adapters.agents.drivers.screen import ScreenAgent
 
 PtyDriver: TypeAlias = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent | AcpAgent"
+
+
+def preload_drivers(profiles: Iterable[Profile]) -> None:
+    """Import the ACP driver now if an ACP program is on the PATH, so that the first run does not wait for it."""
+    if any(profile.kind is Kind.ACP and shutil.which(profile.argv[0]) for profile in profiles):
+        importlib.import_module("oah.adapters.agents.acp.agent")
 
 
 def _create_acp_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> AcpAgent:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import re
 import tomllib
@@ -51,12 +52,7 @@ def read_catalogue(*directories: Path) -> ProfileCatalogue:
     An invalid file also disables the built-in profile that it was meant to replace. Otherwise, the agent would run
     without the file's hooks and permission rules.
     """
-    catalogue = ProfileCatalogue()
-    for entry in sorted(resources.files(builtin).iterdir(), key=lambda entry: entry.name):
-        if entry.name.endswith(".toml"):
-            profile = parse_profile(entry.read_text(encoding="utf-8"), source=entry.name)
-            catalogue.profiles[profile.name] = profile
-    catalogue.profiles = {name: _inherit_signals(profile) for name, profile in catalogue.profiles.items()}
+    catalogue = ProfileCatalogue({profile.name: profile for profile in _read_builtin_profiles()})
     for directory in directories:
         for path in sorted(directory.glob("*.toml")):
             _add_file(catalogue, path)
@@ -65,6 +61,16 @@ def read_catalogue(*directories: Path) -> ProfileCatalogue:
         if variant is not None and variant.name not in catalogue.invalid:
             catalogue.profiles.setdefault(variant.name, variant)
     return catalogue
+
+
+@functools.cache
+def _read_builtin_profiles() -> tuple[Profile, ...]:
+    files = sorted(resources.files(builtin).iterdir(), key=lambda file: file.name)
+    return tuple(
+        _inherit_signals(parse_profile(file.read_text(encoding="utf-8"), source=file.name))
+        for file in files
+        if file.name.endswith(".toml")
+    )
 
 
 def read_profile(path: Path) -> Profile:
