@@ -49,7 +49,10 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry, Re
         RedisNotifications.__init__(self, connection)
 
     def queue_stats(self) -> BrokerQueueStats:
-        """Return queue statistics in one round trip. Host-bound sessions count toward their base lane."""
+        """Return queue statistics in one round trip.
+
+        Sessions that wait in a host-specific lane are counted in the general lane of the same pool and profile.
+        """
         leased, due, held, *fields = self._connection.run_scripts(None, [ScriptCall("queue_stats")])[0][1:]
         depths: dict[tuple[Lane, ReadyClass], LaneDepth] = {}
         oldest: timedelta | None = None

@@ -1,9 +1,13 @@
 """Carry event bus messages over Redis Streams.
 
-Each stream is a single key below `oah-bus:`. Its one consumer group only stores metadata that must disappear with the
-stream: the group's name is a random generation, and its last delivered id is the consumed position. Senders can read
-both without permission to read entries. The server's run id is part of the generation, because a restart or a failover
-can lose recent entries while keeping the key.
+Each stream is a single key below `oah-bus:`. It has one consumer group, which is never used for reading. The group
+stores two values that must disappear together with the stream:
+
+- Its name is random and identifies the stream's *generation*, so a sender notices when the stream was recreated.
+- Its last delivered ID is the position up to which the receiver has consumed the stream.
+
+Senders can read both values without permission to read entries. The server's run ID is also part of the generation,
+because a restart or a failover can lose recent entries while keeping the key.
 """
 
 from __future__ import annotations
@@ -23,7 +27,7 @@ from oah.ports.bus import MAX_READ_ENTRIES, StreamEntry, StreamLimits, StreamSta
 TIMEOUT = timedelta(seconds=5)
 MAX_BLOCK = timedelta(seconds=15)
 _REFUSAL = re.compile("WRONGTYPE|invalid bulk length|too large|exhausted the last possible ID")
-"""Errors that waiting does not fix, unlike a full memory, a failover or a restart."""
+"""Errors that a retry cannot fix. Others, such as those of full memory, a failover or a restart, are transient."""
 
 _READ_GROUP = """
 local key = KEYS[1]
@@ -119,7 +123,10 @@ class RedisBusTransport:
 
 
 def _parse_entries(reply: Any, **_: Any) -> list[StreamEntry]:
-    """Parse an XREAD reply in RESP2 or RESP3. Field names are ignored, so that a foreign entry keeps its values."""
+    """Parse an XREAD reply in RESP2 or RESP3.
+
+    The values of all fields are joined, so an entry that another program wrote with other field names is not lost.
+    """
     return [
         StreamEntry(key.decode().rpartition(":")[2], _to_position(id_), b" ".join(fields[1::2]), id_.decode())
         for key, entries in dict(reply or ()).items()

@@ -4,8 +4,9 @@ By default redis-py silently retries a call up to ten times, and a repeated clai
 disables those retries and uses the connections directly. It retries only after NOSCRIPT, which guarantees that the call
 did not execute.
 
-Each new connection compares the server's run ID with the last one seen. A different or restarted server may hold stale
-data, so `needs_verification` is set until the server has been checked against the epoch.
+Each new connection compares the server's run ID (`run_id` in INFO, which changes at every restart) with the last one
+seen. A different or restarted server may hold stale data. `needs_verification` therefore stays set until the server's
+run ID has been compared with the one stored in the epoch key.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _METRIC_LABELS = {
     "queue_stats": "figures",
     "remove_stale_entries": "weed",
 }
-"""Released values of the `script` metric label that differ from the script's name."""
+"""Values of the `script` metric label for scripts that were renamed after a release. The label keeps the old name."""
 
 
 class RedisEndpoint(Protocol):
@@ -188,9 +189,10 @@ class RedisConnection:
         return _parse_hello(hello) | _parse_info(info)
 
     def evaluate(self, name: str, key: str, words: Sequence[CommandArg]) -> RedisReply:
-        """Run an infrequent, epoch-free script with EVAL under the hash tag of `key`.
+        """Run a rarely used script with EVAL. The script must not require an epoch.
 
-        Raises `Unavailable` or `Broken` on failure.
+        `key` selects the hash tag of the keys that the script accesses, and `words` are its raw arguments. Raises
+        `Unavailable` or `Broken` on failure.
         """
         reply = self.execute([["EVAL", self._script_source(load(name)), 1, key, *words]])[0]
         if isinstance(reply, foreign.ResponseError):

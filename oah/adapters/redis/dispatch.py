@@ -101,8 +101,8 @@ class RedisDispatch:
             "held": [(held.session_id, held.token) for held in table],
             "agentless": [(session,) for session in agentless],
         }
-        # Renew without verifying the server. Tokens are never reused, so this is safe, and no new epoch can be created
-        # while SQL is unavailable.
+        # Skip the check for a restarted or replaced server. Only a new epoch satisfies that check, and none can be
+        # created while SQL is unavailable. Renewing on stale data is safe because tokens are never reused.
         call = ScriptCall("renew", [worker_id, as_ms(lease), counter], groups)
         fields = self._check_reply(self._connection.run_scripts(epoch, [call])[0])[1:]
         listed = int(fields[0])

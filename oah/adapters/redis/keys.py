@@ -1,8 +1,10 @@
 """Define every Redis key, its meaning and how it is repaired after a flush or a restore from an old snapshot.
 
-The keys of a dispatch shard share the hash tag `{<shard>}`, and global keys share `{g}`. A script receives one key and
-derives the prefix from it. It refers to other keys through macros such as `key_session(sid)`, which the loader expands
-from this table, so scripts can only name keys listed here.
+A *shard* is the set of keys that hold the queues and leases. Only shard 0 exists, and its keys share the hash tag
+`{0}`. Global keys, such as the worker registry and the leader lease, share `{g}`.
+
+A script receives one key and derives the prefix from it. It refers to other keys through macros such as
+`key_session(sid)`. The loader expands these from this table, so scripts can only name keys listed here.
 """
 
 from __future__ import annotations

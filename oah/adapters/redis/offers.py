@@ -1,4 +1,8 @@
-"""Store the offers of a pool's workers in Redis."""
+"""Store the offers of a pool's workers in Redis.
+
+An *offer* states a worker's load and how many more runs of each profile it can start. Workers compare their offers to
+divide the ready runs among themselves.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,10 @@ class RedisOffers:
     def exchange_offer(
         self, pool: str, offer: Offer, picks: Sequence[tuple[Lane, ReadyClass]] = (), *, ttl: timedelta
     ) -> Demand:
-        """See ports.broker.offers.WorkerOffers."""
+        """Publish a worker's offer for `ttl`, and return the ready work for `picks` and the other workers' offers.
+
+        An offer with no capacity is withdrawn instead, unless the worker is making room for a large agent.
+        """
         data = {"slots": offer.slots, "load": offer.load, "room": dict(offer.room), "making_room": offer.making_room}
         text = json.dumps(data) if offer.room or offer.making_room else None
         fixed: list[Value] = [pool, offer.worker_id, text, as_ms(ttl)]

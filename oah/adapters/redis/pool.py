@@ -12,7 +12,11 @@ from redis import exceptions as foreign
 
 
 class CommandPool:
-    """Keeps connections checked out of a redis-py pool, whose bookkeeping costs more than a short command."""
+    """A cache of idle connections in front of a redis-py pool.
+
+    Returning a connection to redis-py's pool and checking it out again costs more than a short command. Idle
+    connections therefore stay checked out and are reused from here.
+    """
 
     def __init__(self, pool: redis.ConnectionPool) -> None:
         self.pool = pool

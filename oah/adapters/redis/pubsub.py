@@ -67,7 +67,8 @@ class PubSubChannel:
                     break
                 continue
             for name, number in self._parse(message["data"]):
-                kind = (name, min(number, 1))  # values below 1 are distinct signals, so keep each
+                # A number below 1 is a signal, such as "mailbox deleted". A higher number must not replace it.
+                kind = (name, min(number, 1))
                 latest[kind] = max(number, latest.get(kind, number))
         return [(name, number) for (name, _), number in latest.items()]
 

@@ -1,4 +1,4 @@
-"""Inspect and clean up the ready sets in Redis."""
+"""Inspect and clean up the ready sets: the sorted sets of sessions that wait to be claimed."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ class RedisReady(RedisDispatch, RedisPoison):
     """Operations that list ready sets and remove their stale entries."""
 
     def list_ready_sets(self, workspaces: Sequence[WorkspaceId] = ()) -> list[ReadySet]:
-        """List the non-empty ready sets in three round trips, whose size grows with the lanes and workspaces."""
+        """List the non-empty ready sets in three round trips. The replies grow with the number of lanes and workspaces.
+
+        A set with an empty workspace ID stands for the age index, which covers all workspaces of a lane and class.
+        """
         lanes, capped = self._read_members(
             [
                 ["SMEMBERS", self._connection.keys.name(keys.LANES)],

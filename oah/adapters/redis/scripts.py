@@ -76,7 +76,11 @@ class Argument:
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """A parsed script: its header and its two bodies (with and without shebang)."""
+    """A parsed script with its header and its assembled source.
+
+    `real` is the source with a shebang, for a real server. `plain` is the same source without one, for fakeredis.
+    `shared` means that the script uses the global keys, and `epoch` that it checks the caller's epoch ID first.
+    """
 
     name: str
     header: Mapping[str, str]

@@ -32,7 +32,10 @@ _EXAMPLES = {
     "cluster": "redis+cluster://host1:6379,host2:6379",
 }
 _IGNORED_OPTIONS = ("decode_responses", "encoding", "encoding_errors", "retry_on_timeout", "retry_on_error")
-"""Options that other applications put in a shared URL. OAH needs raw replies and decides itself when to retry."""
+"""Options that are ignored, so that OAH can share a URL with other applications.
+
+OAH needs undecoded replies and controls its own retries.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@
 -- returns: OK, then per session: state, owner ('' unless parked with pending work)
 -- uses: places owning
 
--- Raise the sequence counter so that later sessions sort after those scored by age.
+-- Raise the sequence counter to a score that the caller supplied, so that sessions enqueued later sort after it.
 local function lift_seq(score)
   if tonumber(score) > (tonumber(call('GET', key_seq()) or nil) or 0) then
     call('SET', key_seq(), number(math.ceil(tonumber(score))))

@@ -5,7 +5,8 @@
 -- returns: OK, then per lease: session, worker or '', token or '', 1 if parked, ms since it expired
 -- uses: session
 
--- A deadline more than two lease periods ahead implies a clock jump. Reset it to one; a live owner will renew it.
+-- A deadline more than two lease periods ahead means that the clock jumped backward. Move it to one lease period from
+-- now. A live owner will renew it.
 if lease_ms > 0 then
   local ahead = '(' .. number(now() + 2 * lease_ms)
   for _, sid in ipairs(call('ZRANGEBYSCORE', key_leases(), ahead, '+inf', 'LIMIT', 0, limit)) do

@@ -17,7 +17,8 @@ local function join(one, other)
   return table.concat(all, ',')
 end
 
--- Merge holds using the earlier end time. Promotion then checks SQL and reapplies any remaining holds.
+-- Merge a new hold into the existing one and keep the earlier end time. At that time, promotion reads the session's
+-- holds from SQL and applies those that remain.
 local function with(s, reasons, until_in_ms)
   local held_until = tonumber(s['until'])
   if held_until and held_until <= now() then return reasons, until_in_ms end

@@ -19,7 +19,8 @@ local function restore(s, worker, token, parked, lane, ws, class, life_ms, over)
     return '1'
   end
   if taken and s.token ~= token and s.token ~= over and not rebuilding then return '0' end
-  -- A ready session has a waiting run. Record its class so that the owner's free makes it ready again.
+  -- A ready session has a waiting run. Record its class, so that the session becomes ready again when its owner frees
+  -- it.
   local waited = s.state == 'ready' and s.class or s.heard
   local reasons, held_until = s.reasons, tonumber(s['until'])
   leave(s)

@@ -1,4 +1,5 @@
--- Consistency checks between session hashes and ready sets. A nil `ws` means the age index across all workspaces.
+-- Consistency checks between session hashes and ready sets. A nil `ws` selects the age index (`ready:since`), which
+-- lists the ready sessions of all workspaces in a lane and class.
 -- uses: session ring
 
 local function confirms(s, lane, class, ws)

@@ -1,5 +1,6 @@
--- Helpers included in every script. `call` tolerates corrupt data: it moves an unreadable value to poison:<n> (100
--- slots, kept for a week) and treats the key as empty. keys.py lists how each key is rebuilt.
+-- Helpers included in every script. `call` tolerates corrupt data: it renames a key with an unreadable value to
+-- poison:<n> and then treats the key as empty. The 100 poison keys are reused in rotation and expire after a week.
+-- keys.py lists how each key is rebuilt.
 
 local UNREADABLE = {'WRONGTYPE', 'not an integer', 'not a valid float', 'not a float', 'value is out of range'}
 
@@ -37,7 +38,8 @@ end
 
 local formatted = {}
 
--- Format numbers explicitly, because Lua would print large ones with an exponent. A batch repeats the same few.
+-- Format numbers explicitly, because Lua would print large ones with an exponent. Integers are cached, because a batch
+-- formats the same few values many times.
 local function number(value)
   if not formatted[value] then
     if value ~= math.floor(value) then return string.format('%.6f', value) end

@@ -1,6 +1,7 @@
--- Weighted fair queuing across workspaces. Each lane and class has a ring: the workspaces with ready sessions, sorted
--- by virtual time. A workspace rejoins at the greater of its own virtual time and the ring's minimum, so idle time
--- gives neither credit nor penalty.
+-- Weighted fair queuing across workspaces. Each lane and class has a ring: a sorted set of the workspaces with ready
+-- sessions, scored by virtual time. A claim serves the workspace with the lowest virtual time and adds 1 / weight to
+-- it. A workspace rejoins at the greater of its own virtual time and the ring's minimum, so idle time gives neither
+-- credit nor penalty.
 
 -- Return the host of a host-specific lane, or nil for any other lane.
 local function host_of(lane) return string.match(lane, '@(.+)$') end

@@ -14,7 +14,8 @@ local function is_valid(s)
   return (s.state == 'leased' or s.state == 'parked') and s.worker and s.token
 end
 
--- `old` has the stored values in FIELDS order, with false for a missing one. One constructor sizes the table once.
+-- `old` has the stored values in FIELDS order, with false for a missing one. All fields are set in one table
+-- constructor, so that Lua does not have to grow the table.
 local function build_session(sid, old)
   return {
     id = sid, old = old, state = old[1] or nil, lane = old[2] or nil, ws = old[3] or nil, class = old[4] or nil,
@@ -67,7 +68,8 @@ end
 
 local function set_priority(s, priority) s.priority = priority ~= 0 and number(priority) or nil end
 
--- Return the ready set score, which sorts by priority and then age. A double holds 100 * 1e12 plus the counter exactly.
+-- Return the ready set score, which sorts by priority and then by age. Each priority level shifts the score by 1e12. A
+-- double represents the largest shift (100 levels) plus the sequence counter exactly.
 local function rank_of(s)
   return s.priority and number(tonumber(s.score) - tonumber(s.priority) * 1e12) or s.score
 end
