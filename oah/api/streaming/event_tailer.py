@@ -1,7 +1,8 @@
 """Read new events once for all streams in the process.
 
-Broker hints trigger an immediate SQL query, and a poll every second covers lost hints. An idle stream costs one index
-probe per second and no thread.
+A *hint* is a best-effort pub/sub message with a session ID and the number of its newest event. A hint triggers an
+immediate SQL query, and a poll every second covers lost hints. An idle stream costs one index probe per second and no
+thread.
 """
 
 from __future__ import annotations
@@ -95,7 +96,7 @@ class EventTailer(ThreadComponent):
             self._read(None if poll_all else hints)
 
     def _remember(self, hints: dict[SessionId, int]) -> None:
-        """Keep each session's highest hint, because processes publish theirs with different delays."""
+        """Keep each session's highest event number, because hints from different processes can arrive out of order."""
         current = self._recent_hints[0]
         for session_id, number in hints.items():
             current[session_id] = max(number, current.get(session_id, 0))

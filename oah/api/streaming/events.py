@@ -127,7 +127,8 @@ class EventStreams:
         buffer = EventBuffer()
         self._buffers.setdefault(session_id, set()).add(buffer)
         self._update_gauge()
-        # The tailer ignored hints until now. Their events must come from SQL, or they would wait for the next poll.
+        # The tailer ignored this session's hints while it had no reader. Report the last hinted event as the start, so
+        # that the stream reads those events from SQL now instead of waiting for the next poll.
         return buffer, max(self.tailer.tail(session_id, position), self.tailer.last_hint(session_id))
 
     def unsubscribe(self, session_id: SessionId, buffer: EventBuffer) -> None:
@@ -144,9 +145,10 @@ class EventStreams:
 
     @contextmanager
     def reserve_stream(self, by: str | None) -> Iterator[None]:
-        """Count a stream against a run key's limit for the duration of the block.
+        """Count a stream against the limit of a run key for the duration of the block.
 
-        Pass None for other callers, which have no limit. Raises `LimitReached` (`too_many_readers`).
+        A run key is the API key that an agent receives for one attempt. Pass None for other callers, which have no
+        limit. Raises `LimitReached` (`too_many_readers`).
         """
         if by is None:
             yield

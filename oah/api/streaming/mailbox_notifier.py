@@ -52,9 +52,10 @@ class ReaderSignal:
 
 
 class GroupPollState:
-    """State shared by the receives of one group that wait on one mailbox.
+    """State shared by the long-polling requests of one queue group on one mailbox.
 
-    They poll one at a time. Once one finds no message, the others skip polling until the next notification.
+    The requests query the store one at a time. If one finds no message, the others that the same notification woke skip
+    their query.
     """
 
     def __init__(self) -> None:

@@ -1,7 +1,8 @@
-"""Mailbox subscriptions and long-polling queue group receives.
+"""Serve mailbox subscriptions and the long-polling receive requests of queue groups.
 
-A subscription keeps a watermark per priority, sends the messages above it, and waits for a notification. Lost or
-repeated notifications therefore cause no gaps or duplicates.
+A subscription keeps a *watermark* for each priority: the sequence number of the last message that it sent. It sends the
+messages above the watermarks and then waits for a notification. Lost or repeated notifications therefore cause no gaps
+or duplicates.
 
 Only one small batch is buffered per client. It is read again when it gets stale or the mailbox changes, so that expired
 and deleted messages are skipped and urgent ones go first.
@@ -31,7 +32,7 @@ BATCH_BYTES = 1_048_576
 STALE_SECONDS = 1.0
 """Age at which a batch is read again instead of being sent."""
 STALE_AFTER_CHANGE_SECONDS = 0.05
-"""The same limit after a notification. Zero would make a busy mailbox cost one query per message."""
+"""Maximum age of a batch once the mailbox has changed. Zero would make a busy mailbox cost one query per message."""
 ACCESS_CHECK_SECONDS = 5.0
 """Interval between access checks. Keys can be revoked, and run keys expire with their attempt."""
 SUBSCRIPTION_POLL_SECONDS = 60.0
@@ -209,7 +210,10 @@ class LongPollReceive:
         *,
         trust_hint: bool,
     ) -> list[LeasedMessage]:
-        """Try to lease messages, optionally trusting another member's empty result for this mailbox version."""
+        """Try to lease messages.
+
+        With `trust_hint`, skip the query if another member of the group found none since the last notification.
+        """
         async with share.lock:
             version = box.version
             if gone.done() or (trust_hint and share.empty_at_version == version):

@@ -25,7 +25,7 @@ class RunCompletion:
 
     def __init__(self) -> None:
         self._waiters: dict[SessionId | None, set[asyncio.Event]] = {}
-        """The waiters under None do not know their session yet, and wake on every hint."""
+        """Wake-up events by session. A request that has not read its run yet is under None and wakes on every hint."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closing = False
 
@@ -50,7 +50,8 @@ class RunCompletion:
         deadline, reads = now() + seconds, 1
         with self._register(None, changed):
             run = await run_in_threadpool(read)
-            self._waiters.setdefault(run.session_id, set()).add(changed)  # `notify` must never find no waiter.
+            # Register under the session before leaving None. Otherwise `notify` could see no waiters and drop a hint.
+            self._waiters.setdefault(run.session_id, set()).add(changed)
         with self._register(run.session_id, changed):
             while not (run.status.terminal or self._closing) and now() < deadline:
                 if reads >= PROMPT_READS:
