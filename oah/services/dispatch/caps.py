@@ -1,8 +1,10 @@
-"""Copy weights, caps and pauses from SQL to Redis, and repair the active-session counts behind the caps.
+"""Copy weights, caps and pauses from SQL to Redis, and repair the sets of active sessions that the caps count.
 
-A pause is a cap of zero: Redis hands out no sessions of the group, and active runs continue. A claimed session counts
-against its caps before it has an owner row. It is therefore dropped only if the row is missing on two consecutive
-passes, and never while Redis has it leased.
+A pause is a cap of zero: Redis hands out no sessions of the group, and active runs continue.
+
+The repair removes sessions that have no owner row in SQL from those sets. A newly claimed session is counted before its
+owner row exists. A session is therefore removed only if its row is missing on two consecutive passes, and never while
+Redis has it leased.
 """
 
 from __future__ import annotations

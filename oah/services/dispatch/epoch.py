@@ -1,7 +1,8 @@
-"""Track the current epoch, which identifies one lifetime of the data in Redis, and mint new ones.
+"""Track the current epoch, which identifies one lifetime of the data in Redis, and create new ones.
 
-Every process checks the epoch, but only the leader mints. It first wins a compare-and-set in SQL, then replaces the ID
-that it saw in Redis. A stalled leader therefore cannot overwrite a newer epoch.
+Every process checks the epoch, but only the leader creates (*mints*) one. The leader first records the new ID in SQL
+with a compare-and-set. It then writes the ID to Redis, but only if Redis still has the ID that the leader last read. A
+stalled leader therefore cannot overwrite a newer epoch.
 """
 
 from __future__ import annotations
@@ -56,8 +57,8 @@ class EpochTracker:
     def refresh_for_renewal(self, through: BrokerEpochs) -> EpochId:
         """Return the ID from SQL, falling back to Redis if SQL is unavailable.
 
-        Only lease renewals may use this fallback. Pass the renewal connection so that its timeout also bounds the
-        lookup.
+        Only lease renewals may use this fallback. Pass the broker that sends the renewals as `through`, so that its
+        timeout also bounds the lookup.
         """
         try:
             return self.refresh()

@@ -1,8 +1,10 @@
-"""Route sessions with a host-local home to that host, and unbind them if the host disappears.
+"""Route a session whose home is on one host's disk to that host, and unbind it if the host disappears.
 
-A worker that claims a session belonging to another host moves it to a host-specific lane, so the wrong host claims it
-only once. Workers report which host lanes they serve. If a lane goes unreported for `wait`, the binding is cleared in
-SQL and any worker may start the session. A session that any host can restore waits only for `preference`.
+A worker that claims another host's session moves it to a lane that only that host serves. The session is therefore
+claimed by a wrong host only once. Workers report the host lanes that they serve in their heartbeats. If no worker
+reports a lane for `wait`, the binding is cleared in SQL and any worker may start the session.
+
+A *portable* session is one that any host can restore. It waits for its host only for the shorter time `preference`.
 """
 
 from __future__ import annotations
@@ -80,7 +82,10 @@ class HostAffinity:
         return max(self.wait - age, MIN_CHECK_INTERVAL)
 
     def _find_abandoned_lanes(self, lanes: Sequence[Lane]) -> set[Lane]:
-        """Return lanes whose host timed out. Unknown hosts are excluded, because Redis may have been flushed."""
+        """Return the lanes that no worker has reported for `wait`.
+
+        A lane with no report at all is not included, because Redis may have been flushed since the last one.
+        """
         known = sorted(set(lanes))
         ages = self.broker.time_since_served(known)
         return {lane for lane, age in zip(known, ages, strict=True) if self._is_gone(age, if_never_seen=False)}

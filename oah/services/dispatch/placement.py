@@ -28,13 +28,13 @@ from oah.ports.broker.protocol import (
 from oah.ports.store.protocol import OwnerRow, QueuedSession, Store
 
 _NO_LANE = Lane("none", "none")
-"""Placeholder for sessions that become idle. A session with newly enqueued work keeps its own lane."""
+"""Placeholder lane for a session that becomes idle. If a run was enqueued meanwhile, Redis keeps the real lane."""
 
 MARK_BATCH_SIZE = 100
-"""Runs marked per transaction, which delays the start of those runs until it ends."""
+"""Maximum runs marked in one transaction. It locks their rows, so they cannot start until it ends."""
 
 NO_TOKEN = ClaimToken("")
-"""Token for a lease deadline that has no matching session entry."""
+"""Placeholder token for an entry in Redis's set of lease deadlines whose session hash has no token."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,9 +134,9 @@ class SessionPlacement:
         return done
 
     def release_unowned(self, epoch: EpochId, leases: Sequence[DeadLease]) -> int:
-        """Release unowned leases and return how many Redis found.
+        """Release leases that have no owner row in SQL, and return how many sessions no other token holds.
 
-        Each session becomes ready at its previous score, held or idle, according to SQL.
+        According to its state in SQL, each session becomes held, idle, or ready at its previous place in the queue.
         """
         if not leases:
             return 0

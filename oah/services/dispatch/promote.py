@@ -1,7 +1,8 @@
 """Make due runs eligible and clear expired holds, first in SQL and then in Redis.
 
-Promotion is idempotent, and any process may run it. A worker's listener does so if no promotion has run for two
-seconds. Entries stay in Redis until SQL has been updated.
+This is called *promotion*. It is idempotent, and any process may run it. Normally the leader does, but a worker steps
+in if no promotion has run for two seconds. The due entries stay in Redis until SQL has been updated, so the next pass
+completes an interrupted one.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ HINT = "set OAH_REDIS__KEY_PREFIX to a name of its own, use another Redis databa
 
 
 class PrefixReservation:
-    """One process's share in its deployment's reservation, which expires `ttl` after the last renewal."""
+    """Acquires and renews the deployment's reservation for one process. It expires `ttl` after the last renewal."""
 
     def __init__(self, store: RecoveryStore, broker: Broker, clock: Clock, *, ttl: timedelta) -> None:
         self._store = store
@@ -34,11 +34,12 @@ class PrefixReservation:
         self._refusal: str | None = None
 
     def acquire(self) -> None:
-        """Reserve the prefix at startup. If Redis is unavailable, the first successful `renew` decides instead.
+        """Reserve the prefix at startup. If Redis is unavailable, return and leave that to a later `renew`.
 
         Raises:
-            Unavailable: While another deployment's reservation may still expire.
-            Conflict: Once the other deployment has proved to be alive by outlasting its reservation.
+            Unavailable: If another deployment has the prefix, but may have stopped. Retry until its reservation
+                expires.
+            Conflict: If the prefix has been refused for more than twice `ttl`, so the other deployment is running.
         """
         try:
             self.renew()
@@ -58,7 +59,7 @@ class PrefixReservation:
         """Extend the reservation. Raises `Conflict` if another deployment has it, or `Unavailable`."""
         now = self._clock.monotonic()
         since = now if self._held_since is None else self._held_since
-        # Release 0.1.0 makes no reservation, but its leader and its epoch reveal it.
+        # A deployment of release 0.1.0 makes no reservation. Detect it by a leader and an epoch that SQL lacks.
         other = find_other_deployment(self._store, self._broker) if self._held_since is None else None
         holder = other or self._broker.reserve(self._deployment, held=timedelta(seconds=now - since), ttl=self._ttl)
         if holder != self._deployment:

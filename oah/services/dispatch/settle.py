@@ -35,7 +35,7 @@ class SettledSession:
     after: RunTransitionResult
     parked: bool = False
     waits: bool = False
-    """Whether the run waits for an answer. If so, queued runs and holds do not affect its placement."""
+    """Whether the run waits for an answer. If so, the session is parked, whatever queued runs or holds it has."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +50,18 @@ class SettleRuns:
     def commit(self, batch: Sequence[Settlement], *, repeated: bool = False) -> list[RunTransitionResult]:
         """Commit a batch of outcomes. After `Unavailable`, call again with `repeated` set.
 
-        An uncertain commit is resolved by reading the rows under lock. On a repeated call, rejected writes are looked
-        up too, because the first call may have committed them. An outcome that the database rejects fails its run.
+        If the connection fails during COMMIT, the rows are read under lock to learn whether it took effect. With
+        `repeated`, writes that the fence rejects are checked in the same way, because the first call may have committed
+        them. If the database rejects a value in an outcome, that run is recorded as failed.
         """
         return _isolate_rejections(batch, lambda part: self._commit(part, repeated=repeated), self._fail_rejected)
 
     def _fail_rejected(self, settlement: Settlement, error: RequestError) -> RunTransitionResult:
-        """Record a failure without the agent's text. The recording, conversation and files stay available."""
+        """Record a run as failed after the database rejected its outcome.
+
+        The first try omits the agent's output and report, and keeps the recording, conversation and files. The second
+        try stores only the error and the exit code.
+        """
         outcome, reason = settlement.outcome, error.message.partition("\n")[0]
         message = f"the attempt ended as {outcome.status}, but the database rejected its result: {reason!a:.300}"
         bare = Outcome(
@@ -113,7 +118,10 @@ class SettleRuns:
         return replies
 
     def record_questions(self, questions: Sequence[NewQuestion]) -> list[RecordedQuestion]:
-        """Record questions and mark their runs as waiting. Keys make retrying after `Unavailable` safe."""
+        """Record questions and mark their runs as waiting.
+
+        Each question has a unique key, so the call is safe to retry after `Unavailable`.
+        """
         return _isolate_rejections(questions, self._record_questions, lambda *_: RecordedQuestion(_NOT_APPLIED))
 
     def _record_questions(self, questions: Sequence[NewQuestion]) -> list[RecordedQuestion]:
@@ -142,7 +150,7 @@ class SettleRuns:
         return any(item.parked and answer.owner is not None for item, answer in zip(ended, freed, strict=True))
 
     def _enqueue_retries(self, epoch: EpochId, due: Sequence[DeferredRun]) -> None:
-        """Enqueue non-blocking retries as delayed runs. The relay handles failures."""
+        """Enqueue the retries that do not hold their session, as delayed runs. If that fails, the relay does it."""
         if not due:
             return
         entries = [

@@ -1,9 +1,15 @@
 """Start the next run of each claimed session in SQL, and correct Redis for sessions that cannot start.
 
-An existing owner gets its lease back, and a held session returns to its hold. A paused session is released after the
-pause is synced. A suspect that the worker cannot take moves to the suspect class, and a host-bound session to its
-host's lane. A session with no eligible run becomes idle unless one was enqueued meanwhile. If Redis is unavailable, the
-next renewal releases the leases.
+The correction depends on why SQL refused the start:
+
+- The session already has an owner: that owner gets its lease back.
+- The session is held: Redis holds it too.
+- Dispatch is paused: the pause is copied to Redis, and the session is released.
+- The run is a suspect that this worker cannot take: the session moves to the suspect class.
+- The session's home is on another host: the session moves to that host's lane.
+- No run is eligible: the session becomes idle, unless a run was enqueued meanwhile.
+
+If Redis is unavailable, the worker's next lease renewal releases these sessions.
 """
 
 from __future__ import annotations
@@ -102,7 +108,10 @@ class StartRuns:
         return replies
 
     def resolve_outcome(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
-        """Read an uncertain start's result under lock. On `Unavailable`, retry without releasing the claims."""
+        """Find out whether a start that raised `InDoubt` was committed, by reading its rows under lock.
+
+        On `Unavailable`, retry without releasing the claims.
+        """
         self.telemetry.count("oah_starts_total", len(claims), answer="in_doubt")
         return self.store.attempts.resolve_in_doubt_start(worker_id, claims)
 
