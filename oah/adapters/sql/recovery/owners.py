@@ -30,7 +30,10 @@ class OwnerRepository(Repository):
     def list_owners(
         self, *, stale_for: timedelta | None = None, limit: int = 1_000, after: SessionId | None = None
     ) -> list[OwnerRow]:
-        """Return a page of owner rows in session ID order, optionally only those unmarked for at least `stale_for`."""
+        """Return a page of owner rows in session ID order.
+
+        With `stale_for`, return only rows whose liveness mark is at least that old.
+        """
         statement = _select_owners().limit(limit)
         if stale_for is not None:
             statement = statement.where(age_us(session_owners.c.seen_at) >= stale_for // MICROSECOND)
@@ -51,7 +54,7 @@ class OwnerRepository(Repository):
             return read_owners(self._database, connection, statement)
 
     def filter_names_owning_sessions(self, names: Collection[str], *, host: str | None = None) -> set[str]:
-        """Return the worker names of which any incarnation owns a session, optionally on one host."""
+        """Return those of the worker names under which some process owns a session, optionally only on one host."""
         statement = select(workers.c.name).join(session_owners, session_owners.c.worker_id == workers.c.id).distinct()
         if host is not None:
             statement = statement.where(workers.c.host == host)
@@ -131,7 +134,10 @@ def _select_owners() -> Select[Any]:
 
 
 def _owner_from_row(row: Any, waiting: ReadyClass | None) -> OwnerRow:
-    """Decode leniently: a session whose owner row was skipped would pass for unowned."""
+    """Decode an owner row, with defaults for unreadable values.
+
+    Skipping the row instead would make its session look unowned.
+    """
     return OwnerRow(
         session_id=SessionId(row.session_id),
         worker_id=WorkerId(row.worker_id),

@@ -47,7 +47,10 @@ SELECT id FROM (SELECT id FROM runs WHERE status = 'queued' AND {} AND created_a
   ORDER BY dispatched_epoch, created_at LIMIT :limit) AS {}
 """
 MAX_SORTED_PAGES = 4
-"""Maximum pages of wrong-epoch runs to sort in memory. Beyond this, all queued sessions are scanned instead."""
+"""Maximum pages of runs to sort in memory when listing those that were not enqueued in the current epoch.
+
+If there are more, all queued sessions are scanned instead.
+"""
 CLOCK_TOLERANCE_US = 100_000
 """A hold that ends within this many microseconds counts as expired, to allow for clock skew with the broker."""
 
@@ -260,7 +263,7 @@ def _pending_run_from_row(row: Any, queue_state: SessionQueueState) -> AcceptedR
 def _promote(transaction: Transaction, ids: Sequence[RunId], epoch: EpochId) -> None:
     """Move delayed runs that are now due to the end of their sessions' queues, earliest due time first.
 
-    Strict-order retries are never deferred; they hold their session instead.
+    A retry that must keep its place in the session's order never gets here. It waits through a hold on the session.
     """
     if not ids:
         return

@@ -45,7 +45,10 @@ log = logging.getLogger(__name__)
 MAX_HISTORY_ENTRIES = 10
 """Number of recent recoveries listed in a run's record. The counters include all recoveries."""
 _SHUTDOWN = "shutdown"
-"""Kind of the row in `worker_commands` that records a shutdown signal. It is inserted as already taken."""
+"""Kind of the row in `worker_commands` that records a shutdown signal.
+
+The row is inserted with `taken_at` set, so that no worker receives it as a command.
+"""
 MISSING_SESSION_STATE = SessionQueueState(waiting=None, held=False, holds={}, now_us=0, number=0)
 
 
@@ -80,13 +83,16 @@ class RecoveryRepository(Repository):
         return build_write_result(transaction.read_queue_state(session_id), applied=True, status=status, number=number)
 
     def record_shutdown(self, worker_id: WorkerId) -> None:
-        """Record a shutdown beside the worker's drain commands."""
+        """Record that a worker has begun to shut down, in the table that also holds its drain commands."""
         values = {"worker_id": worker_id, "kind": _SHUTDOWN, "given_by": worker_id}
         with self._database.write() as connection:
             connection.execute(insert(worker_commands).values(**values, at=now(), taken_at=now()))
 
     def filter_draining_workers(self, workers: Collection[WorkerId]) -> set[WorkerId]:
-        """Replay the commands that each worker has taken. An uncordon cancels a drain, but not a shutdown."""
+        """Return the given workers that are shutting down or draining, according to the commands they have taken.
+
+        A later uncordon cancels a drain, but not a shutdown.
+        """
         c = worker_commands.c
         kinds = (_SHUTDOWN, CommandKind.DRAIN.value, CommandKind.UNCORDON.value)
         statement = select(c.worker_id, c.kind).where(c.kind.in_(kinds), c.taken_at.is_not(None)).order_by(c.id)
@@ -97,7 +103,10 @@ class RecoveryRepository(Repository):
         return {WorkerId(each) for each, kind in latest.items() if each in stopping or kind == CommandKind.DRAIN}
 
     def filter_workers_that_took_last_attempts(self, workers: Collection[WorkerId]) -> set[WorkerId]:
-        """Read the recovery records of unfinished runs, which name the lost workers."""
+        """Return the given workers whose loss used up the last recovery attempt of a run that is still unfinished.
+
+        The newest history entry in a run's recovery record names the lost worker.
+        """
         statement = select(runs.c.recovery).where(
             text(RECOVERED), runs.c.recovery_state == RecoveryState.REQUEUED, runs.c.ended_at.is_(None)
         )
