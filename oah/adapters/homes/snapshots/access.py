@@ -25,13 +25,13 @@ from oah.ports.workdir import ReadableDirectory
 
 @dataclass(frozen=True, slots=True)
 class BlobSnapshots:
-    """Implements `Snapshots`. `limit` is the maximum size of a file to read."""
+    """Implements the `Snapshots` port on a blob store. `limit` is the size in bytes of the largest readable file."""
 
     blobs: Blobs
     limit: int
 
     def open(self, session: Session) -> ReadableDirectory | None:
-        """See ports.workdir.Snapshots."""
+        """Return the working directory as the last run left it, or None if it was not saved."""
         home = session.home
         if home is None or home.unsaved:
             return None
@@ -40,20 +40,20 @@ class BlobSnapshots:
         return ArchivedDirectory(self.blobs, home.work, self.limit) if home.archive and home.work else None
 
     def find_settled(self, key: str, session_id: SessionId) -> str | None:
-        """See ports.workdir.Snapshots."""
+        """Return `key`, or if it is a checkpoint, the snapshot that the last settled run left, if any."""
         with _translate_errors("snapshot_unavailable"):
             note = SnapshotStore(self.blobs, session_id).load(key).checkpoint
         return key if note is None else note.settled
 
     def copy(self, key: str, source: SessionId, target: SessionId) -> tuple[str, str | None]:
-        """See ports.workdir.Snapshots."""
+        """Copy a snapshot to another session. Return its new key and the ID of the agent's conversation in it."""
         store = SnapshotStore(self.blobs, source)
         with _translate_errors("snapshot_unavailable"):
             _load_work(store, key)
             return store.copy_to(SnapshotStore(self.blobs, target), key), store.load(key).session_ref
 
     def discard(self, session_id: SessionId) -> None:
-        """See ports.workdir.Snapshots."""
+        """Delete the blobs that were copied for a fork whose session was not created."""
         store = SnapshotStore(self.blobs, session_id)
         store.discard(map(posixpath.basename, store.keys))
 

@@ -1,6 +1,8 @@
-"""Save the files that a command adds to a directory as a tree, and lay that tree over another directory.
+"""Save the files that a command wrote to a directory, and add them to another directory.
 
-No process of either session is alive meanwhile. Links are never followed, because a repository can contain any link.
+The setup cache uses this to copy the result of a repository's setup from one session to another. The caller must ensure
+that neither session has a running process. Symbolic links are never followed, because a link in a repository can point
+anywhere.
 """
 
 from __future__ import annotations
@@ -26,23 +28,29 @@ from oah.core.policy.setup_cache import list_untouched
 
 
 def list_signatures(root: Path, skipped: Collection[str]) -> dict[str, str]:
-    """Return a value for each entry that changes when the entry does. Raises TreeTooLarge or OSError."""
+    """Map each path below `root` to a signature that changes with the entry. Raises TreeTooLarge or OSError."""
     return {entry.path: signature(entry.path, entry.status) for entry in walk(root, paths=skipped) if not entry.skipped}
 
 
 class OverlayWriter:
-    """Saves the entries `written` of a directory that has the entries `paths`. Raises the errors of `save_tree`."""
+    """Saves part of a directory as a snapshot tree. Raises the errors of `save_tree`.
+
+    `paths` lists all entries of the directory. Only those in `written` are saved, with their parent directories.
+    """
 
     def __init__(self, root: Path, rules: TreeRules, paths: Collection[str], written: Collection[str]) -> None:
         self._root = root
         self._rules = replace(rules, ignore=(*rules.ignore, *list_untouched(paths, written)))
         self.mentions: list[str] = []
-        """The entries that contain one of the texts that `read` looks for."""
+        """The paths of the files and links in which `read` found one of its `texts`. A restore must `relocate` them."""
         self.current = ""
-        """The entry that `read` is reading."""
+        """The path of the entry whose content `read` is yielding, for error messages."""
 
     def read(self, texts: Collection[bytes]) -> Iterator[bytes]:
-        """Yield the content of all files and links, and fill in `mentions`."""
+        """Yield the content of the files and the targets of the links to be saved.
+
+        Each entry that contains one of `texts` is added to `mentions`.
+        """
         overlap = max(map(len, texts))
         for entry in walk(self._root, paths=frozenset(self._rules.ignore)):
             self.current, window, found = entry.path, b"", False
@@ -54,7 +62,7 @@ class OverlayWriter:
                 self.mentions.append(entry.path)
 
     def save(self, store: SnapshotStore) -> Tree:
-        """Upload the added files as a snapshot tree. Raises TreeTooLarge or PermissionError rather than omit one."""
+        """Upload the files as a snapshot tree. Raises TreeTooLarge or PermissionError if any would be left out."""
         with staging(self._root) as scratch, contextlib.closing(IndexWriter(scratch / "unused")) as index:
             tree = save_tree(store, self._root, self._rules, previous=None, generation=1, index=index)
         if tree.dropped:
@@ -83,7 +91,11 @@ def unpack(store: SnapshotStore, tree: Tree, scratch: Path, user: AgentUser) -> 
 
 
 def relocate(root: Path, paths: Collection[str], moves: Mapping[bytes, bytes], user: AgentUser) -> None:
-    """Replace texts with others of the same length in these files and links, which also works in compiled programs."""
+    """Rewrite the saving session's paths in the given files and link targets, so that they fit this session.
+
+    `moves` maps each old byte string to a new one of the same length. No offset in a file changes, so this also works
+    in compiled programs.
+    """
     pattern = re.compile(b"|".join(map(re.escape, sorted(moves, key=len, reverse=True))))
     for path in (root / each for each in paths):
         if path.parent.resolve() != path.parent or not path.parent.is_relative_to(root):
@@ -104,7 +116,10 @@ def relocate(root: Path, paths: Collection[str], moves: Mapping[bytes, bytes], u
 
 
 def plan_moves(source: Path, target: Path, replaceable: Collection[str], prefix: str = "") -> list[tuple[Path, Path]]:
-    """Return the renames that merge two directories. Raises FileExistsError for a path that both have."""
+    """Return the renames that merge `source` into `target`.
+
+    Raises FileExistsError for a path that exists in both, unless it is a directory in both or is in `replaceable`.
+    """
     moves = []
     for name in os.listdir(source):
         pair = (source / name, target / name)

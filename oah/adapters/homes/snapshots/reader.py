@@ -19,12 +19,12 @@ _CREATE = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW
 
 
 class TreeReader:
-    """Writes one tree below `root`, gives its entries to `user` and adds them to `index`."""
+    """Writes one tree below `root`, makes `user` the owner of its entries and adds them to `index`."""
 
     def __init__(self, store: SnapshotStore, root: Path, user: AgentUser, index: IndexWriter) -> None:
         self._store, self._root, self._user, self._index = store, f"{root}/", user, index
         self._files: dict[str, list[str]] = defaultdict(list)
-        """Manifest lines by the pack that has their content."""
+        """For each pack, the manifest lines of the files that have a chunk in it."""
         self._remaining: list[str] = []
         """Lines to finish last: directories, links, and files that are not in exactly one pack."""
 
@@ -34,7 +34,8 @@ class TreeReader:
         for name, pack in self._download(list(self._files)):
             for line in self._files.pop(name):
                 self._write_file(line, name, pack)
-        for line in reversed(self._remaining):  # a read-only directory comes after its entries
+        # Reverse order sets a directory's mode after its entries are finished, because it may be read-only.
+        for line in reversed(self._remaining):
             self._finish_entry(line)
 
     def _create_directories(self, tree: Tree) -> None:

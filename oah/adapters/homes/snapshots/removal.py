@@ -20,7 +20,8 @@ from oah.adapters.homes.snapshots.store import SnapshotStore
 class SavedFiles:
     """Compares a directory with the files that were last saved from it or restored to it.
 
-    `tree` stands in for an incomplete index. Methods raise OSError, SnapshotDamaged or Unavailable.
+    Those files are listed in the directory's local index. For files that the index lacks, the manifest of `tree` is
+    used. Methods raise OSError, SnapshotDamaged or Unavailable.
     """
 
     def __init__(self, store: SnapshotStore, directory: Path, rules: TreeRules, tree: Tree | None = None) -> None:
@@ -37,7 +38,7 @@ class SavedFiles:
             return False
 
     def remove(self) -> Path | None:
-        """Remove the directory. If it had unsaved files, return where they are now."""
+        """Remove the directory. Move any unsaved files to a separate directory, and return its path or else None."""
         if not self._directory.is_dir():
             return None
         if self.is_complete():

@@ -1,4 +1,7 @@
-"""Read, write, copy and collect the blobs of one session's snapshots. Sessions share no blobs."""
+"""Read, write, copy and garbage-collect the blobs of one session's snapshots. Sessions share no blobs.
+
+The module `format` defines chunks, packs, trees and manifests.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,7 @@ class SnapshotStore:
 
     @property
     def keys(self) -> set[str]:
-        """The session's blob keys when they were first listed."""
+        """The session's blob keys. They are listed once, so blobs written later are missing."""
         if self._keys is None:
             self._keys = set(self._blobs.keys(self._prefix))
         return self._keys
@@ -56,11 +59,14 @@ class SnapshotStore:
         return all(self._prefix + pack in self.keys for pack in packs)
 
     def newest_first(self) -> list[str]:
-        """Return the keys of the session's snapshots."""
+        """Return the keys of the session's snapshots, newest first."""
         return sorted(filter(is_snapshot_key, self.keys), reverse=True)
 
     def last_generation(self) -> int:
-        """Return the highest generation in the store, which exceeds SQL's after a crash or a database restore."""
+        """Return the highest generation (the number of a save) in the blob names, or 0.
+
+        After a crash or a database restore, it can be higher than that of the snapshot recorded in SQL.
+        """
         return max(map(blob_generation, self.keys), default=0)
 
     def load(self, key: str) -> Snapshot:
@@ -77,7 +83,7 @@ class SnapshotStore:
         return None
 
     def commit(self, snapshot: Snapshot, generation: int) -> str:
-        """Store a snapshot after its packs, and return its key."""
+        """Store a snapshot's record and return its key. Its packs must already be stored."""
         data = snapshot.encode()
         name = snapshot_name(generation, time.time(), data, checkpoint=snapshot.checkpoint is not None)
         self.write(name, data)
@@ -121,12 +127,20 @@ class SnapshotStore:
         return other._prefix + name
 
     def collect(self, settled: str, window: timedelta) -> None:
-        """Delete expired snapshots, and then the packs that only they needed. `settled` is the one that SQL names."""
+        """Delete expired snapshots, and then the packs that no remaining snapshot needs.
+
+        `settled` is the key of the current snapshot, as recorded in SQL. An older one expires `window` after it was
+        replaced.
+        """
         expired = find_expired_snapshots(self.keys, settled, now=time.time(), window=window)
         self._delete(expired, self.keys.difference(expired), settled)
 
     def collect_checkpoints(self, recorded: str, *, here: str, window: timedelta | None) -> None:
-        """Delete replaced checkpoints, and then the packs that only they needed. `here` is this host's storage ID."""
+        """Delete the checkpoints older than `recorded`, and then the packs that only they needed.
+
+        `recorded` is the key of the snapshot recorded in SQL, and `here` is this host's storage ID. The last checkpoint
+        of each other host is kept for `window`.
+        """
         earlier = {key: self.find(key) for key in self.keys if is_checkpoint_key(key) and key < recorded}
         places = {key: None if snapshot is None else snapshot.place for key, snapshot in earlier.items()}
         replaced = find_replaced_checkpoints(places, here=here, now=time.time(), window=window)
@@ -137,7 +151,7 @@ class SnapshotStore:
             return
         referenced: set[str] = set()
         for key in filter(is_snapshot_key, others):
-            # If one is unreadable, this raises before anything is deleted: a newer owner may have collected it.
+            # A newer owner of the session may have deleted this snapshot. The read then raises before any deletion.
             referenced.update(self._prefix + pack for pack in Snapshot.decode(self._read(key)).packs)
         for key in (*snapshots, *find_garbage(others, referenced, recorded)):
             self._blobs.delete(key)
