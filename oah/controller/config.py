@@ -31,7 +31,7 @@ class ControllerConfig:
     relay_older_than: timedelta = timedelta(seconds=2)
     home_wait: timedelta = timedelta(minutes=1)
     wakes_everyone: bool = False
-    """Whether sleeping is turned off, so that runs which still sleep must wake."""
+    """Whether sleeping is turned off. If so, runs that fell asleep earlier are woken even without an answer."""
     measure_every: timedelta = timedelta(seconds=5)
     jobs_every: timedelta = timedelta(seconds=2)
     mail_every: timedelta = timedelta(seconds=1)

@@ -76,8 +76,9 @@ class PeriodicRunner:
 class LeaderStepTracker:
     """Tracks one thread's leader work as a series of steps.
 
-    Hang detection applies to each step instead of the whole pass. Rebuilding a large shard can outlast the lease, and
-    resigning midway would only make the next leader start over.
+    A leader resigns if a piece of its work appears to hang. This class applies that time limit to each step instead of
+    the whole pass. Rebuilding a large queue in Redis can outlast the leader lease, and resigning midway would only make
+    the next leader start over.
     """
 
     def __init__(self, leadership: Leadership) -> None:
@@ -107,7 +108,7 @@ class LeaderStepTracker:
 
 
 class EpochMonitor:
-    """Checks the epoch, and rebuilds the shard if it is suspect or an earlier rebuild is unfinished."""
+    """Checks the epoch, and rebuilds Redis from SQL if its data cannot be trusted or a rebuild is unfinished."""
 
     def __init__(
         self,
@@ -124,7 +125,10 @@ class EpochMonitor:
         self._decisions = decisions
         self._should_continue = should_continue
         self.is_open = False
-        """Whether the shard is open and fully rebuilt. Running the relay earlier would break the ordering by age."""
+        """Whether Redis is fully rebuilt and open for claims.
+
+        The relay must wait for this. A rebuild queues sessions by age, and the relay would disturb that order.
+        """
 
     def __call__(self) -> None:
         """Check the epoch and rebuild if needed. Raises Unavailable or EpochMismatch."""

@@ -269,7 +269,7 @@ class _LeaderLoops:
                 )
             )
         if (poller := self._context.watches) is not None:
-            # Separate loop, without hang detection: a slow forge must neither delay nor depose the leader.
+            # Separate loop without hang detection: a slow forge must not delay the leader or make it resign.
             loops.append(self._create_loop("watches", lambda: _poll_watches(poller, self.leadership), rules.tick_every))
         # One loop per pool: scale targets are external systems and may be slow.
         autoscalers = self._context.scaling
